@@ -33,6 +33,16 @@ pub(crate) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
     }
 }
 
+/// Runs an internal query whose values are written to columns or tags, and returns all its rows.
+pub(crate) async fn compute_assigned_values(
+    context: &StatementContext,
+    select: ast::Select,
+) -> Result<Vec<RecordBatch>> {
+    let mut planning = context.plan_context();
+    Arc::make_mut(&mut planning).set_assigned_outputs(select.projection.len());
+    context.stream_in_context(select, Vec::new(), planning).await?.try_collect().await
+}
+
 impl StatementContext {
     /// Runs an internal query with a small result and returns all its rows.
     pub(crate) async fn run_internal(

@@ -11,6 +11,7 @@ use syntax::insert::template::{self, BoundValue};
 use syntax::literal::Literal;
 use syntax::pgtype::PgType;
 use syntax::pgvalue;
+use syntax::pgvalue::inet::Inet;
 
 /// A parameter value from a Bind message.
 #[derive(Clone, Debug, PartialEq)]
@@ -84,6 +85,11 @@ impl BoundParameters<'_> {
         }
         // The declared type differs from the column's type, so decode the declared type and convert it.
         let value = pgvalue::decode(given, parameter.binary, bytes, settings)?;
+        if given == PgType::INET
+            && let Some(Some(address)) = value.try_as_str()
+        {
+            return Ok(CellValue::Text(format!("{:#}", Inet::parse(address)?).into_bytes()));
+        }
         scalar_to_cell(&value, column, settings)
     }
 
@@ -97,6 +103,7 @@ impl BoundParameters<'_> {
         let text = matches!(to, PgType::VARCHAR | PgType::TEXT);
         match given {
             PgType::BOOL => text,
+            PgType::INET => column.data_type.is_plain_text(),
             PgType::TIMESTAMPTZ => matches!(to, PgType::TIMESTAMP | PgType::TIME),
             PgType::NUMERIC => whole,
             PgType::FLOAT4 | PgType::FLOAT8 => {

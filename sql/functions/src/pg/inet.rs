@@ -10,7 +10,7 @@ use super::scalar::{Cell, RowFunction, text};
 
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let accessors = [
-        RowFunction::new("__inet_host", "t", PgType::TEXT, |_, args| Ok(parse(&args[0])?.address.to_string().into())),
+        RowFunction::new("__inet_host", "t", PgType::TEXT, |_, args| Ok(text(&args[0])?.split('/').next().into())),
         RowFunction::new("__inet_masklen", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.prefix.into()))),
         RowFunction::new("__inet_family", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.family().into()))),
     ];
@@ -43,10 +43,7 @@ pub fn from_sort_key() -> ScalarUDF {
 
 /// Returns the cast to text, which always shows the prefix.
 pub fn to_text() -> ScalarUDF {
-    RowFunction::new("__inet_text", "t", PgType::TEXT, |_, args| {
-        parse(&args[0]).map(|Inet { address, prefix }| format!("{address}/{prefix}").into())
-    })
-    .udf()
+    RowFunction::new("__inet_text", "t", PgType::TEXT, |_, args| Ok(format!("{:#}", parse(&args[0])?).into())).udf()
 }
 
 /// Returns the function that applies the operator in its second argument to the two others.

@@ -338,6 +338,7 @@ impl Planner {
         let now =
             context.embeds_now().then(|| ScalarValue::TimestampMicrosecond(Some(context.now()), Some("UTC".into())));
         fill::insert_nodes(plan, &lowered.fills, now.map(datafusion::logical_expr::lit).as_ref())
+            .and_then(|plan| coerce::canonical_text::cast_assigned_addresses(plan, context))
             .and_then(sequence_calls::preserve_calls)
             .map_err(from_datafusion)
     }

@@ -138,6 +138,8 @@ pub struct PlanContext {
     /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
     /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
     pub(crate) integer_outputs: Vec<usize>,
+    /// The indexes of the query's outputs that will be written to columns of any type.
+    pub(crate) assigned_outputs: Vec<usize>,
     /// The value of `search_path`. `pg_catalog` is always searched.
     pub search_path: SearchPath,
     /// The value of `TimeZone`, used for calendar windows and for times without a zone.
@@ -204,6 +206,7 @@ impl PlanContext {
             database: database.into(),
             table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
+            assigned_outputs: Vec::new(),
             search_path: SearchPath::default(),
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
@@ -339,9 +342,19 @@ impl PlanContext {
         columns: impl Iterator<Item = Option<&'c Column>>,
     ) -> Arc<Self> {
         let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
-        let places = columns.enumerate().filter(|(_, column)| column.is_some_and(is_integer));
-        Arc::make_mut(&mut self).integer_outputs = places.map(|(at, _)| at).collect();
+        let context = Arc::make_mut(&mut self);
+        context.integer_outputs.clear();
+        context.assigned_outputs.clear();
+        for (at, column) in columns.enumerate().filter_map(|(at, column)| Some((at, column?))) {
+            context.integer_outputs.extend(is_integer(column).then_some(at));
+            context.assigned_outputs.push(at);
+        }
         self
+    }
+
+    /// Records that the first `count` outputs of the query are written to columns, whose types are not known here.
+    pub fn set_assigned_outputs(&mut self, count: usize) {
+        self.assigned_outputs = (0..count).collect();
     }
 
     /// Returns this context with another rule for the privileges on tables.
@@ -401,6 +414,7 @@ impl PlanContext {
             now_us: _,
             table_precision: _,
             integer_outputs,
+            assigned_outputs,
             embeds_now: _,
             findings: _,
             user,
@@ -424,6 +438,7 @@ impl PlanContext {
         } = self;
         *database == other.database
             && *integer_outputs == other.integer_outputs
+            && *assigned_outputs == other.assigned_outputs
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order

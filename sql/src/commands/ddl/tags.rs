@@ -8,7 +8,7 @@ use sqlparser::ast::{self, Expr};
 use super::lifetime::lifetime_tag;
 use crate::commands::dml::insert::literal_rules;
 use crate::statement::StatementContext;
-use crate::statement::internal_queries::internal_select;
+use crate::statement::internal_queries::{compute_assigned_values, internal_select};
 use syntax::insert::ConstantReader;
 use syntax::literal::{Literal, radix_to_decimal};
 use syntax::statement::{Expiry, Using};
@@ -92,7 +92,7 @@ async fn tag_value(context: &StatementContext, tag: &Column, expr: &Expr, precis
         None => {
             let mut select = internal_select("SELECT 1")?;
             select.projection = vec![ast::SelectItem::UnnamedExpr(expr.clone())];
-            let batches = context.run_internal(select, Vec::new()).await?;
+            let batches = compute_assigned_values(context, select).await?;
             let array = batches.iter().find(|batch| batch.num_rows() > 0).map(|batch| batch.column(0));
             let Some(array) = array else { return Ok(Value::Null) };
             let value = ScalarValue::try_from_array(array, 0).map_err(model::Error::internal)?;

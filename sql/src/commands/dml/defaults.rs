@@ -24,7 +24,7 @@ use crate::commands::objects::{default_expression, referenced_sequence};
 use crate::staging::StagedRows;
 use crate::statement::StatementContext;
 use crate::statement::constraints::rows::add_generated_columns;
-use crate::statement::internal_queries::internal_select;
+use crate::statement::internal_queries::{compute_assigned_values, internal_select};
 use crate::statement::plan_cache::select_lists::evaluate_list;
 use crate::values::{BoundParameters, scalar_to_cell};
 use sql_context::plain_table::PlainTable;
@@ -187,7 +187,7 @@ pub(crate) async fn evaluate_default(
     }
     let select = ast::Select { projection, ..internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))? };
     let mut cells = Vec::with_capacity(rows);
-    for batch in Box::pin(context.run_internal(select, Vec::new())).await? {
+    for batch in Box::pin(compute_assigned_values(context, select)).await? {
         for row in 0..batch.num_rows() {
             let value = ScalarValue::try_from_array(batch.column(0), row).map_err(model::Error::internal)?;
             cells.push(scalar_to_cell(&value, column, &settings)?);

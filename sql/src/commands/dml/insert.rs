@@ -21,7 +21,7 @@ use crate::commands::ddl::tags::hidden_tags;
 use crate::staging::TimeOrderTracker;
 use crate::statement::StatementContext;
 use crate::statement::constraints::check_new_rows;
-use crate::statement::internal_queries::{inline_parameters, internal_select};
+use crate::statement::internal_queries::{compute_assigned_values, inline_parameters, internal_select};
 use crate::statement::plan_cache::select_lists::evaluate_list;
 use crate::statement::resolve::{self, TableOrView};
 use crate::values::{BoundParameters, Outcome, parameter_number, scalar_to_cell};
@@ -297,7 +297,7 @@ async fn evaluate_cells(
             items.push(ast::SelectItem::UnnamedExpr(inline_parameters(context, (*expr).clone(), bound)?));
         }
         select.projection = items;
-        let batches = Box::pin(context.run_internal(select, Vec::new())).await?;
+        let batches = Box::pin(compute_assigned_values(context, select)).await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else {
             return Err(model::Error::internal("a SELECT without FROM returned no row"));
         };

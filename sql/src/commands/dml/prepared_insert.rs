@@ -102,8 +102,7 @@ pub(crate) fn try_insert_sync(
     let computed = match &template.expressions[..] {
         [] => Vec::new(),
         items => {
-            let list =
-                context.plans.find_list(SelectList { items, types: bound.types, rows: None, defined_in: None })?;
+            let list = context.plans.find_list(SelectList::of_values(items, bound.types))?;
             list.expressions.evaluate_values(&read_parameters(context, bound))?
         }
     };

@@ -130,7 +130,13 @@ impl<'a> Returning<'a> {
                 .plans
                 .compile_list(
                     context,
-                    SelectList { items: &self.items, types, rows: Some(&self.query), defined_in: None },
+                    SelectList {
+                        items: &self.items,
+                        types,
+                        rows: Some(&self.query),
+                        defined_in: None,
+                        is_assigned: false,
+                    },
                 )
                 .await;
         }

@@ -338,7 +338,8 @@ impl<'a> Upsert<'a> {
         }
         let bound = &BoundParameters { values: &parameters, types: &types };
         let items = numbered_items(values.into_iter().chain(self.condition.clone()).collect());
-        let list = SelectList { items: &items, types: bound.types, rows: Some(&query), defined_in: None };
+        let list =
+            SelectList { items: &items, types: bound.types, rows: Some(&query), defined_in: None, is_assigned: true };
         let mut values = evaluate_rows(context, list, bound).await?;
         let Some(mask) = values.pop_if(|_| self.condition.is_some()) else { return Some(values) };
         values.iter().map(|column| arrow::compute::filter(column, mask.as_boolean_opt()?).ok()).collect()

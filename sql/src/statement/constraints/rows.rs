@@ -42,12 +42,28 @@ pub(crate) async fn evaluate_for_rows(
     expressions: Vec<Expr>,
     rows: &RecordBatch,
 ) -> Result<Vec<ArrayRef>> {
+    evaluate_expressions(context, table, expressions, rows, false).await
+}
+
+async fn evaluate_expressions(
+    context: &StatementContext,
+    table: &PlainTable,
+    expressions: Vec<Expr>,
+    rows: &RecordBatch,
+    is_assigned: bool,
+) -> Result<Vec<ArrayRef>> {
     if expressions.is_empty() {
         return Ok(Vec::new());
     }
     let (query, items) =
         (RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?, numbered_items(expressions));
-    let list = SelectList { items: &items, types: &[], rows: Some(&query), defined_in: Some(&table.database.name) };
+    let list = SelectList {
+        items: &items,
+        types: &[],
+        rows: Some(&query),
+        defined_in: Some(&table.database.name),
+        is_assigned,
+    };
     if let Some(values) = Box::pin(evaluate_rows(context, list, &BoundParameters { values: &[], types: &[] })).await {
         return Ok(values);
     }
@@ -64,8 +80,9 @@ pub(crate) async fn generate_columns(
 ) -> Result<Vec<WriteColumn>> {
     let generated: Vec<_> = table.relation.generated_columns().collect();
     let expressions = generated.iter().map(|column| parse_expression(&column.expression)).collect::<Result<_>>()?;
+    let arrays = evaluate_expressions(context, table, expressions, rows, true).await?;
     let mut columns = Vec::new();
-    for (values, generated) in evaluate_for_rows(context, table, expressions, rows).await?.iter().zip(generated) {
+    for (values, generated) in arrays.iter().zip(generated) {
         let column = &table.relation.columns[table.position(generated.column)?];
         columns.push(write_column(column, context.coerce_to_column(values, column, table.precision())?));
     }

@@ -33,12 +33,22 @@ pub(crate) struct SelectList<'a> {
     pub(crate) rows: Option<&'a RowQuery>,
     /// The database of the table, if the list is a part of its definition.
     pub(crate) defined_in: Option<&'a str>,
+    /// Whether its values are written to columns.
+    pub(crate) is_assigned: bool,
 }
 
-impl SelectList<'_> {
+impl<'a> SelectList<'a> {
+    /// Returns the list of a VALUES clause or a default.
+    pub(crate) const fn of_values(items: &'a [SelectItem], types: &'a [PgType]) -> Self {
+        Self { items, types, rows: None, defined_in: None, is_assigned: true }
+    }
+
     pub(crate) fn build_context(&self, context: &StatementContext) -> PlanContext {
         let mut planning = context.committed_context();
         self.defined_in.into_iter().for_each(|database| planning.enter_table_definition(database));
+        if self.is_assigned {
+            planning.set_assigned_outputs(self.items.len());
+        }
         planning
     }
 
@@ -55,6 +65,7 @@ pub(super) struct ListEntry {
     items: Vec<SelectItem>,
     types: Vec<PgType>,
     tables: Vec<ChangedRowsTable>,
+    is_assigned: bool,
     uses: usize,
     compiled: Option<Arc<CompiledSelect>>,
 }
@@ -69,6 +80,7 @@ impl ListEntry {
             )
         };
         self.types == list.types
+            && self.is_assigned == list.is_assigned
             && self.items == list.items
             && self.tables.iter().map(identify).eq(list.rows.iter().flat_map(|rows| &rows.tables).map(identify))
     }
@@ -110,6 +122,7 @@ impl super::PlanCache {
                 items: list.items.to_vec(),
                 types: list.types.to_vec(),
                 tables: list.copy_empty_tables(),
+                is_assigned: list.is_assigned,
                 uses: 0,
                 compiled: None,
             }
@@ -161,10 +174,7 @@ pub(crate) async fn evaluate_list(
     if items.is_empty() {
         return Some(Vec::new());
     }
-    let compiled = context
-        .plans
-        .compile_list(context, SelectList { items, types: bound.types, rows: None, defined_in: None })
-        .await?;
+    let compiled = context.plans.compile_list(context, SelectList::of_values(items, bound.types)).await?;
     compiled.expressions.evaluate_values(&read_parameters(context, bound))
 }
 

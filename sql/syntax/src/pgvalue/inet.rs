@@ -84,6 +84,7 @@ impl Inet {
     }
 }
 
+/// The alternate form, `{:#}`, is the result of a cast to text. It also shows the prefix of a single host.
 impl fmt::Display for Inet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.address {
@@ -92,7 +93,7 @@ impl fmt::Display for Inet {
             }
             address => write!(f, "{address}")?,
         }
-        if self.prefix < count_bits(self.address) { write!(f, "/{}", self.prefix) } else { Ok(()) }
+        if f.alternate() || self.prefix < count_bits(self.address) { write!(f, "/{}", self.prefix) } else { Ok(()) }
     }
 }
 

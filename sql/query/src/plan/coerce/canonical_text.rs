@@ -1,14 +1,18 @@
-//! Compares UUIDs and IP addresses. They are held as canonical text, so a literal in another spelling must be normalized.
+//! Compares and assigns UUIDs and IP addresses. They are held as canonical text, so a literal in another spelling must
+//! be normalized.
+
+use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RawBinaryExpr;
-use datafusion::logical_expr::{Expr, lit};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 use sqlparser::ast::BinaryOperator;
 
 use super::Coercer;
 use super::bytea::compares_operands;
+use crate::tables::PlanContext;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::type_label::TypeLabel;
@@ -88,6 +92,25 @@ impl Coercer<'_> {
             _ => find_canonical_label(expr),
         }
     }
+}
+
+/// Casts the addresses that a query writes to columns to text. A text column then gets `10.0.0.1/32`, as in PostgreSQL,
+/// and an `inet` column parses the text again.
+pub(in crate::plan) fn cast_assigned_addresses(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+    let fields = plan.schema().fields();
+    let is_address = |at: &usize| fields.get(*at).is_some_and(|field| PgType::from_field(field) == PgType::INET);
+    let addresses: Vec<usize> = context.assigned_outputs.iter().copied().filter(is_address).collect();
+    if addresses.is_empty() {
+        return Ok(plan);
+    }
+    let outputs = plan.schema().columns().into_iter().enumerate().map(|(at, column)| {
+        let (relation, name, output) = (column.relation.clone(), column.name.clone(), Expr::Column(column));
+        match addresses.contains(&at) {
+            true => inet::to_text().call(vec![output]).alias_qualified(relation, name),
+            false => output,
+        }
+    });
+    Projection::try_new(outputs.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
 /// Returns `uuid` or `inet`, given that type or an array of it.

@@ -24,6 +24,7 @@
 mod arrays;
 pub(super) mod bigint_parameters;
 mod bytea;
+pub(super) mod canonical_text;
 mod casts;
 mod dialect;
 mod elements;
@@ -34,8 +35,6 @@ mod labels;
 mod lists;
 mod operators;
 mod ordered_text;
-
-mod canonical_text;
 mod padding;
 mod recursion;
 mod sets;
