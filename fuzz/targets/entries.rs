@@ -3,5 +3,5 @@
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let [format, head_bytes, rest @ ..] = data else { return };
-    let _ = storage::entry::decode([&[format % 10, 0, 0, 0, *head_bytes, 0, 0, 0], rest].concat().into());
+    let _ = storage::entry::decode([&[format % 12, 0, 0, 0, *head_bytes, 0, 0, 0], rest].concat().into());
 });
