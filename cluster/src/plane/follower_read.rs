@@ -10,16 +10,13 @@
 //! [`ReadIndexCache::eligible_replicas`](crate::routing::read_index::ReadIndexCache::eligible_replicas).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica as Place};
-use model::plane::{Command, Reply};
+use model::catalog::Replica as Place;
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
-use model::write::{Outcome, WriteBatch};
-use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId};
+use model::{DataPlane, DatabaseId, DnodeId, Result, VgroupId};
 use parking_lot::Mutex;
 
 use super::Plane;
@@ -37,9 +34,7 @@ impl FollowerReadPlane {
     pub(super) fn new(plane: Plane, staleness: Duration) -> Self {
         Self { plane, staleness, served_by: Mutex::default() }
     }
-}
 
-impl FollowerReadPlane {
     fn endpoint(&self, place: Place) -> Option<String> {
         Some(self.plane.catalog().dnodes.get(&place.dnode)?.endpoint.clone())
     }
@@ -63,6 +58,10 @@ impl FollowerReadPlane {
 }
 
 impl DataPlane for FollowerReadPlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        Some(&self.plane)
+    }
+
     fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
         Box::pin(async move {
             self.plane.context.check_running()?;
@@ -98,37 +97,5 @@ impl DataPlane for FollowerReadPlane {
 
     fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
         self.served_by.lock().clone()
-    }
-
-    fn new_snapshot_id(&self) -> Option<model::snapshot::SnapshotId> {
-        self.plane.new_snapshot_id()
-    }
-
-    fn catalog(&self) -> Arc<Catalog> {
-        self.plane.catalog()
-    }
-
-    fn no_leader_error(&self) -> Option<Error> {
-        self.plane.no_leader_error()
-    }
-
-    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
-        self.plane.refresh()
-    }
-
-    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        self.plane.change_catalog(change)
-    }
-
-    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
-        self.plane.write(batch)
-    }
-
-    fn clock_lead_ms(&self) -> i64 {
-        self.plane.clock_lead_ms()
-    }
-
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        self.plane.admin(command)
     }
 }

@@ -3,6 +3,7 @@
 
 mod follower_read;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use model::notification::NotificationBus;
 use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
+use model::snapshot::SnapshotId;
 use model::write::{Outcome, WriteBatch};
-use model::{DataPlane, DatabaseId, Error, Result, VgroupId};
+use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId};
 
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
@@ -58,7 +60,12 @@ pub(crate) struct Plane {
     pub(crate) context: Arc<DnodeContext>,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl DataPlane for Plane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        None
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         self.context.catalog()
     }
@@ -106,7 +113,15 @@ impl DataPlane for Plane {
         Some(Arc::new(FollowerReadPlane::new(self.clone(), staleness)))
     }
 
-    fn new_snapshot_id(&self) -> Option<model::snapshot::SnapshotId> {
+    fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
+        BTreeMap::new()
+    }
+
+    fn snapshot_id(&self) -> Option<SnapshotId> {
+        None
+    }
+
+    fn new_snapshot_id(&self) -> Option<SnapshotId> {
         self.router.new_snapshot_id()
     }
 

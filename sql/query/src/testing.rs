@@ -12,6 +12,7 @@ use datafusion::common::ScalarValue;
 use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Database, Vgroup};
 use model::hash::hash_ranges;
+use model::lock::WriteGuard;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply, Status};
 use model::scan::{
@@ -427,6 +428,10 @@ fn count_rows(inner: &FakeState, vgroup: VgroupId, request: &StatisticsRequest) 
 mod aggregation;
 
 impl DataPlane for FakePlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        None
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.inner.lock().catalog)
     }
@@ -484,6 +489,11 @@ impl DataPlane for FakePlane {
             }
             Ok(Outcome { shards: vec![ShardOutcome { vgroup: VgroupId(2), result: Ok(total) }], refused: None })
         })
+    }
+
+    fn write_guarded<'a>(&'a self, batch: WriteBatch, guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
+        assert!(guards.is_empty(), "this data plane has no locks");
+        self.write(batch)
     }
 
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {

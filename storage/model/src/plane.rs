@@ -24,14 +24,22 @@ use crate::time::TimeRange;
 use crate::write::{Outcome, WriteBatch};
 
 /// Access to the metadata, the rows and the administrative commands of a cluster, through one dnode.
+///
+/// A wrapper implements the methods that it changes, and the others go to [`DataPlane::inner`]. A data plane that wraps
+/// nothing must implement all that are used, except for optional services such as locks, which it then lacks.
 pub trait DataPlane: Send + Sync {
+    /// Returns the data plane that this one wraps.
+    fn inner(&self) -> Option<&dyn DataPlane>;
+
     /// Returns the newest catalog that this dnode has applied. The call is cheap, because it only copies a pointer.
-    fn catalog(&self) -> Arc<Catalog>;
+    fn catalog(&self) -> Arc<Catalog> {
+        require(self.inner()).catalog()
+    }
 
     /// Returns a `CannotConnectNow` error if the mnode group has had no leader for some seconds, so that the catalog
     /// may be stale.
     fn no_leader_error(&self) -> Option<Error> {
-        None
+        self.inner()?.no_leader_error()
     }
 
     /// Resolves table names in `database`: relations from the catalog, and child tables from the vgroups that own their
@@ -41,7 +49,9 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while a vgroup has no leader.
-    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>>;
+    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
+        require(self.inner()).lookup(database, names)
+    }
 
     /// Waits until this dnode has applied everything that the mnode group had committed before the call, and returns
     /// that catalog. Callers refresh once before they report an object as unknown.
@@ -49,21 +59,27 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while the mnode group has no leader.
-    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>>;
+    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
+        require(self.inner()).refresh()
+    }
 
     /// Replicates one catalog change, and returns once this dnode's own catalog has applied it.
     ///
     /// # Errors
     ///
     /// The catalog's error if it rejects the change, or `StatementCompletionUnknown` if the outcome is unknown.
-    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>>;
+    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
+        require(self.inner()).change_catalog(change)
+    }
 
     /// Writes a batch, and returns the outcome for each vgroup that it affects.
     ///
     /// # Errors
     ///
     /// Only if nothing was proposed to any vgroup.
-    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>>;
+    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
+        require(self.inner()).write(batch)
+    }
 
     /// Writes a batch only if the locks of `guards` are still held. If they are not, nothing is written, and the
     /// outcome is a `SerializationFailure`.
@@ -71,14 +87,14 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// As [`DataPlane::write`].
-    fn write_guarded<'a>(&'a self, batch: WriteBatch, _guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(self.write(batch))
+    fn write_guarded<'a>(&'a self, batch: WriteBatch, guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
+        require(self.inner()).write_guarded(batch, guards)
     }
 
     /// Creates a holder for locks of the session with the backend id `session`. Returns `None` if this data plane has
     /// no locks.
-    fn lock_holder(&self, _session: i32, _scope: LockScope) -> Option<Arc<dyn LockHolder>> {
-        None
+    fn lock_holder(&self, session: i32, scope: LockScope) -> Option<Arc<dyn LockHolder>> {
+        self.inner()?.lock_holder(session, scope)
     }
 
     /// Reads one vgroup, reflecting every write that was acknowledged before the call.
@@ -86,50 +102,52 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// `CannotConnectNow` while the vgroup has no leader.
-    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>>;
+    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
+        require(self.inner()).scan(vgroup, request)
+    }
 
     /// Returns a data plane that uses follower reads: nearby replicas answer [`DataPlane::scan`] and
     /// [`DataPlane::lookup`], and may miss writes that were acknowledged up to `staleness` before the call. Returns
     /// `None` if follower reads are not available.
-    fn with_follower_reads(&self, _staleness: Duration) -> Option<Arc<dyn DataPlane>> {
-        None
+    fn with_follower_reads(&self, staleness: Duration) -> Option<Arc<dyn DataPlane>> {
+        self.inner()?.with_follower_reads(staleness)
     }
 
     /// Returns, for each vgroup, the dnode of the nearby replica that served the last scan. Empty unless this data
     /// plane uses follower reads.
     fn follower_read_dnodes(&self) -> BTreeMap<VgroupId, DnodeId> {
-        BTreeMap::new()
+        self.inner().map(DataPlane::follower_read_dnodes).unwrap_or_default()
     }
 
     /// Returns an unused snapshot id, or `None` if snapshots are not available.
     fn new_snapshot_id(&self) -> Option<SnapshotId> {
-        None
+        self.inner()?.new_snapshot_id()
     }
 
     /// Returns the snapshot that the scans of this data plane read.
     fn snapshot_id(&self) -> Option<SnapshotId> {
-        None
+        self.inner()?.snapshot_id()
     }
 
     /// Returns the service behind LISTEN and NOTIFY, or `None` if this data plane only serves tables.
     fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {
-        None
+        self.inner()?.notifications()
     }
 
     /// Returns how many milliseconds this machine's clock is ahead of the trusted cluster time, which retention (KEEP)
     /// is based on. Returns 0 while the clock is correct.
     fn clock_lead_ms(&self) -> i64 {
-        0
+        self.inner().map_or(0, DataPlane::clock_lead_ms)
     }
 
-    /// Returns the time by which background tasks may delete, or `None` until the clock has run steadily for long enough.
+    /// Returns the time by which background tasks may delete, or `None` until the clock has run steadily long enough.
     fn proven_time_ms(&self) -> Option<i64> {
-        None
+        self.inner()?.proven_time_ms()
     }
 
     /// Returns whether this dnode leads `vgroup`. Around a failover, two dnodes may both believe that.
-    fn is_leader(&self, _vgroup: VgroupId) -> bool {
-        false
+    fn is_leader(&self, vgroup: VgroupId) -> bool {
+        self.inner().is_some_and(|inner| inner.is_leader(vgroup))
     }
 
     /// Runs an administrative command.
@@ -137,7 +155,13 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     ///
     /// The errors depend on the command.
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>>;
+    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        require(self.inner()).admin(command)
+    }
+}
+
+fn require(inner: Option<&dyn DataPlane>) -> &dyn DataPlane {
+    inner.expect("a data plane that wraps no other one must implement this method")
 }
 
 /// An administrative command, run by [`DataPlane::admin`].

@@ -8,14 +8,12 @@ use std::time::Duration;
 use arrow::array::Float64Array;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use model::catalog::{CatalogChange, CatalogOutcome};
-use model::plane::{Command, Reply};
-use model::scan::{Output, RowStream, ScanRequest};
-use model::schema::{Relation, Table};
+use model::scan::{Output, ScanRequest};
+use model::schema::Relation;
 use model::stream::Stream;
 use model::watch::{SliceLimits, StreamClaim, TableChange};
 use model::write::{Change, Outcome, Tables, WriteBatch};
-use model::{Catalog, DataPlane, DatabaseId, Result, TimeRange, Value, VgroupId, error};
+use model::{DataPlane, Result, TimeRange, Value, error};
 
 use super::system;
 use crate::tests::dnode::{START, full_scan_request, rows, tuples};
@@ -104,6 +102,10 @@ struct UnreliablePlane {
 }
 
 impl DataPlane for UnreliablePlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        Some(&*self.inner)
+    }
+
     fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
         Box::pin(async move {
             let has_results = !matches!(batch.changes.last(), Some(Change::Watch(_)));
@@ -122,29 +124,5 @@ impl DataPlane for UnreliablePlane {
             }
             Err(error!(StatementCompletionUnknown, "the answer was lost"))
         })
-    }
-
-    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
-        self.inner.scan(vgroup, request)
-    }
-
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        self.inner.admin(command)
-    }
-
-    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
-        self.inner.refresh()
-    }
-
-    fn catalog(&self) -> Arc<Catalog> {
-        self.inner.catalog()
-    }
-
-    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        self.inner.change_catalog(change)
-    }
-
-    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
-        self.inner.lookup(database, names)
     }
 }

@@ -7,13 +7,9 @@ use datafusion::arrow::array::AsArray;
 use datafusion::arrow::datatypes::UInt64Type;
 use futures::TryStreamExt;
 use futures::future::{BoxFuture, join_all};
-use model::catalog::{CatalogChange, CatalogOutcome};
-use model::plane::{Command, Reply};
 use model::scan::{RowStream, ScanRequest};
-use model::schema::Table;
 use model::snapshot::{SnapshotAction, SnapshotId, snapshot_lost};
-use model::write::{Outcome, WriteBatch};
-use model::{Catalog, DataPlane, DatabaseId, Result, VgroupId};
+use model::{DataPlane, Result, VgroupId};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -66,6 +62,10 @@ impl SnapshotPlane {
 }
 
 impl DataPlane for SnapshotPlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        Some(&*self.inner)
+    }
+
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
         if matches!(request, ScanRequest::Statistics(_)) {
             return self.inner.scan(vgroup, request);
@@ -78,33 +78,5 @@ impl DataPlane for SnapshotPlane {
 
     fn snapshot_id(&self) -> Option<SnapshotId> {
         Some(self.id)
-    }
-
-    fn catalog(&self) -> Arc<Catalog> {
-        self.inner.catalog()
-    }
-
-    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
-        self.inner.lookup(database, names)
-    }
-
-    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
-        self.inner.refresh()
-    }
-
-    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        self.inner.change_catalog(change)
-    }
-
-    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
-        self.inner.write(batch)
-    }
-
-    fn clock_lead_ms(&self) -> i64 {
-        self.inner.clock_lead_ms()
-    }
-
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        self.inner.admin(command)
     }
 }

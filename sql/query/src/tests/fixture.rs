@@ -12,12 +12,11 @@ use datafusion::execution::{FunctionRegistry, SessionStateBuilder};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as DfStatement;
 use futures::future::BoxFuture;
-use model::catalog::{CatalogChange, CatalogOutcome, Database, Dnode, Mnode, Replica, User, Vgroup, View};
+use model::catalog::{Database, Dnode, Mnode, Replica, User, Vgroup, View};
 use model::options::DatabaseOptions;
 use model::plane::{Command, DnodeStatus, Reply, Status, VnodeStatus};
 use model::scan::{RowStream, ScanRequest, Series};
 use model::schema::{Column, Relation, RelationKind, Table};
-use model::write::{Outcome, WriteBatch};
 use model::{Catalog, ColumnId, DataPlane, DataType, DatabaseId, DnodeId, Result, Suid, VgroupId};
 use sqlparser::ast::Statement;
 use sqlparser::dialect::PostgreSqlDialect;
@@ -156,6 +155,10 @@ pub(crate) fn catalog() -> Catalog {
 struct FixturePlane(Arc<Catalog>);
 
 impl DataPlane for FixturePlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        None
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         self.0.clone()
     }
@@ -166,14 +169,6 @@ impl DataPlane for FixturePlane {
 
     fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
         Box::pin(async move { Ok(self.0.clone()) })
-    }
-
-    fn change_catalog(&self, _: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        Box::pin(async move { model::fail!(FeatureNotSupported, "tests define nothing") })
-    }
-
-    fn write(&self, _: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(async move { model::fail!(FeatureNotSupported, "tests write nothing") })
     }
 
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {

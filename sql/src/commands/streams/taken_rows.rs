@@ -1,18 +1,14 @@
 //! Lets an ordinary query read only the rows of one batch of a consumer group.
 
 use std::fmt;
-use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use model::catalog::{CatalogChange, CatalogOutcome};
-use model::plane::{Command, Reply};
 use model::replication::pair::HashRange;
 use model::scan::{RowStream, ScanRequest};
-use model::schema::Table;
+use model::snapshot::SnapshotId;
 use model::watch::{Round, TakenRowsRequest, WatchClient};
-use model::write::{Outcome, WriteBatch};
-use model::{Catalog, DataPlane, DatabaseId, Result, VgroupId, fail};
+use model::{DataPlane, Result, VgroupId, fail};
 
 /// Identifies a batch, which is one round in one vgroup. Clients see it as `_batch`.
 #[derive(Clone, Copy)]
@@ -35,13 +31,22 @@ impl fmt::Display for BatchId {
     }
 }
 
-/// A read-only view of the cluster in which the topic's table has only the rows of one batch.
+/// A view of the cluster for queries, in which the topic's table has only the rows of one batch.
 pub(super) struct TakenRowsPlane {
     pub(super) group: WatchClient,
     pub(super) batch: BatchId,
 }
 
 impl DataPlane for TakenRowsPlane {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        Some(&*self.group.plane)
+    }
+
+    /// The rows of a batch cannot be read at a snapshot.
+    fn new_snapshot_id(&self) -> Option<SnapshotId> {
+        None
+    }
+
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
         Box::pin(async move {
             // Hashes decide, because both halves of a split vgroup have the round.
@@ -62,33 +67,5 @@ impl DataPlane for TakenRowsPlane {
             };
             self.group.plane.scan(vgroup, request).await
         })
-    }
-
-    fn catalog(&self) -> Arc<Catalog> {
-        self.group.plane.catalog()
-    }
-
-    fn clock_lead_ms(&self) -> i64 {
-        self.group.plane.clock_lead_ms()
-    }
-
-    fn lookup<'a>(&'a self, database: DatabaseId, names: &'a [String]) -> BoxFuture<'a, Result<Vec<Option<Table>>>> {
-        Box::pin(self.group.plane.lookup(database, names))
-    }
-
-    fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
-        Box::pin(self.group.plane.refresh())
-    }
-
-    fn change_catalog(&self, _: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        Box::pin(async move { fail!(InternalError, "the query of a topic cannot change the catalog") })
-    }
-
-    fn write(&self, _: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(async move { fail!(InternalError, "the query of a topic cannot write") })
-    }
-
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        Box::pin(self.group.plane.admin(command))
     }
 }

@@ -10,13 +10,9 @@ use futures::future::BoxFuture;
 use model::access::AccessChange;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
-use model::lock::{LockHolder, LockScope, WriteGuard};
-use model::plane::{Command, Reply};
-use model::scan::{RowStream, ScanRequest};
 use model::schema::property::{Owner, Property};
 use model::schema::{Relation, Table};
-use model::write::{Outcome, WriteBatch};
-use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, VgroupId, error, fail};
+use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, error, fail};
 use parking_lot::Mutex;
 
 use super::pending_access::PendingAccess;
@@ -287,6 +283,10 @@ pub(crate) fn find_unchanged<'a>(stored: &'a Catalog, table: &Relation) -> Resul
 }
 
 impl DataPlane for SchemaOverlay {
+    fn inner(&self) -> Option<&dyn DataPlane> {
+        Some(&*self.plane)
+    }
+
     fn catalog(&self) -> Arc<Catalog> {
         let (stored, mut state) = (self.plane.catalog(), self.state.lock());
         if let Some((_, overlaid)) = state.cached.as_ref().filter(|(base, _)| Arc::ptr_eq(base, &stored)) {
@@ -315,37 +315,5 @@ impl DataPlane for SchemaOverlay {
 
     fn refresh(&self) -> BoxFuture<'_, Result<Arc<Catalog>>> {
         Box::pin(async move { self.plane.refresh().await.map(|_| self.catalog()) })
-    }
-
-    fn no_leader_error(&self) -> Option<Error> {
-        self.plane.no_leader_error()
-    }
-
-    fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        self.plane.change_catalog(change)
-    }
-
-    fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
-        self.plane.write(batch)
-    }
-
-    fn write_guarded<'a>(&'a self, batch: WriteBatch, guards: &'a [WriteGuard]) -> BoxFuture<'a, Result<Outcome>> {
-        self.plane.write_guarded(batch, guards)
-    }
-
-    fn lock_holder(&self, session: i32, scope: LockScope) -> Option<Arc<dyn LockHolder>> {
-        self.plane.lock_holder(session, scope)
-    }
-
-    fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
-        self.plane.scan(vgroup, request)
-    }
-
-    fn clock_lead_ms(&self) -> i64 {
-        self.plane.clock_lead_ms()
-    }
-
-    fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        self.plane.admin(command)
     }
 }
