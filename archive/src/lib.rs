@@ -82,8 +82,6 @@ pub use verify::is_unreadable_object;
 
 /// The maximum number of concurrent requests for small objects from one reader.
 const REQUESTS_MAX: usize = 64;
-/// The end of the message for an object that exists but cannot be read now.
-const FROZEN_OBJECT: &str = "was archived to a storage class such as Glacier, and cannot be read until it is thawed";
 
 /// A handle to an object store that holds backups and WAL archives, with the encryption key if there is one.
 ///
@@ -190,7 +188,9 @@ impl Archive {
     async fn check_found(&self, name: &str, found: std::io::Result<Option<Bytes>>) -> Result<Option<Bytes>> {
         let found = found.map_err(|fault| match fault.kind() {
             ErrorKind::ResourceBusy if !self.objects.is_file_system() => {
-                error!(ObjectNotInPrerequisiteState, "{}/{name} {FROZEN_OBJECT}", self.url)
+                let why = "was archived to a storage class such as Glacier, and cannot be read until it is thawed";
+                error!(ObjectNotInPrerequisiteState, "{}/{name} {why}", self.url)
+                    .with_cause(model::Cause::FrozenObject)
                     .with_hint("Thaw the objects with your provider's restore request, and remove the lifecycle rule")
             }
             _ => self.store_error("read from")(fault),

@@ -100,7 +100,7 @@ impl Archive {
 /// Returns whether an error is about one object that is missing, damaged or frozen, in a store that works.
 #[must_use]
 pub fn is_unreadable_object(error: &model::Error) -> bool {
-    error.state() == SqlState::DataCorrupted || error.to_string().ends_with(crate::FROZEN_OBJECT)
+    error.state() == SqlState::DataCorrupted || error.fields().cause == Some(model::Cause::FrozenObject)
 }
 
 fn record_damage<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {

@@ -24,6 +24,7 @@ use super::{
     WriteOutcome,
 };
 use crate::codec::{decode, encode};
+use crate::context::{NOT_JOINED, OTHER_CLUSTER, declared_lost_error, dropped_error};
 use crate::identity::Identity;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/testdata/protocol-1");
@@ -311,4 +312,13 @@ fn message_encodings_match_golden_file() {
     } else {
         assert!(samples.is_empty(), "run with BLESS=1 to add these messages to the golden file: {:?}", samples.keys());
     }
+}
+
+/// A starting dnode compares these texts to learn why a peer, which may run another version, has rejected it.
+#[test]
+fn rejection_messages_are_unchanged() {
+    assert_eq!(NOT_JOINED, "this dnode has not joined a cluster yet");
+    assert_eq!(OTHER_CLUSTER, "this dnode does not belong to cluster");
+    assert_eq!(dropped_error(DnodeId(2)).to_string(), "dnode 2 was dropped from the cluster");
+    assert_eq!(declared_lost_error(DnodeId(2)).to_string(), "dnode 2 was given up when the metadata were restored");
 }

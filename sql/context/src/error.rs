@@ -8,7 +8,7 @@ use std::fmt;
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::{Column, SchemaError};
 use datafusion::error::DataFusionError;
-use model::{Error, SqlState, error};
+use model::{Cause, Error, SqlState, error};
 
 /// Wraps one of our errors so that it can pass through DataFusion.
 #[must_use]
@@ -19,14 +19,7 @@ pub fn to_datafusion(error: Error) -> DataFusionError {
 /// Converts a DataFusion error into the error that is reported to the client.
 #[must_use]
 pub fn from_datafusion(error: DataFusionError) -> Error {
-    match &error {
-        DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => convert_error(inner),
-        DataFusionError::Shared(inner) => convert_error(inner),
-        DataFusionError::Collection(errors) => {
-            errors.first().map_or_else(|| Error::internal("DataFusion returned an empty list of errors"), convert_error)
-        }
-        other => convert_error(other),
-    }
+    convert_error(&error)
 }
 
 fn convert_error(error: &DataFusionError) -> Error {
@@ -272,13 +265,17 @@ fn from_plan_message(message: &str) -> Error {
     Error::new(state, translate_plan_message(message))
 }
 
+/// Returns the error for an aggregate function in a clause that does not allow one.
+#[must_use]
+pub fn misplaced_aggregate(clause: &'static str) -> Error {
+    error!(GroupingError, "aggregate functions are not allowed in {clause}").with_cause(Cause::MisplacedCall(clause))
+}
+
 /// Translates DataFusion's errors about clauses into PostgreSQL's wording. Returns `None` for other messages.
 fn from_clause_message(message: &str) -> Option<Error> {
     let has = |words: &str| message.contains(words);
     Some(match () {
-        () if has("Aggregate functions are not allowed in the WHERE") => {
-            error!(GroupingError, "aggregate functions are not allowed in WHERE")
-        }
+        () if has("Aggregate functions are not allowed in the WHERE") => misplaced_aggregate("WHERE"),
         () if has("Aggregate function calls cannot be nested") => {
             error!(GroupingError, "aggregate function calls cannot be nested")
         }

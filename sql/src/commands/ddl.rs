@@ -24,9 +24,9 @@ use super::admin::backup::{await_cluster_archive, check_archive, set_archive};
 use super::admin::remote_wal::{await_remote_wal, check_remote_wal, set_remote_wal};
 use super::objects::dependents::DropSet;
 use super::objects::{self, SchemaObject};
-use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use crate::statement::stream_checks::{check_database_drop, check_final_windows};
+use crate::statement::{StatementContext, notice_skipped};
 use crate::values::Notice;
 use column_types::{relation_kind, resolve_column_types, send_table_notices};
 use lifetime::set_lifetime;
@@ -60,7 +60,7 @@ pub(super) async fn create_database(
         context.notices.push(Notice { severity: "WARNING", code: "01000", message });
     }
     if defined == CatalogOutcome::Existed {
-        context.notice("42P04", format!("database \"{name}\" already exists, skipping"));
+        notice_skipped(context, "42P04", &format!("database \"{name}\" already exists"));
     } else {
         if let Some(owner) = owner {
             let change =
@@ -184,7 +184,7 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
     let database = match resolve::database(context.plane(), name).await {
         Ok(database) => database,
         Err(error) if if_exists && error.state() == SqlState::InvalidCatalogName => {
-            context.notice("00000", format!("database \"{name}\" does not exist, skipping"));
+            notice_skipped(context, "00000", &format!("database \"{name}\" does not exist"));
             return Ok(done);
         }
         Err(error) => return Err(error),
@@ -268,7 +268,7 @@ async fn create_table_in(
             set_lifetime(context, &database, suid, kind, expiry).await?;
         }
     } else {
-        context.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+        notice_skipped(context, "42P07", &format!("relation \"{name}\" already exists"));
     }
     Ok(tag.to_owned())
 }
@@ -324,7 +324,7 @@ async fn skip_if_exists(context: &mut StatementContext, table: &TableName, if_no
         None => Ok(false),
         Some(_) if if_not_exists => {
             await_remote_wal(context, table).await?;
-            context.notice("42P07", format!("relation \"{}\" already exists, skipping", table.name));
+            notice_skipped(context, "42P07", &format!("relation \"{}\" already exists", table.name));
             Ok(true)
         }
         Some(_) => Err(error!(DuplicateTable, "relation \"{}\" already exists", table.name).at(table.position)),
@@ -344,7 +344,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
         }
         if database.relations.contains_key(&child.table.name) {
             if child.if_not_exists {
-                context.notice("42P07", format!("relation \"{}\" already exists, skipping", child.table.name));
+                notice_skipped(context, "42P07", &format!("relation \"{}\" already exists", child.table.name));
                 continue;
             }
             return Err(
@@ -445,7 +445,7 @@ pub(super) async fn drop_tables(
     }
     for (name, _) in names.iter().zip(&found).filter(|(_, found)| found.is_none()) {
         await_remote_wal(context, name).await?;
-        context.notice("00000", format!("table \"{}\" does not exist, skipping", name.name));
+        notice_skipped(context, "00000", &format!("table \"{}\" does not exist", name.name));
     }
     let (mut children, mut parents) = (BTreeMap::<_, BTreeSet<&str>>::new(), BTreeSet::new());
     for found in found.iter().flatten() {

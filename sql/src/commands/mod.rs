@@ -131,8 +131,9 @@ pub(crate) async fn run_ddl_in_block(context: &mut StatementContext, statement: 
     }
     let steps = |context: &StatementContext| context.pending_ddl.as_ref().map(|pending| pending.0.step_count());
     let before = steps(context);
+    context.notices_at_skip = None;
     let tag = run_ddl(context, statement).await?;
-    if steps(context) == before && !context.notices.last().is_some_and(|notice| notice.message.ends_with("skipping")) {
+    if steps(context) == before && context.notices_at_skip != Some(context.notices.len()) {
         context.notice("00000", format!("this {IMMEDIATE}"));
     }
     Ok(tag)

@@ -97,6 +97,7 @@ impl StatementContext {
             temporary: Default::default(),
             objects: Arc::default(),
             notices: notices.collect(),
+            notices_at_skip: None,
             now_us: None,
             has_warned_of_rounding: false,
             text: Arc::from(""),

@@ -82,6 +82,8 @@ pub struct StatementContext {
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
     pub(crate) objects: Arc<sql_context::catalogs::session_objects::SessionObjects>,
     pub(crate) notices: Vec<Notice>,
+    /// The length of `notices` just after the last report that a command was skipped.
+    pub(crate) notices_at_skip: Option<usize>,
     pub(crate) has_warned_of_rounding: bool,
     /// The value of `now()` in the current transaction.
     pub(crate) now_us: Option<i64>,
@@ -92,6 +94,18 @@ pub struct StatementContext {
     pub(crate) implied_objects: parking_lot::Mutex<std::collections::BTreeSet<String>>,
     /// The engine's planner, which here charges memory and temporary files to the user who has logged in.
     pub planner: sql_query::plan::Planner,
+}
+
+/// Queues a NOTICE that a command, or a part of it, does nothing.
+pub(crate) fn notice_skipped(context: &mut StatementContext, code: &'static str, reason: &str) {
+    context.notice(code, format!("{reason}, skipping"));
+    context.notices_at_skip = Some(context.notices.len());
+}
+
+/// Queues a WARNING that a command does nothing.
+pub(crate) fn warn_skipped(context: &mut StatementContext, reason: &str) {
+    context.warn("01000", &format!("{reason}, skipping"));
+    context.notices_at_skip = Some(context.notices.len());
 }
 
 impl StatementContext {

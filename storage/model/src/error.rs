@@ -30,6 +30,17 @@ pub struct Fields {
     pub context: Option<String>,
     /// The database objects that the error is about.
     pub subject: Subject,
+    /// The case that a caller must recognize, if the SQLSTATE is too general.
+    pub cause: Option<Cause>,
+}
+
+/// A case of an error that callers in the same process handle separately. It is neither stored nor sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// An object exists in its store, but cannot be read until it is thawed.
+    FrozenObject,
+    /// An aggregate, window or row function is called in this clause, which does not allow it.
+    MisplacedCall(&'static str),
 }
 
 /// The database objects that an error is about, as separate fields, so that programs need not parse the message.
@@ -57,6 +68,7 @@ impl Error {
             position: None,
             context: None,
             subject: Subject::default(),
+            cause: None,
         }))
     }
 
@@ -93,8 +105,8 @@ impl Error {
         self.state() == SqlState::CannotConnectNow && self.fields().message.starts_with("the scan on dnode ")
     }
 
-    /// Adapts the error to a write that was partly applied. Clients retry after a serialization failure, so that becomes
-    /// an unknown outcome.
+    /// Adapts the error to a write that was partly applied. Clients retry after a serialization failure, so that
+    /// becomes an unknown outcome.
     #[must_use]
     pub fn after_partial_write(mut self) -> Self {
         if self.0.state != SqlState::SerializationFailure {
@@ -136,6 +148,13 @@ impl Error {
     #[must_use]
     pub fn with_subject(mut self, subject: Subject) -> Self {
         self.0.subject = subject;
+        self
+    }
+
+    /// Marks the error as a case that a caller handles separately.
+    #[must_use]
+    pub fn with_cause(mut self, cause: Cause) -> Self {
+        self.0.cause = Some(cause);
         self
     }
 

@@ -42,7 +42,7 @@ pub mod write;
 
 pub use catalog::Catalog;
 pub use error::sqlstate::SqlState;
-pub use error::{Error, Result};
+pub use error::{Cause, Error, Result};
 pub use id::{ColumnId, DatabaseId, DnodeId, Sid, Suid, VgroupId};
 pub use plane::DataPlane;
 pub use time::{Precision, TimeRange};

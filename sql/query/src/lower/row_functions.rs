@@ -12,7 +12,7 @@
 
 use std::cell::RefCell;
 
-use model::{Error, Result, error};
+use model::{Cause, Error, Result, error};
 use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr, OrderBy, OrderByExpr, OrderByKind};
 
 use super::calls::integer_in_range;
@@ -206,7 +206,8 @@ fn reject_misplaced_calls(parts: &Clauses<'_>) -> Result<()> {
         if let Some(call) = find_row_functions(expr).first()
             && let Some((_, name, _)) = as_row_function(call)
         {
-            let error = error!(GroupingError, "{name} is not allowed in {clause}");
+            let error =
+                error!(GroupingError, "{name} is not allowed in {clause}").with_cause(Cause::MisplacedCall(clause));
             return Err(at_expr(error.with_hint("compute the function in a subquery"), call));
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! Start reading at [`Lowering::lower_select`].
 
-use model::{Result, error, fail};
+use model::{Cause, Result, error, fail};
 use sqlparser::ast::{
     BinaryOperator, DataType, Distinct, ExceptSelectItem, ExcludeSelectItem, Expr, GroupByExpr, LimitClause, OrderBy,
     OrderByKind, Select, SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions,
@@ -11,12 +11,12 @@ use sqlparser::ast::{
 
 use super::expressions::{self, WINDOW_COLUMNS, at_expr, plain_args};
 use super::group::{contains_aggregate, is_grouping_set, resolve_group_key};
-use super::naming::{self, UniqueNames, default_column_name};
+use super::naming::{UniqueNames, default_column_name};
 use super::scope::{ColumnRole, Scope};
 use super::window::at_clause;
 use super::{Env, Lowering, QueryColumn, has_group_by};
 use crate::lower::window::time_origin::TimeOrigin;
-use sql_context::error::strip_name_suffix;
+use sql_context::error::{misplaced_aggregate, strip_name_suffix};
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
 use syntax::visit::collect_own;
@@ -310,14 +310,14 @@ fn check_clauses(parts: &mut Clauses<'_>, width: usize) -> Result<()> {
             check_position(key, width, "GROUP BY")?;
 
             if let Some(call) = super::group::aggregates_in(key).first() {
-                return Err(at_expr(error!(GroupingError, "aggregate functions are not allowed in GROUP BY"), call));
+                return Err(at_expr(misplaced_aggregate("GROUP BY"), call));
             }
             reject_window_functions(key, "GROUP BY")?;
         }
     }
     if let Some(condition) = &parts.select.selection {
         if let Some(call) = super::group::aggregates_in(condition).first() {
-            return Err(at_expr(error!(GroupingError, "aggregate functions are not allowed in WHERE"), call));
+            return Err(at_expr(misplaced_aggregate("WHERE"), call));
         }
         reject_window_functions(condition, "WHERE")?;
     }
@@ -341,8 +341,9 @@ pub(super) fn check_position(expr: &Expr, width: usize, clause: &str) -> Result<
 
 /// Fails with 42P20 if `expr` calls a window function. `clause` names the clause that contains `expr`, such as WHERE,
 /// for the error message.
-fn reject_window_functions(expr: &Expr, clause: &str) -> Result<()> {
-    let refuse = |call: &Expr| at_expr(error!(WindowingError, "window functions are not allowed in {clause}"), call);
+fn reject_window_functions(expr: &Expr, clause: &'static str) -> Result<()> {
+    let error = || error!(WindowingError, "window functions are not allowed in {clause}");
+    let refuse = |call: &Expr| at_expr(error().with_cause(Cause::MisplacedCall(clause)), call);
     collect_own(expr, |part| syntax::build::is_window_call(part).then(|| refuse(part))).into_iter().try_for_each(Err)
 }
 
@@ -458,7 +459,7 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
                 | "unnest" => 0,
                 "date_trunc" | "date_bin" | "time_bucket" | "time_bucket_gapfill" => 1,
                 "pg_timestamptz" | "pg_timestamp" => return true,
-                "pg_series" => return args.iter().any(|arg| is_time(arg, scope)),
+                "pg_series" => return args.iter().any(|arg| is_time(arg, scope) || is_date_or_interval(arg)),
                 _ => return false,
             };
             args.get(at).is_some_and(|arg| is_time(arg, scope))
@@ -467,6 +468,13 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
             matches!(fold_ident(ident).as_str(), "_wend" | "_irowts_origin" | "_qstart" | "_qend")
         }
         _ => scope.resolve(expr).is_some_and(|(_, column)| column.is_time || column.role == ColumnRole::Key),
+    }
+}
+
+fn is_date_or_interval(expr: &Expr) -> bool {
+    match expr {
+        Expr::TypedString(typed) => typed.data_type == DataType::Date,
+        other => matches!(other, Expr::Interval(_) | Expr::Cast { data_type: DataType::Date, .. }),
     }
 }
 
@@ -500,7 +508,7 @@ pub(super) fn finish_select_list(list: Vec<SelectColumn>, select: &mut Select) -
     let mut outs = Vec::new();
     for SelectColumn { expr, name, is_key: key, is_second_key, is_time: time, is_nchar: nchar, time_origin } in list {
         let name = unique.allocate(&name);
-        select.projection.push(SelectItem::ExprWithAlias { expr, alias: naming::quoted_alias(&name) });
+        select.projection.push(SelectItem::ExprWithAlias { expr, alias: syntax::build::ident(&name) });
         outs.push(QueryColumn {
             name,
             is_key: key,

@@ -7,7 +7,7 @@ use model::{Catalog, DataPlane, Result, error, fail, feature_level};
 
 use super::grants;
 use super::passwords::new_password;
-use crate::statement::StatementContext;
+use crate::statement::{StatementContext, notice_skipped};
 use syntax::statement::UserOptions;
 
 /// The most users and roles in a cluster that enforces privileges.
@@ -22,7 +22,7 @@ pub(crate) async fn create_user(
 ) -> Result<String> {
     let catalog = context.engine.plane.refresh().await?;
     if if_not_exists && catalog.users.contains_key(name) {
-        context.notice("42710", format!("role \"{name}\" already exists, skipping"));
+        notice_skipped(context, "42710", &format!("role \"{name}\" already exists"));
         return Ok("CREATE ROLE".to_owned());
     }
     let creator = context.current_user();
@@ -89,7 +89,7 @@ pub(crate) async fn alter_user(context: &mut StatementContext, name: &str, optio
 pub(crate) async fn drop_user(context: &mut StatementContext, name: &str, if_exists: bool) -> Result<String> {
     let catalog = context.engine.plane.refresh().await?;
     if if_exists && !catalog.users.contains_key(name) {
-        context.notice("00000", format!("role \"{name}\" does not exist, skipping"));
+        notice_skipped(context, "00000", &format!("role \"{name}\" does not exist"));
         return Ok("DROP ROLE".to_owned());
     }
     if name == context.login.user || name == context.current_user() {

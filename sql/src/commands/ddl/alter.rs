@@ -16,8 +16,8 @@ use super::tags::{self, tag_assignments};
 use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
 use crate::commands::streams::tag_changes::plan_tag_change;
-use crate::statement::StatementContext;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
+use crate::statement::{StatementContext, notice_skipped};
 use sql_context::access::Need;
 use syntax::statement::{AlterColumn, AlterTable, TableName, Using};
 
@@ -39,7 +39,7 @@ pub(crate) async fn alter_table(
         .flatten();
     let Some(found) = found else {
         if if_exists {
-            context.notice("00000", format!("relation \"{}\" does not exist, skipping", table.name));
+            notice_skipped(context, "00000", &format!("relation \"{}\" does not exist", table.name));
             return Ok(tag.to_owned());
         }
         return Err(resolve::undefined_table(table));
@@ -238,7 +238,7 @@ pub(super) fn skip_existing_column(
 ) -> bool {
     let skips = if_not_exists && table.column(name).is_some();
     if skips {
-        context.notice("42701", format!("column \"{name}\" of relation \"{}\" already exists, skipping", table.name));
+        notice_skipped(context, "42701", &format!("column \"{name}\" of relation \"{}\" already exists", table.name));
     }
     skips
 }
@@ -252,7 +252,7 @@ pub(super) fn skip_missing_column(
 ) -> bool {
     let skips = if_exists && table.column(name).is_none();
     if skips {
-        context.notice("00000", format!("column \"{name}\" of relation \"{}\" does not exist, skipping", table.name));
+        notice_skipped(context, "00000", &format!("column \"{name}\" of relation \"{}\" does not exist", table.name));
     }
     skips
 }

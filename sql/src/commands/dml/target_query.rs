@@ -166,7 +166,7 @@ async fn reject_multi_row_value(
     let selection = Some(Expr::IsNull(Box::new(Expr::Nested(Box::new(value.clone())))));
     let query = build::query(ast::Select { selection, ..select_from_tables(target.statement) });
     match context.planner.plan_query(&query, target.context(context), types).await {
-        Err(error) if error.fields().message.contains("WHERE") => {
+        Err(error) if error.fields().cause == Some(model::Cause::MisplacedCall("WHERE")) => {
             Err(error!(GroupingError, "aggregate and window functions are not allowed in UPDATE")
                 .with_hint("Move the function into a subquery, or write the rows with INSERT … SELECT"))
         }

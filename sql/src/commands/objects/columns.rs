@@ -10,7 +10,7 @@ use model::{Result, SqlState, error, fail};
 
 use super::sequences::{alter_options, resolve_options, restart};
 use super::{check_name_free, is_supported, qualify_new_name};
-use crate::statement::StatementContext;
+use crate::statement::{StatementContext, notice_skipped};
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
 use syntax::parser::map_sequence_names;
 use syntax::statement::{ColumnSequence, SequenceClauses};
@@ -127,8 +127,8 @@ impl SequenceBinder<'_> {
             }
             (ColumnSequence::DropIdentity { .. }, Some(own)) => self.table.remove_sequence(own.column),
             (ColumnSequence::DropIdentity { if_exists: true }, None) => {
-                let message = format!("{} is not an identity column, skipping", self.describe_column());
-                self.context.notice("00000", message);
+                let message = format!("{} is not an identity column", self.describe_column());
+                notice_skipped(self.context, "00000", &message);
             }
             (_, None) => fail!(ObjectNotInPrerequisiteState, "{} is not an identity column", self.describe_column()),
         }

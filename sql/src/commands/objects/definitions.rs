@@ -25,7 +25,7 @@ use syntax::statement::definitions::{
 use super::binding::{TimeBinder, bind_default, bind_dialect};
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, edited, new_record, place_new, qualify_new_name};
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve};
 use sql_context::access::Need;
 
 const LABEL_BYTES_MAX: usize = 63;
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: DefinitionSta
             for name in &names {
                 match find_own_record(context, &database, kind, name).await {
                     Err(error) if is_tolerant && error.state() == undefined(kind, "").state() => {
-                        context.notice("00000", format!("{}, skipping", error.fields().message))
+                        notice_skipped(context, "00000", &error.fields().message)
                     }
                     found => dropped.add(&database, &SchemaObject::Table(found?)),
                 }
@@ -163,15 +163,13 @@ async fn create_extension(
     match name {
         // The view always exists.
         "pg_stat_statements" => {}
-        "plpgsql" if if_not_exists => {
-            context.notice("00000", "extension \"plpgsql\" is not available, skipping".to_owned())
-        }
+        "plpgsql" if if_not_exists => notice_skipped(context, "00000", "extension \"plpgsql\" is not available"),
         _ if EXTENSIONS.iter().all(|(known, _)| *known != name) => {
             return Err(error!(FeatureNotSupported, "extension \"{name}\" is not available")
                 .with_hint("pg_available_extensions lists the extensions."));
         }
         _ if database.has_object(&stored) && if_not_exists => {
-            context.notice("42710", format!("extension \"{name}\" already exists, skipping"))
+            notice_skipped(context, "42710", &format!("extension \"{name}\" already exists"))
         }
         _ if database.has_object(&stored) => fail!(DuplicateObject, "extension \"{name}\" already exists"),
         _ => {
@@ -330,7 +328,7 @@ async fn alter(
         }
         Action::Comment(comment) => record.comment = comment,
         Action::AddLabel(label, _) if if_not_exists && labels.contains(&label) => {
-            context.notice("42710", format!("enum label \"{label}\" already exists, skipping"))
+            notice_skipped(context, "42710", &format!("enum label \"{label}\" already exists"))
         }
         Action::AddLabel(label, None) => labels.push(label),
         Action::AddLabel(label, Some((neighbor, is_after))) => {

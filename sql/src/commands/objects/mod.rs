@@ -30,7 +30,7 @@ use super::ddl::plain::naming::find_indexed_table;
 use super::ddl::plain::with_explicit_properties;
 use crate::statement::internal_queries::quote_table_name;
 use crate::statement::stream_checks::check_not_materialized;
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve};
 use dependents::DropSet;
 use sql_context::access::Need;
 use sql_context::catalogs::names::parse_ident;
@@ -151,7 +151,7 @@ async fn find_target(
         }
         None if if_exists => {
             await_remote_wal(context, name).await?;
-            context.notice("00000", format!("{noun} \"{}\" does not exist, skipping", name.name));
+            notice_skipped(context, "00000", &format!("{noun} \"{}\" does not exist", name.name));
             Ok(None)
         }
         None => fail!(UndefinedTable, "{noun} \"{}\" does not exist", name.name),

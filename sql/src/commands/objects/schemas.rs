@@ -13,7 +13,7 @@ use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, rename_relation, views};
 use crate::commands::admin::grants;
 use crate::commands::ddl::plain::drop::check_cascade;
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve};
 use sql_context::access::Need;
 use sql_context::catalogs::is_system_schema;
 use syntax::parser::{qualify_tables, requalify};
@@ -34,7 +34,7 @@ pub(super) async fn create(
     let database = resolve::database(context.plane(), &context.database).await?;
     context.authorizer().require(Need::Any(Privileges::CREATE), &database, Object::Database, &database.name).await?;
     if if_not_exists && database.has_schema(name) {
-        context.notice("42P06", format!("schema \"{name}\" already exists, skipping"));
+        notice_skipped(context, "42P06", &format!("schema \"{name}\" already exists"));
         return Ok(());
     }
     check_new_name(&database, name)?;
@@ -127,7 +127,7 @@ pub(super) async fn drop(
             if !if_exists {
                 return Err(resolve::undefined_schema(name));
             }
-            context.notice("00000", format!("schema \"{name}\" does not exist, skipping"));
+            notice_skipped(context, "00000", &format!("schema \"{name}\" does not exist"));
             continue;
         };
         context.authorizer().require_on_schema(Need::Alter, &database, name).await?;

@@ -10,7 +10,7 @@ use model::schema::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
 use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve};
 use sql_context::access::Need;
 use sql_context::catalogs::namespaces::SequenceValues;
 use syntax::statement::{SequenceClauses, TableName};
@@ -23,7 +23,7 @@ pub(super) async fn create(
 ) -> Result<()> {
     let (database, stored) = place_new(context, name).await?;
     if let Err(error) = check_name_free(&database, &stored) {
-        return if_not_exists.then(|| context.notice("42P07", format!("{error}, skipping"))).ok_or(error);
+        return if_not_exists.then(|| notice_skipped(context, "42P07", &error.fields().message)).ok_or(error);
     }
     if clauses.restart.is_some() {
         return Err(

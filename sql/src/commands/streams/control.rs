@@ -14,12 +14,13 @@ use model::{DataPlane, Error, Result, TimeRange, error, fail};
 use super::{alter, choose_by_database, evaluate_time, now_ms, whole_rows};
 use crate::commands::objects::dependents::DropSet;
 use crate::commands::objects::{self, SchemaObject};
-use crate::statement::StatementContext;
+use crate::statement::{StatementContext, notice_skipped};
 use sql_context::access::Need;
 use syntax::statement::streams::StreamAction;
 use syntax::statement::{DropBehavior, TableName};
 
-/// Joins the error for a bad value to the list of the windows that it affects.
+/// Joins the error for a bad value to the list of the windows that it affects. Vnodes store that error,
+/// so the text must not change.
 pub(crate) const SET_ASIDE_PHRASE: &str = "; windows were set aside for ";
 const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -85,7 +86,7 @@ pub(super) fn skip_or_fail(context: &mut StatementContext, may_skip: bool, error
     if !may_skip {
         return Err(error);
     }
-    context.notice("00000", format!("{}, skipping", error.fields().message));
+    notice_skipped(context, "00000", &error.fields().message);
     Ok(())
 }
 

@@ -29,9 +29,9 @@ use syntax::statement::procedures::Procedure;
 
 use self::retention::Deleted;
 use super::objects::{self, SchemaObject};
-use crate::statement::StatementContext;
 use crate::statement::internal_queries::{internal_select, quote_table_name};
 use crate::statement::literal_rows::{LiteralColumn, TextRow};
+use crate::statement::{StatementContext, notice_skipped};
 use arguments::Arguments;
 use sql_context::access::Need;
 
@@ -123,7 +123,7 @@ async fn find_target(
     if arguments.0.contains_key("job_id") {
         // A lookup of the job of a compression policy gives NULL.
         let Some(id) = arguments.integer(context, "job_id").await? else {
-            context.notice("00000", "the job id is NULL, skipping".to_owned());
+            notice_skipped(context, "00000", "the job id is NULL");
             return Ok(None);
         };
         let found = find(&|table| {
@@ -150,7 +150,7 @@ async fn skip(context: &mut StatementContext, arguments: &Arguments, error: mode
     if !arguments.flag(context, "if_exists").await? && !arguments.flag(context, "if_not_exists").await? {
         return Err(error);
     }
-    context.notice("00000", format!("{error}, skipping"));
+    notice_skipped(context, "00000", &error.fields().message);
     Ok(())
 }
 
@@ -374,8 +374,14 @@ impl ProcedureCall<'_> {
             .is_some_and(|acl| !acl.grants.is_empty());
         let has_readers = catalog.streams().iter().any(|stream| stream.definition.source == old.suid);
         if has_rows || has_grants || has_readers || old.kind == RelationKind::Super || old.second_key().is_some() {
-            return Err(error!(ObjectNotInPrerequisiteState, "\"{}\" is a time series that is in use, and cannot become a hypertable", old.name)
-                .with_hint("A time series merges rows with equal times. Create the table with timestamptz, or after SET postgres_tables = on."));
+            return Err(error!(
+                ObjectNotInPrerequisiteState,
+                "\"{}\" is a time series that is in use, and cannot become a hypertable", old.name
+            )
+            .with_hint(
+                "A time series merges rows with equal times. Create the table with timestamptz, or after \
+                 SET postgres_tables = on.",
+            ));
         }
         let mut table = Relation { comment: old.comment.clone(), ..Relation::new(&old.name, RelationKind::Plain) };
         for column in &old.columns {

@@ -11,7 +11,7 @@ use model::{Catalog, Result, SqlState, error, fail};
 use super::targets::AccessTarget;
 use super::{check_supported, resolve_own_role, resolve_role};
 use crate::commands::ddl::alter::alter_table;
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve};
 use syntax::statement::{DatabaseOption, ObjectClass, RoleName, SetOwner};
 
 /// Turns a refused owner into a warning, unless privileges are enforced or the user is restricted. Earlier releases
@@ -53,7 +53,7 @@ pub(super) async fn alter_object(context: &mut StatementContext, statement: SetO
     let SetOwner { kind, stable, name, owner, if_exists, changes } = statement;
     let outcome = match AccessTarget::find(context, kind, &name).await {
         Err(error) if if_exists && error.state() == SqlState::UndefinedTable => {
-            context.notice("00000", format!("relation \"{}\" does not exist, skipping", name.name));
+            notice_skipped(context, "00000", &format!("relation \"{}\" does not exist", name.name));
             return Ok(Vec::new());
         }
         Err(error) if error.state() != SqlState::FeatureNotSupported => return Err(error),

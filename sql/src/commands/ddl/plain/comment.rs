@@ -9,8 +9,8 @@ use super::{TableEditor, check_editable, index};
 use crate::commands::ddl::alter::alter_table;
 use crate::commands::ddl::{alter_database, undefined_column};
 use crate::commands::objects;
-use crate::statement::StatementContext;
 use crate::statement::resolve::{self, TableOrView};
+use crate::statement::{StatementContext, notice_skipped, warn_skipped};
 use sql_context::access::Need;
 use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
 
@@ -18,7 +18,7 @@ use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
 pub(crate) async fn run(context: &mut StatementContext, target: CommentTarget, text: Option<String>) -> Result<String> {
     // PostgreSQL and earlier releases accept any length, so a long comment must not stop a migration.
     if let Some(Err(error)) = text.as_deref().map(model::schema::check_comment) {
-        context.warn("01000", &format!("{}, skipping", error.fields().message));
+        warn_skipped(context, &error.fields().message);
         return Ok("COMMENT".to_owned());
     }
     match target {
@@ -54,7 +54,7 @@ pub(crate) async fn run(context: &mut StatementContext, target: CommentTarget, t
 }
 
 fn skip_comment(context: &mut StatementContext) {
-    context.notice("00000", "a comment on this object cannot be stored, skipping".to_owned());
+    notice_skipped(context, "00000", "a comment on this object cannot be stored");
 }
 
 async fn comment_on_column(

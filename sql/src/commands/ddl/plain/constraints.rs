@@ -11,7 +11,7 @@ use syntax::statement::{HYPERTABLE_CONSTRAINT, decode_hypertable};
 use super::TableEditor;
 use super::drop::drop_reference;
 use super::expressions::ExpressionRole;
-use crate::statement::resolve;
+use crate::statement::{notice_skipped, resolve};
 use sql_context::access::Need;
 use syntax::parser::table_expression::referenced_columns;
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, DropOptions, Reference};
@@ -284,9 +284,7 @@ impl TableEditor<'_> {
     /// Runs DROP CONSTRAINT.
     pub(super) async fn drop_constraint(&mut self, name: &str, options: DropOptions) -> Result<()> {
         match self.find_constraint(name) {
-            Err(error) if options.if_exists => {
-                self.context.notice("00000", format!("{}, skipping", error.fields().message))
-            }
+            Err(error) if options.if_exists => notice_skipped(self.context, "00000", &error.fields().message),
             at => {
                 self.remove_property(at?, &format!("constraint {name} on table {}", self.table.name), options.cascade)
                     .await?

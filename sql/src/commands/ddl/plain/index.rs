@@ -15,7 +15,7 @@ use super::naming::find_indexed_table;
 use super::{TableEditor, check_editable};
 use crate::statement::internal_queries::{internal_select, quote_table_name};
 use crate::statement::resolve::TableOrView;
-use crate::statement::{StatementContext, resolve};
+use crate::statement::{StatementContext, notice_skipped, resolve, warn_skipped};
 use sql_context::access::Need;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::parse_expression;
@@ -29,7 +29,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: IndexStatemen
         IndexStatement::Create(create) => match create_index(context, *create).await {
             // No query could use an index on an expression that is not supported, such as full-text search.
             Err(error) if matches!(error.state(), SqlState::UndefinedFunction | SqlState::FeatureNotSupported) => {
-                context.warn("01000", &format!("cannot create the index: {}, skipping", error.fields().message));
+                warn_skipped(context, &format!("cannot create the index: {}", error.fields().message));
             }
             created => created?,
         },
@@ -66,7 +66,7 @@ pub(super) async fn find_table(
 
 /// Reports an unknown index. That is no error, because earlier releases and time series do not store their indexes.
 pub(super) fn skip_missing(context: &mut StatementContext, index: &TableName) {
-    context.notice("00000", format!("index \"{}\" does not exist, skipping", index.name));
+    notice_skipped(context, "00000", &format!("index \"{}\" does not exist", index.name));
 }
 
 async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Result<()> {
@@ -83,7 +83,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
         return Ok(());
     }
     if !unique && check_editable(context, &found.database, found.relation()?).is_err() {
-        context.notice("00000", format!("an index on \"{}\" would have no effect, skipping", table.name));
+        notice_skipped(context, "00000", &format!("an index on \"{}\" would have no effect", table.name));
         return Ok(());
     }
     match method.as_deref() {
@@ -97,7 +97,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
     let may_exist = if_not_exists || !(unique || context.settings.snapshot().postgres_tables());
     let mut editor = TableEditor::open(context, &found.database, found.relation()?).await?;
     if let Some(name) = name.as_ref().filter(|name| may_exist && editor.is_relation_name(name)) {
-        context.notice("42P07", format!("relation \"{name}\" already exists, skipping"));
+        notice_skipped(context, "42P07", &format!("relation \"{name}\" already exists"));
         return Ok(());
     }
     let mut index = Index { unique, method, included: resolve_columns(&editor.table, &included)?, ..Index::default() };
