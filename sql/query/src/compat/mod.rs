@@ -71,7 +71,6 @@ impl VisitorMut for CompatRewriter {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
         empty_catalogs::simplify_if_empty(select);
-        series::move_into_from(select);
         stop_on_error(windows::expand_named_windows(select, None))
     }
 

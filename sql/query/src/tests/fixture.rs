@@ -310,7 +310,6 @@ pub(crate) async fn run(
     let mut state = SessionStateBuilder::new_with_default_features().with_config(config).build();
     sql_functions::pg::register(&mut state as &mut dyn FunctionRegistry).map_err(|error| error.to_string())?;
     let session = SessionContext::new_with_state(state);
-    session.register_udtf(sql_functions::pg::TIMESTAMP_SERIES, Arc::new(sql_functions::pg::TimestampSeriesFunction));
     session.register_catalog("power", Arc::new(catalog));
     let statement = DfStatement::Statement(Box::new(Statement::Query(query)));
     let plan = session.state().statement_to_plan(statement).await.map_err(|error| format!("plan: {error}"))?;

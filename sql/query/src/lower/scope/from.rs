@@ -339,11 +339,10 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
     }
-    let time = function == sql_functions::pg::TIMESTAMP_SERIES;
     let column = |def: &TableAliasColumnDef| ScopeColumn {
         name: fold_ident(&def.name),
         role: ColumnRole::Data,
-        is_time: time,
+        is_time: false,
         is_nchar: false,
         in_star: true,
         sort_key: None,
@@ -351,7 +350,6 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
     };
     FromItem {
         qualifier: fold_ident(&alias.name),
-
         columns: alias.columns.iter().map(column).collect(),
         relation: None,
         oid: None,

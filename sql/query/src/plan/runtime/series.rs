@@ -1,4 +1,4 @@
-//! Streams `generate_series` if its arguments are constant expressions or bound parameters.
+//! Streams `generate_series` if its arguments are literals, constant expressions or bound parameters.
 //!
 //! Such a call is planned as an unnested list, which the optimizer would compute whole and then copy with the plan.
 
@@ -20,21 +20,29 @@ pub(crate) fn stream_constant_series(plan: LogicalPlan, state: &QueryState) -> R
         return Ok(plan);
     }
     plan.rewrite_nodes_up(|node| {
-        let Some((function, args)) = to_table_function(&node, state) else { return Ok(Transformed::no(node)) };
+        let Some((function, args, condition)) = to_table_function(&node, state) else {
+            return Ok(Transformed::no(node));
+        };
         let table = state.shared().table_functions()[function]
             .create_table_provider_with_args(TableFunctionArgs::new(&args, state))?;
         let scan = LogicalPlanBuilder::scan(function, provider_as_source(table), None)?;
+        let scan = condition.into_iter().try_fold(scan, LogicalPlanBuilder::filter)?;
         let (value, output) = (Expr::from(scan.schema().qualified_field(0)), node.schema().field(0));
         scan.project([cast(value, output.data_type().clone()).alias(output.name())])?.build().map(Transformed::yes)
     })
     .data()
 }
 
-/// Returns the name and the arguments of the table function that yields the same rows as `node`.
-fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static str, Vec<Expr>)> {
+/// Returns the name and the arguments of the table function that yields the same rows as `node`, and the
+/// condition of `SELECT generate_series(…) WHERE …`.
+fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static str, Vec<Expr>, Option<Expr>)> {
     let LogicalPlan::Unnest(unnest) = node else { return None };
     let LogicalPlan::Projection(list) = unnest.input.as_ref() else { return None };
-    let ([output], LogicalPlan::EmptyRelation(input)) = (&list.expr[..], list.input.as_ref()) else { return None };
+    let (input, condition) = match list.input.as_ref() {
+        LogicalPlan::Filter(filter) if !filter.predicate.is_volatile() => (&filter.input, Some(&filter.predicate)),
+        _ => (&list.input, None),
+    };
+    let ([output], LogicalPlan::EmptyRelation(input)) = (&list.expr[..], input.as_ref()) else { return None };
     let Expr::ScalarFunction(call) = output.clone().unalias_nested().data else { return None };
     if call.name() != "pg_series" || !input.produce_one_row {
         return None;
@@ -45,11 +53,11 @@ fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static
         DataType::Int32 | DataType::Int64 => {
             let numbers =
                 values.iter().map(|value| value.cast_to(&DataType::Int64).ok().map(lit)).collect::<Option<Vec<_>>>()?;
-            (numbers.get(2) != Some(&lit(0_i64))).then_some(("generate_series", numbers))
+            (numbers.get(2) != Some(&lit(0_i64))).then_some(("generate_series", numbers, condition.cloned()))
         }
         DataType::Timestamp(TimeUnit::Microsecond, zone) => {
             let kind = ScalarValue::from(if zone.is_some() { "timestamptz" } else { "timestamp" });
-            Some((TIMESTAMP_SERIES, [kind].into_iter().chain(values).map(lit).collect()))
+            Some((TIMESTAMP_SERIES, [kind].into_iter().chain(values).map(lit).collect(), condition.cloned()))
         }
         _ => None,
     }
