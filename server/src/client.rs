@@ -2,6 +2,7 @@
 //!
 //! The hosts of a connection string are tried in turn, each with its own timeout. Start reading at [`log_in`].
 
+pub(crate) mod channel;
 mod config;
 mod handshake;
 pub(crate) mod message;

@@ -1,27 +1,24 @@
 //! A session's connection to a server: TLS, the login, and the restoration of the session's state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures::FutureExt;
 use model::quote::quote_with_backticks;
 use model::{Error, SqlState, error};
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::frontend;
 use syntax::pgtype::PgType;
-use tokio::io::{ReadHalf, WriteHalf};
-use tokio::time::Instant;
 
 use super::action::PreparedStatement;
 use super::host::Host;
 use super::login::Login;
 use super::state::SessionState;
-use crate::client::message::{Message, MessageReader, REPLY_BYTES_MAX, reply, request};
-use crate::client::stream::{Stream, open_stream, send_cancel_request};
+use crate::client::channel::MessageChannel;
+use crate::client::message::{Message, reply, request};
+use crate::client::stream::{open_stream, send_cancel_request};
 use crate::client::{ClientError, connection_error};
-use crate::wire::charset::Charset;
-use crate::wire::output::Output;
 
 /// The maximum time for the proxy's login to a server. The attempt ends sooner if a liveness probe of that server times
 /// out.
@@ -35,16 +32,8 @@ const SASL_FINAL: i32 = 12;
 
 /// The proxy's connection to a server, on behalf of one client session.
 pub(super) struct ServerConnection {
-    reader: MessageReader<ReadHalf<Box<dyn Stream>>>,
-    output: Output<WriteHalf<Box<dyn Stream>>>,
-    /// Whether data for the server still has to be flushed. An empty output buffer does not show that, because the TLS
-    /// layer may hold unsent bytes.
-    unflushed: bool,
-    /// The time at which data last arrived from the server. Recent data shows that it is alive even if probes fail.
-    last_received: Instant,
-    backend: BackendKey,
-    /// The settings that the server has reported in ParameterStatus messages, by name.
-    pub(super) parameters: BTreeMap<String, String>,
+    pub(super) channel: MessageChannel,
+    host: Arc<Host>,
     /// The session's prepared statements that could not be recreated on this server after a failover, each with its
     /// error.
     pub(super) unrestored: Vec<(String, Error)>,
@@ -95,18 +84,10 @@ impl ServerConnection {
     }
 
     async fn log_in(host: &Arc<Host>, login: &Login) -> Result<Self, ClientError> {
-        let (reader, writer) = tokio::io::split(open_stream(&host.address, &host.tls).await?.0);
-        let mut server = Self {
-            reader: MessageReader::new(reader, BytesMut::new(), REPLY_BYTES_MAX),
-            output: Output::new(writer),
-            unflushed: false,
-            last_received: Instant::now(),
-            backend: BackendKey { host: Arc::clone(host), pid: 0, secret: 0 },
-            parameters: BTreeMap::new(),
-            unrestored: Vec::new(),
-        };
+        let channel = MessageChannel::new(open_stream(&host.address, &host.tls).await?.0, BytesMut::new());
+        let mut server = Self { channel, host: Arc::clone(host), unrestored: Vec::new() };
         let parameters = login.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        frontend::startup_message(parameters, server.buffer()).map_err(connection_error)?;
+        frontend::startup_message(parameters, server.channel.buffer()).map_err(connection_error)?;
         server.authenticate(login).await?;
         server.until_ready().await?.map_or(Ok(server), |error| Err(ClientError::Rejected(error)))
     }
@@ -123,10 +104,10 @@ impl ServerConnection {
             SASL => {
                 let password = login.server_password(&address).map_err(ClientError::Rejected)?;
                 let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
-                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), self.buffer())
+                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), self.channel.buffer())
                     .map_err(connection_error)?;
                 scram.update(&self.expect_authentication(SASL_CONTINUE).await?).map_err(connection_error)?;
-                frontend::sasl_response(scram.message(), self.buffer()).map_err(connection_error)?;
+                frontend::sasl_response(scram.message(), self.channel.buffer()).map_err(connection_error)?;
                 scram.finish(&self.expect_authentication(SASL_FINAL).await?).map_err(connection_error)?;
                 self.expect_authentication(AUTHENTICATION_OK).await.map(drop)
             }
@@ -152,8 +133,8 @@ impl ServerConnection {
     /// Fails if the server is fenced or has lost contact with its cluster. Such a server may still open a read-only
     /// session, and reveals the problem only in a warning (57P03) at the first statement. An empty query triggers it.
     async fn check_leader(&mut self) -> Result<(), ClientError> {
-        if self.is_on("default_transaction_read_only") {
-            frontend::query("", self.buffer()).map_err(connection_error)?;
+        if self.channel.is_on("default_transaction_read_only") {
+            frontend::query("", self.channel.buffer()).map_err(connection_error)?;
             self.until_ready().await?;
         }
         Ok(())
@@ -165,7 +146,7 @@ impl ServerConnection {
         }
         let (statements, encoding) = state.restoring_statements();
         for statement in ["SET client_encoding = 'UTF8'"].into_iter().chain(statements.iter().map(String::as_str)) {
-            frontend::query(statement, self.buffer()).map_err(connection_error)?;
+            frontend::query(statement, self.channel.buffer()).map_err(connection_error)?;
         }
         for _ in 0..=statements.len() {
             if let Some(error) = self.until_ready().await? {
@@ -184,7 +165,7 @@ impl ServerConnection {
         // Fall back to PREPARE, which does not resolve tables. If a table is missing here, the client gets the error
         // when it runs the statement.
         for (name, statement, error) in refused {
-            frontend::query(&prepare_statement(name, statement), self.buffer()).map_err(connection_error)?;
+            frontend::query(&prepare_statement(name, statement), self.channel.buffer()).map_err(connection_error)?;
             if self.until_ready().await?.is_some() {
                 self.unrestored.push((name.clone(), error));
             }
@@ -207,18 +188,18 @@ impl ServerConnection {
             // Drivers rarely reuse the unnamed statement, so a failure is left for the server to report if they do.
             self.until_ready().await?;
         }
-        frontend::parse(NAME, encoding, [], self.buffer()).map_err(connection_error)?;
-        self.send(&Message::new(request::BIND, format!("\0{NAME}\0\0\0\0\0\0\0").as_bytes()));
-        frontend::execute("", 0, self.buffer()).map_err(connection_error)?;
-        frontend::close(request::STATEMENT, NAME, self.buffer()).map_err(connection_error)?;
-        frontend::sync(self.buffer());
+        frontend::parse(NAME, encoding, [], self.channel.buffer()).map_err(connection_error)?;
+        self.channel.send(&Message::new(request::BIND, format!("\0{NAME}\0\0\0\0\0\0\0").as_bytes()));
+        frontend::execute("", 0, self.channel.buffer()).map_err(connection_error)?;
+        frontend::close(request::STATEMENT, NAME, self.channel.buffer()).map_err(connection_error)?;
+        frontend::sync(self.channel.buffer());
         self.until_ready().await?.map_or(Ok(()), |error| Err(ClientError::Rejected(error)))
     }
 
     fn send_parse(&mut self, name: &str, statement: &PreparedStatement) -> Result<(), ClientError> {
-        frontend::parse(name, &statement.text, statement.types.iter().copied(), self.buffer())
+        frontend::parse(name, &statement.text, statement.types.iter().copied(), self.channel.buffer())
             .map_err(connection_error)?;
-        frontend::sync(self.buffer());
+        frontend::sync(self.channel.buffer());
         Ok(())
     }
 
@@ -239,10 +220,6 @@ impl ServerConnection {
                     return Err(ClientError::Rejected(message.error()));
                 }
                 reply::ERROR => error = Some(message.error()),
-                reply::BACKEND_KEY => {
-                    let mut fields = message.fields(Charset::Utf8);
-                    (self.backend.pid, self.backend.secret) = fields.int32().zip(fields.int32()).unwrap_or_default();
-                }
                 _ => {}
             }
         }
@@ -250,36 +227,11 @@ impl ServerConnection {
 
     async fn receive(&mut self) -> Result<Message, ClientError> {
         loop {
-            match self.next().map_err(connection_error)? {
+            match self.channel.next().map_err(connection_error)? {
                 Some(message) => return Ok(message),
                 None => self.exchange(true).await.map_err(connection_error)?,
             }
         }
-    }
-
-    /// Takes the next reply, if it is complete.
-    pub(super) fn next(&mut self) -> model::Result<Option<Message>> {
-        let message = self.reader.next()?;
-        if let Some(status) = message.as_ref().filter(|message| message.kind() == reply::PARAMETER_STATUS) {
-            let charset = Charset::from_name(self.parameters.get("client_encoding").map_or("", String::as_str));
-            self.parameters.extend(status.parameter(charset));
-        }
-        Ok(message)
-    }
-
-    /// Queues a message for [`ServerConnection::exchange`].
-    pub(super) fn send(&mut self, message: &Message) {
-        self.buffer().extend_from_slice(message.bytes());
-    }
-
-    fn buffer(&mut self) -> &mut BytesMut {
-        self.unflushed = true;
-        self.output.buffer()
-    }
-
-    /// Returns the number of bytes that are waiting to be sent to the server.
-    pub(super) fn unsent_bytes(&mut self) -> usize {
-        self.output.buffer().len()
     }
 
     /// Waits until the queued messages are sent or, if `read`, more bytes have arrived. It is cancel-safe.
@@ -288,43 +240,24 @@ impl ServerConnection {
     ///
     /// The reason why the connection is lost.
     pub(super) async fn exchange(&mut self, read: bool) -> Result<(), String> {
-        let host = &self.backend.host;
-        tokio::select! {
-            biased;
-            sent = self.output.flush(), if self.unflushed => {
-                // After a failed write the server's last replies can still be read, and the read after them fails too.
-                if sent.is_err() {
-                    self.output.buffer().clear();
-                }
-                self.unflushed = false;
-                Ok(())
-            }
-            filled = self.reader.fill(), if read => {
-                self.last_received = Instant::now();
-                filled.map_err(|fault| fault.to_string())
-            }
-            () = host.until_dead(self.last_received), if read => Err(host.timeout_message()),
-            else => std::future::pending().await,
-        }
+        let (host, last_received) = (&self.host, self.channel.last_received);
+        self.channel.exchange(read, host.until_dead(last_received).map(|()| host.timeout_message())).await
     }
 
     /// Returns the host that this connection leads to.
     pub(super) fn host(&self) -> &Host {
-        &self.backend.host
+        &self.host
     }
 
     /// Returns the identity of the session on the server, for cancel requests.
-    pub(super) fn backend(&self) -> &BackendKey {
-        &self.backend
+    pub(super) fn backend(&self) -> BackendKey {
+        let (pid, secret) = self.channel.cancel_key;
+        BackendKey { host: Arc::clone(&self.host), pid, secret }
     }
 
     /// Returns whether the server reports that its cluster is a standby.
     pub(super) fn is_standby(&self) -> bool {
-        self.is_on("in_hot_standby")
-    }
-
-    fn is_on(&self, parameter: &str) -> bool {
-        self.parameters.get(parameter).is_some_and(|value| value == "on")
+        self.channel.is_on("in_hot_standby")
     }
 }
 

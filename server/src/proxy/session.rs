@@ -112,7 +112,7 @@ impl Session {
         server: ServerConnection,
     ) -> Self {
         let mut session = Self {
-            cancel: proxy.cancels.register(server.backend()),
+            cancel: proxy.cancels.register(&server.backend()),
             proxy,
             login,
             input,
@@ -170,7 +170,7 @@ impl Session {
         let unsent = self.output.buffer().len();
         let read_server = unsent < UNSENT_BYTES_MAX;
         let read_client = read_server
-            && self.server.as_mut().is_none_or(|server| server.unsent_bytes() < UNSENT_BYTES_MAX)
+            && self.server.as_mut().is_none_or(|server| server.channel.unsent_bytes() < UNSENT_BYTES_MAX)
             && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
         let is_idle = unsent == 0 && !self.batch.started && !self.state.in_block();
         let (server, mut stopping) = (&mut self.server, self.proxy.stopping.subscribe());
@@ -245,7 +245,7 @@ impl Session {
 
     fn send(&mut self, message: &Message) {
         if let Some(server) = &mut self.server {
-            server.send(message);
+            server.channel.send(message);
             if !self.held.replies.is_empty() {
                 self.held.request_bytes += message.bytes().len();
             }
@@ -293,7 +293,7 @@ impl Session {
     /// Makes `server` the session's server, and notifies the client of changed parameters and lost session state.
     fn attach_server(&mut self, mut server: ServerConnection) {
         tracing::debug!(user = self.login.user, server = %server.host().address, "connected");
-        for (name, value) in &server.parameters {
+        for (name, value) in &server.channel.parameters {
             if self.parameters.get(name) != Some(value) {
                 self.record_parameter(name.clone(), value.clone());
                 self.output.put_parameters(vec![(name.clone(), value.clone())]);
@@ -306,7 +306,7 @@ impl Session {
         }
         let warning = |message| Notice { severity: "WARNING", code: "01000", message };
         self.output.put_notices(losses.into_iter().map(warning).collect());
-        self.cancel.move_to(server.backend());
+        self.cancel.move_to(&server.backend());
         (self.server, self.maybe_partitioned) = (Some(server), false);
     }
 
@@ -357,7 +357,7 @@ impl Session {
 
     async fn handle_replies(&mut self) -> Result<(), SessionEnd> {
         while let Some(server) = &mut self.server {
-            let Some(message) = server.next()? else { break };
+            let Some(message) = server.channel.next()? else { break };
             if message.is_fatal() {
                 return self.handle_fatal(&message).await;
             }
@@ -446,7 +446,8 @@ impl Session {
     /// [`Session::answer_without_server`] tells the client of the lost transaction instead.
     fn handle_server_loss(&mut self, reason: &str) {
         let Some(server) = self.server.take() else { return };
-        tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection to its server");
+        tracing::info!(user = self.login.user, server = %server.host().address, reason, "a session lost the connection \
+            to its server");
         self.failure = format!("The connection to {} failed: {reason}.", server.host().address);
         (self.held, self.loss_reported) = (HeldReplies::default(), false);
         if self.batch.is_retryable() && self.retries < RETRIES_MAX {

@@ -62,7 +62,7 @@ impl Execution<'_> {
     fn check_connection(&mut self) -> model::Result<()> {
         loop {
             while let Some(message) = self.connection.next_message()? {
-                print_notice(&message, self.connection.charset(), &Location::default());
+                print_notice(&message, self.connection.channel.charset(), &Location::default());
             }
             let Some(exchanged) = self.connection.exchange().now_or_never() else { return Ok(()) };
             exchanged?;
@@ -80,7 +80,7 @@ impl Execution<'_> {
             self.printer.flush()?;
             // Lets the runtime deliver a signal even if rows arrive without a pause.
             tokio::task::yield_now().await;
-            let wants_data = progress.is_copying && self.connection.is_flushed;
+            let wants_data = progress.is_copying && self.connection.channel.is_flushed;
             tokio::select! {
                 biased;
                 () = self.interrupts.receive() => self.interrupt(progress)?,
@@ -95,7 +95,7 @@ impl Execution<'_> {
     }
 
     fn handle_reply(&mut self, message: &Message, progress: &mut Progress) -> std::io::Result<()> {
-        let charset = self.connection.charset();
+        let charset = self.connection.channel.charset();
         match message.kind() {
             reply::ERROR => {
                 progress.is_copying = false;
@@ -117,20 +117,20 @@ impl Execution<'_> {
     }
 
     async fn send_copy_data(&mut self, chunk: &CopyChunk, progress: &mut Progress) -> model::Result<()> {
-        self.connection.send(request::COPY_DATA, &chunk.data);
+        self.connection.channel.send(&Message::new(request::COPY_DATA, &chunk.data));
         if chunk.is_last {
             // Ctrl-C also ends the program that feeds the pipe, and its partial data must not be committed.
             if self.interrupts.take_pending().await {
                 return self.interrupt(progress);
             }
-            self.connection.send(request::COPY_DONE, &[]);
+            self.connection.channel.send(&Message::new(request::COPY_DONE, &[]));
             progress.is_copying = false;
         }
         Ok(())
     }
 
     fn abort_copy(&mut self, cause: Option<Failure>, progress: &mut Progress) {
-        self.connection.send(request::COPY_FAIL, b"canceled by the client\0");
+        self.connection.channel.send(&Message::new(request::COPY_FAIL, b"canceled by the client\0"));
         (progress.is_copying, progress.failure) = (false, cause);
     }
 

@@ -114,7 +114,7 @@ impl ShellSession {
             let line = tokio::select! {
                 biased;
                 () = self.interrupts.receive() => return Err(Failure::Interrupted),
-                line = input.read_line(&prompt, self.connection.charset()) => line?,
+                line = input.read_line(&prompt, self.connection.channel.charset()) => line?,
             };
             let Some((line, number)) = line else { break };
             // A terminal without line editing reports Ctrl-C as a signal, which applies to the earlier lines.
@@ -229,7 +229,7 @@ impl ShellSession {
     /// Follows the session's lexical rules. The server does not report `double_quotes`, so it is queried for the few
     /// lines on which it matters.
     async fn refresh_parser_options(&mut self) -> model::Result<()> {
-        self.parser_options.backslash_escapes = !self.connection.is_on("standard_conforming_strings");
+        self.parser_options.backslash_escapes = !self.connection.channel.is_on("standard_conforming_strings");
         let can_query = self.connection.status != TransactionStatus::Failed;
         if can_query && self.parser_options.backslash_escapes && self.splitter.depends_on_double_quotes() {
             self.parser_options.double_quotes_are_strings = self.query_value("SHOW double_quotes").await? == "string";
@@ -238,7 +238,7 @@ impl ShellSession {
     }
 
     async fn query_value(&mut self, query: &str) -> model::Result<String> {
-        let (replies, charset) = (self.connection.query(query).await?, self.connection.charset());
+        let (replies, charset) = (self.connection.query(query).await?, self.connection.channel.charset());
         replies.iter().for_each(|message| print_notice(message, charset, &Location::default()));
         let row = replies.iter().find(|message| message.kind() == reply::DATA_ROW);
         Ok(row.and_then(|row| row.fields(charset).values()?.pop()?).unwrap_or_default())
