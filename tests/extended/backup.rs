@@ -2,10 +2,8 @@
 //! another cluster, to a point in time, or on a standby. Corruption in the object store is reported, and the rest can
 //! still be restored.
 
-use std::process::Command;
-
 use tests::fixtures::sample::{create_filled_database, dump_database, insert_rows};
-use tests::fixtures::site::{Site, assert_cli, corrupt_largest_file};
+use tests::fixtures::site::{Site, assert_cli, copy_directory, corrupt_largest_file};
 use tests::fixtures::statements::{now, query_lines, run, wait_for_row};
 use tests::{column, root, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
@@ -165,7 +163,8 @@ async fn standby_follows_rejects_writes_and_can_be_promoted() {
     wait_for(&client, TRANSACTION_COUNT, 0).await;
     assert_cli(&second, "backup restore --follow", 0, "database \"d\" as of");
     let standby = second.connect("d").await;
-    let flags = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), current_setting('default_transaction_read_only')";
+    let flags = "SELECT pg_is_in_recovery(), current_setting('in_hot_standby'), \
+        current_setting('default_transaction_read_only')";
     assert_eq!(query_lines(&standby, flags).await, ["t|on|on"]);
     for sql in
         ["INSERT INTO normal VALUES (now, 1)", "SET transaction_read_only = off; DROP TABLE normal", "SPLIT VGROUP 3"]
@@ -243,9 +242,7 @@ async fn cloned_cluster_is_fenced_from_archive() {
     let mut server = site.start("one", &[]).await;
     site.enable_archive(&create_filled_database(&server).await).await;
     server.stop().await;
-    assert!(
-        Command::new("cp").arg("-a").args([site.path("one"), site.path("copy")]).status().expect("it runs").success()
-    );
+    copy_directory(&site.path("one"), &site.path("copy"));
     let server = site.start("one", &[]).await;
     let client = server.connect("d").await;
     run(&client, "DELETE FROM m1").await;

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use tests::fixtures::statements::run;
-use tests::{Options, Server, column, sqlstate};
+use tests::{Server, cells, column, sqlstate, start_connected};
 use tokio_postgres::Client;
 
 async fn start_server() -> (Server, Client) {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (server, client) = start_connected().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, v text, n int); INSERT INTO t VALUES (1, 'a', 2), (7, 'b', 3)")
         .await;
     (server, client)
@@ -82,11 +81,7 @@ async fn long_or_deep_statements_run_or_report_limit() {
         let sql = shape(runs);
         let shown: String = sql.chars().take(60).collect();
         let rows = client.simple_query(&sql).await.unwrap_or_else(|error| panic!("{shown}: {error:?}"));
-        let first = rows.iter().find_map(|message| match message {
-            tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-            _ => None,
-        });
-        assert_eq!(first.as_deref(), Some(answer), "{shown}");
+        assert_eq!(cells(&rows).find_map(|row| row[0]), Some(answer), "{shown}");
         assert!(sqlstate(&client, &shape(refused)).await.starts_with("54"), "{shown}");
     }
 }

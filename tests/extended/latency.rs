@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tests::fixtures::cluster::Cluster;
 use tests::raw::{RawClient, query};
-use tests::{Options, Server, column, sqlstate, wait_for, wait_for_statement};
+use tests::{Options, Server, column, sqlstate, start_connected, wait_for, wait_for_statement};
 use tokio_postgres::{Client, NoTls};
 
 /// A join that no index can help and that returns its only row at the end, so it does not yield for a long time.
@@ -35,8 +35,7 @@ async fn measure_latency(client: &Client) -> Duration {
 
 #[tokio::test]
 async fn cpu_bound_joins_are_cancellable_and_starve_no_client() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let bystander = server.connect("postgres").await;
+    let (server, bystander) = start_connected().await;
     let mut joins = Vec::new();
     for _ in 0..16 {
         let client = server.connect("postgres").await;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
 use tests::fixtures::http::metric;
-use tests::{MemorySampler, Options, Server, column, wait_until};
+use tests::{MemorySampler, Options, Server, cells, column, wait_until};
 use tokio_postgres::Client;
 
 /// The server's `memory` setting.
@@ -62,11 +62,7 @@ pub(crate) async fn copy_in(
 async fn check_query(client: &Client, sql: &str, answer: &str, may_fail: bool) -> &'static str {
     match client.simple_query(sql).await {
         Ok(messages) => {
-            let row = messages.iter().find_map(|message| match message {
-                tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-                _ => None,
-            });
-            assert_eq!(row.as_deref(), Some(answer), "{sql}");
+            assert_eq!(cells(&messages).find_map(|row| row[0]), Some(answer), "{sql}");
             "answered"
         }
         Err(error) => {
@@ -106,10 +102,7 @@ async fn check_sort(client: &Client) -> &'static str {
     order.sort_unstable_by_key(|n| format!("{:016x}", splitmix64(*n)));
     match client.simple_query("SELECT v FROM s ORDER BY pad").await {
         Ok(rows) => {
-            let values = rows.iter().filter_map(|message| match message {
-                tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).and_then(|v| v.parse::<u64>().ok()),
-                _ => None,
-            });
+            let values = cells(&rows).filter_map(|row| row[0]?.parse::<u64>().ok());
             assert!(values.eq(order), "rows come sorted");
             "answered"
         }

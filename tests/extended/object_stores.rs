@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use tests::fixtures::site::{Site, assert_cli};
+use tests::fixtures::site::{Site, assert_cli, copy_directory};
 use tests::fixtures::statements::{now, query_lines, run, wait_for_row};
 use tests::{Options, Server, column, free_port, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
@@ -132,9 +131,7 @@ async fn latest_backup_is_chosen_after_data_directory_rollback() {
     let site = Site::new();
     let (mut server, _) = start_with_rows(&site, &[], ARCHIVE_OPTIONS).await;
     server.stop().await;
-    assert!(
-        Command::new("cp").arg("-a").args([site.path("one"), site.path("copy")]).status().expect("it runs").success()
-    );
+    copy_directory(&site.path("one"), &site.path("copy"));
     let (server, client) = start_server(&site, &[]).await;
     for round in 1..4 {
         write_rows(&client, round * 100, round * 100).await;

@@ -1,12 +1,12 @@
 //! Compares parameter handling with PostgreSQL 15: the types inferred for undeclared parameters, and the values stored
 //! when the declared type differs from the column's.
 
-use tests::column;
 use tests::postgres::Postgres;
 use tests::raw::{RawClient, bind, execute, parse, sync};
 use tests::{Options, Server};
+use tests::{cells, column};
+use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// Statements, each with a value for `$1`. The session's time zone is Asia/Kolkata.
 const STATEMENTS: [(&str, &str); 22] = [
@@ -51,10 +51,7 @@ async fn describe_and_run(client: &Client, (sql, value): (&str, &str)) -> String
         Ok(messages) => messages,
         Err(error) => return format!("{types} {error:?}"),
     };
-    let rows = messages.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("NULL").to_owned()),
-        _ => None,
-    });
+    let rows = cells(&messages).map(|row| row[0].unwrap_or("NULL"));
     format!("{types} {:?}", rows.collect::<Vec<_>>())
 }
 

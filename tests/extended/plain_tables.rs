@@ -7,17 +7,10 @@ use futures::SinkExt;
 use futures::future::join_all;
 use tests::fixtures::statements::run;
 use tests::raw::RawClient;
-use tests::{Options, Server, column};
-use tokio_postgres::Client;
+use tests::{Options, Server, column, start_connected};
 
 /// The number of concurrent sessions.
 const WRITERS: usize = 6;
-
-async fn start_server() -> (Server, Client) {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
-    (server, client)
-}
 
 /// Runs the statements of all sessions concurrently. Returns each statement's row count or SQLSTATE.
 async fn run_concurrently(server: &Server, sessions: Vec<Vec<String>>) -> Vec<Result<u64, String>> {
@@ -48,7 +41,7 @@ fn affected_rows(message: &tokio_postgres::SimpleQueryMessage) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_increments_are_not_lost() {
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE c (id INT PRIMARY KEY, n INT)").await.expect("made");
     client.batch_execute("INSERT INTO c SELECT g, 0 FROM generate_series(1, 4) g").await.expect("filled");
     let session = |of: usize| {
@@ -70,7 +63,7 @@ async fn concurrent_increments_are_not_lost() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_inserts_do_not_duplicate_key() {
     const KEYS: usize = 30;
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE k (id INT PRIMARY KEY, by INT)").await.expect("made");
     let session = |of: usize| {
         let sql = |n: usize| match (of + n) % 3 {
@@ -91,7 +84,7 @@ async fn concurrent_inserts_do_not_duplicate_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_updates_do_not_resurrect_deleted_rows() {
     const ROWS: usize = 30;
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE d (id INT PRIMARY KEY, v INT, w TEXT NOT NULL)").await.expect("made");
     for round in 0..2 {
         run(&client, &format!("INSERT INTO d SELECT g, 0, 'x' FROM generate_series(1, {ROWS}) g")).await;
@@ -113,7 +106,7 @@ async fn concurrent_updates_do_not_resurrect_deleted_rows() {
 async fn retried_delete_recomputes_subqueries() {
     const DELETE_IF_EVEN: &str = "DELETE FROM c WHERE 0 = \
         (WITH m AS (SELECT max(v) v, random() r FROM c) SELECT a.v % 2 FROM m a JOIN m b ON a.r = b.r)";
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE c (id INT PRIMARY KEY, v INT)").await.expect("made");
     let other = server.connect("postgres").await;
     for round in 0..40 {
@@ -141,7 +134,7 @@ async fn retried_delete_recomputes_subqueries() {
 /// COPY fills omitted columns with their defaults, as INSERT does.
 #[tokio::test]
 async fn copy_fills_column_defaults() {
-    let (_server, client) = start_server().await;
+    let (_server, client) = start_connected().await;
     let table = "CREATE TABLE t (id SERIAL PRIMARY KEY, a TEXT, b INT DEFAULT 7, c DOUBLE DEFAULT random(), d INT)";
     client.batch_execute(table).await.expect("made");
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY t (a, d) FROM STDIN").await.expect("COPY");
@@ -166,7 +159,7 @@ async fn bulk_primary_key_check_uses_little_memory() {
 
 #[tokio::test]
 async fn microseconds_are_kept_without_a_warning() {
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     let answers =
         RawClient::connect(server.port, "postgres").query("CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP)");
     assert!(!answers.iter().any(|answer| answer.starts_with("warning")), "{answers:?}");
@@ -176,7 +169,7 @@ async fn microseconds_are_kept_without_a_warning() {
 
 #[tokio::test]
 async fn time_series_sends_notices_about_replaced_rows() {
-    let (server, _client) = start_server().await;
+    let (server, _client) = start_connected().await;
     let mut raw = RawClient::connect(server.port, "postgres");
     let mut told = |statement: &str| {
         let answers = raw.query(statement).into_iter();
@@ -202,7 +195,7 @@ async fn time_series_sends_notices_about_replaced_rows() {
 async fn copy_errors_explain_malformed_files() {
     use tests::raw::{message, query};
 
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     let tables = "CREATE TABLE p (a INT, b TEXT); CREATE STABLE s (ts TIMESTAMP, v INT) TAGS (g INT)";
     client.batch_execute(tables).await.expect("made");
     for (table, data, expected) in [
@@ -227,7 +220,7 @@ async fn copy_errors_explain_malformed_files() {
 
 #[tokio::test]
 async fn truncate_in_transaction_does_not_claim_to_be_final() {
-    let (server, client) = start_server().await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE t (a int); INSERT INTO t VALUES (1)").await.expect("the table is filled");
     let responses = RawClient::connect(server.port, "postgres").query("BEGIN; TRUNCATE t; ROLLBACK");
     assert!(!responses.iter().any(|response| response.starts_with("notice")), "{responses:?}");
@@ -236,7 +229,7 @@ async fn truncate_in_transaction_does_not_claim_to_be_final() {
 
 #[tokio::test]
 async fn composite_key_without_a_timestamp_warns_that_it_is_a_primary_key() {
-    let (server, _client) = start_server().await;
+    let (server, _client) = start_connected().await;
     let answers = RawClient::connect(server.port, "postgres").query("CREATE TABLE k (n INT, id INT COMPOSITE KEY)");
     assert!(answers.iter().any(|answer| answer.contains("the key is that column alone")), "{answers:?}");
 }

@@ -2,7 +2,7 @@
 //! between two runs, a statement must return the same as in a session that plans every statement from scratch.
 
 use tests::raw::{RawClient, bind, describe, execute, parse, sync};
-use tests::{Options, Server, column, wait_until};
+use tests::{Options, Server, column, start_connected, wait_until};
 
 /// The settings that make every query go through the full planner.
 const FULL_PLANNING: &str = "SET plan_cache = off; SET direct_plans = off";
@@ -11,10 +11,13 @@ const FULL_PLANNING: &str = "SET plan_cache = off; SET direct_plans = off";
 /// `{k}` a number.
 const QUERIES: [&str; 41] = [
     "SELECT _wstart, max(i), min(f) FROM m WHERE tbname = '{n}' AND ts >= '{a}' AND ts < '{z}' INTERVAL(1m) ORDER BY 1",
-    "SELECT date_trunc('minute', ts) t, max(i) FROM m WHERE site = '{s}' AND ts >= '{a}' AND ts < '{z}' GROUP BY t ORDER BY t",
-    "SELECT floor(extract(epoch FROM ts) / 60), time_bucket('1 hour', ts), count(*) FROM m WHERE ts BETWEEN '{a}' AND '{z}' GROUP BY 1, 2 ORDER BY 1",
+    "SELECT date_trunc('minute', ts) t, max(i) FROM m WHERE site = '{s}' AND ts >= '{a}' AND ts < '{z}' GROUP BY t \
+     ORDER BY t",
+    "SELECT floor(extract(epoch FROM ts) / 60), time_bucket('1 hour', ts), count(*) FROM m \
+     WHERE ts BETWEEN '{a}' AND '{z}' GROUP BY 1, 2 ORDER BY 1",
     "SELECT date_trunc('day', ts) t, count(*) FROM m WHERE ts BETWEEN '{a}' AND '{z}' GROUP BY 1 ORDER BY 1",
-    "SELECT tbname, count(*), sum(i), avg(f) FROM m WHERE tbname IN ('{n}', 'm2') AND ts > '{a}' GROUP BY tbname ORDER BY 1",
+    "SELECT tbname, count(*), sum(i), avg(f) FROM m WHERE tbname IN ('{n}', 'm2') AND ts > '{a}' GROUP BY tbname \
+     ORDER BY 1",
     "SELECT * FROM m WHERE ts >= '{a}' AND '{z}' > ts ORDER BY ts, tbname",
     "SELECT ts, i, t FROM m WHERE t = '{s}' AND ts < '{z}' ORDER BY ts DESC LIMIT 5",
     "SELECT ts, f FROM m WHERE ts <= '{z}' ORDER BY ts DESC LIMIT 3",
@@ -84,7 +87,8 @@ const PREPARED: [(&str, &[u32], &str); 9] = [
     (
         "casts",
         &[25, 1184, 1184],
-        "SELECT _wstart, max(i) FROM m WHERE site = $1::text AND ts >= $2::timestamptz AND ts < $3::timestamptz INTERVAL(1m) ORDER BY 1",
+        "SELECT _wstart, max(i) FROM m WHERE site = $1::text AND ts >= $2::timestamptz AND ts < $3::timestamptz \
+         INTERVAL(1m) ORDER BY 1",
     ),
 ];
 
@@ -119,7 +123,8 @@ fn history() -> Vec<(&'static str, &'static str, &'static str)> {
         ),
         (
             "a child of the same name with another tag",
-            "DROP TABLE m2; CREATE TABLE m2 USING m TAGS ('north', 4); INSERT INTO m2 VALUES ('2024-01-01 00:02:00', 1, 1, 'y')",
+            "DROP TABLE m2; CREATE TABLE m2 USING m TAGS ('north', 4); \
+             INSERT INTO m2 VALUES ('2024-01-01 00:02:00', 1, 1, 'y')",
             "",
         ),
         ("a tag that changed", "ALTER TABLE m3 SET TAG site = 'south'", ""),
@@ -141,18 +146,22 @@ fn history() -> Vec<(&'static str, &'static str, &'static str)> {
         ),
         (
             "a child of another table",
-            "DROP TABLE m1; CREATE STABLE o (ts TIMESTAMP, i DOUBLE) TAGS (k INT); CREATE TABLE m1 USING o TAGS (1); INSERT INTO m1 VALUES ('2024-01-01 00:00:07', 0.5)",
+            "DROP TABLE m1; CREATE STABLE o (ts TIMESTAMP, i DOUBLE) TAGS (k INT); CREATE TABLE m1 USING o TAGS (1); \
+             INSERT INTO m1 VALUES ('2024-01-01 00:00:07', 0.5)",
             "",
         ),
         ("another view", "CREATE OR REPLACE VIEW view_of_m AS SELECT ts, 'north' AS site FROM m WHERE i > 5", ""),
         (
             "other types",
-            "DROP STABLE m; CREATE STABLE m (ts TIMESTAMP, i BIGINT, f VARCHAR(5), t INT) TAGS (kind INT, site VARCHAR(20)); CREATE TABLE m5 USING m TAGS (1, 'north'); INSERT INTO m5 VALUES ('2024-01-01 00:01:01', 9, 'f', 3)",
+            "DROP STABLE m; CREATE STABLE m (ts TIMESTAMP, i BIGINT, f VARCHAR(5), t INT) TAGS (kind INT, site \
+             VARCHAR(20)); CREATE TABLE m5 USING m TAGS (1, 'north'); \
+             INSERT INTO m5 VALUES ('2024-01-01 00:01:01', 9, 'f', 3)",
             "",
         ),
         (
             "a table without tags",
-            "DROP STABLE m; CREATE TABLE m (ts TIMESTAMP, i INT, f INT, t VARCHAR(9), site VARCHAR(9), kind INT); INSERT INTO m VALUES ('2024-01-01 00:01:01', 9, 1, 'north', 'north', 2)",
+            "DROP STABLE m; CREATE TABLE m (ts TIMESTAMP, i INT, f INT, t VARCHAR(9), site VARCHAR(9), kind INT); \
+             INSERT INTO m VALUES ('2024-01-01 00:01:01', 9, 1, 'north', 'north', 2)",
             "",
         ),
         ("another database", "", "USE others"),
@@ -373,8 +382,7 @@ async fn cached_plans_match_fresh_plans() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_plans_respect_retention() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE short KEEP 1d DURATION 1h").await.expect("a database");
     let client = server.connect("short").await;
     let made = "CREATE STABLE m (ts TIMESTAMP, i INT) TAGS (k INT); CREATE TABLE c USING m TAGS (1)";
@@ -390,8 +398,7 @@ async fn cached_plans_respect_retention() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_keep_their_positions() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE STABLE m (ts TIMESTAMP, i INT) TAGS (site VARCHAR(10))").await.expect("a table");
     let texts = |time: &str| {
         [

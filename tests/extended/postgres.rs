@@ -5,8 +5,8 @@ use std::process::Command;
 
 use tests::fixtures::statements::run;
 use tests::postgres::{Postgres, find_program};
-use tests::{Options, Server, root};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{Options, Server, cells, root};
+use tokio_postgres::Client;
 
 /// The figures that both servers compute: a description, our SQL and PostgreSQL's SQL.
 const FIGURES: [(&str, &str, &str); 7] = [
@@ -63,11 +63,7 @@ const FIGURES: [(&str, &str, &str); 7] = [
 
 async fn fetch_rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     let messages = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-    let rows = messages.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|i| row.get(i).unwrap_or("NULL").to_owned()).collect()),
-        _ => None,
-    });
-    rows.collect()
+    cells(&messages).map(|row| row.iter().map(|cell| cell.unwrap_or("NULL").to_owned()).collect()).collect()
 }
 
 /// Returns whether two values are equal as text, or as numbers to 12 significant digits.
@@ -183,13 +179,15 @@ async fn psql_describe_output_matches_postgres() {
         server.port,
         "root",
         "shown",
-        "CREATE STABLE meters (ts TIMESTAMP, current FLOAT, voltage INT, note VARCHAR(8)) TAGS (place VARCHAR(16), grp INT)",
+        "CREATE STABLE meters (ts TIMESTAMP, current FLOAT, voltage INT, note VARCHAR(8)) \
+         TAGS (place VARCHAR(16), grp INT)",
     );
     psql(
         postgres.port,
         "root",
         "postgres",
-        "CREATE TABLE meters (ts timestamptz NOT NULL, current real, voltage integer, note varchar(8), place varchar(16), grp integer)",
+        "CREATE TABLE meters (ts timestamptz NOT NULL, current real, voltage integer, note varchar(8), place \
+         varchar(16), grp integer)",
     );
     for table in ["people", "meters"] {
         let text = format!("\\d {table}");

@@ -4,8 +4,8 @@
 use tests::fixtures::pair::ClusterPair;
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{notices, now, run};
-use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_for};
-use tokio_postgres::{NoTls, SimpleQueryMessage};
+use tests::{Options, Server, cells, column, ensure, eventually, sqlstate, wait_for};
+use tokio_postgres::NoTls;
 
 const DENIED: &str = "42501";
 const METERS: &str = "SELECT sum(v) FROM d.m";
@@ -42,9 +42,8 @@ async fn answer(server: &Server, user: &str, sql: &str) -> String {
         tokio::spawn(connection);
         client.simple_query(sql).await
     };
-    let value = |message| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
     match messages.await {
-        Ok(messages) => messages.into_iter().find_map(value).unwrap_or_default(),
+        Ok(messages) => cells(&messages).find_map(|row| row[0]).unwrap_or_default().to_owned(),
         Err(error) => error.code().expect("a SQLSTATE").code().to_owned(),
     }
 }

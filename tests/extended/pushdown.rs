@@ -3,8 +3,8 @@
 //! values.
 
 use tests::fixtures::statements::run;
-use tests::{Options, Server};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{cells, start_connected};
+use tokio_postgres::Client;
 
 /// The execution strategies, as session settings.
 const STRATEGIES: [(&str, &str); 5] = [
@@ -21,21 +21,25 @@ const JOIN_STRATEGIES: [(&str, &str); 2] =
 
 const QUERIES: [&str; 49] = [
     "SELECT tbname, cols(first(i), ts), cols(last(t), ts) FROM m GROUP BY tbname ORDER BY tbname",
-    "SELECT count(*), count(i), count(f), count(t), sum(i), sum(b), avg(i), avg(f), min(i), max(i), min(f), max(f), min(ts), max(ts) FROM m",
+    "SELECT count(*), count(i), count(f), count(t), sum(i), sum(b), avg(i), avg(f), min(i), max(i), min(f), max(f), \
+     min(ts), max(ts) FROM m",
     "SELECT count(*), sum(u), avg(u), min(u), max(u), min(s), max(s), sum(s) FROM m WHERE ts >= '2024-01-01 00:20:00'",
-    "SELECT tbname, count(*), sum(i), avg(f), first(i), last(f), last_row(t), min(ts) FROM m GROUP BY tbname ORDER BY tbname",
+    "SELECT tbname, count(*), sum(i), avg(f), first(i), last(f), last_row(t), min(ts) FROM m GROUP BY tbname \
+     ORDER BY tbname",
     "SELECT site, count(*), sum(f), max(t) FROM m GROUP BY site ORDER BY site",
     "SELECT site, kind, avg(i) FROM m WHERE site <> 'north' GROUP BY site, kind ORDER BY 1, 2",
     "SELECT _wstart, count(*), sum(i), avg(f) FROM m INTERVAL(1m) ORDER BY 1",
     "SELECT _wstart, _wend, count(*), max(f) FROM m INTERVAL(7s, 3s) ORDER BY 1",
     "SELECT _wstart, tbname, count(*), avg(f), last(i) FROM m PARTITION BY tbname INTERVAL(10m) ORDER BY 2, 1",
     "SELECT _wstart, site, count(*), first(ts), max(f) FROM m PARTITION BY site INTERVAL(1h) ORDER BY 2, 1",
-    "SELECT _wstart, count(*), sum(b) FROM m WHERE ts >= '2024-01-01 00:10:03' AND ts < '2024-01-01 01:59:59.5' INTERVAL(1h) FILL(NULL)",
+    "SELECT _wstart, count(*), sum(b) FROM m WHERE ts >= '2024-01-01 00:10:03' AND ts < '2024-01-01 01:59:59.5' \
+     INTERVAL(1h) FILL(NULL)",
     "SELECT _wstart, max(i) FROM m WHERE ts < '2024-01-01 01:30:00' INTERVAL(1m) ORDER BY _wstart DESC LIMIT 5",
     "SELECT _wstart, max(i) FROM m WHERE tbname IN ('m1', 'm3') INTERVAL(1m) ORDER BY _wstart DESC LIMIT 3",
     "SELECT _wstart, count(*) FROM m INTERVAL(1d)",
     "SELECT _wstart, count(*) FROM m INTERVAL(1n)",
-    "SELECT _wstart, count(*), avg(f) FROM m WHERE ts >= '2024-01-01' AND ts < '2024-01-03' INTERVAL(1d) FILL(VALUE, 0, 0)",
+    "SELECT _wstart, count(*), avg(f) FROM m WHERE ts >= '2024-01-01' AND ts < '2024-01-03' INTERVAL(1d) FILL(VALUE, \
+     0, 0)",
     "SELECT date_trunc('minute', ts), sum(i) FROM m GROUP BY 1 ORDER BY 1",
     "SELECT date_trunc('hour', ts), tbname, avg(f) FROM m GROUP BY 1, 2 ORDER BY 1, 2",
     "SELECT date_trunc('day', ts), count(t) FROM m GROUP BY 1 ORDER BY 1",
@@ -64,7 +68,8 @@ const QUERIES: [&str; 49] = [
     "SELECT ts, b FROM m3 WHERE b > 0 AND i = 12 ORDER BY ts LIMIT 3",
     "SELECT count(*) FROM (SELECT * FROM m WHERE s >= 29000 OR s < -29000) r",
     "SELECT count(*) FROM m WHERE i > 10.5 AND b < -1.5 AND f <> 3",
-    "SELECT tbname, last(i), last(f), last(t), last_row(ts) FROM m WHERE ts > '2024-01-01 00:30:00' GROUP BY tbname ORDER BY tbname",
+    "SELECT tbname, last(i), last(f), last(t), last_row(ts) FROM m WHERE ts > '2024-01-01 00:30:00' GROUP BY tbname \
+     ORDER BY tbname",
     "SELECT tbname, last(u), last_row(s) FROM m WHERE ts < '2024-01-01 01:00:00' GROUP BY tbname ORDER BY tbname",
     "SELECT site, last(ts) FROM m WHERE kind > 0 GROUP BY site ORDER BY site",
     "SELECT last_row(ts), last(ts) FROM m WHERE ts >= '2024-01-01 00:20:00'",
@@ -78,25 +83,29 @@ const JOINS: [&str; 18] = [
     "SELECT m.ts, m.tbname, m.i, q.id FROM m JOIN q ON m.ts = q.at ORDER BY 1, 2, 4",
     "SELECT m.ts, m.tbname, m.i, q.id FROM m JOIN q ON m.ts = q.at AND m.site = q.site ORDER BY 1, 2, 4",
     "SELECT a.ts, a.i, b.i FROM m1 a JOIN m2 b ON a.ts = b.ts WHERE b.i > 80 ORDER BY 1, 2, 3",
-    "SELECT a.tbname, b.tbname, count(*) FROM m a JOIN m b ON a.ts = b.ts AND a.site = b.site WHERE b.i = 12 GROUP BY 1, 2 ORDER BY 1, 2",
+    "SELECT a.tbname, b.tbname, count(*) FROM m a JOIN m b ON a.ts = b.ts AND a.site = b.site WHERE b.i = 12 \
+     GROUP BY 1, 2 ORDER BY 1, 2",
     "SELECT q.id, m.ts, m.i FROM q LEFT JOIN m ON m.ts = q.at AND m.tbname = 'm3' ORDER BY 1, 2, 3",
     "SELECT m.ts, m.i, q.id FROM m LEFT JOIN q ON m.ts = q.at WHERE m.i > 95 ORDER BY m.tbname, 1, 3",
     "SELECT q.id, count(m.i) FROM q FULL JOIN m ON m.site = q.site GROUP BY 1 ORDER BY 1",
     "SELECT count(*) FROM m WHERE tbname IN (SELECT name FROM q WHERE id < 3)",
     "SELECT count(*) FROM m WHERE tbname NOT IN (SELECT name FROM q WHERE name IS NOT NULL)",
-    "SELECT tbname, max(i) FROM m WHERE EXISTS (SELECT 1 FROM q WHERE q.site = m.site AND q.id > 1) GROUP BY 1 ORDER BY 1",
+    "SELECT tbname, max(i) FROM m WHERE EXISTS (SELECT 1 FROM q WHERE q.site = m.site AND q.id > 1) GROUP BY 1 \
+     ORDER BY 1",
     "SELECT count(*), sum(m.b) FROM m JOIN q ON m.site IS NOT DISTINCT FROM q.site",
     "SELECT count(*) FROM m JOIN q ON m.site = q.site WHERE q.id > 1000",
     "SELECT count(*), sum(m.i) FROM m JOIN q ON m.ts >= q.at AND m.site = q.site",
-    "SELECT x.tbname, m.ts, m.f FROM (SELECT tbname, max(ts) ts FROM m GROUP BY tbname) x JOIN m ON m.tbname = x.tbname AND m.ts = x.ts ORDER BY 1",
-    "SELECT w, count(*) FROM (SELECT _wstart w, max(i) i FROM m INTERVAL(1m)) x JOIN m ON m.ts = x.w GROUP BY w ORDER BY w",
-    "WITH RECURSIVE r(n, at) AS (SELECT id, at FROM q WHERE id = 1 UNION ALL SELECT n + 1, m.ts + INTERVAL '3 seconds' FROM r JOIN m ON m.ts = r.at WHERE m.tbname = 'm1' AND n < 9) SELECT * FROM r ORDER BY 1",
+    "SELECT x.tbname, m.ts, m.f FROM (SELECT tbname, max(ts) ts FROM m GROUP BY tbname) x \
+     JOIN m ON m.tbname = x.tbname AND m.ts = x.ts ORDER BY 1",
+    "SELECT w, count(*) FROM (SELECT _wstart w, max(i) i FROM m INTERVAL(1m)) x JOIN m ON m.ts = x.w GROUP BY w \
+     ORDER BY w",
+    "WITH RECURSIVE r(n, at) AS (SELECT id, at FROM q WHERE id = 1 UNION ALL SELECT n + 1, m.ts + INTERVAL '3 seconds' \
+     FROM r JOIN m ON m.ts = r.at WHERE m.tbname = 'm1' AND n < 9) SELECT * FROM r ORDER BY 1",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_strategies_return_same_results() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE ways KEEP 36500 VGROUPS 2 CACHEMODEL 'both'").await.expect("a database");
     let client = server.connect("ways").await;
     let zone = server.connect("ways").await;
@@ -136,7 +145,9 @@ fn history() -> Vec<(&'static str, String)> {
         sql + ";"
     };
     let mut create = String::from(
-        "CREATE STABLE m (ts TIMESTAMP, i INT, b BIGINT, f DOUBLE, t VARCHAR(10), o BOOL, u BIGINT UNSIGNED, s SMALLINT) TAGS (site VARCHAR(10), kind INT); CREATE TABLE p (id INT PRIMARY KEY, v INT, w DOUBLE); CREATE TABLE q (id INT PRIMARY KEY, site VARCHAR(10), name VARCHAR(20), at TIMESTAMP);",
+        "CREATE STABLE m (ts TIMESTAMP, i INT, b BIGINT, f DOUBLE, t VARCHAR(10), o BOOL, u BIGINT UNSIGNED, s \
+         SMALLINT) TAGS (site VARCHAR(10), kind INT); CREATE TABLE p (id INT PRIMARY KEY, v INT, w DOUBLE); \
+         CREATE TABLE q (id INT PRIMARY KEY, site VARCHAR(10), name VARCHAR(20), at TIMESTAMP);",
     );
     for table in 1..=5 {
         let site = ["north", "south"][table % 2];
@@ -162,7 +173,9 @@ fn history() -> Vec<(&'static str, String)> {
         ("a plain table", "INSERT INTO p VALUES (1, 2, 0.5), (2, NULL, 1.5), (3, 4, NULL)".into()),
         (
             "another plain table",
-            "INSERT INTO q VALUES (1, 'south', 'm1', '2024-01-01 00:30:00'), (2, NULL, 'm2', '2024-01-01 00:31:00'), (3, 'west', NULL, NULL), (4, 'south', 'm5', '2024-01-01 00:30:00')".into(),
+            "INSERT INTO q VALUES (1, 'south', 'm1', '2024-01-01 00:30:00'), (2, NULL, 'm2', '2024-01-01 00:31:00'), \
+             (3, 'west', NULL, NULL), (4, 'south', 'm5', '2024-01-01 00:30:00')"
+                .into(),
         ),
         ("deletes over blocks", "FLUSH DATABASE ways".into()),
         (
@@ -204,9 +217,5 @@ async fn fetch_result(client: &Client, sql: &str) -> Vec<String> {
         },
         None => "NULL".to_owned(),
     };
-    let line = |message: &SimpleQueryMessage| match message {
-        SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| cell(row.get(at))).collect::<Vec<_>>().join(" ")),
-        _ => None,
-    };
-    messages.iter().filter_map(line).collect()
+    cells(&messages).map(|row| row.into_iter().map(cell).collect::<Vec<_>>().join(" ")).collect()
 }

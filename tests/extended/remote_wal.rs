@@ -1,12 +1,11 @@
 //! Tests the remote WAL. When a server is lost, a new one recovers everything that it acknowledged. A server that
 //! cannot reach the object store, or has been fenced by another, acknowledges nothing.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use tests::fixtures::sample::{create_filled_database, dump_database, insert_rows};
-use tests::fixtures::site::{Site, assert_cli, corrupt_largest_file};
+use tests::fixtures::site::{Site, assert_cli, copy_directory, corrupt_largest_file};
 use tests::fixtures::statements::{query_lines, run, wait_for_row};
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
@@ -43,10 +42,6 @@ async fn assert_start_fails(site: &Site, name: &str, settings: &[&str], says: &s
 async fn recover_rows(site: &Site, name: &str) -> Vec<String> {
     let server = site.start(name, &[&recover_from(site)]).await;
     column(&server.connect("d").await, VALUES).await
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("it runs").success());
 }
 
 #[tokio::test]

@@ -2,8 +2,8 @@
 
 use tests::fixtures::import::ImportFixture;
 use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
-use tests::fixtures::statements::{run, run_each, wait_for_row};
-use tests::{Options, wait_for};
+use tests::fixtures::statements::{check_script, run, run_each, wait_for_row};
+use tests::{Options, ensure, wait_for};
 
 /// One row a day for 100 days in each of two tables.
 const SOURCE: &str = "ALTER DATABASE d KEEP 3650
@@ -19,16 +19,16 @@ const IS_WHOLE: &str = "REFRESH MATERIALIZED VIEW days; SELECT count(*), sum(s) 
 /// Runs each line in a session of its own. After `=>` comes the last row, or a severity and a part of its message.
 #[track_caller]
 fn check(fixture: &ImportFixture, scripts: &[&str]) {
-    for line in scripts.iter().flat_map(|script| script.lines()) {
-        let (sql, expected) = line.split_once(" => ").unwrap_or((line, ""));
+    check_script(&scripts.join("\n"), |sql, expected| {
+        let expected = expected.first().copied().unwrap_or_default();
         fixture.write("line.sql", sql);
         let printed = fixture.run("sql -f line.sql");
         let matches = match expected.split_once(": ") {
             Some((severity, part)) => printed.lines().any(|line| line.contains(severity) && line.contains(part)),
             None => expected.is_empty() || printed.lines().last() == Some(expected),
         };
-        assert!(matches && printed.contains("ERROR") == expected.starts_with("ERROR"), "{line}\n{printed}");
-    }
+        ensure(matches && printed.contains("ERROR") == expected.starts_with("ERROR"), || printed)
+    });
 }
 
 async fn start(scripts: &[&str]) -> ImportFixture {

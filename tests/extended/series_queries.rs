@@ -2,8 +2,8 @@
 //! equivalent plain SQL in PostgreSQL 15.
 
 use tests::postgres::Postgres;
-use tests::{Options, Server, column};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{Options, Server, cells, column};
+use tokio_postgres::Client;
 
 /// The child tables, with their sites and row counts. The first has more rows than fit in one batch.
 const TABLES: [(&str, &str, u64); 5] =
@@ -25,7 +25,8 @@ impl ServerPair {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
         let (ours, theirs) = (server.connect("postgres").await, postgres.connect().await);
-        let create = "CREATE DATABASE d KEEP 36500 VGROUPS 3; USE d; CREATE STABLE m (ts TIMESTAMP, v INT, s INT) TAGS (site VARCHAR(4))";
+        let create = "CREATE DATABASE d KEEP 36500 VGROUPS 3; USE d; \
+            CREATE STABLE m (ts TIMESTAMP, v INT, s INT) TAGS (site VARCHAR(4))";
         ours.batch_execute(create).await.expect("a table");
         let create = "SET jit = off; CREATE TABLE m (tbname text, site text, ts timestamptz UNIQUE, v int, s int); \
                       CREATE INDEX ON m (site, ts); CREATE INDEX ON m (tbname, ts)";
@@ -53,7 +54,8 @@ impl ServerPair {
                 .collect();
             script += &format!("INSERT INTO m (tbname, site, ts, v, s) VALUES {};", values.join(", "));
         }
-        script += "CREATE TABLE n AS SELECT CASE WHEN v > 0 THEN ts END AS ts, CASE s WHEN 0 THEN 'a' WHEN 1 THEN 'b' END AS site FROM m WHERE v < 9";
+        script += "CREATE TABLE n AS SELECT CASE WHEN v > 0 THEN ts END AS ts, CASE s WHEN 0 THEN 'a' WHEN 1 THEN 'b' \
+            END AS site FROM m WHERE v < 9";
         for (client, then) in [(&ours, "FLUSH DATABASE d"), (&theirs, "ANALYZE")] {
             for sql in script.split(';').chain([then]) {
                 client.batch_execute(sql).await.expect("rows");
@@ -75,15 +77,8 @@ async fn fetch_rows(client: &Client, sql: &str) -> Vec<Vec<String>> {
     let messages = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let shown =
         |cell: &str| cell.parse::<f64>().map_or_else(|_| cell.to_owned(), |number| format!("{:.5}", number + 1e-9));
-    let mut rows: Vec<Vec<String>> = messages
-        .iter()
-        .filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => {
-                Some((0..row.len()).map(|at| shown(row.get(at).unwrap_or("NULL"))).collect())
-            }
-            _ => None,
-        })
-        .collect();
+    let mut rows: Vec<Vec<String>> =
+        cells(&messages).map(|row| row.iter().map(|cell| shown(cell.unwrap_or("NULL"))).collect()).collect();
     rows.sort();
     rows
 }
@@ -96,14 +91,16 @@ async fn row_windows_and_streaming_functions_match_postgres() {
     let both = ServerPair::start().await;
     for (key, partition) in PARTITIONS {
         let w = format!("WINDOW w AS (PARTITION BY {key} ORDER BY ts)");
-        let last_state = "max((extract(epoch FROM ts) * 2000)::bigint + s) OVER (w ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) % 2";
+        let last_state = "max((extract(epoch FROM ts) * 2000)::bigint + s) OVER (w ROWS BETWEEN UNBOUNDED PRECEDING \
+            AND 1 PRECEDING) % 2";
         for (clause, begins) in [
             ("SESSION(ts, 150a)", "ts - lag(ts) OVER w > '150 ms'"),
             ("COUNT_WINDOW(7)", "row_number() OVER w % 7 = 1"),
             ("STATE_WINDOW(s) EXTEND(1)", &format!("s <> {last_state}")),
         ] {
             let ours = format!(
-                "SELECT {key}, _wstart, count(*), sum(v) FROM m WHERE v % 9 > 0 {partition} {clause} HAVING count(s) > 0"
+                "SELECT {key}, _wstart, count(*), sum(v) FROM m \
+                 WHERE v % 9 > 0 {partition} {clause} HAVING count(s) > 0"
             );
             let theirs = format!(
                 "SELECT {key}, min(ts), count(*), sum(v) FROM (SELECT *, count(*) FILTER (WHERE b) OVER w AS n \
@@ -114,8 +111,9 @@ async fn row_windows_and_streaming_functions_match_postgres() {
         let ours =
             format!("SELECT _wstart, _wend, count(*) FROM m {partition} EVENT_WINDOW START WITH v > 80 END WITH s = 1");
         let theirs = format!(
-            "SELECT min(ts), max(ts), count(*) FROM (SELECT *, bool_or(v > 80) OVER (PARTITION BY {key}, n ORDER BY ts) AS open \
-             FROM (SELECT *, sum(coalesce(s, 0)) OVER w - coalesce(s, 0) AS n FROM m {w}) x) y WHERE open GROUP BY {key}, n HAVING max(s) = 1"
+            "SELECT min(ts), max(ts), count(*) FROM (SELECT *, bool_or(v > 80) OVER (PARTITION BY {key}, n ORDER BY \
+             ts) AS open FROM (SELECT *, sum(coalesce(s, 0)) OVER w - coalesce(s, 0) AS n FROM m {w}) x) y WHERE open \
+             GROUP BY {key}, n HAVING max(s) = 1"
         );
         both.assert_same_rows(&ours, &theirs).await;
         let ours = format!("SELECT ts, diff(v, 2), csum(v), mavg(v, 3), derivative(v, 1s, 0) FROM m {partition}");
@@ -145,7 +143,8 @@ async fn interp_matches_equivalent_subqueries() {
             )
         };
         let (before, next) = (sample("<= p ORDER BY ts DESC"), sample(">= p ORDER BY ts"));
-        let line = "trunc(a.v + (b.v - a.v) * extract(epoch FROM p - a.ts) / greatest(extract(epoch FROM b.ts - a.ts), 0.001))";
+        let line = "trunc(a.v + (b.v - a.v) * extract(epoch FROM p - a.ts) / greatest(extract(epoch \
+            FROM b.ts - a.ts), 0.001))";
         for (fill, value, found) in [
             ("PREV", "a.v", "a.ts <= p"),
             ("NEXT", "b.v", "b.ts >= p"),
@@ -154,11 +153,12 @@ async fn interp_matches_equivalent_subqueries() {
             ("NONE", "a.v", "a.ts = p"),
         ] {
             let ours = format!(
-                "SELECT tbname, _irowts, _isfilled, interp(v, {skips}) FROM m PARTITION BY tbname RANGE({range}) EVERY(7s) FILL({fill})"
+                "SELECT tbname, _irowts, _isfilled, interp(v, {skips}) \
+                 FROM m PARTITION BY tbname RANGE({range}) EVERY(7s) FILL({fill})"
             );
             let theirs = format!(
-                "SELECT t, p, a.ts IS DISTINCT FROM p, {value} FROM (SELECT DISTINCT tbname t FROM m) x \
-                 CROSS JOIN generate_series({range}::timestamptz, '7 s') p {before} a ON true {next} b ON true WHERE {found}"
+                "SELECT t, p, a.ts IS DISTINCT FROM p, {value} FROM (SELECT DISTINCT tbname t FROM m) x CROSS JOIN \
+                 generate_series({range}::timestamptz, '7 s') p {before} a ON true {next} b ON true WHERE {found}"
             );
             both.assert_same_rows(&ours, &theirs).await;
         }
@@ -196,7 +196,8 @@ async fn time_joins_match_equivalent_subqueries() {
         }
     }
     let ours = "SELECT a.ts, count(b.*), sum(b.v) FROM t3 a LEFT WINDOW JOIN m b WINDOW_OFFSET(-13m, 0s)";
-    let theirs = "SELECT a.ts, count(*), sum(b.v) FROM m a JOIN m b ON a.ts - b.ts BETWEEN '0' AND '13 min' WHERE a.tbname = 't3' GROUP BY 1";
+    let theirs = "SELECT a.ts, count(*), sum(b.v) FROM m a JOIN m b ON a.ts - b.ts BETWEEN '0' AND '13 min' \
+        WHERE a.tbname = 't3' GROUP BY 1";
     both.assert_same_rows(ours, theirs).await;
     // Two child tables need no sort, and the second is read only in the time range that the condition requires.
     let plan =

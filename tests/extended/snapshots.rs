@@ -8,8 +8,8 @@ use tests::fixtures::site::Site;
 use tests::fixtures::statements::{run, run_each};
 use tests::postgres::{Postgres, find_program};
 use tests::raw::RawClient;
-use tests::{Server, column, eventually};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{Server, cells, column, eventually};
+use tokio_postgres::Client;
 
 const ACCOUNTS: &str = "DROP TABLE IF EXISTS b, a;
     CREATE TABLE a (k int PRIMARY KEY, v int); CREATE TABLE b (k int REFERENCES a, v int);
@@ -25,9 +25,7 @@ const REPORTS: [&str; 3] = [
 async fn try_sum(client: &Client, sql: &str) -> Result<i64, String> {
     let outcome = client.simple_query(sql).await;
     run(client, "ROLLBACK").await;
-    let value =
-        |message| if let SimpleQueryMessage::Row(row) = message { row.get(0)?.parse::<i64>().ok() } else { None };
-    Ok(outcome.map_err(|error| format!("{error:?}"))?.into_iter().filter_map(value).sum())
+    Ok(cells(&outcome.map_err(|error| format!("{error:?}"))?).filter_map(|row| row[0]?.parse::<i64>().ok()).sum())
 }
 
 async fn try_sum_of_dump(server: &Server) -> Result<i64, String> {
@@ -90,7 +88,8 @@ const SCHEDULES: [&str; 11] = [
     "SELECT count(*) FROM a; > DELETE FROM a WHERE k = 2; SELECT v FROM a WHERE k = 2 FOR UPDATE",
     "SELECT count(*) FROM a; > INSERT INTO b VALUES (2, 0); DELETE FROM b",
     "SELECT count(*) FROM a; > INSERT INTO a VALUES (5, 0); INSERT INTO a VALUES (5, 1)",
-    "SELECT count(*) FROM a; > INSERT INTO a VALUES (5, 0); INSERT INTO a VALUES (5, 1) ON CONFLICT (k) DO UPDATE SET v = 3",
+    "SELECT count(*) FROM a; > INSERT INTO a VALUES (5, 0); INSERT INTO a \
+     VALUES (5, 1) ON CONFLICT (k) DO UPDATE SET v = 3",
     "SELECT count(*) FROM a; > INSERT INTO b VALUES (2, 0); DELETE FROM a WHERE k = 2",
     "SELECT v FROM a WHERE k = 2 FOR UPDATE; > INSERT INTO b VALUES (2, 0)",
     "SELECT v FROM a WHERE k = 2 FOR NO KEY UPDATE; > INSERT INTO b VALUES (2, 0)",

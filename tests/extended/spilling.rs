@@ -9,8 +9,8 @@ use std::time::Instant;
 
 use futures::TryStreamExt;
 use tests::fixtures::http::metric;
-use tests::{MemorySampler, Options, Server, column, ensure, eventually, wait_until};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{MemorySampler, Options, Server, cells, column, ensure, eventually, wait_until};
+use tokio_postgres::Client;
 
 use crate::memory::{PAD, START_MS, assert_out_of_memory, copy_in, count_files, create_schema, rss_limit, splitmix64};
 
@@ -33,11 +33,7 @@ enum ExpectedOutcome {
 /// Returns the first column of all rows, or the error.
 async fn try_column(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::Error> {
     let rows = client.simple_query(sql).await?;
-    let value = |message: &SimpleQueryMessage| match message {
-        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("").to_owned()),
-        _ => None,
-    };
-    Ok(rows.iter().filter_map(value).collect())
+    Ok(cells(&rows).map(|row| row[0].unwrap_or("").to_owned()).collect())
 }
 
 /// Returns the values of column `v` in the order that sorting by column `pad` must produce.

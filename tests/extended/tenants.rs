@@ -6,8 +6,9 @@
 use std::collections::HashMap;
 use std::sync::Barrier;
 
+use tests::fixtures::statements::check_script;
 use tests::raw::{self, RawClient};
-use tests::{Options, Server, root};
+use tests::{Options, Server, ensure, root};
 
 /// A server with the super table `meters`, and one session for each user.
 struct TenantServer {
@@ -33,18 +34,15 @@ impl TenantServer {
     /// Checks each step of a script, and returns all responses without their timings.
     fn run_script(&mut self, name: &str) -> Vec<String> {
         let script = std::fs::read_to_string(root().join("tests/extended/tenants").join(name)).expect("a script");
-        let (mut transcript, mut failures) = (Vec::new(), Vec::new());
-        for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let (user, step) = line.split_once(": ").expect("a user");
-            let (sql, expected) = step.split_once(" => ").map_or((step, None), |(sql, answer)| (sql, Some(answer)));
+        let mut transcript = Vec::new();
+        check_script(&script, |step, expected| {
+            let (user, sql) = step.split_once(": ").expect("a user");
             let responses = self.session(user).query(sql);
-            let succeeded = !responses.iter().any(|response| response.starts_with("error"));
-            if !expected.map_or(succeeded, |expected| summarize(&responses) == expected) {
-                failures.push(format!("{line}\n  {responses:?}"));
-            }
             transcript.extend(responses.iter().map(|response| format!("{sql}: {}", remove_timings(response))));
-        }
-        assert!(failures.is_empty(), "{}", failures.join("\n"));
+            let succeeded = !responses.iter().any(|response| response.starts_with("error"));
+            let matches = expected.first().map_or(succeeded, |expected| summarize(&responses) == *expected);
+            ensure(matches, || format!("{responses:?}"))
+        });
         transcript
     }
 }

@@ -2,8 +2,8 @@
 //! must match PostgreSQL 15.
 
 use tests::postgres::Postgres;
-use tests::{Options, Server};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tests::{Options, Server, cells, start_connected};
+use tokio_postgres::Client;
 
 /// The number of random histories, and of statements in each one's transaction.
 const HISTORIES: u64 = 30;
@@ -47,11 +47,7 @@ fn random_statement(random: &mut Random, savepoints: &mut u64) -> String {
 
 async fn fetch_rows(client: &Client) -> Vec<String> {
     let answer = client.simple_query("SELECT a, b, c FROM t ORDER BY a, b, c").await.expect("answered");
-    let text = |message: &SimpleQueryMessage| match message {
-        SimpleQueryMessage::Row(row) => Some(format!("{:?} {:?} {:?}", row.get(0), row.get(1), row.get(2))),
-        _ => None,
-    };
-    answer.iter().filter_map(text).collect()
+    cells(&answer).map(|row| format!("{:?} {:?} {:?}", row[0], row[1], row[2])).collect()
 }
 
 #[tokio::test]
@@ -106,8 +102,7 @@ async fn transaction_changes_own_inserts_and_no_others() {
 
 #[tokio::test]
 async fn implicit_transaction_changes_own_inserts() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (_server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE t (a int, b text, c int)").await.expect("made");
     let message =
         "INSERT INTO t VALUES (1, 'x', 1), (2, 'y', 2); UPDATE t SET b = 'z' WHERE a = 1; DELETE FROM t WHERE a = 2";

@@ -20,7 +20,7 @@ use std::time::SystemTime;
 pub use memory_sampler::MemorySampler;
 pub use ports::free_port;
 pub use size::{sample, scaled};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 pub use wait::{ensure, eventually, wait_for, wait_for_statement, wait_timeout, wait_until};
 
 /// A failed test shows this much of the end of each server's log.
@@ -369,13 +369,22 @@ impl Drop for Server {
 /// If the query fails.
 pub async fn column(client: &Client, sql: &str) -> Vec<String> {
     let messages = client.simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-    messages
-        .iter()
-        .filter_map(|message| match message {
-            tokio_postgres::SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or("NULL").to_owned()),
-            _ => None,
-        })
-        .collect()
+    cells(&messages).map(|row| row[0].unwrap_or("NULL").to_owned()).collect()
+}
+
+/// Starts a temporary server with the default options, and connects to its database `postgres`.
+pub async fn start_connected() -> (Server, Client) {
+    let server = Server::start_temporary(&Options::default()).await;
+    let client = server.connect("postgres").await;
+    (server, client)
+}
+
+/// Returns the values of each row in the answer to a simple query.
+pub fn cells(messages: &[SimpleQueryMessage]) -> impl Iterator<Item = Vec<Option<&str>>> {
+    messages.iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some((0..row.len()).map(|at| row.get(at)).collect()),
+        _ => None,
+    })
 }
 
 /// Runs a statement that must fail, and returns its SQLSTATE.

@@ -2,7 +2,7 @@
 
 use tests::fixtures::statements::run;
 use tests::raw::RawClient;
-use tests::{Options, Server, column, sqlstate};
+use tests::{Options, Server, column, sqlstate, start_connected};
 
 #[tokio::test]
 async fn users_are_isolated_from_each_other() {
@@ -53,8 +53,7 @@ async fn users_are_isolated_from_each_other() {
 
 #[tokio::test]
 async fn pooled_session_is_reset_for_next_client() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (_server, client) = start_connected().await;
     client.batch_execute("CREATE DATABASE other").await.expect("a database");
     for reset in ["DISCARD ALL", "RESET ALL"] {
         run(&client, "USE other; SET TimeZone = 'Asia/Tokyo'; SET double_quotes = 'string'").await;

@@ -4,11 +4,10 @@ use std::process::Command;
 
 use futures::TryStreamExt;
 use tests::fixtures::statements::run;
-use tests::{Options, Server, root};
+use tests::{Server, root, start_connected};
 
 async fn start_server() -> Server {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE driven").await.expect("a database");
     server
 }

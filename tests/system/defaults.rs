@@ -6,26 +6,21 @@ use std::process::{Command, Stdio};
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::http::{metric, send_request};
 use tests::fixtures::site::{Site, assert_cli};
-use tests::fixtures::statements::{query_lines, run, run_each, run_raw};
+use tests::fixtures::statements::{check_script, query_lines, run, run_each, run_raw};
 use tests::raw::RawClient;
-use tests::{Options, column, eventually, wait_for};
+use tests::{Options, column, ensure, eventually, wait_for};
 
 /// Runs a script in the format that the header of `defaults.txt` describes.
 pub(crate) async fn check_statements(script: &str, defaults: usize) {
     let site = Site::new();
     let server = site.start("data", &[&format!("defaults={defaults}")]).await;
     let mut client = RawClient::connect(server.port, "postgres");
-    let mut failures = Vec::new();
-    for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let parts: Vec<_> = line.split(" => ").collect();
-        let expected = parts[1..].iter().take(defaults).next_back().unwrap_or(&"ok");
-        let answer = run_raw(&mut client, parts[0]).join("\n") + "\n";
+    check_script(script, |sql, expected| {
+        let expected = expected.iter().take(defaults).next_back().unwrap_or(&"ok");
+        let answer = run_raw(&mut client, sql).join("\n") + "\n";
         let is_clean = !answer.lines().any(|line| line.starts_with("error") || line.starts_with("warning"));
-        if !(if *expected == "ok" { is_clean } else { answer.contains(&expected.replace('$', "\n")) }) {
-            failures.push(format!("{line}\n{answer}"));
-        }
-    }
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+        ensure(if *expected == "ok" { is_clean } else { answer.contains(&expected.replace('$', "\n")) }, || answer)
+    });
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests the parts of TDengine's dialect that a single-session script cannot cover: logins, privileges, column names
 //! and the parameters reported to drivers.
 
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
@@ -13,10 +14,6 @@ async fn log_in(server: &Server, user: &str, options: &str) -> Client {
     let doubled = column(&client, r"SELECT '\\'").await == [r"\"];
     assert_eq!(told.as_deref(), Some(if doubled { "off" } else { "on" }));
     client
-}
-
-async fn run(client: &Client, sql: &str) {
-    client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
 }
 
 async fn start_with_schema(folder: &tempfile::TempDir, options: &Options) -> (Server, Client) {

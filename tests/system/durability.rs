@@ -6,7 +6,7 @@
 
 use tests::fixtures::crash::{WRITERS, WriterProgress, assert_rows, create_database, run_writers, small_memtable};
 use tests::fixtures::statements::run;
-use tests::{Options, Server, column, wait_for};
+use tests::{Options, Server, column, start_connected, wait_for};
 
 const POLICIES: [(&str, &str); 3] = [
     ("never", "WAL_LEVEL 1"),
@@ -62,8 +62,7 @@ async fn a_clean_stop_and_start_keeps_everything() {
 /// next chunk, which was once misread as corruption.
 #[tokio::test]
 async fn blocks_with_incompressible_keys_are_readable() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE wide PRECISION 'ns' KEEP 36500 VGROUPS 1").await.expect("a database");
     let client = server.connect("wide").await;
     client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT)").await.expect("a table");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tests::fixtures::statements::log_in;
 use tests::raw::RawClient;
-use tests::{Options, Server, column, free_port, sqlstate, wait_for};
+use tests::{Options, Server, column, free_port, sqlstate, start_connected, wait_for};
 
 const SESSIONS_OF_ANN: &str = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'ann'";
 
@@ -29,8 +29,7 @@ async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
 
 #[tokio::test]
 async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let root = server.connect("postgres").await;
+    let (server, root) = start_connected().await;
     root.batch_execute("CREATE USER ann PASSWORD 'p'").await.expect("created");
     for _ in 0..10 {
         root.batch_execute("ALTER USER ann ENABLE 1; ALTER USER ann SYSINFO 1").await.expect("enabled");
@@ -86,8 +85,7 @@ async fn a_superuser_logs_in_while_another_user_holds_every_session() {
 
 #[tokio::test]
 async fn ordinary_user_can_kill_only_own_statements() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let root = server.connect("postgres").await;
+    let (server, root) = start_connected().await;
     root.batch_execute("CREATE USER ann; CREATE USER bob").await.expect("created");
     let session = async |user| log_in(&server, user, "").await.expect("logged in");
     let (ann, bob, busy) = (session("ann").await, session("bob").await, session("ann").await);

@@ -2,13 +2,12 @@
 //! by its speed.
 
 use tests::raw::{RawClient, bind, execute, parse, query, statement, sync};
-use tests::{Options, Server, column};
+use tests::{Server, column, start_connected};
 
 const INSERT_ONE: &str = "INSERT INTO meters (tbname, ts, a) VALUES ($1, $2, $3)";
 
 async fn start_server() -> Server {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE d KEEP 36500 VGROUPS 2").await.expect("a database");
     let client = server.connect("d").await;
     let tables = "CREATE STABLE meters (ts TIMESTAMP, a INT, b VARCHAR(8)) TAGS (g INT);
@@ -160,7 +159,8 @@ async fn rejected_tags_fail_an_execution_instead_of_sync() {
     let mut raw = RawClient::connect(server.port, "d");
     tests::fixtures::statements::run_all(
         &mut raw,
-        "CREATE USER one; ALTER SYSTEM SET privileges = 'enforced'; GRANT ALL ON meters WITH g = 1 TO one; SET ROLE one",
+        "CREATE USER one; ALTER SYSTEM SET privileges = 'enforced'; GRANT ALL ON meters WITH g = 1 TO one; \
+         SET ROLE one",
     );
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts) VALUES ($1, $2, now)", &[])]);
     for start in ["", "BEGIN"] {

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use tests::fixtures::http::http_get;
-use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate, wait_for_statement};
+use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate, start_connected, wait_for_statement};
 
 /// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
 fn run_failing_server(arguments: &[&str]) -> (Option<i32>, String) {
@@ -63,8 +63,7 @@ async fn server_survives_broken_log_pipe() {
 
 #[tokio::test]
 async fn every_metric_is_described() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT); INSERT INTO t VALUES (now, 1)").await.expect("a row");
     client.batch_execute("SELECT * FROM t; FLUSH DATABASE postgres").await.expect("flushed");
     assert_eq!(sqlstate(&client, "SELECT nosuch").await, "42703");
@@ -110,8 +109,7 @@ async fn health_and_metrics_endpoints_respond() {
 
 #[tokio::test]
 async fn sigterm_cancels_statements_and_exits() {
-    let mut server = Server::start_temporary(&Options::default()).await;
-    let client = server.connect("postgres").await;
+    let (mut server, client) = start_connected().await;
     let sql = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let long = tokio::spawn(async move { sqlstate(&client, sql).await });
     wait_for_statement(&server.connect("postgres").await, sql, 1).await;

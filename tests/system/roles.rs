@@ -1,12 +1,11 @@
 //! Tests SET ROLE for a user who is not a superuser.
 
 use tests::fixtures::statements::log_in;
-use tests::{Options, Server, column, sqlstate};
+use tests::{column, sqlstate, start_connected};
 
 #[tokio::test]
 async fn a_session_has_a_role_only_while_its_user_is_a_member() {
-    let server = Server::start_temporary(&Options::default()).await;
-    let root = server.connect("postgres").await;
+    let (server, root) = start_connected().await;
     let setup = "CREATE ROLE team; CREATE USER ann IN ROLE team; ALTER USER ann SET role = root";
     root.batch_execute(setup).await.expect("created");
     let ann = log_in(&server, "ann", "").await.expect("the stored role is skipped");

@@ -6,12 +6,11 @@ use std::net::TcpStream;
 
 use futures::{SinkExt, StreamExt};
 use tests::fixtures::statements::run;
-use tests::{Options, Server, column, sqlstate, wait_for_statement, wait_timeout};
+use tests::{Server, column, sqlstate, start_connected, wait_for_statement, wait_timeout};
 use tokio_postgres::Client;
 
 async fn start_server() -> (Server, Client) {
-    let server = Server::start_temporary(&Options::default()).await;
-    let admin = server.connect("postgres").await;
+    let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE bad").await.expect("a database");
     let client = server.connect("bad").await;
     run(

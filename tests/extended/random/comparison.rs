@@ -1,7 +1,8 @@
 //! Fetches query results in a comparable form, and compares two of them.
 
+use tests::cells;
 use tests::grammar::Query;
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::Client;
 
 /// The SQLSTATE of a number that is out of range.
 const OVERFLOW: &str = "22003";
@@ -39,12 +40,8 @@ async fn run_query(client: &Client, query: &Query) -> QueryResult {
         let error = error.as_db_error().unwrap_or_else(|| panic!("the connection is lost: {error}\n{}", query.sql));
         format!("{} {}", error.code().code(), error.message())
     })?;
-    let mut rows = Vec::new();
-    for message in messages {
-        if let SimpleQueryMessage::Row(row) = message {
-            rows.push((0..row.len()).map(|at| normalize(row.get(at))).collect::<Vec<_>>().join("|"));
-        }
-    }
+    let mut rows: Vec<_> =
+        cells(&messages).map(|row| row.into_iter().map(normalize).collect::<Vec<_>>().join("|")).collect();
     if !query.is_ordered {
         rows.sort_unstable();
     }

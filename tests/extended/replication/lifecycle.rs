@@ -1,11 +1,10 @@
 //! Tests two clusters over time: re-created links, takeovers, renames, users, and data directories that are copied or
 //! rolled back.
 
-use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::site::copy_directory;
 use tests::fixtures::statements::{query_lines, run};
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
@@ -31,10 +30,6 @@ pub(super) async fn wait_for_note(client: &Client, status: &str, words: &str) {
     wait_for(client, &format!("SELECT count(*) FROM information_schema.ins_replicas WHERE {condition}"), 1).await;
 }
 
-pub(super) fn copy_directory(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
-}
-
 #[tokio::test]
 async fn re_added_database_converges() {
     let two = ClusterPair::start(&Options::default()).await;
@@ -42,7 +37,8 @@ async fn re_added_database_converges() {
     let many = "CREATE TABLE many (v INT); INSERT INTO many SELECT g FROM generate_series(1, 20000) g";
     let both = two.link_both_ways(&format!("{METERS}; {rows}; {DEVICES}; {many}")).await;
     run(&both[1], "ALTER REPLICA a DROP DATABASE d").await;
-    let changes = "DELETE FROM c WHERE ts < 2; DROP TABLE gone; DELETE FROM devices WHERE id = 2; DELETE FROM many WHERE v > 19000";
+    let changes = "DELETE FROM c WHERE ts < 2; DROP TABLE gone; DELETE FROM devices WHERE id = 2; \
+        DELETE FROM many WHERE v > 19000";
     run(&both[0], changes).await;
     assert!(two.run_cli(1, "start -i a d").contains("rows that only one cluster has deleted since then will reappear"));
     assert_eq!(sqlstate(&both[1], &insert_sql("at b")).await, "25006");
@@ -280,7 +276,8 @@ async fn users_keep_settings_and_latest_change_from_before_linking() {
     let two = ClusterPair::start(&Options::default()).await;
     let both = two.create_unlinked().await;
     let users = "CREATE USER ann PASSWORD 'old'; CREATE USER bob PASSWORD 'old'; CREATE USER eve PASSWORD 'old'";
-    let changes = "ALTER USER ann PASSWORD 'new'; ALTER USER ann SET dialect = 'tdengine'; ALTER USER bob ENABLE 0; DROP USER eve";
+    let changes = "ALTER USER ann PASSWORD 'new'; ALTER USER ann SET dialect = 'tdengine'; ALTER USER bob ENABLE 0; \
+        DROP USER eve";
     run_alternating(&both, &[users, users, changes]).await;
     let said = two.link(1, "--both --users d");
     for named in ["\"ann\" is overwritten", "\"bob\" is overwritten", "\"eve\" is dropped at the sink"] {
@@ -330,7 +327,8 @@ async fn rolled_back_directory_interrupts_link_without_loss_on_other_side() {
     let (data, older) = (two.servers[0].data.clone(), two.folder.path().join("older"));
     copy_directory(&data, &older);
     let both = [two.restart(0, &options).await, second];
-    let later = "CREATE TABLE later (ts TIMESTAMP, v INT); INSERT INTO later VALUES (1, 7); INSERT INTO c USING m TAGS (1) VALUES (1, 1)";
+    let later = "CREATE TABLE later (ts TIMESTAMP, v INT); INSERT INTO later VALUES (1, 7); \
+        INSERT INTO c USING m TAGS (1) VALUES (1, 1)";
     run(&both[0], &format!("{later}; {}", insert_sql("three"))).await;
     wait_caught_up(&both).await;
     two.servers[0].kill();

@@ -2,11 +2,12 @@
 //! differ.
 
 use tests::fixtures::pair::{ClusterPair, converged_rows, wait_caught_up};
+use tests::fixtures::site::copy_directory;
 use tests::fixtures::statements::run;
 use tests::{Options, column, wait_for};
 
 use super::STATUS;
-use super::lifecycle::{COUNTS, DEVICES, METERS, NAMES, copy_directory, insert_sql, wait_for_note};
+use super::lifecycle::{COUNTS, DEVICES, METERS, NAMES, insert_sql, wait_for_note};
 
 const ROWS: &str = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) gone USING m TAGS (1) VALUES (1, 1)";
 const REMOVE: &str = "ALTER REPLICA a DROP DATABASE d";

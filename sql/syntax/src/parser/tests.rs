@@ -10,6 +10,7 @@ use std::fmt::Write;
 use sqlparser::ast;
 
 use super::parse_insert;
+use crate::insert::fixtures::describe;
 use crate::message::parse;
 use crate::statement::{Insert, InsertSource, ParserOptions, Statement, Using};
 
@@ -45,20 +46,6 @@ impl goldenscript::Runner for Script {
         }
         Ok(out)
     }
-}
-
-fn describe(error: &model::Error) -> String {
-    let fields = error.fields();
-    let mut out = format!("Error: {} {}", fields.state.code(), fields.message);
-    if let Some(position) = fields.position {
-        write!(out, " (position {position})").expect("writes to memory");
-    }
-    for (name, text) in [("detail", &fields.detail), ("hint", &fields.hint)] {
-        if let Some(text) = text {
-            write!(out, "\n  {name}: {text}").expect("writes to memory");
-        }
-    }
-    out + "\n"
 }
 
 fn print(statement: &Statement) -> String {
