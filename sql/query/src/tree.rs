@@ -57,6 +57,10 @@ pub(crate) trait PlanTree: Sized {
     fn visit_exprs(&self, visit: impl FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion>;
     /// Visits all nodes from the top, including those of subqueries.
     fn visit_nodes(&self, visit: impl FnMut(&Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion>;
+    /// Returns whether any part of the expressions of this node matches.
+    fn any_expr(&self, matches: impl Fn(&Expr) -> bool) -> bool;
+    /// Returns whether any node matches, including those of subqueries.
+    fn any_node(&self, matches: impl Fn(&Self) -> bool) -> bool;
     /// Rewrites the expressions of this node, but not their parts.
     fn rewrite_exprs(self, rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>>;
     /// Rewrites the subqueries in the expressions of this node.
@@ -74,6 +78,15 @@ impl PlanTree for LogicalPlan {
 
     fn visit_nodes(&self, mut visit: impl FnMut(&Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
         self.apply_with_subqueries(&mut visit as &mut dyn FnMut(&Self) -> Result<TreeNodeRecursion>)
+    }
+
+    fn any_expr(&self, matches: impl Fn(&Expr) -> bool) -> bool {
+        let end = self.visit_exprs(|expr| Tree::apply(expr, |part| Ok(stop_if(matches(part)))));
+        matches!(end, Ok(TreeNodeRecursion::Stop))
+    }
+
+    fn any_node(&self, matches: impl Fn(&Self) -> bool) -> bool {
+        matches!(self.visit_nodes(|node| Ok(stop_if(matches(node)))), Ok(TreeNodeRecursion::Stop))
     }
 
     fn rewrite_exprs(self, mut rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>> {
@@ -97,6 +110,10 @@ impl PlanTree for LogicalPlan {
     fn rewrite_nodes_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
         self.transform_up_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
     }
+}
+
+const fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }
 
 /// Returns whether an expression contains a subquery.

@@ -282,6 +282,12 @@ pub fn strip_parentheses(expr: &Expr) -> &Expr {
     if let Expr::Nested(inner) = expr { strip_parentheses(inner) } else { expr }
 }
 
+/// Returns the expression of a select list item, or `None` for a wildcard.
+#[must_use]
+pub const fn item_expr(item: &SelectItem) -> Option<&Expr> {
+    if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item { Some(expr) } else { None }
+}
+
 /// Returns the arguments of a call. Returns `None` if an argument is named or is `*`, or if the argument list has
 /// clauses.
 pub fn arguments(function: &Function) -> Option<Vec<&Expr>> {

@@ -2,9 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use sqlparser::ast::{Expr, Query, SelectItem, SetExpr, Value};
+use sqlparser::ast::{Expr, Query, SetExpr, Value};
 
-use crate::build::arguments;
+use crate::build::{arguments, item_expr};
 use crate::function_class::{FunctionClass, find_call};
 use crate::visit::{Visit, Visitor, for_each_expr};
 
@@ -88,14 +88,6 @@ impl Visitor for WriteFinder {
 #[must_use]
 pub fn has_side_effects(expr: &Expr) -> bool {
     find_call(expr, |_, class| class.writes() || class.is_called_for_effect()).is_some()
-}
-
-/// Returns the expression of a select list item, or `None` for a wildcard, after which column positions are unknown.
-fn item_expr(item: &SelectItem) -> Option<&Expr> {
-    match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-        _ => None,
-    }
 }
 
 fn classify_argument(expr: &Expr) -> Argument {

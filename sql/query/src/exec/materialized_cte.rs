@@ -47,10 +47,7 @@ pub(crate) const MATERIALIZE_MARKER: &str = "\u{1}once";
 /// Subqueries with side effects are materialized too, so that the optimizer cannot remove their unread columns.
 pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -> Result<bool>) -> Result<LogicalPlan> {
     // Searching a plan is much cheaper than rewriting it.
-    let found = plan.visit_nodes(|node| {
-        Ok(if as_marked_cte(node).is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    if found != TreeNodeRecursion::Stop {
+    if !plan.any_node(|node| as_marked_cte(node).is_some()) {
         return Ok(plan);
     }
     let mut known: HashMap<String, LogicalPlan> = HashMap::new();

@@ -3,11 +3,11 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, Ident, ObjectName, Query, SelectItem, SetExpr, Value,
+    AccessExpr, ArrayElemTypeDef, CastKind, DataType, Expr, ObjectName, Query, SelectItem, SetExpr, Value,
 };
 
 use super::expand::is_expanded;
-use syntax::build::fold_ident;
+use syntax::build::{fold_ident, ident};
 use syntax::visit::visit_selects_mut;
 
 /// Returns the name that PostgreSQL gives an output column without an alias.
@@ -118,12 +118,10 @@ pub(super) fn name_output_columns(query: &mut Query) {
         for item in &mut select.projection {
             match item {
                 SelectItem::UnnamedExpr(expr) if !is_expanded(expr) => {
-                    let alias = quoted_alias(&unique.allocate(&default_column_name(expr)));
+                    let alias = ident(&unique.allocate(&default_column_name(expr)));
                     *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
                 }
-                SelectItem::ExprWithAlias { alias: given, .. } => {
-                    *given = quoted_alias(&unique.allocate(&fold_ident(given)))
-                }
+                SelectItem::ExprWithAlias { alias: given, .. } => *given = ident(&unique.allocate(&fold_ident(given))),
                 _ => {}
             }
         }
@@ -144,9 +142,4 @@ impl UniqueNames {
         *count += 1;
         if *count == 1 { shown.to_owned() } else { format!("{shown}{}{count}", super::SUFFIX_MARKER) }
     }
-}
-
-/// Returns an alias as a quoted identifier, which is not case-folded.
-pub(super) fn quoted_alias(name: &str) -> Ident {
-    Ident::with_quote('"', name)
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchemaRef, JoinType, NullEquality, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::split_conjunction;
@@ -51,12 +51,8 @@ fn is_asof_join(join: &Join) -> bool {
 }
 
 /// Returns whether a plan contains an ASOF or WINDOW join.
-pub(super) fn has_asof_join(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.visit_nodes(|node| match node {
-        LogicalPlan::Join(join) if is_asof_join(join) => Ok(TreeNodeRecursion::Stop),
-        _ => Ok(TreeNodeRecursion::Continue),
-    })?;
-    Ok(end == TreeNodeRecursion::Stop)
+pub(super) fn has_asof_join(plan: &LogicalPlan) -> bool {
+    plan.any_node(|node| matches!(node, LogicalPlan::Join(join) if is_asof_join(join)))
 }
 
 /// Wraps DataFusion's outer join elimination so that ASOF and WINDOW joins remain outer joins. Returns other rules
@@ -66,7 +62,7 @@ pub(super) fn has_asof_join(plan: &LogicalPlan) -> Result<bool> {
 /// and the join would wrongly match the next nearest.
 pub(super) fn preserve_outer_joins(rule: Rule) -> Rule {
     wrap_rule(rule, "eliminate_outer_join", |rule, plan, config| {
-        if matches!(plan, LogicalPlan::Filter(_)) && has_asof_join(&plan)? {
+        if matches!(plan, LogicalPlan::Filter(_)) && has_asof_join(&plan) {
             return Ok(Transformed::no(plan));
         }
         rule.rewrite(plan, config)

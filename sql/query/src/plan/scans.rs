@@ -22,9 +22,7 @@ pub(super) fn with_table(scan: &TableScan, table: RelationTable) -> TableScan {
 
 /// Returns whether `holds` is true for every node of a plan and its subqueries.
 pub(super) fn all_nodes(plan: &LogicalPlan, holds: impl Fn(&LogicalPlan) -> bool) -> bool {
-    let visit =
-        |node: &LogicalPlan| Ok(if holds(node) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop });
-    plan.visit_nodes(visit).is_ok_and(|end| end != TreeNodeRecursion::Stop)
+    !plan.any_node(|node| !holds(node))
 }
 
 /// Returns whether every scan in a plan reads a stored table for which `holds` is true.

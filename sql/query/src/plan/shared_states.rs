@@ -49,7 +49,7 @@ impl ExtendedPlanner {
             Arc::new(asof_join::AsofJoinPlanner),
         ]);
         let mut plan = Cow::Borrowed(logical_plan);
-        if self.joins && asof_join::has_asof_join(&plan)? {
+        if self.joins && asof_join::has_asof_join(&plan) {
             plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
         }
         if guards::is_needed(&plan) {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{Array, AsArray};
 use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::utils::split_binary;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
@@ -151,20 +151,8 @@ pub(super) fn bind_sample_values(filter: &Expr) -> Option<Expr> {
 /// Returns whether a predicate has a subquery, a parameter or an outer reference, which cannot be evaluated before the
 /// scan.
 fn has_runtime_value(filter: &Expr) -> bool {
-    let mut unknown = false;
-    let _ = filter.apply(|expr| {
-        unknown |= matches!(
-            expr,
-            Expr::ScalarSubquery(_)
-                | Expr::InSubquery(_)
-                | Expr::Exists(_)
-                | Expr::SetComparison(_)
-                | Expr::OuterReferenceColumn(..)
-                | Expr::Placeholder(_)
-        );
-        Ok(if unknown { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    unknown
+    let is_unknown = |expr: &Expr| matches!(expr, Expr::OuterReferenceColumn(..) | Expr::Placeholder(_));
+    crate::tree::has_subquery(filter) || filter.exists(|expr| Ok(is_unknown(expr))).unwrap_or(true)
 }
 
 /// Returns the column name if `expr` is a column. If `tick` gives the column's time unit in nanoseconds, `expr` may

@@ -14,7 +14,7 @@ use super::source::{column_name, is_wildcard, load_select, refuse};
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::to_ticks;
 use crate::statement::row_query::numbered_items;
-use syntax::build::{self, fold_ident, fold_name_parts};
+use syntax::build::{self, fold_ident, fold_name_parts, item_expr};
 use syntax::parser::markers::Markers;
 use syntax::visit::visit_expressions_mut;
 
@@ -215,10 +215,6 @@ pub(super) fn find_named_item<'a>(items: &'a [SelectItem], name: &str) -> Option
         }
         _ => false,
     })
-}
-
-const fn item_expr(item: &SelectItem) -> Option<&Expr> {
-    if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item { Some(expr) } else { None }
 }
 
 /// Returns the expression that a grouping key stands for, which may be the number or the name of a selected one.

@@ -143,8 +143,8 @@ fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
         DataType::UInt32 => integer_writer::<datatypes::UInt32Type>(array, target),
         DataType::UInt64 => integer_writer::<datatypes::UInt64Type>(array, target),
         DataType::Float16 => cell_writer(&cast_array(array, &DataType::Float32)?, target),
-        DataType::Float32 => Ok(float4_writer(array, target)),
-        DataType::Float64 => Ok(float8_writer(array, target)),
+        DataType::Float32 => Ok(float_writer::<datatypes::Float32Type>(array, target, |value| value)),
+        DataType::Float64 => Ok(float_writer::<datatypes::Float64Type>(array, target, |value| value as f32)),
         DataType::Decimal32(_, scale) => Ok(decimal_writer::<datatypes::Decimal32Type>(array, *scale, target)),
         DataType::Decimal64(_, scale) => Ok(decimal_writer::<datatypes::Decimal64Type>(array, *scale, target)),
         DataType::Decimal128(_, scale) => Ok(decimal_writer::<datatypes::Decimal128Type>(array, *scale, target)),
@@ -306,47 +306,36 @@ fn put_oid_alias(out: &mut BytesMut, pg_type: PgType, oid: u32, settings: &Value
     }
 }
 
-fn float4_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
-    let array = array.as_primitive::<datatypes::Float32Type>().clone();
+fn float_writer<T>(
+    array: &ArrayRef,
+    target: &ColumnFormat,
+    narrow: impl Fn(T::Native) -> f32 + Send + Sync + 'static,
+) -> CellWriter
+where
+    T: datatypes::ArrowPrimitiveType<Native: Into<f64>>,
+{
+    let array = array.as_primitive::<T>().clone();
     let digits = target.settings.extra_float_digits;
-    match (target.binary, target.pg_type) {
-        (true, PgType::FLOAT4) => Box::new(move |row, out| {
-            out.put_f32(array.value(row));
+    let (is_binary, is_narrow) = match target.pg_type {
+        PgType::FLOAT4 => (target.binary, true),
+        PgType::FLOAT8 => (target.binary, false),
+        _ => (false, T::DATA_TYPE == DataType::Float32),
+    };
+    match (is_binary, is_narrow) {
+        (true, false) => Box::new(move |row, out| {
+            out.put_f64(array.value(row).into());
             Ok(())
         }),
-        (true, PgType::FLOAT8) => Box::new(move |row, out| {
-            out.put_f64(f64::from(array.value(row)));
+        (true, true) => Box::new(move |row, out| {
+            out.put_f32(narrow(array.value(row)));
             Ok(())
         }),
-        (false, PgType::FLOAT8) => Box::new(move |row, out| {
-            put_f64(out, f64::from(array.value(row)), digits);
+        (false, true) => Box::new(move |row, out| {
+            put_f32(out, narrow(array.value(row)), digits);
             Ok(())
         }),
-        _ => Box::new(move |row, out| {
-            put_f32(out, array.value(row), digits);
-            Ok(())
-        }),
-    }
-}
-
-fn float8_writer(array: &ArrayRef, target: &ColumnFormat) -> CellWriter {
-    let array = array.as_primitive::<datatypes::Float64Type>().clone();
-    let digits = target.settings.extra_float_digits;
-    match (target.binary, target.pg_type) {
-        (true, PgType::FLOAT8) => Box::new(move |row, out| {
-            out.put_f64(array.value(row));
-            Ok(())
-        }),
-        (true, PgType::FLOAT4) => Box::new(move |row, out| {
-            out.put_f32(array.value(row) as f32);
-            Ok(())
-        }),
-        (false, PgType::FLOAT4) => Box::new(move |row, out| {
-            put_f32(out, array.value(row) as f32, digits);
-            Ok(())
-        }),
-        _ => Box::new(move |row, out| {
-            put_f64(out, array.value(row), digits);
+        (false, false) => Box::new(move |row, out| {
+            put_f64(out, array.value(row).into(), digits);
             Ok(())
         }),
     }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
@@ -34,27 +34,23 @@ type Labels = Vec<Option<TypeLabel>>;
 /// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
 /// unchanged.
 pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
-    if !has_labels(&plan)? {
+    if !has_labels(&plan) {
         return Ok(plan);
     }
     Ok(LabelInference::default().label_plan(plan)?.0)
 }
 
-fn has_labels(plan: &LogicalPlan) -> Result<bool> {
-    let stop_if = |found| if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+fn has_labels(plan: &LogicalPlan) -> bool {
     let is_labelled = |expr: &Expr| match expr {
         _ if find_collected_alias(expr).is_some() => true,
         Expr::ScalarFunction(call) => declares_label(call),
         Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
         _ => false,
     };
-    let search = plan.visit_nodes(|node| match node {
-        LogicalPlan::TableScan(_) => {
-            Ok(stop_if(node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some())))
-        }
-        _ => node.visit_exprs(|expr| expr.apply(|part| Ok(stop_if(is_labelled(part))))),
-    })?;
-    Ok(search == TreeNodeRecursion::Stop)
+    plan.any_node(|node| match node {
+        LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some()),
+        _ => node.any_expr(is_labelled),
+    })
 }
 
 /// Returns whether the result field of a call may have a label of its own.

@@ -58,17 +58,12 @@ pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Res
 
 /// Returns whether a plan has any subquery, other than an uncorrelated derived table in FROM.
 pub(super) fn has_subqueries(plan: &LogicalPlan) -> Result<bool> {
-    plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || node_has_subqueries(node)?))
+    plan.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_)) || node_has_subqueries(node)))
 }
 
 /// Returns whether the expressions of one plan node contain a subquery.
-pub(super) fn node_has_subqueries(node: &LogicalPlan) -> Result<bool> {
-    let mut some = false;
-    node.visit_exprs(|expr| {
-        some = some || expr.exists(|expr| Ok(as_subquery(expr).is_some()))?;
-        Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    Ok(some)
+pub(super) fn node_has_subqueries(node: &LogicalPlan) -> bool {
+    node.any_expr(|expr| as_subquery(expr).is_some())
 }
 
 /// Returns the subquery of a scalar subquery, EXISTS, IN, ANY or ALL expression.
@@ -175,14 +170,15 @@ fn is_volatile(plan: &LogicalPlan) -> bool {
 }
 
 fn is_min_or_max(expr: &Expr) -> bool {
-    matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if SeriesEnd::from_function(call.func.name()).is_some())
+    matches!(expr.clone().unalias(), Expr::AggregateFunction(call)
+        if SeriesEnd::from_function(call.func.name()).is_some())
 }
 
 /// Returns whether a plan only filters and projects one table, without subqueries.
 fn is_filtered_scan(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     let does_more = |node: &LogicalPlan| {
-        Ok(!matches!(node, Projection(_) | Filter(_) | SubqueryAlias(_) | TableScan(_)) || node_has_subqueries(node)?)
+        Ok(!matches!(node, Projection(_) | Filter(_) | SubqueryAlias(_) | TableScan(_)) || node_has_subqueries(node))
     };
     !plan.exists(does_more).unwrap_or(true)
 }
@@ -221,7 +217,7 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
         && !some
     {
         some = on.exists(|part| Ok(matches!(part, Expr::InSubquery(_) | Expr::Exists(_))))?
-            && !super::asof_join::has_asof_join(&node)?;
+            && !super::asof_join::has_asof_join(&node);
     }
     if !some {
         return Ok(Transformed::no(node));
@@ -292,7 +288,7 @@ fn filter_before_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
     if let LogicalPlan::Filter(filter) = &node
         && let LogicalPlan::Join(join @ Join { join_type: JoinType::Inner | JoinType::Left, .. }) = &*filter.input
         && filter.input.exists(|part| Ok(matches!(part, LogicalPlan::Subquery(_))))?
-        && !super::asof_join::has_asof_join(&filter.input)?
+        && !super::asof_join::has_asof_join(&filter.input)
     {
         let is_left = |part: &Expr| {
             is_simple_condition(part)

@@ -18,7 +18,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, lit, when,
+    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, when,
 };
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
@@ -35,14 +35,14 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
         return Ok(plan);
     }
     let spelled = plan.rewrite_nodes_up(|node| {
-        if !node_has_subqueries(&node)? {
+        if !node_has_subqueries(&node) {
             return Ok(Transformed::no(node));
         }
         let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()) };
         // Only these conditions end up in a filter, where DataFusion can turn IN and EXISTS into joins.
         let condition = match &node {
             LogicalPlan::Join(join) => {
-                join.join_type == JoinType::Inner || crate::plan::asof_join::has_asof_join(&node)?
+                join.join_type == JoinType::Inner || crate::plan::asof_join::has_asof_join(&node)
             }
             other => matches!(other, LogicalPlan::Filter(_)),
         };
@@ -90,10 +90,6 @@ fn only_column(query: &Subquery) -> Expr {
     Expr::Column(Column::from(query.subquery.schema().qualified_field(0)))
 }
 
-fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
-    Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
-}
-
 /// Returns the fields of `expr` if it is a row constructor, such as the `(a, b)` in `(a, b) IN (SELECT …)`.
 fn row_fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
@@ -130,7 +126,7 @@ impl SubqueryRewriter {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
                 let whole = whole && op == Operator::And;
-                Ok(binary(self.rewrite_condition(*left, whole)?, op, self.rewrite_condition(*right, whole)?))
+                Ok(binary_expr(self.rewrite_condition(*left, whole)?, op, self.rewrite_condition(*right, whole)?))
             }
             Expr::Not(inner) => match *inner {
                 Expr::Exists(Exists { subquery, negated }) => {
@@ -169,7 +165,7 @@ impl SubqueryRewriter {
         let alone = outer_columns(&of.subquery.subquery)?.is_empty();
         // A `min` or `max` without GROUP BY returns exactly one row, so IN is the same as `=`.
         if !alone && !of.negated && row_fields(&of.expr).is_none() && is_scalar_min_max(&of.subquery.subquery) {
-            return self.rewrite_value(binary(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
+            return self.rewrite_value(binary_expr(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
         }
         let joined =
             alone && (whole || !of.negated) || !of.negated && datafusion_can_decorrelate(&of.subquery.subquery, false);
@@ -235,11 +231,11 @@ impl SubqueryRewriter {
             aggregate_subquery(query, vec![of(only_column(query))], |columns| columns[0].clone())
         };
         let found = match op {
-            Operator::Lt | Operator::LtEq => binary(expr.clone(), op, extreme(max)?),
-            Operator::Gt | Operator::GtEq => binary(expr.clone(), op, extreme(min)?),
+            Operator::Lt | Operator::LtEq => binary_expr(expr.clone(), op, extreme(max)?),
+            Operator::Gt | Operator::GtEq => binary_expr(expr.clone(), op, extreme(min)?),
             Operator::NotEq => {
                 let (least, most) = (extreme(min)?, extreme(max)?);
-                binary(binary(expr.clone(), op, least), Operator::Or, binary(expr.clone(), op, most))
+                binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, most))
             }
             _ => {
                 let Exists { subquery, negated } = self.exists_matching(expr.clone(), op, query)?;
@@ -254,7 +250,7 @@ impl SubqueryRewriter {
             let state = when(null, lit(2_i64)).when(some, lit(1_i64)).otherwise(lit(0_i64));
             state.unwrap_or_else(|_| lit(0_i64))
         })?;
-        let unknown = binary(expr.is_null(), Operator::Or, state.clone().eq(lit(2_i64)));
+        let unknown = binary_expr(expr.is_null(), Operator::Or, state.clone().eq(lit(2_i64)));
         when(found, lit(true))
             .when(state.eq(lit(0_i64)), lit(false))
             .when(unknown, Expr::Literal(ScalarValue::Boolean(None), None))
@@ -282,7 +278,7 @@ impl SubqueryRewriter {
                 let pairs = ours.iter().zip(theirs).map(|(one, other)| one.clone().eq(other.clone()));
                 (conjunction(pairs).unwrap_or_else(|| lit(true)), input)
             }
-            _ => (binary(outside.data, op, only_column(query)), &query.subquery),
+            _ => (binary_expr(outside.data, op, only_column(query)), &query.subquery),
         };
         let plan = LogicalPlan::Filter(Filter::try_new(holds(condition), Arc::clone(rows))?);
         Ok(Exists { subquery: to_subquery(plan), negated: false })

@@ -18,7 +18,7 @@ pub(crate) fn retype_references(plan: LogicalPlan) -> Result<Transformed<Logical
 
 /// Updates the outer references in `plan`. `outer` holds the schemas of the enclosing queries, with the innermost last.
 fn retype(plan: LogicalPlan, outer: &[&DFSchema]) -> Result<Transformed<LogicalPlan>> {
-    let near = if node_has_subqueries(&plan)? { merge_schema(&plan.inputs()) } else { DFSchema::empty() };
+    let near = if node_has_subqueries(&plan) { merge_schema(&plan.inputs()) } else { DFSchema::empty() };
     let mut before_lateral = match &plan {
         LogicalPlan::Join(join) if is_lateral(&join.right) => vec![None, Some(Arc::clone(join.left.schema()))],
         _ => Vec::new(),

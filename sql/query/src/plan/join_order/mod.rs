@@ -30,7 +30,7 @@ pub(super) fn is_supported(plan: &LogicalPlan) -> bool {
     };
     all_nodes(plan, |node| {
         !matches!(node, Extension(_) | RecursiveQuery(_) | Unnest(_) | Values(_)) && !is_mark_join(node)
-    }) && super::asof_join::has_asof_join(plan).is_ok_and(|found| !found)
+    }) && !super::asof_join::has_asof_join(plan)
 }
 
 /// Rewrites the joins of an optimized plan. `tables` has the size of the table of each numbered scan.

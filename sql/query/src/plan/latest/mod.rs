@@ -89,7 +89,7 @@ fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     // An ASOF or WINDOW join looks like an ordinary join here, but it chooses among the matching rows.
-    Ok(chooses_rows && nodes <= NODES_MAX && !super::asof_join::has_asof_join(plan)?)
+    Ok(chooses_rows && nodes <= NODES_MAX && !super::asof_join::has_asof_join(plan))
 }
 
 /// Replaces the aggregation that implements DISTINCT ON with `row_number() = 1`. The aggregation stores the sort keys

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{and_kleene, cast, or_kleene};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
@@ -37,11 +37,8 @@ pub(crate) fn is_needed(plan: &LogicalPlan) -> bool {
 }
 
 fn has_fallible_chain(node: &LogicalPlan) -> bool {
-    let visit =
-        |part: &Expr| Ok(if is_fallible_chain(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
     // A scan compiles its own conditions.
-    !matches!(node, LogicalPlan::TableScan(_) | LogicalPlan::Extension(_))
-        && matches!(node.visit_exprs(|expr| expr.apply(visit)), Ok(TreeNodeRecursion::Stop))
+    !matches!(node, LogicalPlan::TableScan(_) | LogicalPlan::Extension(_)) && node.any_expr(is_fallible_chain)
 }
 
 fn is_fallible_chain(expr: &Expr) -> bool {
@@ -123,7 +120,10 @@ pub(crate) fn guard_condition(condition: Expr, schema: &DFSchema, props: &Execut
         return guard_value(condition, schema, props).data();
     }
     // Scans take time bounds from comparisons with subqueries, so those must stay visible.
-    let is_bound = |part: &Expr| matches!(part, Expr::BinaryExpr(BinaryExpr { left, right, .. }) if left.try_as_col().is_some() && !right.any_column_refs() && has_subquery(right) && !right.is_volatile());
+    let is_bound = |part: &Expr| {
+        matches!(part, Expr::BinaryExpr(BinaryExpr { left, right, .. })
+            if left.try_as_col().is_some() && !right.any_column_refs() && has_subquery(right) && !right.is_volatile())
+    };
     let bounds: Vec<Expr> = conjuncts.into_iter().filter(|part| is_bound(part)).cloned().collect();
     Ok(bounds.into_iter().fold(GuardedChain::build_call(condition, ChainKind::Filter, schema, props)?, Expr::and))
 }

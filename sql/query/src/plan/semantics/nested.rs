@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use model::error;
 
+use crate::plan::decorrelate::as_subquery;
 use crate::tree::{PlanTree, Tree};
 use sql_context::asynchronous;
 use sql_context::error::to_datafusion;
@@ -40,7 +41,8 @@ pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -
     }
     let plan = plan.rewrite_nodes_up(|node| match node {
         LogicalPlan::Subquery(of)
-            if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN && !is_correlated(&of.subquery) =>
+            if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN
+                && !of.subquery.any_node(LogicalPlan::contains_outer_reference) =>
         {
             let apart = provider_as_source(Arc::new(DeferredSubquery(Arc::clone(&of.subquery))));
             let scan = LogicalPlanBuilder::scan(names.next("nested"), apart, None)?.build()?;
@@ -64,29 +66,12 @@ fn subquery_depth(plan: &LogicalPlan) -> usize {
     let visited = plan.apply(|node| {
         node.visit_exprs(|expr| {
             expr.apply(|expr| {
-                let inner = match expr {
-                    Expr::ScalarSubquery(of) => Some(of),
-                    Expr::Exists(of) => Some(&of.subquery),
-                    Expr::InSubquery(of) => Some(&of.subquery),
-                    Expr::SetComparison(of) => Some(&of.subquery),
-                    _ => None,
-                };
-                most = most.max(inner.map_or(0, |of| subquery_depth(&of.subquery) + 1));
+                most = most.max(as_subquery(expr).map_or(0, |of| subquery_depth(&of.subquery) + 1));
                 Ok(TreeNodeRecursion::Continue)
             })
         })
     });
     visited.map_or(usize::MAX, |_| most)
-}
-
-/// Returns whether a plan or any of its subqueries has an outer reference.
-fn is_correlated(plan: &LogicalPlan) -> bool {
-    let mut found = false;
-    let visited = plan.visit_nodes(|node| {
-        found |= node.contains_outer_reference();
-        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    found || visited.is_err()
 }
 
 /// A table provider that plans its query when it is scanned.

@@ -22,7 +22,7 @@ pub(crate) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
         return Ok(plan);
     }
     let names = AliasGenerator::new();
-    let plan = plan.rewrite_nodes_up(|node| match node_has_subqueries(&node)? {
+    let plan = plan.rewrite_nodes_up(|node| match node_has_subqueries(&node) {
         true => node.rewrite_exprs(|expr| expr.transform_up(anchor_array)),
         false => Ok(Transformed::no(node)),
     })?;
@@ -103,7 +103,7 @@ pub(crate) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
 /// it reads only columns of that SELECT.
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
-        _ if !node_has_subqueries(&node)? => return Ok(Transformed::no(node)),
+        _ if !node_has_subqueries(&node) => return Ok(Transformed::no(node)),
         LogicalPlan::Projection(of) => Arc::clone(&of.input),
         LogicalPlan::Filter(of) if find_aggregation(&of.input).is_some() => Arc::clone(&of.input),
         _ => return Ok(Transformed::no(node)),

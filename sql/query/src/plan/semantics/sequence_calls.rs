@@ -1,13 +1,13 @@
 //! Makes a plan call `nextval` and `setval` as often as PostgreSQL does, and in the same order.
 //!
 //! DataFusion assumes that functions have no side effects. It computes a select list before it sorts, drops the outputs
-//! of a subquery that nothing reads, and runs equal scalar subqueries only once. It also computes one column for a whole
-//! batch before the next, so `currval` would see the `nextval` of a later row.
+//! of a subquery that nothing reads, and runs equal scalar subqueries only once. It also computes one column for a
+//! whole batch before the next, so `currval` would see the `nextval` of a later row.
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, Subquery, SubqueryAlias, lit, when};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -21,17 +21,12 @@ use sql_functions::pg::system::sequences::{evaluation_marker, row_marker};
 
 /// Returns whether a plan calls a function that changes a sequence, at any depth.
 pub(crate) fn changes_sequences(plan: &LogicalPlan) -> bool {
-    contains(plan, is_call)
+    plan.any_node(|node| node.any_expr(is_call))
 }
 
 /// Returns whether a plan has calls whose results depend on how they alternate with its changes of sequences.
 pub(crate) fn reads_own_changes(plan: &LogicalPlan) -> bool {
-    changes_sequences(plan) && contains(plan, is_read)
-}
-
-fn contains(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> bool {
-    let find = |part: &Expr| Ok(if matches(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    matches!(plan.visit_nodes(|node| node.visit_exprs(|expr| expr.apply(find))), Ok(TreeNodeRecursion::Stop))
+    changes_sequences(plan) && plan.any_node(|node| node.any_expr(is_read))
 }
 
 fn is_read(expr: &Expr) -> bool {

@@ -11,7 +11,7 @@
 
 use std::collections::HashMap;
 
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregateExpr, RawWindowExpr};
@@ -34,7 +34,7 @@ pub(in crate::plan) fn plan_with_distinct_keys(
 ) -> Result<LogicalPlan> {
     let first = plan(query.clone());
     let may_collide = match &first {
-        Ok(plan) => has_key_name_collision(plan)?,
+        Ok(plan) => has_key_name_collision(plan),
         Err(error) => matches!(error.find_root(), DataFusionError::SchemaError(..)),
     };
     if !may_collide {
@@ -53,16 +53,14 @@ pub(in crate::plan) fn plan_with_distinct_keys(
     plan(query).or(first)
 }
 
-fn has_key_name_collision(plan: &LogicalPlan) -> Result<bool> {
-    let search = plan.visit_nodes(|node| {
-        let collides = matches!(node, LogicalPlan::Aggregate(_)) && {
+fn has_key_name_collision(plan: &LogicalPlan) -> bool {
+    plan.any_node(|node| {
+        matches!(node, LogicalPlan::Aggregate(_)) && {
             let mut names = node.schema().field_names();
             names.sort_unstable();
             names.windows(2).any(|pair| pair[0] == pair[1])
-        };
-        Ok(if collides { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    Ok(search == TreeNodeRecursion::Stop)
+        }
+    })
 }
 
 /// Keeps DataFusion from confusing aggregate or window calls that get the same generated name, such as `max(x)` and

@@ -16,7 +16,7 @@ pub(crate) use exact::exact_numeric_functions;
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -37,8 +37,9 @@ pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext
     let is_total =
         |expr: &Expr| as_aggregate_call(expr).is_some_and(|(name, _)| name == "sum" || class::is_statistic(name));
     let is_stored = !context.integer_outputs.is_empty() || context.findings.is_some();
-    let has_work = reads_stored_totals(&plan)?
-        || has_expression(&plan, is_total)? && (is_stored || has_expression(&plan, class::may_convert)?);
+    let has_expression = |matches: fn(&Expr) -> bool| plan.any_node(|node| node.any_expr(matches));
+    let has_work =
+        reads_stored_totals(&plan) || has_expression(is_total) && (is_stored || has_expression(class::may_convert));
     if !has_work {
         return Ok(plan);
     }
@@ -61,18 +62,11 @@ pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext
     Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
-fn reads_stored_totals(plan: &LogicalPlan) -> Result<bool> {
-    let search = plan.visit_nodes(|node| {
-        let is_found = matches!(node, LogicalPlan::TableScan(_))
-            && node.schema().fields().iter().any(|field| field.metadata().contains_key(TOTAL));
-        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    });
-    Ok(search? == TreeNodeRecursion::Stop)
-}
-
-fn has_expression(plan: &LogicalPlan, matches: fn(&Expr) -> bool) -> Result<bool> {
-    let visit = |part: &Expr| Ok(if matches(part) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.visit_nodes(|node| node.visit_exprs(|expr| expr.apply(visit)))? == TreeNodeRecursion::Stop)
+fn reads_stored_totals(plan: &LogicalPlan) -> bool {
+    plan.any_node(|node| {
+        matches!(node, LogicalPlan::TableScan(_))
+            && node.schema().fields().iter().any(|field| field.metadata().contains_key(TOTAL))
+    })
 }
 
 /// The schema of one input of a plan node, with each column's [`NumberClass`], which tells whether it holds a sum or
