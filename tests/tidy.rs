@@ -11,15 +11,23 @@ use std::path::{Path, PathBuf};
 use goldenscript as _;
 use influxdb_line_protocol as _;
 use proptest as _;
+use tests::root;
 
 /// The maximum number of lines in a source file.
 const FILE_LINES_MAX: usize = 700;
+/// The maximum number of characters in a line. rustfmt does not wrap comments, strings or most macro calls.
+const LINE_COLUMNS_MAX: usize = 120;
 /// The maximum number of lines in a function, from `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Types that attract methods: the name, the only folder that may define methods, and the most methods and files.
-const TYPE_LIMITS: [(&str, &str, usize, usize); 2] =
-    [("Session", "sql/src/session", 50, 8), ("StatementContext", "sql/src/statement", 65, 10)];
+const TYPE_LIMITS: [(&str, &str, usize, usize); 5] = [
+    ("Session", "sql/src/session", 50, 8),
+    ("StatementContext", "sql/src/statement", 65, 10),
+    ("Coercer<'_>", "sql/query/src/plan/coerce", 126, 19),
+    ("Vnode", "storage/src/vnode", 138, 27),
+    ("Archive", "archive/src", 128, 20),
+];
 
 /// The workspace crates that each crate may depend on.
 const CRATE_DEPENDENCIES: [(&str, &[&str]); 14] = [
@@ -142,10 +150,6 @@ const LIBRARY_OWNERS: [(&str, &[&str]); 14] = [
     ("rocksdb", &["storage"]),
 ];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the workspace").to_owned()
-}
-
 fn manifests() -> BTreeMap<String, toml_edit::DocumentMut> {
     let workspace: toml_edit::DocumentMut =
         read(&root().join("Cargo.toml")).parse().expect("the workspace manifest is TOML");
@@ -255,7 +259,8 @@ fn count_methods(text: &str, type_name: &str) -> usize {
 fn central_types_stay_small_and_in_their_layer() {
     for (name, folder, methods_max, files_max) in TYPE_LIMITS {
         let (mut methods, mut files) = (0, 0);
-        for path in sources_of(&root().join("sql/src")) {
+        let (crate_folder, _) = folder.split_once("/src").expect("the folder holds sources");
+        for path in sources_of(&root().join(crate_folder)) {
             let count = count_methods(&read(&path), name);
             assert!(count == 0 || path.starts_with(root().join(folder)), "{} must not extend {name}", path.display());
             methods += count;
@@ -350,6 +355,22 @@ fn files_are_short_and_have_module_comments() {
         }
         if !text.starts_with("//!") {
             wrong.push(format!("{}: does not start with a module comment", path.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+/// The tables in `settings!` are exempt.
+#[test]
+fn lines_are_short() {
+    let mut wrong = Vec::new();
+    for path in sources() {
+        let mut is_in_settings = false;
+        for (number, line) in (1..).zip(read(&path).lines()) {
+            is_in_settings = line == "settings! {" || is_in_settings && line != "}";
+            if !is_in_settings && line.chars().count() > LINE_COLUMNS_MAX {
+                wrong.push(format!("{}:{number}: has more than {LINE_COLUMNS_MAX} columns", path.display()));
+            }
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));

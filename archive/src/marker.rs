@@ -1,8 +1,8 @@
 //! Distinguishes an unavailable object store from a new one.
 //!
 //! An unmounted network share looks like an empty folder and accepts every write. A cluster therefore writes a marker
-//! object to each object store that it uses, and its later requests fail if the marker is missing. The marker also holds
-//! the token that tells the cluster from its copies.
+//! object to each object store that it uses, and its later requests fail if the marker is missing. The marker also
+//! holds the token that tells the cluster from its copies.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;

@@ -33,7 +33,10 @@ pub(crate) fn expired_relations(catalog: &Catalog, id: DatabaseId, now_ms: i64) 
     else {
         return Vec::new();
     };
-    let has_ended = |of: &&Arc<Relation>| matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl)) if ttl.has_expired(of.created_ms, now_ms));
+    let has_ended = |of: &&Arc<Relation>| {
+        matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl))
+            if ttl.has_expired(of.created_ms, now_ms))
+    };
     database.relations.values().filter(has_ended).map(|relation| relation.suid).collect()
 }
 
@@ -90,9 +93,9 @@ impl RetentionService {
         Ok(())
     }
 
-    /// Drops the child tables that have expired at `now_ms` by their TTL or by DROP_EMPTY_TABLES, if the replica leads its
-    /// vgroup. In a database replicated from another cluster, first waits for that cluster's changes, which may extend
-    /// a TTL or add rows.
+    /// Drops the child tables that have expired at `now_ms` by their TTL or by DROP_EMPTY_TABLES, if the replica leads
+    /// its vgroup. In a database replicated from another cluster, first waits for that cluster's changes, which may
+    /// extend a TTL or add rows.
     pub(crate) async fn drop_expired_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
         let database =

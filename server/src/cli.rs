@@ -52,7 +52,8 @@ pub(crate) enum Command {
     /// Manage replication from one cluster to another, or in both directions (active-active).
     #[command(
         subcommand,
-        after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome unknown (check `marigraph replica status`)."
+        after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome unknown (check `marigraph replica \
+            status`)."
     )]
     Replica(backup::ReplicaSubcommand),
     /// Load CSV files or line protocol through a server.
@@ -63,7 +64,8 @@ pub(crate) enum Command {
     Import(Box<crate::import::ImportArgs>),
     /// Write a table or the result of a query to files, as CSV or line protocol.
     ///
-    /// An interrupted export continues when the command is repeated. It is not a snapshot: use `marigraph backup` for one.
+    /// An interrupted export continues when the command is repeated. It is not a snapshot: use `marigraph backup` for
+    /// one.
     #[command(after_help = "Exit codes: 0 success, 2 rejected or failed.")]
     Export(crate::export::ExportArgs),
     /// Run a failover proxy next to an application. It keeps the application's connections open, and moves them to

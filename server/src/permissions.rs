@@ -21,7 +21,8 @@ pub(crate) fn secure_data_dir(directory: &Path) -> io::Result<u32> {
     let (done, name) = (restrict_access(directory), directory.display());
     match done {
         Err(fault) => {
-            tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to read it")
+            tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to \
+                read it")
         }
         Ok(()) if before & GROUP_AND_OTHER_BITS != 0 => {
             tracing::warn!("{name} was accessible to other users; restricted its permissions to the owner")

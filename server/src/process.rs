@@ -154,8 +154,9 @@ pub(crate) async fn run_with_task(
     let pg_address = ports.pg.local_addr().unwrap_or(config.pg_listen);
     let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
     let (site, answering) = http::spawn(ports.http, &config).map_err(other)?;
+    let environment = production_environment(&config, Arc::clone(&network))?;
     let node = tokio::select! {
-        node = Node::start_with_status(production_environment(&config, Arc::clone(&network))?, settings, site.startup.clone()) => node?,
+        node = Node::start_with_status(environment, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         () = signals.receive() => return Ok(()),
     };
@@ -193,11 +194,10 @@ pub(crate) async fn run_with_task(
         () = signals.receive() => Ok(()),
     };
     drop(tasks);
-    let told = Instant::now();
     // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
     // start.
     let stopped = tokio::select! {
-        stopped = shut_down(&config, &node, &phase, serving, audit, told) => stopped,
+        stopped = shut_down(&config, &node, &phase, serving, audit, Instant::now()) => stopped,
         () = signals.receive() => Err(other("clean shutdown aborted by a second signal".to_owned())),
     };
     answering.abort();

@@ -91,7 +91,8 @@ async fn composite_keys_and_hypertables_are_restored() {
         "CREATE STABLE s (ts TIMESTAMP, k BIGSERIAL COMPOSITE KEY, v INT) TAGS (g INT); CREATE EXTENSION timescaledb",
         "INSERT INTO c USING s TAGS (1) (ts, v) VALUES (today(), 1) (today(), 2)",
         "CREATE TABLE h AS SELECT ts, v FROM s; SELECT create_hypertable('h', 'ts')",
-        "CREATE MATERIALIZED VIEW d WITH (timescaledb.continuous) AS SELECT time_bucket('1 day', ts), sum(v) FROM h GROUP BY 1",
+        "CREATE MATERIALIZED VIEW d WITH (timescaledb.continuous) AS SELECT time_bucket('1 day', ts), sum(v) FROM h \
+         GROUP BY 1",
         "SELECT add_retention_policy('h', interval '1 year'); DELETE FROM h",
     ] {
         database.query(sql);

@@ -73,7 +73,8 @@ async fn streams_read_cold_rows_and_retention_deletes_them() {
     let client = server.connect("d").await;
     run_each(
         &client,
-        "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT time_bucket('1 day', ts) AS t, count(*) AS n FROM m GROUP BY 1;
+        "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT time_bucket('1 day', ts) AS t, count(*) AS n FROM m \
+         GROUP BY 1;
         INSERT INTO t1 VALUES ('2020-01-02 00:00:01', -1, 'late')",
     )
     .await;

@@ -9,7 +9,8 @@ use tests::raw::RawClient;
 use tests::{Options, Server, column, root};
 
 const SCHEMA: &str = "SET postgres_tables = on;
-    CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz, s text[], v varchar(3))";
+    CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz, s text[], v \
+    varchar(3))";
 const INSERT: &str = "INSERT INTO t SELECT md5(g::text)::uuid, g, time '00:00' + g * interval '1.000001 s',
     nullif(g % 7, 0) * interval '1 mon -1 day 0.000001 s', timestamp '2026-01-01' + g * interval '0.000001 s', now(),
     CASE WHEN g % 5 > 0 THEN ARRAY[g::text, NULL] END, 'äöü' FROM generate_series(1, 3000) g";

@@ -47,7 +47,8 @@ fn generate_write(seed: &mut u64, key_type: &str) -> (String, String) {
             );
             (
                 format!(
-                    "INSERT INTO t (tbname, ts, k, {name}) SELECT 'c{table}', {values} FROM generate_series(1, {rows}) n"
+                    "INSERT INTO t (tbname, ts, k, {name}) SELECT 'c{table}', {values} \
+                     FROM generate_series(1, {rows}) n"
                 ),
                 format!("ON CONFLICT (tbname, ts, k) DO UPDATE SET {name} = excluded.{name}"),
             )
@@ -67,8 +68,22 @@ async fn random_writes_and_queries_equal_postgres() {
     .await;
     let (mut client, url) = (server.connect("d").await, site.url());
     for key_type in ["int", "varchar(8)"] {
-        run_each(&client, &format!("DROP STABLE IF EXISTS t; CREATE STABLE t (ts TIMESTAMP, k {key_type} COMPOSITE KEY, a INT, b INT) TAGS (g INT)")).await;
-        run(&oracle, &format!("DROP TABLE IF EXISTS t; CREATE TABLE t (tbname text, ts timestamptz, k {key_type}, a int, b int, PRIMARY KEY (tbname, ts, k))")).await;
+        run_each(
+            &client,
+            &format!(
+                "DROP STABLE IF EXISTS t; CREATE STABLE t (ts TIMESTAMP, k {key_type} COMPOSITE \
+                 KEY, a INT, b INT) TAGS (g INT)"
+            ),
+        )
+        .await;
+        run(
+            &oracle,
+            &format!(
+                "DROP TABLE IF EXISTS t; CREATE TABLE t (tbname text, ts timestamptz, k {key_type}, a \
+                 int, b int, PRIMARY KEY (tbname, ts, k))"
+            ),
+        )
+        .await;
         for step in 0..std::env::var("STATEMENTS").map_or(36, |count| count.parse().unwrap()) {
             let (write, merge) = generate_write(&mut seed, key_type);
             run(&client, &write).await;

@@ -1,4 +1,5 @@
-//! Compares seeded joins with PostgreSQL 15, on tables that are large enough to be reordered and filtered in their scans.
+//! Compares seeded joins with PostgreSQL 15, on tables that are large enough to be reordered and filtered in their
+//! scans.
 
 use tests::fixtures::statements::run_all;
 use tests::postgres::Postgres;
@@ -17,7 +18,8 @@ const SOURCES: [&str; 8] = [
     "@",
     "@",
     "(SELECT * FROM @ ORDER BY id DESC LIMIT 300)",
-    "(SELECT ref AS id, max(id) AS ref, min(name) AS name, round(avg(price), 2) AS price, max(day) AS day FROM @ GROUP BY 1)",
+    "(SELECT ref AS id, max(id) AS ref, min(name) AS name, round(avg(price), 2) AS price, max(day) AS day FROM @ \
+     GROUP BY 1)",
     "(SELECT id, row_number() OVER (ORDER BY id DESC) AS ref, name, price, day FROM @)",
     "(SELECT * FROM @ WHERE id > 12 UNION ALL SELECT * FROM tiny)",
 ];
@@ -45,7 +47,8 @@ const NULL_QUERIES: [&str; 5] = [
     "SELECT count(*) FROM (SELECT ref FROM tiny EXCEPT SELECT ref FROM large) s",
     "SELECT count(*) FROM tiny t JOIN large l ON t.ref IS NOT DISTINCT FROM l.ref",
     "SELECT count(*) FROM tiny WHERE id NOT IN (SELECT ref FROM large WHERE ref > 20 OR ref IS NULL)",
-    "SELECT count(*) FROM tiny t JOIN (SELECT ref FROM medium m FULL JOIN large USING (ref)) s ON t.id = coalesce(s.ref, 1)",
+    "SELECT count(*) FROM tiny t JOIN (SELECT ref FROM medium m FULL \
+     JOIN large USING (ref)) s ON t.id = coalesce(s.ref, 1)",
 ];
 
 fn generate_query(random: &mut Random) -> String {

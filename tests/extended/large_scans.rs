@@ -1,4 +1,5 @@
-//! Compares scans with PostgreSQL 15, on a table that is large enough to be read in parallel and grouped by dictionaries.
+//! Compares scans with PostgreSQL 15, on a table that is large enough to be read in parallel and grouped by
+//! dictionaries.
 
 use tests::fixtures::statements::run_all;
 use tests::postgres::Postgres;

@@ -75,7 +75,8 @@ async fn long_lists_use_little_memory_per_value() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = start_server(folder.path()).await;
     let client = server.connect("postgres").await;
-    let fill = "CREATE TABLE l (id INT PRIMARY KEY, v TEXT); INSERT INTO l SELECT g, 'v' || g FROM generate_series(1, 1000) AS g";
+    let fill = "CREATE TABLE l (id INT PRIMARY KEY, v TEXT); INSERT INTO l SELECT g, 'v' || g \
+        FROM generate_series(1, 1000) AS g";
     client.batch_execute(fill).await.expect("a table");
     let watch = MemorySampler::start(server.pid());
     let numbers = (501..100_501).map(|n| n.to_string()).collect::<Vec<_>>().join(",");

@@ -103,7 +103,12 @@ async fn open_transactions_survive_a_failover_and_a_split() {
     for splits in [false, true] {
         let (mut cluster, [holder, other, _]) = start().await;
         run(&holder, "SELECT pg_advisory_lock(1)").await;
-        run(&holder, "BEGIN; UPDATE parent SET n = 5 WHERE id = 1; INSERT INTO parent VALUES (4, 1); INSERT INTO child VALUES (4)").await;
+        run(
+            &holder,
+            "BEGIN; UPDATE parent SET n = 5 WHERE id = 1; INSERT INTO parent VALUES (4, 1); \
+             INSERT INTO child VALUES (4)",
+        )
+        .await;
         if splits {
             run(&other, &format!("SPLIT VGROUP {}", column(&other, &format!("SELECT vgroup_id {HOME}")).await[0]))
                 .await;

@@ -127,7 +127,8 @@ async fn a_failover_restores_the_database_the_settings_and_prepared_statements()
         "SET my.reset = 1; RESET my.reset; SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE",
         "BEGIN; SET my.rolled_back = 1; ROLLBACK",
         "SET my.failed = 1; SELECT nothing",
-        "BEGIN; SET LOCAL my.local = 1; SET my.kept = 'it''s \\ é'; SAVEPOINT s; SET my.kept = 2; ROLLBACK TO s; COMMIT",
+        "BEGIN; SET LOCAL my.local = 1; SET my.kept = 'it''s \\ é'; SAVEPOINT s; SET my.kept = 2; ROLLBACK TO s; \
+         COMMIT",
         "PREPARE twice (int) AS SELECT 2 * $1; PREPARE gone AS SELECT 1; DEALLOCATE gone",
         "DECLARE held CURSOR WITH HOLD FOR SELECT 1",
         "SET dialect = tdengine; SET column_names = postgresql",

@@ -13,8 +13,8 @@ async fn start_with_rows(options: &Options, tables: u32, rows: u32) -> (TempDir,
     run(&client, "CREATE DATABASE d VGROUPS 1 KEEP 36500; USE d").await;
     run(&client, "CREATE STABLE m (ts TIMESTAMP, v INT, s VARCHAR(32)) TAGS (k INT, site VARCHAR(32))").await;
     let insert = format!(
-        "INSERT INTO m (tbname, k, site, ts, v, s) SELECT 't' || k, k, md5(k::text), g::timestamp, g / {tables}, md5(g::text) \
-         FROM (SELECT g, g % {tables} AS k FROM generate_series(0, {}) g) q",
+        "INSERT INTO m (tbname, k, site, ts, v, s) SELECT 't' || k, k, md5(k::text), g::timestamp, g / {tables}, \
+         md5(g::text) FROM (SELECT g, g % {tables} AS k FROM generate_series(0, {}) g) q",
         rows - 1
     );
     run(&client, &insert).await;

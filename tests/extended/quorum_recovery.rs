@@ -133,8 +133,8 @@ async fn intact_dnodes_ignore_a_new_cluster_at_the_address_of_a_peer() {
     wait_for(&third.connect("postgres").await, &count_voters("ins_mnodes", "role"), 2).await;
 }
 
-/// Lets the third dnode miss a row and the statement `missed`, loses the others, and recovers its metadata. Returns that
-/// dnode and a standby that has everything.
+/// Lets the third dnode miss a row and the statement `missed`, loses the others, and recovers its metadata. Returns
+/// that dnode and a standby that has everything.
 async fn lose_quorum_behind_the_archive(site: &Site, missed: &str) -> [Server; 2] {
     let (mut servers, standby) = (site.start_three_dnodes().await, site.start("standby", &[]).await);
     let (client, copy) = (servers[0].connect("postgres").await, standby.connect("postgres").await);

@@ -50,8 +50,10 @@ async fn new_sink_receives_existing_and_new_data() {
     wait_caught_up(&sink).await;
     assert_eq!(query_lines(&sink[0], &all).await, query_lines(&source, &all).await);
 
-    let changes = "UPDATE plain SET name = 'y' WHERE id < 9; DELETE FROM plain WHERE id = 20; INSERT INTO plain (name) VALUES ('z');
-        DELETE FROM m WHERE i = 400; DROP TABLE m1; ALTER TABLE m2 SET TAG kind = NULL; INSERT INTO m1 USING m TAGS ('new', 1) (ts, i) VALUES (now, 1)";
+    let changes = "UPDATE plain SET name = 'y' WHERE id < 9; DELETE FROM plain WHERE id = 20; \
+        INSERT INTO plain (name) VALUES ('z');
+        DELETE FROM m WHERE i = 400; DROP TABLE m1; ALTER TABLE m2 SET TAG kind = NULL; \
+        INSERT INTO m1 USING m TAGS ('new', 1) (ts, i) VALUES (now, 1)";
     run(&source, changes).await;
     wait_caught_up(&sink).await;
     assert_eq!(query_lines(&sink[0], &all).await, query_lines(&source, &all).await);
@@ -96,18 +98,25 @@ async fn new_sink_receives_existing_and_new_data() {
 async fn last_writer_wins_after_disconnection() {
     let two = ClusterPair::start(&Options::default()).await;
     let schema = "CREATE STABLE m (ts TIMESTAMP, a INT, b INT, t VARCHAR(5), old INT) TAGS (x INT, y INT);
-        INSERT INTO one USING m TAGS (1, 1) (ts, a) VALUES (1, 0) (2, 0) (3, 0) gone USING m TAGS (0, 0) (ts, a) VALUES (1, 0);
+        INSERT INTO one USING m TAGS (1, 1) (ts, a) VALUES (1, 0) (2, 0) (3, 0) gone USING m TAGS (0, 0) (ts, a) \
+        VALUES (1, 0);
         CREATE TABLE n (ts TIMESTAMP, v INT); CREATE VIEW w AS SELECT 1 AS v";
     let both = two.link_both_ways(schema).await;
     two.run_on_both("stop");
     let statements = [
-        "INSERT INTO one (ts, a) VALUES (1, 10); ALTER TABLE one SET TAG x = 10; CREATE TABLE twice USING m TAGS (1, 1)",
-        "INSERT INTO one (ts, a, t) VALUES (1, 15, 'b'); ALTER TABLE one SET TAG y = 15; CREATE TABLE twice USING m TAGS (2, NULL)",
+        "INSERT INTO one (ts, a) VALUES (1, 10); ALTER TABLE one SET TAG x = 10; \
+         CREATE TABLE twice USING m TAGS (1, 1)",
+        "INSERT INTO one (ts, a, t) VALUES (1, 15, 'b'); ALTER TABLE one SET TAG y = 15; \
+         CREATE TABLE twice USING m TAGS (2, NULL)",
         "INSERT INTO one (ts, b) VALUES (1, 20) (2, 20); DROP TABLE gone; DROP TABLE n; ALTER STABLE m DROP COLUMN old",
-        "DELETE FROM m WHERE ts >= 2; INSERT INTO gone (ts, a) VALUES (5, 5); INSERT INTO n VALUES (1, 1); ALTER STABLE m ADD COLUMN q INT",
-        "INSERT INTO one (ts, b) VALUES (3, 30); ALTER STABLE m ADD COLUMN p INT; ALTER STABLE m ADD COLUMN q INT; COMPACT DATABASE d",
-        "INSERT INTO twice (ts, q, old) VALUES (1, 7, 7); ALTER STABLE m MODIFY COLUMN t VARCHAR(9); CREATE OR REPLACE VIEW w AS SELECT 2 AS v",
-        "INSERT INTO twice (ts, p) VALUES (1, 8); CREATE TABLE n (ts TIMESTAMP, again INT); INSERT INTO n VALUES (2, 2)",
+        "DELETE FROM m WHERE ts >= 2; INSERT INTO gone (ts, a) VALUES (5, 5); INSERT INTO n VALUES (1, 1); \
+         ALTER STABLE m ADD COLUMN q INT",
+        "INSERT INTO one (ts, b) VALUES (3, 30); ALTER STABLE m ADD COLUMN p INT; ALTER STABLE m ADD COLUMN q INT; \
+         COMPACT DATABASE d",
+        "INSERT INTO twice (ts, q, old) VALUES (1, 7, 7); ALTER STABLE m MODIFY COLUMN t VARCHAR(9); \
+         CREATE OR REPLACE VIEW w AS SELECT 2 AS v",
+        "INSERT INTO twice (ts, p) VALUES (1, 8); CREATE TABLE n (ts TIMESTAMP, again INT); \
+         INSERT INTO n VALUES (2, 2)",
     ];
     run_alternating(&both, &statements).await;
     two.run_on_both("restart");
@@ -130,9 +139,15 @@ async fn last_writer_wins_after_disconnection() {
     wait_for(&both[0], "SELECT count(*) FROM information_schema.views WHERE view_definition LIKE '%2 AS v%'", 1).await;
 
     // Nothing echoes back: not a row, not a name that was changed twice, and not a short-lived table.
-    let taken = "SELECT sum(rows) FROM (SELECT DISTINCT sink_vgroup_id, rows_taken AS rows FROM information_schema.ins_replica_vgroups)";
+    let taken = "SELECT sum(rows) FROM (SELECT DISTINCT sink_vgroup_id, rows_taken AS rows \
+        FROM information_schema.ins_replica_vgroups)";
     let before = column(&both[0], taken).await;
-    run(&both[0], "ALTER STABLE m RENAME TAG x x2; INSERT INTO one (ts, a) VALUES (9, 9); CREATE TABLE brief (ts TIMESTAMP, v INT)").await;
+    run(
+        &both[0],
+        "ALTER STABLE m RENAME TAG x x2; INSERT INTO one (ts, a) VALUES (9, 9); \
+         CREATE TABLE brief (ts TIMESTAMP, v INT)",
+    )
+    .await;
     wait_for_columns(&both, "brief", "ts v").await;
     run(&both[0], "ALTER STABLE m RENAME TAG x2 x3").await;
     run(&both[1], "DROP TABLE brief").await;
@@ -184,7 +199,8 @@ async fn pair_tolerates_splits_and_different_options_users_and_vgroups() {
     run(&both[1], "ALTER DATABASE d CACHEMODEL 'both' WAL_LEVEL 2; CREATE USER local PASS 'Secret-123'").await;
     for (at, client) in both.iter().enumerate() {
         let rows = format!(
-            "INSERT INTO m (tbname, x, ts, v) SELECT 'c' || g % 50, g % 50, (g + {at}000)::timestamp, g FROM generate_series(1, 500) g"
+            "INSERT INTO m (tbname, x, ts, v) SELECT 'c' || g % 50, g % 50, (g + {at}000)::timestamp, g \
+             FROM generate_series(1, 500) g"
         );
         let vgroup = column(client, "SHOW VGROUPS").await.remove(0);
         run(client, &format!("{rows}; SPLIT VGROUP {vgroup}; {rows}")).await;
@@ -253,7 +269,8 @@ async fn incompatible_databases_are_rejected_or_reported() {
     let two = ClusterPair::start(&Options::default()).await;
     let both = two.link_both_ways("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)").await;
     let (source, sink) = (two.host(0), &both[1]);
-    let there = "CREATE DATABASE fine; CREATE DATABASE ticks; CREATE DATABASE types; CREATE TABLE types.t (ts TIMESTAMP, v INT);
+    let there = "CREATE DATABASE fine; CREATE DATABASE ticks; CREATE DATABASE types; \
+        CREATE TABLE types.t (ts TIMESTAMP, v INT);
         CREATE DATABASE plain; CREATE TABLE plain.t (v INT); CREATE USER ann PASS 'Secret-123'";
     let here =
         "CREATE DATABASE ticks PRECISION 'ns'; CREATE DATABASE types; CREATE TABLE types.t (ts TIMESTAMP, v DOUBLE);
@@ -291,7 +308,8 @@ async fn incompatible_databases_are_rejected_or_reported() {
     two.run_on_both("restart");
     wait_for(
         sink,
-        "SELECT count(*) FROM information_schema.ins_replicas WHERE note LIKE '%\"w\" has type INT on the source and BOOL on this%'",
+        "SELECT count(*) FROM information_schema.ins_replicas \
+         WHERE note LIKE '%\"w\" has type INT on the source and BOOL on this%'",
         1,
     )
     .await;

@@ -12,7 +12,8 @@ const COUNTS: &str = "SELECT tbname, count(*) FROM m GROUP BY tbname ORDER BY 1"
 /// Returns an INSERT of `rows` rows, one per millisecond from the start of 1970, spread over `children` child tables.
 fn insert_sql(children: u32, rows: u32) -> String {
     format!(
-        "INSERT INTO m (tbname, x, ts, v) SELECT 'c' || g % {children}, 1, g::timestamp, g FROM generate_series(1, {rows}) g"
+        "INSERT INTO m (tbname, x, ts, v) SELECT 'c' || g % {children}, 1, g::timestamp, g \
+         FROM generate_series(1, {rows}) g"
     )
 }
 
@@ -106,7 +107,8 @@ async fn link_retaining_too_many_deletes_is_reported_as_abandoned() {
 #[tokio::test]
 async fn verify_reports_and_repairs_changes_at_sink() {
     let two = ClusterPair::start(&Options::default()).await;
-    let others = "CREATE TABLE n (ts TIMESTAMP, v INT); INSERT INTO n VALUES (1, 1); CREATE TABLE p (v TEXT); INSERT INTO p VALUES ('x')";
+    let others = "CREATE TABLE n (ts TIMESTAMP, v INT); INSERT INTO n VALUES (1, 1); CREATE TABLE p (v TEXT); \
+        INSERT INTO p VALUES ('x')";
     let both = link_one_way(&two, &format!("{METERS}; {others}; {}", insert_sql(3, 90_000))).await;
     assert_eq!(verify(&two, ""), (0, Vec::new()));
     let changes = "DROP TABLE n; DROP TABLE c0; CREATE TABLE extra USING m TAGS (1); ALTER TABLE c1 SET TAG x = 2;

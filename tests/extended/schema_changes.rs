@@ -14,7 +14,8 @@ const SCHEMA: &str = "CREATE TABLE site (id serial PRIMARY KEY, size int NOT NUL
 
 /// A migration that is left uncommitted.
 const MIGRATION: &str = "SET postgres_tables = on; BEGIN;
-    ALTER TABLE site ADD kind text DEFAULT 'x' NOT NULL, ALTER size TYPE bigint USING size * 2, ALTER size DROP NOT NULL;
+    ALTER TABLE site ADD kind text DEFAULT 'x' NOT NULL, ALTER size TYPE bigint USING size * 2, ALTER size DROP NOT \
+    NULL;
     ALTER TABLE site RENAME size TO area;
     ALTER TABLE site RENAME TO place;
     INSERT INTO place (id, code) VALUES (100, 'c');

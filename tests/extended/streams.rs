@@ -252,7 +252,8 @@ async fn a_window_with_more_results_than_fit_in_memory_is_divided_by_key() {
     let server = site.start("one", &[]).await;
     let client = server.connect("postgres").await;
     run(&client, SCHEMA).await;
-    let rows = "SELECT chr(65 + (n % 2)::int * 32) || n, timestamptz '2026-01-01', n, nullif(n - 9, 0) FROM generate_series(1, 700) AS g (n)";
+    let rows = "SELECT chr(65 + (n % 2)::int * 32) || n, timestamptz '2026-01-01', n, nullif(n - 9, 0) \
+        FROM generate_series(1, 700) AS g (n)";
     run(&client, &format!("INSERT INTO m (tbname, ts, v, floor) {rows}")).await;
     for (view, key) in [("by_name", "tbname"), ("by_tag", "floor")] {
         let query = format!(

@@ -104,7 +104,8 @@ async fn check_precision(precision: &str, per_second: i64, zones: &[&str]) {
         for condition in CONDITIONS {
             assert_optimizer_agrees(&both, &format!("SELECT count(*), sum(v) FROM m WHERE {condition}"), zone).await;
             let newest = format!(
-                "SELECT time_bucket('1 hour', ts), tbname, last(v) FROM m WHERE {condition} GROUP BY 1, 2 ORDER BY 1 DESC, 2 LIMIT 4"
+                "SELECT time_bucket('1 hour', ts), tbname, last(v) FROM m WHERE {condition} GROUP BY 1, 2 \
+                 ORDER BY 1 DESC, 2 LIMIT 4"
             );
             assert_optimizer_agrees(&both, &newest, zone).await;
         }

@@ -17,7 +17,8 @@ const TABLES: &str = "SET timezone = 'UTC'; DROP TABLE IF EXISTS r, p;
 /// Statements, and the result of the last one with the old defaults. `other:` runs one in a second session.
 const TRAPS: [(&str, &str); 9] = [
     (
-        "INSERT INTO r VALUES ('2026-01-01', 'a', 1); INSERT INTO r VALUES ('2026-01-01', 'b', 2); SELECT count(*) FROM r",
+        "INSERT INTO r VALUES ('2026-01-01', 'a', 1); INSERT INTO r VALUES ('2026-01-01', 'b', 2); \
+         SELECT count(*) FROM r",
         "1",
     ),
     (

@@ -28,8 +28,10 @@ async fn start_with_history() -> (Site, Server, Client) {
 async fn cold_rows_change_like_local_ones_and_can_be_recalled() {
     let (site, mut server, client) = start_with_history().await;
     for change in [
-        "INSERT INTO $db.t1 VALUES ('2020-01-02 00:00:01', -1, 'late'); INSERT INTO $db.t0 (ts, v) VALUES ('2020-01-01', -2)",
-        "UPDATE $db.m SET v = NULL WHERE v > 590; DELETE FROM $db.m WHERE ts BETWEEN '2020-01-02 12:00' AND '2020-01-04'",
+        "INSERT INTO $db.t1 VALUES ('2020-01-02 00:00:01', -1, 'late'); \
+         INSERT INTO $db.t0 (ts, v) VALUES ('2020-01-01', -2)",
+        "UPDATE $db.m SET v = NULL WHERE v > 590; DELETE FROM $db.m \
+         WHERE ts BETWEEN '2020-01-02 12:00' AND '2020-01-04'",
         "DROP TABLE $db.t2; ALTER STABLE $db.m DROP COLUMN note; ALTER STABLE $db.m ADD COLUMN note INT",
     ] {
         run_on_both(&client, change).await;

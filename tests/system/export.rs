@@ -9,21 +9,26 @@ const SERIES: &str = r#"
         c NCHAR(2), "Odd, ""name""" TEXT, bytes VARBINARY(4), g GEOMETRY(32), day DATE, other TIMESTAMP)
         TAGS (place TEXT, floor INT);
     INSERT INTO one USING t TAGS ('a b,c=d\ e', 1) VALUES ('1969-12-31 23:59:59.999999999', true, -128, -32768,
-        -2147483648, -9223372036854775808, 255, 65535, 4294967295, 18446744073709551615, 0.1, 0.30000000000000004, 1.234,
+        -2147483648, -9223372036854775808, 255, 65535, 4294967295, 18446744073709551615,
+        0.1, 0.30000000000000004, 1.234,
         ' NULL ', '日本', E'"a",\r\n\\.\n\t\\N', '\x00ff', '\x0101', '0001-01-01', '2026-01-01 00:00:00.000000001');
-    INSERT INTO two USING t TAGS (NULL, NULL) (ts, v, d) VALUES ('1970-01-01', '', 5e-324) ('2026-03-01', 'NULL', 1e308)"#;
+    INSERT INTO two USING t TAGS (NULL, NULL) (ts, v, d)
+        VALUES ('1970-01-01', '', 5e-324) ('2026-03-01', 'NULL', 1e308)"#;
 
 const PLAIN: &str = r#"
     CREATE TABLE p (id UUID, t TIME, i INTERVAL, z TIMESTAMPTZ, l TIMESTAMP(3), j JSON, jb JSONB, c CHAR(3), b BYTEA,
-        n NUMERIC, r REAL, ints INT[], texts TEXT[], v VARCHAR(2) DEFAULT ';', twice REAL GENERATED ALWAYS AS (r * 2) STORED);
+        n NUMERIC, r REAL, ints INT[], texts TEXT[], v VARCHAR(2) DEFAULT ';',
+        twice REAL GENERATED ALWAYS AS (r * 2) STORED);
     CREATE INDEX ON p (id);
     INSERT INTO p VALUES ('a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', '23:59:59.999999', '-1 year 2 days -00:00:03.5',
-        '1700-03-15 12:00+01', '2200-12-31 23:59:59.999', '{"a":  null}', 'null', 'a', '', 0.0000000000000000001, '-Infinity',
+        '1700-03-15 12:00+01', '2200-12-31 23:59:59.999', '{"a":  null}', 'null', 'a', '',
+        0.0000000000000000001, '-Infinity',
         '{1,NULL}', '{"a,b","","NULL"}', 'éé');
     INSERT INTO p (v) VALUES (NULL), (NULL);
     CREATE TABLE single (s TEXT); INSERT INTO single VALUES (NULL), (''), ('\.'), (' ');
     CREATE TABLE normal (ts TIMESTAMP, v INT); INSERT INTO normal VALUES ('2026-01-01', 1);
-    CREATE STABLE j (ts TIMESTAMP, v INT) TAGS (info JSON); INSERT INTO j1 USING j TAGS ('{"k":"v"}') VALUES ('2026-01-01', 1)"#;
+    CREATE STABLE j (ts TIMESTAMP, v INT) TAGS (info JSON);
+    INSERT INTO j1 USING j TAGS ('{"k":"v"}') VALUES ('2026-01-01', 1)"#;
 
 const BEYOND_LINES: &str = "INSERT INTO a.three USING a.t TAGS ('', 3) (ts, d, n) \
     VALUES ('2026-03-02', 'NaN', 1234567890123456789012345678.0123456789) ('2026-03-03', NULL, NULL)";

@@ -82,8 +82,12 @@ async fn values_that_do_not_fit_a_column_are_not_cut() {
     let site = Site::new();
     let server = site.start("data", &[]).await;
     let mut client = RawClient::connect(server.port, "postgres");
-    run_all(&mut client, "CREATE TABLE p (id int PRIMARY KEY, r real); INSERT INTO p VALUES (1, 1);
-        PREPARE s (bigint, float8) AS UPDATE p SET r = $2 WHERE id = $1; EXECUTE s (1, 2); EXECUTE s (1, 3); EXECUTE s (1, 'inf')");
+    run_all(
+        &mut client,
+        "CREATE TABLE p (id int PRIMARY KEY, r real); INSERT INTO p VALUES (1, 1);
+        PREPARE s (bigint, float8) AS UPDATE p SET r = $2 WHERE id = $1; EXECUTE s (1, 2); EXECUTE s (1, 3); \
+        EXECUTE s (1, 'inf')",
+    );
     assert_eq!(client.query("EXECUTE s (4294967297, 4)")[0], "complete UPDATE 0");
     assert!(client.query("EXECUTE s (1, 1e39)")[0].starts_with("error 22003"));
 }

@@ -15,7 +15,8 @@ async fn backup_is_incremental_and_holds_only_its_tables() {
         &client,
         "CREATE TABLE d.plain (id INT PRIMARY KEY, name TEXT); INSERT INTO d.plain VALUES (1, 'kept');
         CREATE TABLE d.other (ts TIMESTAMP, v TEXT);
-        INSERT INTO d.other SELECT timestamp '2020-01-01' + g * interval '1 second', md5(g::text) FROM generate_series(1, 10000) g",
+        INSERT INTO d.other SELECT timestamp '2020-01-01' + g * interval '1 second', md5(g::text) \
+        FROM generate_series(1, 10000) g",
     )
     .await;
     let (backup, blobs) = (format!("BACKUP TABLE d.m, d.plain TO '{url}'"), site.path("store/tables/piece"));
@@ -46,7 +47,8 @@ async fn restore_takes_the_newest_backup_that_has_the_table() {
     let client = server.connect("d").await;
     run_each(
         &client,
-        "CREATE SCHEMA s; CREATE TABLE s.p (v INT); INSERT INTO s.p VALUES (5); BACKUP TABLE s.p, t1 TO ''; DROP TABLE s.p;
+        "CREATE SCHEMA s; CREATE TABLE s.p (v INT); INSERT INTO s.p VALUES (5); BACKUP TABLE s.p, t1 TO ''; \
+         DROP TABLE s.p;
         BACKUP DATABASE d TO ''; DELETE FROM t1 WHERE v > 1; DROP TABLE t2; BACKUP TABLE m TO ''; DROP TABLE t1;
         RESTORE TABLE d.s.p FROM ''; RESTORE TABLE t1 FROM ''; RESTORE TABLE t2 FROM ''",
     )

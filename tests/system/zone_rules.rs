@@ -51,10 +51,14 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
             "SET timezone = 'America/Vancouver'",
             "CREATE TABLE m (ts TIMESTAMP, v INT)",
             "INSERT INTO m SELECT timestamptz '2026-12-01' + g * interval '1 hour', 1 FROM generate_series(0, 239) g",
-            "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT date_trunc('day', ts) AS d, count(*) AS n FROM m GROUP BY 1",
-            "CREATE MATERIALIZED VIEW chained WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n FROM days GROUP BY 1",
-            "CREATE MATERIALIZED VIEW pairs WITH (continuous) AS SELECT _wstart AS d, count(*) AS n FROM m INTERVAL(2d) SLIDING(1d)",
-            "CREATE MATERIALIZED VIEW later WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n FROM days GROUP BY 1",
+            "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT date_trunc('day', ts) AS d, count(*) AS n \
+             FROM m GROUP BY 1",
+            "CREATE MATERIALIZED VIEW chained WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n \
+             FROM days GROUP BY 1",
+            "CREATE MATERIALIZED VIEW pairs WITH (continuous) AS SELECT _wstart AS d, count(*) AS n \
+             FROM m INTERVAL(2d) SLIDING(1d)",
+            "CREATE MATERIALIZED VIEW later WITH (continuous) AS SELECT date_trunc('day', d) AS d, sum(n) AS n \
+             FROM days GROUP BY 1",
             "REFRESH MATERIALIZED VIEW later",
             "ALTER STREAM later SET (since = '2026-12-08')",
             "ALTER STREAM pairs SET (since = '2026-12-05')",

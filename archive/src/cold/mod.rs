@@ -87,7 +87,8 @@ impl Archive {
         })
     }
 
-    /// Stores pages as one object, and returns their ranges. It reads the object back, because it will be the only copy.
+    /// Stores pages as one object, and returns their ranges. It reads the object back, because it will be the only
+    /// copy.
     pub async fn put_pages(&self, (run, object): (ColdRunId, u32), pages: Vec<Bytes>) -> Result<Vec<PageRange>> {
         let (archive, name) = (self.clone(), object_name(run, object));
         let (content, ranges) = run_blocking(move || {

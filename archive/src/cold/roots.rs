@@ -137,7 +137,8 @@ impl Archive {
         self.write_root(&RootRecord { token: 0, is_closed: true, ..next }).await
     }
 
-    /// Returns the objects of the cold runs that neither a root nor one of `backups` needs. `expired` are being deleted.
+    /// Returns the objects of the cold runs that neither a root nor one of `backups` needs. `expired` are being
+    /// deleted.
     pub(crate) async fn find_cold_garbage(
         &self,
         backups: &[Manifest],

@@ -127,8 +127,8 @@ async fn read_object(
     }
 }
 
-/// Sends a request, repeats it once if it is slow, and returns the first response. One lost request would otherwise cost
-/// the whole timeout.
+/// Sends a request, repeats it once if it is slow, and returns the first response. One lost request would otherwise
+/// cost the whole timeout.
 async fn hedge<F: Future>(send: impl Fn() -> F) -> F::Output {
     let repeated = async {
         tokio::time::sleep(HEDGE_DELAY).await;

@@ -1,4 +1,5 @@
-//! Opens buckets of Google Cloud Storage and containers of Azure. As for S3, a metadata service is asked only on request.
+//! Opens buckets of Google Cloud Storage and containers of Azure. As for S3, a metadata service is asked only on
+//! request.
 
 use model::{Result, error};
 use object_store::azure::{AzureConfigKey as Azure, MicrosoftAzureBuilder};

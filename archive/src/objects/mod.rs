@@ -44,8 +44,8 @@ pub trait ObjectStorage: Send + Sync {
     /// Returns the names and sizes of the objects under `folder` whose names sort after `after`, in any order.
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>>;
 
-    /// Lists a folder without the objects that were moved to a storage class such as Glacier. Reading one of those fails
-    /// with [`io::ErrorKind::ResourceBusy`].
+    /// Lists a folder without the objects that were moved to a storage class such as Glacier. Reading one of those
+    /// fails with [`io::ErrorKind::ResourceBusy`].
     async fn list_readable(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
         self.list(folder, "").await
     }

@@ -74,9 +74,10 @@ impl BackupService {
         };
         let director =
             BackupCoordinator { service: self, transaction, backup, archive, unreachable_counts: Mutex::default() };
+        let attempts = || self.progress.retry_transient(transaction, || director.try_backup());
         let made = tokio::select! {
             biased;
-            made = self.progress.while_transaction_open(transaction, self.progress.retry_transient(transaction, || director.try_backup())) => made,
+            made = self.progress.while_transaction_open(transaction, attempts()) => made,
             never = self.keep_lease_alive(&director.archive, &backup.id) => never,
         };
         director.archive.abandon_backup(&backup.id).await;
@@ -134,8 +135,8 @@ pub(super) fn report_size(manifest: &Manifest) -> String {
 
 fn describe_partial_backup(saved: &DatabaseBackup, url: &str) -> Option<String> {
     Some(format!(
-        "the last backup in {url} lacks {}, which cannot be read from cold storage. Put the objects back, or DELETE that \
-         time range, and back up again",
+        "the last backup in {url} lacks {}, which cannot be read from cold storage. Put the objects back, or DELETE \
+         that time range, and back up again",
         saved.describe_lost_rows()?
     ))
 }

@@ -180,7 +180,8 @@ impl ProgressTracker {
         tokio::select! {
             biased;
             done = work => done,
-            _ = self.await_job_outcome(transaction) => Err(error!(QueryCanceled, "transaction {transaction} has ended")),
+            _ = self.await_job_outcome(transaction) => Err(error!(QueryCanceled, "transaction {transaction} has \
+                ended")),
         }
     }
 

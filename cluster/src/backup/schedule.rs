@@ -69,7 +69,8 @@ impl BackupService {
                 None => Ok(()),
             };
             if let Err(error) = recorded {
-                tracing::warn!(schedule = name.as_str(), %error, "the state of a backup schedule could not be recorded");
+                tracing::warn!(schedule = name.as_str(), %error, "the state of a backup schedule could not be \
+                    recorded");
             }
             tokio::time::sleep(self.context.job_interval()).await;
         }

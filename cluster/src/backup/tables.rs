@@ -1,7 +1,7 @@
 //! Runs BACKUP TABLE from the dnode that received it.
 //!
-//! Data files and logs mix the rows of all tables. So each vgroup's leader writes new files with only the selected ones,
-//! and uploads those whose content has changed.
+//! Data files and logs mix the rows of all tables. So each vgroup's leader writes new files with only the selected
+//! ones, and uploads those whose content has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -34,7 +34,8 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
     let sets_defaults = match change {
         CatalogChange::Preset(PresetChange::Set(_, name, _)) => name == DEFAULTS,
         CatalogChange::Recovery(change) => {
-            matches!(&**change, RestoreWithPresets(_, presets) | DatabasePresets(_, presets) if presets.has_safe_defaults())
+            matches!(&**change, RestoreWithPresets(_, presets) | DatabasePresets(_, presets)
+                if presets.has_safe_defaults())
         }
         other => other.has_safe_defaults(),
     };

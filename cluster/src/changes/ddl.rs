@@ -87,7 +87,8 @@ impl ChangeExecutor {
         )
     }
 
-    /// Commits the `change` with `edit`, creates the series of its new tables, and deletes the rows of the dropped ones.
+    /// Commits the `change` with `edit`, creates the series of its new tables, and deletes the rows of the dropped
+    /// ones.
     async fn put_relations(
         &self,
         database: DatabaseId,

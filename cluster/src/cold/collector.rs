@@ -177,7 +177,8 @@ impl GarbageCollector {
         {
             return Err(error);
         }
-        tracing::warn!(%error, "left the garbage of a former cold store behind. To delete it, run: marigraph backup release {} {id:016x}", root.url);
+        tracing::warn!(%error, "left the garbage of a former cold store behind. To delete it, run: marigraph backup \
+            release {} {id:016x}", root.url);
         self.record(ColdChange::Forget(id)).await
     }
 

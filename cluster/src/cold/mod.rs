@@ -147,7 +147,8 @@ impl ColdService {
             .map(drop)
     }
 
-    /// Moves a database's rows to where its options want them, or compacts its cold runs in a time range. Returns notices.
+    /// Moves a database's rows to where its options want them, or compacts its cold runs in a time range. Returns
+    /// notices.
     pub(crate) async fn offload(&self, database: DatabaseId, compacted: Option<TimeRange>) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
         if catalog.cold.roots_of(database).next().is_none() {

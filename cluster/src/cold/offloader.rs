@@ -293,7 +293,8 @@ impl Offloader {
         self.propose(replica, publish).await
     }
 
-    /// Reports the local replicas of a database. For a garbage collection, they must first have `applied` these indexes.
+    /// Reports the local replicas of a database. For a garbage collection, they must first have `applied` these
+    /// indexes.
     pub(super) async fn report(
         &self,
         database: DatabaseId,

@@ -107,7 +107,10 @@ impl JobRunner {
             let catalog = changes.borrow_and_update().clone();
             let wanted = self.assigned_jobs(&catalog);
             // Do not abort a killed backup. It ends by itself and removes its lease from the object store.
-            let tidies = |job: &RecoveryJob| matches!(job, RecoveryJob::Backup(id) if !catalog.work.transactions.contains_key(id));
+            let tidies = |job: &RecoveryJob| {
+                matches!(job, RecoveryJob::Backup(id)
+                    if !catalog.work.transactions.contains_key(id))
+            };
             tasks.cancel_unless(|job| wanted.contains(job) || tidies(job));
             for job in wanted {
                 let run = || Arc::clone(&self).run_job(job).instrument(tracing::warn_span!("job", kind = ?job));

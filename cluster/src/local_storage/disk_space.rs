@@ -35,7 +35,8 @@ impl LocalStorage {
                 continue;
             }
             if self.space.is_full() {
-                tracing::error!(why = %self.disk_full_error(), "the disk is full: rejecting writes until space is freed");
+                tracing::error!(why = %self.disk_full_error(), "the disk is full: rejecting writes until space is \
+                    freed");
             } else {
                 tracing::warn!("disk space is available again: accepting writes");
             }

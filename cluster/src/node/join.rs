@@ -41,8 +41,8 @@ pub(super) async fn establish_identity(
     }
     if founds && !settings.may_found && !has_metadata(&settings.data_dir) {
         return Err(StartError::Setting(format!(
-            "{} holds no dnode, and may_found = 0 forbids creating a new cluster: restore the directory, or set first_ep \
-             to another dnode",
+            "{} holds no dnode, and may_found = 0 forbids creating a new cluster: restore the directory, or set \
+             first_ep to another dnode",
             settings.data_dir.display()
         )));
     }

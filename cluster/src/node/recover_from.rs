@@ -214,7 +214,8 @@ impl RemoteWalTakeover {
         let close =
             async { self.stores.open_store(url)?.close_root(root, self.context.wall_clock_ms(), delay_ms).await };
         if let Err(error) = self.stores.with_timeout(url, close).await {
-            tracing::warn!(%error, "to free the old cluster's cold runs, run: marigraph backup release {url} {root:016x}");
+            tracing::warn!(%error, "to free the old cluster's cold runs, run: marigraph backup release {url} \
+                {root:016x}");
         }
     }
 

@@ -52,8 +52,8 @@ pub(crate) async fn select_base_backups<'a>(
     choose_base_backups(found, criteria)
 }
 
-/// Returns the backups that may have the table of a RESTORE TABLE, the newest first. Manifests list no child tables, and
-/// the table may have been dropped, so the caller tries one after the other. The list is not empty.
+/// Returns the backups that may have the table of a RESTORE TABLE, the newest first. Manifests list no child tables,
+/// and the table may have been dropped, so the caller tries one after the other. The list is not empty.
 pub(crate) async fn list_table_sources<'a>(
     (archive, found): (&Archive, &'a [ListedBackup]),
     order: &RestoreCommand,

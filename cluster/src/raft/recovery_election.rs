@@ -66,7 +66,8 @@ impl Group {
             other => other.map(|_| Vec::new()),
         };
         ended.unwrap_or_else(|error| {
-            tracing::warn!(group = %self.id, %error, "could not yet recover a replica that may have lost unsynced entries");
+            tracing::warn!(group = %self.id, %error, "could not yet recover a replica that may have lost unsynced \
+                entries");
             Vec::new()
         })
     }
@@ -148,7 +149,8 @@ impl Group {
         self.set_vote_floor(greatest);
         let first = ends.iter().find(|(_, end)| **end == greatest).map(|(replica, _)| *replica);
         if first == Some(self.replica) {
-            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "recovery election: no reachable replica has a longer log, campaigning");
+            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "recovery election: no reachable replica \
+                has a longer log, campaigning");
             self.campaign().await?;
         }
         Ok(Vec::new())

@@ -368,7 +368,8 @@ impl ChangePuller<'_> {
             self.dropped.lock().extend(dropped);
         }
         if self.may_erase_results(&page) {
-            // The source may have made the windows final before it deleted their rows. A conflict is about another relation.
+            // The source may have made the windows final before it deleted their rows. A conflict is about another
+            // relation.
             match self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await {
                 Err(error) if error.state() != SqlState::DatatypeMismatch => return Err(error),
                 _ => {}

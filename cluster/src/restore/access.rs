@@ -50,8 +50,8 @@ pub(super) fn select_cluster_access(
     selected
 }
 
-/// Gives users the conditions of the roles that they had in the backup but lack here, as far as those narrowed a grant on
-/// the whole database. That grant would otherwise open the tables of other tenants.
+/// Gives users the conditions of the roles that they had in the backup but lack here, as far as those narrowed a grant
+/// on the whole database. That grant would otherwise open the tables of other tenants.
 pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess, restored: &mut Arc<DatabaseAccess>) {
     let source = Access { roles: Arc::clone(&saved.roles), ..Access::default() };
     let (id, mut target) = (catalog.next.database, catalog.clone());

@@ -374,8 +374,8 @@ impl TableRestorer<'_> {
         Ok(())
     }
 
-    /// Returns the sequences that are restored as part of `source`, each with the name of its column: those of SERIAL and
-    /// identity columns, and standalone ones that a column owns and has as its whole default.
+    /// Returns the sequences that are restored as part of `source`, each with the name of its column: those of SERIAL
+    /// and identity columns, and standalone ones that a column owns and has as its whole default.
     fn column_sequences(&self, source: &Relation) -> Vec<(Sequence, String)> {
         let database = &self.slice.database;
         let with_column = |sequence: &Sequence| {

@@ -129,9 +129,10 @@ impl Router {
             VgroupId::MNODE => {
                 "Start the unreachable dnodes. If they are permanently lost, see `marigraph restore --help`".to_owned()
             }
-            _ if absent.len() == dnodes.len() => "Start the unreachable dnodes. If they are permanently lost, no replica is left: use RESTORE DATABASE to \
-                 restore a backup".to_owned(),
-_ => format!(
+            _ if absent.len() == dnodes.len() => "Start the unreachable dnodes. If they are permanently lost, no \
+                replica is left: use RESTORE DATABASE to restore a backup"
+                .to_owned(),
+            _ => format!(
                 "Start the unreachable dnodes. If they are permanently lost, run RESTORE VGROUP {} ACCEPT DATA \
                  LOSS to continue without them",
                 group.0

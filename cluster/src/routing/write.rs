@@ -157,11 +157,16 @@ impl Router {
     ) -> Vec<ShardOutcome> {
         let writes = shares.into_iter().map(|(vgroup, steps)| async move {
             let lease = guards.iter().find(|guard| guard.vgroup == vgroup).map(|guard| guard.lease);
-            let is_plain = |step: &BatchStep| matches!(&step.operation, model::command::Operation::Write(rows) if matches!(rows.keys, model::write::Keys::Assigned(_)));
-let is_large_commit = (lease.is_some() || steps.iter().any(is_plain)) && estimate_bytes(&steps) > ENTRY_BATCH_BYTES_MAX as u64;
-let write = self.write_shard_batch(catalog, database, vgroup, steps, lease);
-let result = if is_large_commit { Box::pin(self.exclude_snapshots(vgroup, write)).await } else { write.await };
-ShardOutcome { vgroup, result }
+            let is_plain = |step: &BatchStep| {
+                matches!(&step.operation, model::command::Operation::Write(rows)
+                    if matches!(rows.keys, model::write::Keys::Assigned(_)))
+            };
+            let is_large_commit = (lease.is_some() || steps.iter().any(is_plain))
+                && estimate_bytes(&steps) > ENTRY_BATCH_BYTES_MAX as u64;
+            let write = self.write_shard_batch(catalog, database, vgroup, steps, lease);
+            let result =
+                if is_large_commit { Box::pin(self.exclude_snapshots(vgroup, write)).await } else { write.await };
+            ShardOutcome { vgroup, result }
         });
         join_all(writes).await
     }

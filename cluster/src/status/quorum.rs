@@ -1,5 +1,5 @@
-//! Detects the Raft groups that have lost their quorum. The `offline` alerts cannot report this, because they are stored
-//! in the catalog, which itself needs a quorum.
+//! Detects the Raft groups that have lost their quorum. The `offline` alerts cannot report this, because they are
+//! stored in the catalog, which itself needs a quorum.
 
 use std::collections::BTreeSet;
 

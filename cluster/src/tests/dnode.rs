@@ -21,7 +21,8 @@ use crate::{Node, Settings, StartError, World};
 
 /// The first timestamp of test rows. It is recent, so that KEEP does not delete them.
 pub(super) const START: i64 = 1_767_225_600_000;
-/// In a table with a composite key, the rows of such a period share a timestamp. The second key is the rest of the time.
+/// In a table with a composite key, the rows of such a period share a timestamp. The second key is the rest of the
+/// time.
 const SHARED_TIMESTAMP_MS: i64 = 300_000;
 
 /// Starts a dnode once its data directory is free. A peer request in progress keeps a stopped dnode alive a little

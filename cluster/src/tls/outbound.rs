@@ -63,7 +63,8 @@ impl ServerCertVerifier for Verifier {
         if let Some((roots, listed)) = &self.roots {
             match verify_server_cert_signed_by_trust_anchor(&parsed()?, roots, intermediates, now, self.algorithms.all)
             {
-                // `openssl req -x509` makes such certificates, and libpq accepts them. The dates are checked before this error.
+                // `openssl req -x509` makes such certificates, and libpq accepts them. The dates are checked before
+                // this error.
                 Err(error)
                     if error.to_string().contains("CaUsedAsEndEntity")
                         && listed.iter().any(|known| known[..] == certificate[..]) => {}

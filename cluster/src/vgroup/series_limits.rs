@@ -143,8 +143,8 @@ impl SeriesLimits {
         let (held, budgeted, most) = (self.memory.tables(), self.budgeted.min(self.tables_max), self.tables_max);
         if is_near(held, budgeted) {
             return Some(format!(
-                "this dnode holds {held} series. Its budget has room for {budgeted}, and it refuses more than {most}. Run \
-                 SHOW CARDINALITY. Drop tables, raise memory or series_bytes, or add a dnode"
+                "this dnode holds {held} series. Its budget has room for {budgeted}, and it refuses more than {most}. \
+                 Run SHOW CARDINALITY. Drop tables, raise memory or series_bytes, or add a dnode"
             ));
         }
         vnodes.find_map(|(id, vnode)| {

@@ -27,7 +27,8 @@ pub(super) struct SnapshotGate {
 }
 
 impl SnapshotGate {
-    /// Runs an action when the returned stream is read, since the router gives up on a replica that is slow to start one.
+    /// Runs an action when the returned stream is read, since the router gives up on a replica that is slow to start
+    /// one.
     pub(super) fn serve(self: Arc<Self>, shard: Arc<Shard>, id: SnapshotId, action: SnapshotAction) -> RowStream {
         Box::pin(futures::stream::once(async move {
             let clock = self.execute(&shard, id, action).await.map_err(halt_to_error)?;

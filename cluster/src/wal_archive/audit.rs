@@ -90,8 +90,8 @@ impl<'a> ArchiveAudit<'a> {
         Ok(Some(reason))
     }
 
-    /// Starts another base backup if `base` has lost a cold run, and returns the reason. The timeline goes on, because that
-    /// backup may be unable to replace the run.
+    /// Starts another base backup if `base` has lost a cold run, and returns the reason. The timeline goes on, because
+    /// that backup may be unable to replace the run.
     async fn check_cold_runs(&self, archive: &Archive, mut base: Manifest) -> Result<Option<String>> {
         let (saved, mut damage) = (&mut base.databases[0], Vec::new());
         saved.cold_runs.retain(|run| !saved.lost_runs.contains(&run.id));

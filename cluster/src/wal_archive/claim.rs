@@ -73,8 +73,10 @@ impl WalArchiver {
                 for replaced in
                     archive.list_succession(source).await?.into_iter().filter(|cluster| *cluster != catalog.cluster_id)
                 {
-                    notes.push(format!("{WARNING_PREFIX}cluster {replaced:016x} is fenced, and this one lacks its writes since the rehearsal. \
-                         WITH (CLUSTER = '{replaced:016x}') restores them"));
+                    notes.push(format!(
+                        "{WARNING_PREFIX}cluster {replaced:016x} is fenced, and this one lacks its writes since the \
+                         rehearsal. WITH (CLUSTER = '{replaced:016x}') restores them"
+                    ));
                 }
                 archive.record_promotion(source, catalog.cluster_id).await?;
             }

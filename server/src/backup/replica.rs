@@ -87,8 +87,8 @@ pub(crate) enum ReplicaSubcommand {
 #[derive(Debug, Args)]
 pub(crate) struct SinkArgs {
     /// The sink (target) cluster: host:port, or a URL with a superuser. The password may come from PGPASSWORD.
-    #[arg(short, long, alias = "server", value_name = "SERVER", env = crate::config::URL_VARIABLE, hide_env_values = true)]
-    #[arg(default_value = "127.0.0.1:5433")]
+    #[arg(short, long, alias = "server", value_name = "SERVER", env = crate::config::URL_VARIABLE)]
+    #[arg(hide_env_values = true, default_value = "127.0.0.1:5433")]
     to: String,
 }
 

@@ -10,8 +10,8 @@ use tokio_postgres::SimpleQueryMessage;
 use super::remote::{ServerArgs, format_results};
 use super::{CommandOutput, scope_clause};
 
-pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 rejected or failed, 3 comparison incomplete (the \
-     source is unreachable, or replication is lagging).";
+pub(super) const EXIT_CODES: &str = "Exit codes: 0 equal or repaired, 1 differences remain, 2 rejected or failed, 3 \
+    comparison incomplete (the source is unreachable, or replication is lagging).";
 
 /// The arguments of `marigraph replica verify`.
 #[derive(Debug, Args)]
@@ -39,7 +39,10 @@ impl VerifyOptions {
     pub(super) async fn execute(&self, sink: &ServerArgs) -> Result<CommandOutput> {
         let (_, messages) = sink.query(&self.statement()).await?;
         let found = |status: FindingStatus| {
-            let has_status = |message: &SimpleQueryMessage| matches!(message, SimpleQueryMessage::Row(row) if row.get("status") == Some(status.name()));
+            let has_status = |message: &SimpleQueryMessage| {
+                matches!(message, SimpleQueryMessage::Row(row)
+                    if row.get("status") == Some(status.name()))
+            };
             messages.iter().any(has_status)
         };
         let (lines, damaged) = (format_results(&messages), found(FindingStatus::Different));

@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn maps_equivalent_settings_and_warns_about_others() {
         let text = "# a comment\n\nfirstEp  h1:6030\nfqdn h2 # this one\ndataDir /data/a 0 1\ndataDir /data/b 1 0\n\
-                    offlineThreshold\t864000\nmaxShellConns 500\nwalLevel 2\npg_listen 0.0.0.0:5433\nmDebugFlag 135\nlogDir /log\n";
+            offlineThreshold\t864000\nmaxShellConns 500\nwalLevel 2\npg_listen 0.0.0.0:5433\nmDebugFlag 135\n\
+            logDir /log\n";
         let (found, warnings) = read(text, |name| name == "pg_listen");
         let expected = [
             ("data_dir", "/data/a"),

@@ -28,7 +28,8 @@ const SCHEMA: [&str; 3] = [
 
 const CREDIT: &str = "\
 Loading two years of real hourly readings of two electricity transformers. The station names are made up.
-Source: Electricity Transformer Dataset (Zhou et al., \"Informer\", AAAI 2021), CC BY-ND 4.0; see tests/data/README.md.";
+Source: Electricity Transformer Dataset (Zhou et al., \"Informer\", AAAI 2021), CC BY-ND 4.0; \
+see tests/data/README.md.";
 
 /// Creates and fills the database `demo`, and returns the number of rows.
 pub(super) async fn load(session: &mut TransferSession) -> Result<u64> {

@@ -168,7 +168,8 @@ impl ImportArgs {
         Ok(())
     }
 
-    /// Starts with a file that has rows, because the first defines a new table, and rejects the options that describe text.
+    /// Starts with a file that has rows, because the first defines a new table, and rejects the options that describe
+    /// text.
     fn adapt_to_parquet(&mut self, files: &mut [InputFile]) -> Result<()> {
         let ImportOptions {
             decimal: None,

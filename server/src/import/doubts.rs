@@ -36,7 +36,10 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
         }
         let is_text = mapping.iter().any(|(source, own)| source.index == index && own.data_type == DataType::Text);
         if is_text && profile.layout.dialect.json.is_some() && column.is_mostly(column.numbers) {
-            warnings.push(format!("column \"{name}\" is text, because its numbers are strings; to store numbers, create the table yourself"));
+            warnings.push(format!(
+                "column \"{name}\" is text, because its numbers are strings; \
+                 to store numbers, create the table yourself"
+            ));
         }
     }
     if let Some(name) =

@@ -247,7 +247,8 @@ fn count_each<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
     counts
 }
 
-/// Returns the number of fields in a row, and how many records have it. Wide records weigh more, since titles are narrow.
+/// Returns the number of fields in a row, and how many records have it. Wide records weigh more, since titles are
+/// narrow.
 fn find_usual_width(records: &[Record]) -> Option<(usize, usize)> {
     let widths = count_each(records.iter().map(Record::width).filter(|width| *width > 0));
     widths.into_iter().max_by_key(|(width, count)| count * width.min(&4))

@@ -72,7 +72,8 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     }
     let time_format = quote_literal(&format!("epoch {unit}"));
     let statement = format!(
-        "COPY DATABASE {name} FROM STDIN (FORMAT lines, ON_ERROR ignore, LOG_VERBOSITY verbose, TIME_FORMAT {time_format})"
+        "COPY DATABASE {name} FROM STDIN (FORMAT lines, ON_ERROR ignore, LOG_VERBOSITY verbose, TIME_FORMAT \
+         {time_format})"
     );
     let stored = check.count_stored(&mut session, &database.name, limits).await;
     let mut loader = LineLoader { args, session, statement, written: 0, rejected: 0 };

@@ -19,7 +19,8 @@ pub(crate) struct ImportOptions {
     /// The column of the file that holds the timestamp key. Defaults to the first column with times.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) time_column: Option<String>,
-    /// The column with the time of day for a column of dates, written like 08:30, 08.30.00, 0830, 083000, or 8 for the hour.
+    /// The column with the time of day for a column of dates, written like 08:30, 08.30.00, 0830, 083000, or 8 for the
+    /// hour.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) time_of_day: Option<String>,
     /// The decimal mark.

@@ -179,7 +179,10 @@ impl ImportPlan {
                 .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
         }
         if self.table.columns.is_empty() && stated.is_none() && profile.columns[source.index].filled == 0 {
-            self.warnings.push(format!("column \"{name}\" is text, because it has no values; if other files have numbers in it, create the table yourself"));
+            self.warnings.push(format!(
+                "column \"{name}\" is text, because it has no values; \
+                 if other files have numbers in it, create the table yourself"
+            ));
         }
         self.warn_about_label(source, &column);
         self.notations.push(notation.unwrap_or_else(|question| {

@@ -1,6 +1,7 @@
 //! Splits the bytes of a CSV file into records and fields.
 //!
-//! Unlike the `csv` crate, it tells `""` from an empty field, allows spaces around quotes, and reports misplaced quotes.
+//! Unlike the `csv` crate, it tells `""` from an empty field, allows spaces around quotes, and reports misplaced
+//! quotes.
 
 use std::ops::Range;
 

@@ -1,4 +1,5 @@
-//! The input files of `marigraph import`. Each can be read several times, so a pipe is first copied to a temporary file.
+//! The input files of `marigraph import`. Each can be read several times, so a pipe is first copied to a temporary
+//! file.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};

@@ -10,8 +10,8 @@ use super::splitter::Entry;
 use super::table::escape_controls;
 use crate::{EXIT_CANNOT_START, EXIT_OUTCOME_UNKNOWN, stdio};
 
-pub(crate) const EXIT_CODES: &str = "A script stops at its first error.\n\nExit codes: 0 success, 2 rejected or failed, \
-    3 outcome of the last statement unknown, 130 interrupted, 141 output closed.";
+pub(crate) const EXIT_CODES: &str = "A script stops at its first error.\n\nExit codes: 0 success, 2 rejected or \
+    failed, 3 outcome of the last statement unknown, 130 interrupted, 141 output closed.";
 /// The code that a Unix shell reports for SIGINT.
 const EXIT_INTERRUPTED: u8 = 130;
 /// The code that a Unix shell reports for SIGPIPE. It is not success, because the rest of the script has not run.

@@ -84,7 +84,8 @@ impl StatementLog {
         }
         let (duration_ms, sqlstate) = (duration_ns / 1_000_000, outcome.err().map_or("00000", SqlState::code));
         // The server's log has other readers than the database, so it gets no literals.
-        tracing::warn!(target: "slow_query", duration_ms, user, database, rows, sqlstate, query = text.normalized, "slow statement");
+        tracing::warn!(target: "slow_query", duration_ms, user, database, rows, sqlstate, query = text.normalized,
+            "slow statement");
         let mut slow = self.slow.lock();
         if slow.len() == SLOW_MAX {
             slow.pop_front();

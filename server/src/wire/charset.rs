@@ -104,7 +104,8 @@ impl Charset {
                 Some(character) => text.push(character),
                 None => fail!(
                     UntranslatableCharacter,
-                    "character with byte sequence 0x{byte:02x} in encoding \"{}\" has no equivalent in encoding \"UTF8\"",
+                    "character with byte sequence 0x{byte:02x} in encoding \"{}\" has no equivalent in \
+                     encoding \"UTF8\"",
                     self.name()
                 ),
             }

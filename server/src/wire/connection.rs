@@ -258,7 +258,8 @@ where
                 biased;
                 // Discard a cancel request that arrived while nothing was running.
                 read = self.input.fill() => { read?; self.idle_deadline = None; self.guard.cancel.clear(); },
-                () = self.guard.until_phase_or_terminated(last_phase) => return Err(WireError::Fatal(self.guard.cancel.termination_error())),
+                () = self.guard.until_phase_or_terminated(last_phase) =>
+                    return Err(WireError::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
                 () = notified => {}
             }

@@ -197,7 +197,8 @@ where
         if given != wanted {
             fail!(
                 ProtocolViolation,
-                "bind message supplies {given} parameters, but prepared statement \"{statement_name}\" requires {wanted}"
+                "bind message supplies {given} parameters, but prepared statement \"{statement_name}\" requires \
+                 {wanted}"
             );
         }
         if let Some(columns) = &statement.description.columns {

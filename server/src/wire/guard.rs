@@ -146,8 +146,10 @@ impl StatementGuard {
                 cancel.clear();
                 Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to user request")))
             }
-            () = timeout => Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to statement timeout"))),
-            () = self.until_phase_or_terminated(ServerPhase::Stopping) => Err(WireError::Fatal(cancel.termination_error())),
+            () = timeout => Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to statement \
+                timeout"))),
+            () = self.until_phase_or_terminated(ServerPhase::Stopping) =>
+                Err(WireError::Fatal(cancel.termination_error())),
             done = work => told(done),
         }
     }

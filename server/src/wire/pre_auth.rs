@@ -109,7 +109,8 @@ impl PreAuthPool {
         }
         let most = self.files_max;
         Err(format!(
-            "open file limit too low: none of the {most} file descriptors is left for client connections; {FILE_LIMIT_HINT}"
+            "open file limit too low: none of the {most} file descriptors is left for client connections; \
+             {FILE_LIMIT_HINT}"
         ))
     }
 
@@ -174,7 +175,8 @@ impl PendingConnection {
             said = said => Ok(said),
             () = self.slot.eviction.notified() => Err(WireError::Fatal(
                 error!(TooManyConnections, "too many connections are waiting to log in")
-                    .with_hint("This connection was closed because it was idle the longest. Reconnect and log in immediately."),
+                    .with_hint("This connection was closed because it was idle the longest. Reconnect and log in \
+                        immediately."),
             )),
         }
     }

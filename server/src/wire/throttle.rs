@@ -47,7 +47,8 @@ pub(super) struct Failures {
 }
 
 impl LoginThrottle {
-    /// Records a login, and logs it if its password was wrong. Returns the time at which to respond, unless that is now.
+    /// Records a login, and logs it if its password was wrong. Returns the time at which to respond, unless that is
+    /// now.
     pub(crate) fn record_attempt(&self, peer: SocketAddr, name: &str, accepted: bool) -> Option<Instant> {
         let (address, now) = (peer.ip().to_canonical(), Instant::now());
         if accepted {

@@ -1,4 +1,5 @@
-//! Names of the functions that mark an operand for conversion. The planner replaces them once it knows the operand's type.
+//! Names of the functions that mark an operand for conversion. The planner replaces them once it knows the operand's
+//! type.
 
 /// The name of the placeholder function around `x` in `CAST(x AS VARCHAR)`. If `x` is a timestamp, the planner converts
 /// it to its integer value since the epoch, so that the cast prints a number.

@@ -576,7 +576,8 @@ mod tests {
             let windows = windows("1d", "", "", zone);
             let start = windows.floor(second * 1000).expect("inside the calendar");
             let zone = TimeZone::Named(zone);
-            let date = |tick: i64| DateTime::from_timestamp_millis(tick).expect("a time").with_timezone(&zone).date_naive();
+            let date = |tick: i64|
+                DateTime::from_timestamp_millis(tick).expect("a time").with_timezone(&zone).date_naive();
             prop_assert!(date(start - 1) < date(start));
             prop_assert!(date(second * 1000) <= date(start), "rows of a later date");
             prop_assert!(date(windows.end(start).expect("inside") - 1) <= date(start));

@@ -30,7 +30,8 @@ use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
-/// Implements the traits by which DataFusion compares functions, for a type that is identified by a key such as its name.
+/// Implements the traits by which DataFusion compares functions, for a type that is identified by a key such as its
+/// name.
 #[macro_export]
 macro_rules! identify_by {
     ($type:ty, |$value:ident| $key:expr) => {

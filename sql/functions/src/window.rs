@@ -8,9 +8,11 @@
 //! | `__window_ticks(start, …)` | the window's length in ticks |
 //! | `__query_start(time, n, bound, …)`, `__query_end(…)` | the first or last tick that satisfies WHERE |
 //! | `__query_ticks(first, last)` | the number of ticks from `first` to `last`, inclusive |
-//! | `__window_point(ts, width, first, '', zone, last)` | the last INTERP point at or before `ts`, or [`BEFORE_FIRST_POINT`] |
+//! | `__window_point(ts, width, first, '', zone, last)` | the last INTERP point at or before `ts` |
 //! | `__shifted(ts, length)` | `ts` plus the duration `length` |
 //! | `__from_ticks(time, ticks)`, `__to_ticks(time, other)` | the second argument, converted in the first's precision |
+//!
+//! If there is no such point, `__window_point` returns [`BEFORE_FIRST_POINT`].
 //!
 //! If the offset is a timestamp, the windows are aligned so that one starts at that timestamp.
 

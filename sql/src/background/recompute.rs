@@ -489,8 +489,8 @@ impl Recomputer {
         Ok(())
     }
 
-    /// Gives the tables that SUBTABLE names the present tags of their sources. Fails if a table of an adopted target has
-    /// the name of another group.
+    /// Gives the tables that SUBTABLE names the present tags of their sources. Fails if a table of an adopted target
+    /// has the name of another group.
     async fn update_named_children(&self, claim: &StreamClaim, tables: &[TableRef]) -> Result<()> {
         let Stream { database, target, definition } = &self.stream;
         if definition.naming.affixes.is_none() {

@@ -1,7 +1,7 @@
 //! Finds the state, event and session windows that a change affects.
 //!
-//! If the query reads only a part of a table, its first window may be cut off, but every later one starts where it really
-//! does. Such starts in the unchanged rows on both sides of a change enclose everything that must be recomputed.
+//! If the query reads only a part of a table, its first window may be cut off, but every later one starts where it
+//! really does. Such starts in the unchanged rows on both sides of a change enclose everything that must be recomputed.
 
 use std::collections::BTreeSet;
 

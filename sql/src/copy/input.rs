@@ -5,8 +5,8 @@ use model::{Result, error};
 
 use super::{SkippedRows, TableCopy};
 
-/// A COPY FROM in progress. Feed it bytes in chunks of any size, and then pass it to the session to finish it. Nothing is
-/// written if it is dropped.
+/// A COPY FROM in progress. Feed it bytes in chunks of any size, and then pass it to the session to finish it. Nothing
+/// is written if it is dropped.
 pub struct CopyIn {
     pub(crate) target: CopyTarget,
     pub(crate) encoding: Option<&'static str>,

@@ -68,11 +68,12 @@ fn copy_str(table: &str, columns: Option<&str>, format: CopyFormat, data: &str) 
 
 #[test]
 fn text_parses_escapes_and_nulls() {
-    let data = "1000\t1\ta\\tb\t1.5\t\\N\n2000\t\\N\t\\\\N\tNaN\t2024-01-01 00:00:00\r\n3000\t3\t\\x41\\101\t0\t\\N\n\\.\nrest";
+    let data = "1000\t1\ta\\tb\t1.5\t\\N\n2000\t\\N\t\\\\N\tNaN\t2024-01-01 00:00:00\r\n3000\t3\t\\x41\\101\t0\t\\N\n\
+        \\.\nrest";
     assert_eq!(
         copy_str("d1", None, text(false), data),
-        "st1 of db1:\n  d1 1000 c1=1 c2=a\tb c3=1.5 c4=NULL\n  d1 2000 c1=NULL c2=\\N c3=NaN c4=2024-01-01T00:00:00Z\n  \
-         d1 3000 c1=3 c2=AA c3=0.0 c4=NULL\n3"
+        "st1 of db1:\n  d1 1000 c1=1 c2=a\tb c3=1.5 c4=NULL\n  d1 2000 c1=NULL c2=\\N c3=NaN \
+         c4=2024-01-01T00:00:00Z\n  d1 3000 c1=3 c2=AA c3=0.0 c4=NULL\n3"
     );
     assert_eq!(copy_str("d1", Some("ts b"), text(true), "ts\tb\n5\ta\\\nb"), "st1 of db1:\n  d1 5 c2=a\nb\n1");
 }
@@ -264,7 +265,8 @@ proptest! {
         end in prop::sample::select(&["\n", "\r\n"][..]),
     ) {
         let join = |separator: &str, quote: &str, end: &str| -> String {
-            let line = |fields: &Vec<&str>| fields.iter().map(|field| format!("{quote}{field}{quote}")).collect::<Vec<_>>();
+            let line = |fields: &Vec<&str>|
+                fields.iter().map(|field| format!("{quote}{field}{quote}")).collect::<Vec<_>>();
             lines.iter().map(|fields| line(fields).join(separator) + end).collect()
         };
         let quoted = copy_str("st", Some(columns), csv(false), &join(",", "\"", "\n"));
@@ -275,7 +277,8 @@ proptest! {
     /// Trailing numbers of binary rows are copied column by column if none is NULL. The rows must equal those from CSV.
     #[test]
     fn binary_and_csv_rows_agree(
-        rows in prop::collection::vec((any::<u8>(), prop::option::weighted(0.9, any::<i32>()), prop::option::weighted(0.9, any::<i8>())), 0..30),
+        rows in prop::collection::vec((any::<u8>(), prop::option::weighted(0.9, any::<i32>()),
+            prop::option::weighted(0.9, any::<i8>())), 0..30),
         numbers_last in any::<bool>(), cuts in prop::collection::vec(0..1000_usize, 0..4),
     ) {
         // PostgreSQL counts microseconds since 2000-01-01.
@@ -297,7 +300,8 @@ proptest! {
         cuts.sort_unstable();
         let pieces: Vec<&[u8]> = cuts.windows(2).map(|pair| &data[pair[0]..pair[1]]).collect();
         let lines: String = rows.iter().map(line).collect();
-        prop_assert_eq!(copy("st", Some(columns), CopyFormat::Binary, &pieces), copy_str("st", Some(columns), csv(false), &lines));
+        prop_assert_eq!(copy("st", Some(columns), CopyFormat::Binary, &pieces),
+            copy_str("st", Some(columns), csv(false), &lines));
     }
 
     /// The rows and errors are the same however the input is split into chunks.

@@ -112,8 +112,8 @@ pub enum SeriesKey {
     Tag(ColumnId),
     /// The table name.
     TableName,
-    /// The value of a column that passes [`supports_grouping`]. Text requires [`crate::feature_level::TEXT_GROUPS`], and
-    /// other types [`crate::feature_level::RELEASE_1_1`]. `First`, `Last` and `LastRow` then need a [`TimeColumn`].
+    /// The value of a column that passes [`supports_grouping`]. Text requires [`crate::feature_level::TEXT_GROUPS`],
+    /// and other types [`crate::feature_level::RELEASE_1_1`]. `First`, `Last` and `LastRow` then need a [`TimeColumn`].
     Column(ColumnId),
 }
 
@@ -239,7 +239,9 @@ impl AggregateRequest {
     /// | `Sum` of integers | Decimal128 of [`SUM_DIGITS`] digits, NULL if there is no value |
     /// | `Sum` of floats | the sum and its rounding error, both Float64; NULL if there is no value |
     /// | `Min`, `Max` | the column's type, NULL if there is no value |
-    /// | `First`, `Last`, `LastRow` | the row's key as Int64, NULL if there is no row; then the value, of the column's type; with a composite key, then the encoded row key |
+    /// | `First`, `Last`, `LastRow` | the row's key as Int64, NULL if there is no row; then the value |
+    ///
+    /// That value has the column's type. With a composite key, the encoded row key follows it.
     ///
     /// # Panics
     ///

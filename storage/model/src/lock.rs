@@ -84,7 +84,8 @@ impl Lock {
 pub struct LockAddress {
     /// The database.
     pub database: DatabaseId,
-    /// The hash of the table's series name, or 0 for an advisory lock. The holder divides a lock on a sharded table itself.
+    /// The hash of the table's series name, or 0 for an advisory lock. The holder divides a lock on a sharded table
+    /// itself.
     pub hash: u32,
 }
 

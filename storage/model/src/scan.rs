@@ -63,8 +63,8 @@ pub enum ScanRequest {
     /// Like [`Self::Tags`], but may omit the tables that fail one of the filters. Requires
     /// [`crate::feature_level::TAG_LOOKUPS`].
     TagLookup(TagsRequest, Arc<[TagFilter]>),
-    /// Like [`Self::Rows`] without a limit, but may omit the rows that rank behind the best ones. If it returns a row, it
-    /// returns all that rank equal or better. Requires [`crate::feature_level::TOP_ROWS`].
+    /// Like [`Self::Rows`] without a limit, but may omit the rows that rank behind the best ones. If it returns a row,
+    /// it returns all that rank equal or better. Requires [`crate::feature_level::TOP_ROWS`].
     Top(RowsRequest, Ranking),
     /// Like [`Self::Rows`] without a limit, but may omit the rows that satisfy none of the filters. Requires
     /// [`crate::feature_level::ALTERNATIVE_FILTERS`]. Their columns must have text, or allow exact filters.
@@ -142,8 +142,8 @@ pub struct RowsRequest {
     pub range: TimeRange,
     /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
-    /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns with numbers
-    /// or timestamps, and from [`crate::feature_level::RELEASE_1_1`] on also with text, dates and booleans.
+    /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns with
+    /// numbers or timestamps, and from [`crate::feature_level::RELEASE_1_1`] on also with text, dates and booleans.
     /// NaN is greater than every number.
     pub conditions: Vec<ColumnFilter>,
     /// The order in which rows must be returned.

@@ -220,7 +220,8 @@ impl Relation {
         self.properties.extend(definition.map(|definition| Property::Stream(definition.into())));
     }
 
-    /// Makes this an ordinary table whose results before the tick `border` stay final, if the feature level allows that.
+    /// Makes this an ordinary table whose results before the tick `border` stay final, if the feature level allows
+    /// that.
     pub fn detach_stream(&mut self, border: Option<i64>, level: u32) {
         self.set_stream(None);
         self.properties.extend(border.map(Property::FinalBefore).filter(|property| property.level() <= level));

@@ -93,7 +93,8 @@ pub(crate) fn encode_longs_as(values: &[i64], mut coding: Coding, out: &mut Vec<
     });
 }
 
-/// Compresses a vector on which pco has gained nothing. If zstd gains nothing either, the rest of the column skips both.
+/// Compresses a vector on which pco has gained nothing. If zstd gains nothing either, the rest of the column skips
+/// both.
 fn try_zstd(start: usize, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
     let is_compressed = coding.zstd_level().is_some_and(|level| compress_vector(start, level, *coding, out));
     // A constant or empty vector says nothing about the others.

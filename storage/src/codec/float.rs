@@ -166,7 +166,8 @@ pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &m
     Ok(())
 }
 
-/// Appends the bit patterns as integers. If doubles differ in sign, that bit moves to the end, where it widens them least.
+/// Appends the bit patterns as integers. If doubles differ in sign, that bit moves to the end, where it widens them
+/// least.
 fn encode_packed<T: Float>(values: &[T], out: &mut Vec<u8>) {
     let rotation = u8::from(values.iter().any(|value| (value.bits() ^ values[0].bits()) >> 63 == 1));
     out.extend([PACKED, rotation]);

@@ -555,7 +555,9 @@ mod tests {
         /// The shortcut that skips the histogram must choose the same width as the histogram.
         #[test]
         fn shortcut_width_matches_histogram(
-            values in prop::collection::vec(prop_oneof![0..200_i64, Just(0_i64), Just(1000), any::<i64>(), -3..3_i64], 1..300),
+            values in prop::collection::vec(
+                prop_oneof![0..200_i64, Just(0_i64), Just(1000), any::<i64>(), -3..3_i64], 1..300,
+            ),
             shift in 0..60_u32,
         ) {
             let values: Vec<i64> = values.into_iter().map(|value| value >> shift).collect();

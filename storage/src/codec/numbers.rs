@@ -147,7 +147,8 @@ mod tests {
         ) {
             let total = noise.len();
             let rows = from.min(to).min(total - 1)..from.max(to).min(total - 1) + 1;
-            let longs: Vec<i64> = noise.iter().enumerate().map(|(row, noise)| generate_value(shape, row, *noise)).collect();
+            let longs: Vec<i64> =
+                noise.iter().enumerate().map(|(row, noise)| generate_value(shape, row, *noise)).collect();
             let has = |row: usize| null == 0 || !row.is_multiple_of(50);
             let some = |row: usize| has(row).then(|| longs[row]);
             let array: ArrayRef = Arc::new((0..total).map(some).collect::<Int64Array>());
@@ -159,8 +160,10 @@ mod tests {
                 prop_assert!(!has(row) || *found == longs[row], "row {row} of {total}: {found}");
             }
 
-            let double = |row: usize| if digits { longs[row] as f64 / 100.0 } else { f64::from_bits(noise[row] as u64) };
-            let array: ArrayRef = Arc::new((0..total).map(|row| has(row).then(|| double(row))).collect::<Float64Array>());
+            let double = |row: usize|
+                if digits { longs[row] as f64 / 100.0 } else { f64::from_bits(noise[row] as u64) };
+            let array: ArrayRef =
+                Arc::new((0..total).map(|row| has(row).then(|| double(row))).collect::<Float64Array>());
             let mut bytes = Vec::new();
             encode_column(&array, DataType::Double, None, &mut bytes);
             let mut numbers = NumberBuffer::<f64>::default();

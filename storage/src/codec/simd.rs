@@ -6,8 +6,8 @@ thread_local! {
     pub(crate) static FORCE_PORTABLE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Runs `kernel` with AVX2 if the processor has it. Only inlined code benefits, so the closure and the functions that it
-/// calls need `#[inline(always)]`.
+/// Runs `kernel` with AVX2 if the processor has it. Only inlined code benefits, so the closure and the functions that
+/// it calls need `#[inline(always)]`.
 #[inline]
 pub(crate) fn vectorize<T>(kernel: impl FnOnce() -> T) -> T {
     #[cfg(test)]

@@ -263,7 +263,8 @@ proptest! {
         let values = column(data_type, shape, rows, nulls, seed);
         let mut bytes = Vec::new();
         encode_column(&values, data_type, Some(&bits(rows, null, seed ^ 2)), &mut bytes);
-        prop_assert!(decode_column(&bytes[..cut.index(bytes.len())], data_type, Precision::Milli, rows, 0..rows).is_err());
+        let truncated = &bytes[..cut.index(bytes.len())];
+        prop_assert!(decode_column(truncated, data_type, Precision::Milli, rows, 0..rows).is_err());
         for (at, mask) in flips {
             let at = at.index(bytes.len());
             bytes[at] ^= mask;

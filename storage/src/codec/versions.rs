@@ -78,7 +78,8 @@ mod tests {
     proptest! {
         #[test]
         fn versions_round_trip(
-            steps in prop::collection::vec(prop_oneof![Just(0_u64), Just(1), (0..9_u64).prop_map(|ms| ms << 16), any::<u64>()], 1..3000),
+            steps in prop::collection::vec(prop_oneof![Just(0_u64), Just(1), (0..9_u64).prop_map(|ms| ms << 16),
+                any::<u64>()], 1..3000),
             cut in 0..3000_usize,
         ) {
             let mut version = 1_451_606_400_000 << COUNTER_BITS;

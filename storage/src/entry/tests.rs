@@ -116,7 +116,8 @@ proptest! {
     /// Encoding selected rows gives the same entry as encoding a chunk with only those rows.
     #[test]
     fn selected_rows_encode_like_a_filtered_chunk(
-        rows in 1..60_usize, skip in 0..9_usize, seed: u64, picks in prop::collection::vec(any::<prop::sample::Index>(), 0..50),
+        rows in 1..60_usize, skip in 0..9_usize, seed: u64,
+        picks in prop::collection::vec(any::<prop::sample::Index>(), 0..50),
         kinds in prop::collection::vec((0..TYPES.len(), 0..9_u8, 0..4_u8, 0..6_u8), 0..6),
     ) {
         let picked: Vec<u32> = picks.iter().map(|pick| pick.index(rows) as u32).collect();

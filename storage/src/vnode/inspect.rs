@@ -155,7 +155,8 @@ fn format_run(run: &Run, precision: Precision) -> String {
     let TimeRange { min, max } = of.key_range;
     let up_to = of.position.map_or("nothing".to_owned(), |at| at.to_string());
     let mut text = format!(
-        "bucket {} run {}: {} rows, {times} {min}..={max}, level {}, {bytes} bytes, versions {}..={}, entries up to {up_to}",
+        "bucket {} run {}: {} rows, {times} {min}..={max}, level {}, {bytes} bytes, versions {}..={}, entries up to \
+         {up_to}",
         bucket_name(run.bucket),
         run.number,
         of.rows,

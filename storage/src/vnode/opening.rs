@@ -153,7 +153,8 @@ impl Vnode {
         let uncovered = |run: &Run| run.header.position > watermark;
         let (gone, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| uncovered(run));
         for run in &gone {
-            tracing::info!(vnode = %self.display_name(), bucket = run.bucket, run = run.number, "removing an orphaned run left by a crash");
+            tracing::info!(vnode = %self.display_name(), bucket = run.bucket, run = run.number,
+                "removing an orphaned run left by a crash");
             run.remove()?;
         }
         let replaces = |run: &Arc<Run>| run.header.replaces.iter().map(|of| (run.bucket, *of)).collect::<Vec<_>>();

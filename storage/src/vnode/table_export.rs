@@ -98,7 +98,8 @@ impl Vnode {
 }
 
 impl TableExport {
-    /// Writes the run of the next bucket. Its origin is a digest of its content, so unchanged rows need no upload. Blocks.
+    /// Writes the run of the next bucket. Its origin is a digest of its content, so unchanged rows need no upload.
+    /// Blocks.
     ///
     /// # Errors
     ///

@@ -73,7 +73,8 @@ async fn the_vgroup_computes_the_windows_of_grafana_for_any_time() {
     let server = Server::start(&site.path("data"), &Options::default()).await;
     let client = server.connect("postgres").await;
     let setup = "CREATE TABLE r (ts timestamptz); INSERT INTO r VALUES (NULL);
-        INSERT INTO r SELECT to_timestamp(era * 3e9 + i * 100) FROM generate_series(-1, 2) era, generate_series(0, 2) i";
+        INSERT INTO r SELECT to_timestamp(era * 3e9 + i * 100) \
+        FROM generate_series(-1, 2) era, generate_series(0, 2) i";
     run_each(&client, setup).await;
     let panel = "SELECT floor(extract(epoch FROM ts) / 300) * 300, count(*) FROM r GROUP BY 1 ORDER BY 1";
     assert!(column(&client, &format!("EXPLAIN {panel}")).await.concat().contains("VgroupAggregateExec"));

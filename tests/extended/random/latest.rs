@@ -14,7 +14,8 @@ use super::{DATABASES, read_number, with_setup};
 
 const COLUMNS: &str = "v INT, s VARCHAR(8), f DOUBLE PRECISION, b BOOL, m DECIMAL(9, 2)";
 const DEVICES: &str = "CREATE TABLE devices (id INT PRIMARY KEY, d_dev BIGINT, d_site TEXT, d_tbname TEXT);
-    INSERT INTO devices SELECT n, nullif(n % 13, 2), 'site' || nullif(n % 5, 1), 't' || n FROM generate_series(0, 14) g(n);
+    INSERT INTO devices SELECT n, nullif(n % 13, 2), 'site' || nullif(n % 5, 1), 't' || n \
+    FROM generate_series(0, 14) g(n);
     CREATE VIEW readings AS SELECT tbname, dev, site, ts, v, s FROM r";
 const CONDITIONS: [&str; 5] =
     ["true", "ts BETWEEN '2026-01-03' AND '2026-01-08'", "site <> 'site1'", "v < 5", "v IS NOT NULL"];
@@ -23,8 +24,10 @@ const CONDITIONS: [&str; 5] =
 fn insert_rows(last_table: usize, steps: &str) -> String {
     format!(
         "INSERT INTO r (tbname, dev, site, ts, v, s, f, b, m)
-        SELECT 't' || d, nullif(d % 9, 4), 'site' || nullif(d % 4, 0), timestamptz '2026-01-01' + (n + d % 5) * interval '12 hours',
-            nullif((n * 3 + d) % 8, 6), 's' || nullif((n + d) % 3, 0), nullif(n, d) / 4.0, nullif((n + d) % 3, 1) = 0, nullif(d, 3) * 1.25
+        SELECT 't' || d, nullif(d % 9, 4), 'site' || nullif(d % 4, 0), timestamptz '2026-01-01' + (n + d % 5) * \
+        interval '12 hours',
+            nullif((n * 3 + d) % 8, 6), 's' || nullif((n + d) % 3, 0), nullif(n, d) / 4.0, nullif((n + d) % 3, 1) = 0, \
+            nullif(d, 3) * 1.25
         FROM generate_series(0, {last_table}) a(d), generate_series({steps}) b(n)"
     )
 }
@@ -73,7 +76,8 @@ async fn all_query_variants_match_postgres() {
     let server = Server::start_temporary(&Options::default().set("query_partitions=2")).await;
     let postgres = Postgres::start().await;
     let tables = format!(
-        "SET timezone = 'UTC'; SET jit = off; CREATE TABLE r (ts TIMESTAMPTZ, {COLUMNS}, dev INT, site TEXT, tbname TEXT); {DEVICES};
+        "SET timezone = 'UTC'; SET jit = off; CREATE TABLE r (ts TIMESTAMPTZ, {COLUMNS}, dev INT, site TEXT, tbname \
+         TEXT); {DEVICES};
         CREATE VIEW t3 AS SELECT * FROM r WHERE tbname = 't3'"
     );
     let oracle = with_setup(postgres.connect().await, &tables).await;

@@ -56,7 +56,8 @@ impl Report {
     fn summarize(&self) -> String {
         let Self { queries, failed, rejected: refused, skipped, equal, .. } = self;
         format!(
-            "{queries} queries: {failed} failed, {refused} refused, {skipped} skipped by an oracle; equal answers: {equal:?}"
+            "{queries} queries: {failed} failed, {refused} refused, {skipped} skipped by an oracle; \
+             equal answers: {equal:?}"
         )
     }
 

@@ -111,7 +111,12 @@ async fn dnodes_exchange_addresses_under_load() {
 async fn interrupted_scan_is_repeated() {
     let (cluster, routes, _) = start_routed(2).await;
     let client = cluster.servers[0].connect("postgres").await;
-    run_each(&client, "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.p AS SELECT k, 0 AS v, repeat(md5(k::text), 30) AS note FROM generate_series(1, 5000) k").await;
+    run_each(
+        &client,
+        "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.p AS \
+         SELECT k, 0 AS v, repeat(md5(k::text), 30) AS note FROM generate_series(1, 5000) k",
+    )
+    .await;
     let leader: usize = column(&client, "SELECT dnode_id FROM information_schema.ins_vnodes WHERE db_name = 'd'").await
         [0]
     .parse()

@@ -60,7 +60,11 @@ impl Host {
 
     /// Creates `d.t` with the value 1, and runs `protection`.
     async fn fill(self, protection: &str) -> Self {
-        self.run("CREATE DATABASE d VGROUPS 1; CREATE STABLE d.m (ts TIMESTAMP, v INT) TAGS (k INT); CREATE TABLE d.t USING d.m TAGS (1)").await;
+        self.run(
+            "CREATE DATABASE d VGROUPS 1; CREATE STABLE d.m (ts TIMESTAMP, v INT) TAGS (k INT); \
+             CREATE TABLE d.t USING d.m TAGS (1)",
+        )
+        .await;
         self.insert(1).await;
         self.run(protection).await;
         if protection == ARCHIVE {

@@ -7,8 +7,10 @@ async fn restored_aggregate_has_no_refresh_policy() {
     let site = Site::new();
     let host = Host::start(&site, "one", &[]).await;
     host.run(
-        "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); INSERT INTO h VALUES (now() - interval '3 days');
-         CREATE MATERIALIZED VIEW daily WITH (timescaledb.continuous) AS SELECT time_bucket('1 day', time) AS day, count(*) FROM h GROUP BY 1;
+        "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); \
+         INSERT INTO h VALUES (now() - interval '3 days');
+         CREATE MATERIALIZED VIEW daily WITH (timescaledb.continuous) AS \
+         SELECT time_bucket('1 day', time) AS day, count(*) FROM h GROUP BY 1;
          SELECT add_continuous_aggregate_policy('daily', interval '30 days', interval '1 hour', interval '1 hour');
          BACKUP CLUSTER TO '$/store'; DELETE FROM h; RESTORE TABLE daily FROM '$/store' AS rescued",
     )

@@ -23,7 +23,8 @@ async fn rehearsed_promotion_is_not_followed_until_it_claims_the_store() {
 async fn takeover_of_a_copied_store_leaves_the_other_stores_alone() {
     let site = Site::new();
     let protection = format!(
-        "CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/backups' EVERY 1d; {REMOTE} COLD_STORAGE '$/store' COLD_AFTER 0; OFFLOAD DATABASE d"
+        "CREATE BACKUP SCHEDULE s FOR CLUSTER TO '$/backups' EVERY 1d; {REMOTE} COLD_STORAGE '$/store' COLD_AFTER 0; \
+         OFFLOAD DATABASE d"
     );
     let production = Host::production(&site, &protection).await;
     wait_until("the schedule is saved", async || {

@@ -21,14 +21,16 @@ pub fn list_statements(is_postgres: bool) -> [Vec<String>; 2] {
     let plain = |name| format!("CREATE TABLE {name} (tbname TEXT, device TEXT, site INT, ts TIMESTAMPTZ, {COLUMNS})");
     let fill = |name| {
         format!(
-        "INSERT INTO {name} (tbname, device, site, ts, n, x, w, level)
-        SELECT 'f' || d, 'd' || nullif(d, 4), nullif(d % 3, 2), start + i * interval '2 minutes' + d % 2 * i * interval '1 ms',
+            "INSERT INTO {name} (tbname, device, site, ts, n, x, w, level)
+        SELECT 'f' || d, 'd' || nullif(d, 4), nullif(d % 3, 2), start + i * interval '2 minutes' + d % 2 * i * \
+        interval '1 ms',
             CASE WHEN d < 4 OR i % 9 > 0 THEN (i * 37 + d * 11 + era) % (80 + d * 4) END,
-            CASE WHEN d = 1 AND i = era THEN 'NaN' WHEN d <> 2 OR i % 30 > 0 THEN ((i * 13 + era) % 41 - d * 8)::float8 / -4 END,
+            CASE WHEN d = 1 AND i = era THEN 'NaN' WHEN d <> 2 OR i % 30 > 0 THEN ((i * 13 + era) % 41 - d * \
+            8)::float8 / -4 END,
             ((i * 29 + d * 7) % 101 - 40 + era * d)::float8 / 4, 'l' || nullif((i + d) % 4, 3)
         FROM generate_series(0, 5) a (d), generate_series(0, 131) b (i), (VALUES (0, timestamptz '1969-12-31 23:55Z'),
             (1, timestamptz '2025-03-09 04:00Z'), (2, timestamptz '2025-11-02 03:30Z')) c (era, start)"
-    )
+        )
     };
     let change = |name| {
         [

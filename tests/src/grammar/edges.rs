@@ -1,4 +1,5 @@
-//! Generates queries on extreme integers, NULL arrays and large inputs, and conditions that guard an operand that can fail.
+//! Generates queries on extreme integers, NULL arrays and large inputs, and conditions that guard an operand that can
+//! fail.
 
 use super::{Grammar, Query};
 

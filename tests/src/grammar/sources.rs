@@ -48,7 +48,8 @@ impl Grammar {
             2 => format!("SELECT k, {} AS i, {OTHERS} FROM {table}", self.expression(Type::Int, &scope, 1)),
             3 => format!("SELECT DISTINCT ON ({0}) {rows} ORDER BY {0}, {order}", self.column(&scope)),
             4 => format!(
-                "SELECT min(k) AS k, i, sum(n) AS n, max(f) AS f, min(s) AS s, b, max(d) AS d, min(z) AS z FROM {table} GROUP BY i, b"
+                "SELECT min(k) AS k, i, sum(n) AS n, max(f) AS f, min(s) AS s, b, max(d) AS d, min(z) AS z \
+                 FROM {table} GROUP BY i, b"
             ),
             _ => format!("SELECT {rows}{} ORDER BY {order}{}", self.filter(&scope, 0), self.limit()),
         }

@@ -97,7 +97,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
     Ok(CatalogOutcome::Done)
 }
 
-/// Also raises an alert, because no client waits for a base backup, and the client of another job may have disconnected.
+/// Also raises an alert, because no client waits for a base backup, and the client of another job may have
+/// disconnected.
 fn fail_job(catalog: &mut Catalog, transaction: u64, dnode: model::DnodeId, error: Error, stamp_ms: i64) {
     let text = format!("backup or restore transaction {transaction} failed: {error}");
     if finish_job(catalog, transaction, Err(error)) == CatalogOutcome::Done {

@@ -87,8 +87,8 @@ impl RemoteWal {
         Ok(())
     }
 
-    /// Ends the current segment of the selected WAL archives, except failing ones and remote WALs. Privileges are stored
-    /// once per segment, so a restore to a time just after a REVOKE would otherwise miss it.
+    /// Ends the current segment of the selected WAL archives, except failing ones and remote WALs. Privileges are
+    /// stored once per segment, so a restore to a time just after a REVOKE would otherwise miss it.
     async fn request_segments(&self, is_selected: fn(has_new_ddl: bool) -> bool) {
         let catalog = self.context.catalog();
         let archives = catalog.recovery.archives.iter().filter(|(id, own)| {

@@ -1,4 +1,5 @@
-//! Prometheus remote read. For each metric, one query lists its series, and others read the samples of those that match.
+//! Prometheus remote read. For each metric, one query lists its series, and others read the samples of those that
+//! match.
 
 use std::collections::BTreeMap;
 

@@ -276,7 +276,8 @@ impl DatabaseObjects {
     }
 }
 
-/// Returns the indexes of a table. The key of a time series is not one, because it merges rows instead of rejecting them.
+/// Returns the indexes of a table. The key of a time series is not one, because it merges rows instead of rejecting
+/// them.
 pub(super) fn listed_indexes(table: &Relation) -> Vec<Index> {
     if table.is_time_series() { table.indexes().cloned().collect() } else { table.all_indexes() }
 }

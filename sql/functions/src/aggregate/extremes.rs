@@ -1,5 +1,5 @@
-//! `min` and `max`. They are DataFusion's, except for groups of floats: there, a NaN makes it forget all earlier values,
-//! and an infinity can become the largest finite number.
+//! `min` and `max`. They are DataFusion's, except for groups of floats: there, a NaN makes it forget all earlier
+//! values, and an infinity can become the largest finite number.
 
 use std::sync::Arc;
 

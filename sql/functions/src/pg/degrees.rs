@@ -1,4 +1,5 @@
-//! Trigonometric functions in degrees. Their results are exact where the true value is 0, 1/2 or 1, or the angle of one.
+//! Trigonometric functions in degrees. Their results are exact where the true value is 0, 1/2 or 1, or the angle of
+//! one.
 
 use datafusion::logical_expr::ScalarUDF;
 use syntax::pgtype::PgType;

@@ -211,8 +211,8 @@ impl ScalarUDFImpl for NumericOperator {
     }
 }
 
-/// Computes a sum, difference or product of 128-bit operands, as a fast path for the cases that can neither overflow nor
-/// round. Returns `None` in all other cases.
+/// Computes a sum, difference or product of 128-bit operands, as a fast path for the cases that can neither overflow
+/// nor round. Returns `None` in all other cases.
 fn apply_128_bit(operator: Operator, operands: &[ColumnarValue], to: &DataType) -> Result<Option<ArrayRef>> {
     let types = [operands[0].data_type(), operands[1].data_type()];
     if types.iter().any(|own| matches!(own, DataType::Decimal256(..))) {
@@ -244,8 +244,8 @@ fn multiply_wide(left: i128, right: i128) -> i256 {
     }
 }
 
-/// Applies `operation` to the digits of two operands at the given scales. Returns `None` if there is no array among them,
-/// or a constant NULL.
+/// Applies `operation` to the digits of two operands at the given scales. Returns `None` if there is no array among
+/// them, or a constant NULL.
 fn combine<T: ArrowPrimitiveType>(
     operands: &[ColumnarValue],
     scales: [i8; 2],

@@ -237,7 +237,10 @@ pub(super) fn to_datetime(local_s: i64) -> Result<NaiveDateTime> {
 pub(super) fn parse_unit(name: &str, source: PgType) -> model::Result<Unit> {
     Unit::parse(name).ok_or_else(|| {
         model::error!(InvalidParameterValue, "unit \"{name}\" not recognized for type {}", scalar_type_name(source))
-            .with_hint("Units are microseconds, milliseconds, second, minute, hour, day, week, month, quarter, year, decade, century, millennium.")
+            .with_hint(
+                "Units are microseconds, milliseconds, second, minute, hour, day, week, month, quarter, year, \
+                 decade, century, millennium.",
+            )
     })
 }
 

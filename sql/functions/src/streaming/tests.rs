@@ -16,7 +16,8 @@ proptest! {
         size in 1..9_usize,
     ) {
         let rows = cells.len();
-        let column = |cell: &dyn Fn(usize) -> Option<i64>| Arc::new((0..rows).map(cell).collect::<Int64Array>()) as ArrayRef;
+        let column = |cell: &dyn Fn(usize) -> Option<i64>|
+            Arc::new((0..rows).map(cell).collect::<Int64Array>()) as ArrayRef;
         let time = column(&|row| Some(row as i64));
         let (value, option) = (column(&|row| cells[row]), column(&|_| Some(option)));
         let reach = column(&|row| Some(row as i64 + cells[row].unwrap_or(0)));
@@ -28,9 +29,11 @@ proptest! {
                 "__count_window" | "__state_window" => vec![&time, &option, &value],
                 _ => vec![&time, &value, &option, &option],
             };
-            let part = |at: usize, most: usize| arguments.iter().map(|of| of.slice(at, most.min(rows - at))).collect::<Vec<_>>();
+            let part = |at: usize, most: usize|
+                arguments.iter().map(|of| of.slice(at, most.min(rows - at))).collect::<Vec<_>>();
             let mut walk = (walker.new_evaluator)(&part(0, size))?;
-            let mut pieces = (0..rows).step_by(size).map(|at| walk.process_rows(&part(at, size))).collect::<Result<Vec<_>>>()?;
+            let mut pieces =
+                (0..rows).step_by(size).map(|at| walk.process_rows(&part(at, size))).collect::<Result<Vec<_>>>()?;
             pieces.extend(walk.finish());
             let pieces = concat(&pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
             prop_assert_eq!(pieces.len(), rows, "{}", walker.name);

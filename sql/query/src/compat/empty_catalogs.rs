@@ -122,7 +122,8 @@ pub(super) fn remove_empty_recursion(query: &mut Query) {
     if let ([cte], SetExpr::Select(select), true) = (with.cte_tables.as_slice(), query.body.as_mut(), ended)
         && let [TableWithJoins { relation: relation @ TableFactor::Table { .. }, joins }] = select.from.as_mut_slice()
         && joins.is_empty()
-        && matches!(relation, TableFactor::Table { name, alias: None, .. } if name.to_string() == cte.alias.name.to_string())
+        && matches!(relation, TableFactor::Table { name, alias: None, .. }
+            if name.to_string() == cte.alias.name.to_string())
     {
         let (subquery, alias) = (cte.query.clone(), Some(cte.alias.clone()));
         *relation = TableFactor::Derived { lateral: false, subquery, alias, sample: None };

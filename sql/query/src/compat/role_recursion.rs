@@ -13,8 +13,9 @@ use super::system_name;
 /// The column that carries the key of the row at which a recursion started.
 const START: &str = "_recursion_start";
 
-/// Rewrites a recursion over `pg_auth_members` that starts `WHERE own.key = outer.key`, because a CTE cannot refer to an
-/// outer query. The result starts at every row, and applies the condition afterwards. Returns `None` for other queries.
+/// Rewrites a recursion over `pg_auth_members` that starts `WHERE own.key = outer.key`, because a CTE cannot refer to
+/// an outer query. The result starts at every row, and applies the condition afterwards. Returns `None` for other
+/// queries.
 pub(super) fn decorrelate(query: &Query) -> Option<Query> {
     let mut with = query.with.as_ref().filter(|with| with.recursive)?.clone();
     let [cte] = with.cte_tables.as_mut_slice() else { return None };
@@ -34,7 +35,10 @@ pub(super) fn decorrelate(query: &Query) -> Option<Query> {
     }
     let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = first.selection.take()? else { return None };
     let table = find_only_table(first)?;
-    let is_outer = |expr: &Expr| matches!(expr, Expr::CompoundIdentifier(parts) if parts.len() == 2 && fold_ident(&parts[0]) != table);
+    let is_outer = |expr: &Expr| {
+        matches!(expr, Expr::CompoundIdentifier(parts)
+            if parts.len() == 2 && fold_ident(&parts[0]) != table)
+    };
     let (own, outer) = match (is_outer(&left), is_outer(&right)) {
         (false, true) => (left, right),
         (true, false) => (right, left),

@@ -46,10 +46,10 @@ pub(super) fn calls_common_aggregate(expr: &Expr) -> bool {
         "last",
     ];
     let is_known = |name: String| NAMES.iter().any(|known| *known == name);
-    any_own_expr(
-        expr,
-        |part| matches!(part, Expr::Function(call) if call.over.is_none() && system_name(&call.name).is_some_and(is_known)),
-    )
+    any_own_expr(expr, |part| {
+        matches!(part, Expr::Function(call)
+            if call.over.is_none() && system_name(&call.name).is_some_and(is_known))
+    })
 }
 
 /// Rewrites `ARRAY(SELECT …)` into a subquery with `array_agg`. Also replaces a scalar subquery that can never return a

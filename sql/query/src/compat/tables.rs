@@ -232,7 +232,8 @@ fn unnest(list: &Expr) -> Expr {
     call("unnest", vec![list.clone()])
 }
 
-/// Returns an empty array. The expression includes `name`, because DataFusion confuses those that differ only in a cast.
+/// Returns an empty array. The expression includes `name`, because DataFusion confuses those that differ only in a
+/// cast.
 fn empty_array(name: &str, element: DataType) -> Expr {
     let empty = call("string_to_array", vec![build::text(""), build::text(name)]);
     build::cast(empty, DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(element), None)))

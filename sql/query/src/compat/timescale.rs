@@ -20,9 +20,9 @@ pub(super) fn rewrite_histogram(function: &Function) -> Option<Expr> {
 }
 
 /// The chunks of the table `$1`. The columns are renamed, so that they hide none that the argument uses.
-const CHUNKS: &str = "(SELECT format('%I.%I', hypertable_schema, hypertable_name), chunk_schema, chunk_name, is_compressed, \
-    total_bytes FROM timescaledb_information.chunks) AS _chunk (_table, _schema, _name, _is_compressed, _bytes) \
-    WHERE pg_oid(pg_regclass(_table)) = pg_oid(pg_regclass($1))";
+const CHUNKS: &str = "(SELECT format('%I.%I', hypertable_schema, hypertable_name), chunk_schema, chunk_name, \
+    is_compressed, total_bytes FROM timescaledb_information.chunks) AS _chunk (_table, _schema, _name, _is_compressed, \
+    _bytes) WHERE pg_oid(pg_regclass(_table)) = pg_oid(pg_regclass($1))";
 
 /// Returns the query that a call such as `chunks_detailed_size('t')` stands for.
 pub(super) fn expand_report(function: &str, args: &[Expr]) -> Result<Option<Box<Query>>> {

@@ -53,8 +53,8 @@ pub(crate) struct AggregateCall {
     pub(crate) input: CallInput,
 }
 
-/// The way in which a function reads the input. All but `Rows` need the *weight* of a row in its last column: the number
-/// of stored rows that it stands for, or NULL if an outer join has found none.
+/// The way in which a function reads the input. All but `Rows` need the *weight* of a row in its last column: the
+/// number of stored rows that it stands for, or NULL if an outer join has found none.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum CallInput {
     /// Its arguments, once for each row.
@@ -263,7 +263,8 @@ impl BatchGroups {
     }
 }
 
-/// Returns a key that is constant within time windows. Rows are grouped by the window, and the key is computed at the end.
+/// Returns a key that is constant within time windows. Rows are grouped by the window, and the key is computed at the
+/// end.
 fn as_window_key(key: &PhysicalExprRef) -> Option<&MemoizedExpr> {
     key.downcast_ref::<MemoizedExpr>().filter(|own| own.windows.is_some())
 }

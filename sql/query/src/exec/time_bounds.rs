@@ -112,7 +112,8 @@ impl SubqueryBound {
 fn is_key(expr: &Arc<dyn PhysicalExpr>, key: usize, precision: Precision) -> bool {
     match expr.downcast_ref::<CastExpr>() {
         Some(cast) => {
-            matches!(cast.cast_type(), DataType::Timestamp(unit, Some(_)) if unit_nanos(*unit) <= precision.nanos_per_tick())
+            matches!(cast.cast_type(), DataType::Timestamp(unit, Some(_))
+                if unit_nanos(*unit) <= precision.nanos_per_tick())
                 && is_key(cast.expr(), key, precision)
         }
         None => expr.downcast_ref::<Column>().is_some_and(|column| column.index() == key),

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::tables::names::ResolvedNames;
 
-/// The part of the catalog that a plan relies on: users, roles and database options, and every object that is named like
-/// one that the query uses. An object in another schema can hide the one that was found.
+/// The part of the catalog that a plan relies on: users, roles and database options, and every object that is named
+/// like one that the query uses. An object in another schema can hide the one that was found.
 #[derive(Debug)]
 pub(crate) struct PlanDependencies {
     catalog: Arc<Catalog>,

@@ -311,7 +311,8 @@ fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> ser
     }
     let describe_task = |(dnode, task): (DnodeId, TaskReport)| {
         let TaskReport { rows, bytes, spills, spilled_bytes, .. } = task;
-        serde_json::json!({ "Dnode": dnode.0, "Rows": rows, "Bytes": bytes, "Spills": spills, "Spilled Bytes": spilled_bytes })
+        serde_json::json!({ "Dnode": dnode.0, "Rows": rows, "Bytes": bytes, "Spills": spills,
+            "Spilled Bytes": spilled_bytes })
     };
     if let Some(tasks) = ran.map(|sources| sources.list_tasks(plan)).filter(|tasks| !tasks.is_empty()) {
         node["Dnodes"] = tasks.into_iter().map(describe_task).collect();

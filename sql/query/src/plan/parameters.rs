@@ -434,8 +434,8 @@ fn output_column(plan: &LogicalPlan, at: usize) -> Option<(&Expr, Option<PgType>
     Some((expr, known.then(|| ExprType::from_field(field).pg)))
 }
 
-/// Returns `SELECT … FROM f(…)` without the arguments that are parameters of type void, or `None` if the query has no such
-/// parameters. JDBC sends one for the result of `{? = call f(?)}`.
+/// Returns `SELECT … FROM f(…)` without the arguments that are parameters of type void, or `None` if the query has no
+/// such parameters. JDBC sends one for the result of `{? = call f(?)}`.
 pub(super) fn remove_void_arguments(query: &ast::Query, types: &[Option<PgType>]) -> Option<ast::Query> {
     let mut query = types.contains(&Some(PgType::VOID)).then(|| query.clone())?;
     let ast::SetExpr::Select(select) = query.body.as_mut() else { return None };

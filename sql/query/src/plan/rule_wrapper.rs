@@ -1,5 +1,5 @@
-//! Makes optimizer rules of functions. A function can also wrap one of DataFusion's rules, to prepare a plan node for it
-//! or to keep it away.
+//! Makes optimizer rules of functions. A function can also wrap one of DataFusion's rules, to prepare a plan node for
+//! it or to keep it away.
 
 use std::sync::{Arc, LazyLock};
 

@@ -135,7 +135,8 @@ impl PlanTemplate {
         self.is_simple
     }
 
-    /// Returns the super table of `child`, if the template reads only that table and could read any of its siblings instead.
+    /// Returns the super table of `child`, if the template reads only that table and could read any of its siblings
+    /// instead.
     pub fn parent_of(&self, child: &str) -> Option<model::Suid> {
         let [TemplateScan { table, .. }] = &self.scans[..] else { return None };
         (self.is_simple && table.single_table() == Some(child) && !table.has_condition()).then(|| table.suid())

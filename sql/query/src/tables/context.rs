@@ -374,7 +374,8 @@ impl PlanContext {
         self.findings.as_ref().map(|findings| std::mem::take(&mut *findings.lock())).unwrap_or_default()
     }
 
-    /// Prepares for a check, index or generated column of a table in `database`. The session's dialect does not affect it.
+    /// Prepares for a check, index or generated column of a table in `database`. The session's dialect does not affect
+    /// it.
     pub fn enter_table_definition(&mut self, database: &str) {
         database.clone_into(&mut self.database);
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);

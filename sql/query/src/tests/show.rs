@@ -55,7 +55,8 @@ const QUERIES: [&str; 8] = [
     "SELECT * FROM information_schema.ins_tags WHERE stable_name = 'meters' ORDER BY 1, 4",
     "SELECT * FROM information_schema.ins_stables",
     "SELECT * FROM information_schema.ins_columns ORDER BY 1, 4",
-    "SELECT name, vgroups, ntables, replica, duration, keep, \"precision\", cachemodel FROM information_schema.ins_databases ORDER BY 1",
+    "SELECT name, vgroups, ntables, replica, duration, keep, \"precision\", cachemodel \
+     FROM information_schema.ins_databases ORDER BY 1",
     "SELECT * FROM information_schema.ins_cluster",
     "SELECT count(*) FROM information_schema.ins_tables WHERE db_name = 'postgres'",
 ];

@@ -83,8 +83,8 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
     Ok(batch)
 }
 
-/// Fails if the defaults of `filled` advance or read a sequence whose calls must alternate from row to row. Defaults are
-/// computed for many rows at once, so `currval` and `lastval` would differ from PostgreSQL's.
+/// Fails if the defaults of `filled` advance or read a sequence whose calls must alternate from row to row. Defaults
+/// are computed for many rows at once, so `currval` and `lastval` would differ from PostgreSQL's.
 fn check_call_order(
     context: &StatementContext,
     database: &Database,

@@ -478,7 +478,10 @@ fn check_time_series_clause(insert: &Insert, clause: &OnConflict, relation: &Rel
         .map(|(name, _)| name)
         .filter(|name| key.iter().all(|part| part.name != **name))
         .collect();
-    let takes_new_value = |(name, value): &(String, Expr)| matches!(value, Expr::CompoundIdentifier(parts) if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]));
+    let takes_new_value = |(name, value): &(String, Expr)| {
+        matches!(value, Expr::CompoundIdentifier(parts)
+            if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]))
+    };
     let ConflictTarget::Keys(target, None) = &clause.target else { return Err(unsupported()) };
     let target: Vec<_> =
         target.iter().map(normalize).filter(|part| *part != normalize(&build::column("tbname"))).collect();

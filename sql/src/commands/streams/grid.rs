@@ -214,8 +214,8 @@ impl Grid {
         (first_row >= final_before).then_some(Seam { first_row, first_start })
     }
 
-    /// Splits the starts of windows into those before `rows`, two halves of those that contain them, and the rest. Empty
-    /// parts are left out, and one window is not halved.
+    /// Splits the starts of windows into those before `rows`, two halves of those that contain them, and the rest.
+    /// Empty parts are left out, and one window is not halved.
     pub(crate) fn split_starts(&self, starts: TimeRange, rows: TimeRange) -> Vec<TimeRange> {
         let filled = self
             .affected_starts(TimeRange { min: rows.min.saturating_sub(self.extent.overlap), ..rows })

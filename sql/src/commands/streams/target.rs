@@ -95,8 +95,8 @@ impl TargetSchema {
         Ok(Self { view, totals: totals.collect(), table })
     }
 
-    /// Checks that an existing table can be the target. Returns the index among the derived ones for each of its columns
-    /// and tags. They are matched by name if the table has all the names, and otherwise by position.
+    /// Checks that an existing table can be the target. Returns the index among the derived ones for each of its
+    /// columns and tags. They are matched by name if the table has all the names, and otherwise by position.
     pub(super) fn match_columns(&self, existing: &Relation) -> Result<Vec<usize>> {
         let wanted: Vec<&Column> = self.table.columns.iter().chain(&self.table.tags).collect();
         let arrange = |found: &[Column], indices: std::ops::Range<usize>| {

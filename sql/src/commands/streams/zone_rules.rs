@@ -33,8 +33,8 @@ impl Seam {
         Some(Self { first_start: first_start.parse().ok()?, first_row: first_row.parse().ok()? })
     }
 
-    /// Returns the earliest start of a window after the seam. Sliding windows overlap anyway, so none is inserted to fill
-    /// a gap.
+    /// Returns the earliest start of a window after the seam. Sliding windows overlap anyway, so none is inserted to
+    /// fill a gap.
     pub(crate) fn first_window(self, stream: &Stream) -> i64 {
         match stream.definition.window.overlap {
             0 => self.first_start,

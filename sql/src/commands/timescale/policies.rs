@@ -170,7 +170,8 @@ impl ProcedureCall<'_> {
         let id = self.arguments.required_text(self.context, "job_id").await?;
         let columns = ALTERED_JOB_COLUMNS.map(|(name, _)| name).join(", ");
         let query = parse_internal_query(&format!(
-            "SELECT {columns} FROM (SELECT NULL::text AS check_config) AS one LEFT JOIN timescaledb_information.jobs ON job_id = {id}"
+            "SELECT {columns} FROM (SELECT NULL::text AS check_config) AS one LEFT \
+             JOIN timescaledb_information.jobs ON job_id = {id}"
         ))?;
         Ok(LiteralRows::read(self.context, self.context.run_query(&query, Vec::new()).await?).await?.rows)
     }

@@ -1,5 +1,6 @@
 //! Deletes a range of times from a plain table by ranges of row ids: whole chunks where their bounds allow that, and
-//! otherwise stretches of adjacent rows. Each write locks the table, so that the ranges hold only the rows that were read.
+//! otherwise stretches of adjacent rows. Each write locks the table, so that the ranges hold only the rows that were
+//! read.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Reads the rows that have given keys from the leaders of their vgroups: by lookup if possible, and otherwise by a scan.
+//! Reads the rows that have given keys from the leaders of their vgroups: by lookup if possible, and otherwise by a
+//! scan.
 
 use std::collections::HashSet;
 use std::sync::Arc;

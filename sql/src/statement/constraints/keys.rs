@@ -1,8 +1,8 @@
 //! Computes the unique and foreign keys of rows.
 //!
 //! A key is represented by a 128-bit hash, so that millions fit in memory. A collision is less likely than a bit flip.
-//! The hashes also name the locks on keys, so all dnodes of all versions must compute the same ones. In a sharded table,
-//! they start with the shard of the row.
+//! The hashes also name the locks on keys, so all dnodes of all versions must compute the same ones. In a sharded
+//! table, they start with the shard of the row.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -243,8 +243,8 @@ pub(crate) struct KeySet {
     /// The keys themselves, as far as they fit. They serve lookups and error messages.
     pub(super) values: BTreeMap<u128, Vec<ScalarValue>>,
     pub(super) value_bytes: usize,
-    /// A range that covers the integers, dates or times of each column. Times are in milliseconds, because a foreign key
-    /// can connect columns of different precisions.
+    /// A range that covers the integers, dates or times of each column. Times are in milliseconds, because a foreign
+    /// key can connect columns of different precisions.
     pub(super) ranges: Vec<TimeRange>,
 }
 

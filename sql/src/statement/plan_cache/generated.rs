@@ -81,7 +81,8 @@ impl TreeKey {
             return;
         }
         let plan = if values.is_empty() {
-            // The parts of the query come from several texts, so their positions are not distinct. The gaps are for signs.
+            // The parts of the query come from several texts, so their positions are not distinct. The gaps are for
+            // signs.
             let mut query = query.clone();
             visit_literals(&mut query, &mut |_, span| {
                 let position = 2 * (normalized.positions.len() as u32 + 1);

@@ -1,8 +1,8 @@
 //! Reuses plans for simple-protocol queries that differ only in their literals, as sent by programs that do not use
 //! parameters.
 //!
-//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in the shared plans.
-//! [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
+//! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in the shared
+//! plans. [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
 //! literals that are compared directly with a column in a conjunct of WHERE, so that the column gives their type. All
 //! other literals must match exactly.
 //!

@@ -49,7 +49,8 @@ pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str
     let consequence = if context.plane().catalog().level < feature_level::SNAPSHOTS {
         "is not supported until all dnodes are upgraded, so transactions run as READ COMMITTED"
     } else if !settings.is_read_only() && !settings.postgres_isolation() {
-        "is not supported, so transactions run as READ COMMITTED; with READ ONLY or postgres_isolation = on, they run as REPEATABLE READ"
+        "is not supported, so transactions run as READ COMMITTED; \
+         with READ ONLY or postgres_isolation = on, they run as REPEATABLE READ"
     } else if level == "SERIALIZABLE" {
         "is not supported, so transactions run as REPEATABLE READ"
     } else {

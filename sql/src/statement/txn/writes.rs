@@ -138,7 +138,10 @@ impl StatementContext {
             if (1..=LOOKUP_TABLES_MAX).contains(&tables.len()) {
                 let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
                 let mut found = self.engine.plane.lookup(batch.database, &names).await?.into_iter();
-                tables.retain(|_| !matches!(found.next(), Some(Some(model::schema::Table::Child(child))) if child.parent.suid == rows.suid));
+                tables.retain(|_| {
+                    !matches!(found.next(), Some(Some(model::schema::Table::Child(child)))
+                    if child.parent.suid == rows.suid)
+                });
             }
             if !tables.is_empty() {
                 changes.push(Change::CreateTables { suid: rows.suid, tables, if_not_exists: true });

@@ -1,7 +1,8 @@
 //! Converts INSERT … VALUES, given as text or as an AST, into typed rows.
 //!
-//! [`FastInsertParser`] reads the text in one pass. A statement that it does not recognize takes the general path, through
-//! [`crate::parser::parse_insert`] and [`from_ast`]. Both feed the same staging code, so they agree on rows and errors.
+//! [`FastInsertParser`] reads the text in one pass. A statement that it does not recognize takes the general path,
+//! through [`crate::parser::parse_insert`] and [`from_ast`]. Both feed the same staging code, so they agree on rows and
+//! errors.
 
 mod constants;
 mod fast;

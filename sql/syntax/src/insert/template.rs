@@ -256,8 +256,8 @@ impl InsertBuffer {
     }
 
     /// Buffers the rows of one execution of a prepared INSERT. `at` is the index returned by `add_template`, and
-    /// `given` and `computed` supply the values of parameters and expressions. After an error, the transaction has failed
-    /// and the buffer must not be used again.
+    /// `given` and `computed` supply the values of parameters and expressions. After an error, the transaction has
+    /// failed and the buffer must not be used again.
     ///
     /// # Errors
     ///

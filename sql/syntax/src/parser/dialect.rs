@@ -355,7 +355,10 @@ fn distinct_ahead(parser: &Parser) -> Option<bool> {
 /// Looks ahead for `[NOT] IN ((SELECT …), x)`. Returns whether it has NOT, or `None` if it does not come next. It needs
 /// special handling because sqlparser would take the subquery to be the whole list.
 fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
-    let is = |token: &Token, words: &[Keyword]| matches!(token, Token::Word(word) if word.quote_style.is_none() && words.contains(&word.keyword));
+    let is = |token: &Token, words: &[Keyword]| {
+        matches!(token, Token::Word(word)
+            if word.quote_style.is_none() && words.contains(&word.keyword))
+    };
     let ahead = parser.peek_tokens_ref::<5>().map(|of| &of.token);
     let negated = is(ahead[0], &[Keyword::NOT]);
     let start = usize::from(negated);

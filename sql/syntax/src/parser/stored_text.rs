@@ -51,8 +51,8 @@ pub fn from_stored_text(stored: &str, reader: ParserOptions) -> Result<String> {
     Ok(apply_edits(stored, edits))
 }
 
-/// Replaces the backticks in stored text with double quotes, so that PostgreSQL can read it. Backticks stay where double
-/// quotes would make a string.
+/// Replaces the backticks in stored text with double quotes, so that PostgreSQL can read it. Backticks stay where
+/// double quotes would make a string.
 #[must_use]
 pub fn to_standard_quotes(stored: &str) -> String {
     let mut tokens = lexer::lex(stored, ParserOptions::default()).unwrap_or_default();

@@ -8,7 +8,8 @@ pub const EPOCH_JULIAN_DAY: i64 = 2_440_588;
 /// The English names of the months.
 #[rustfmt::skip]
 pub const MONTH_NAMES: [&str; 12] = [
-    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December",
+    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November",
+    "December",
 ];
 
 /// A calendar date. Unlike chrono's dates, it covers PostgreSQL's whole range of years.

@@ -289,9 +289,13 @@ fn copy_data() {
 proptest! {
     /// Every encoded value decodes back to itself, in both formats.
     #[test]
-    fn encoded_values_round_trip(float in any::<f64>(), single in any::<f32>(), ticks in -9_000_000_000_000_000_i64..9_000_000_000_000_000,
-        digits in any::<i128>(), scale in 0i8..=38, words in proptest::collection::vec(proptest::option::of("[ -~é]{0,6}"), 0..5)) {
-        let settings = Arc::new(ValueSettings { time_zone: TimeZone::parse("Europe/Berlin").unwrap(), ..Default::default() });
+    fn encoded_values_round_trip(
+        float in any::<f64>(), single in any::<f32>(), ticks in -9_000_000_000_000_000_i64..9_000_000_000_000_000,
+        digits in any::<i128>(), scale in 0i8..=38,
+        words in proptest::collection::vec(proptest::option::of("[ -~é]{0,6}"), 0..5),
+    ) {
+        let time_zone = TimeZone::parse("Europe/Berlin").unwrap();
+        let settings = Arc::new(ValueSettings { time_zone, ..Default::default() });
         let list = words.iter().map(|word| ScalarValue::Utf8(word.clone())).collect::<Vec<_>>();
         let utf8 = arrow::datatypes::DataType::Utf8;
         let values = [
@@ -306,14 +310,16 @@ proptest! {
             for binary in [false, true] {
                 let bytes = encode_one(&array, pg_type, binary, &settings).unwrap();
                 let back = decode(pg_type, binary, &bytes, &settings).unwrap().to_array().unwrap();
-                prop_assert_eq!(encode_one(&back, pg_type, true, &settings).unwrap(), encode_one(&array, pg_type, true, &settings).unwrap());
+                prop_assert_eq!(encode_one(&back, pg_type, true, &settings).unwrap(),
+                    encode_one(&array, pg_type, true, &settings).unwrap());
             }
         }
     }
 
     /// No input makes a decoder panic.
     #[test]
-    fn decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40), text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
+    fn decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40),
+        text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
         let settings = ValueSettings::default();
         for pg_type in PgType::SCALARS.iter().copied().chain(PgType::SCALARS.iter().filter_map(|of| of.array_type())) {
             let _ = decode(pg_type, true, &bytes, &settings);

@@ -121,8 +121,8 @@ fn long_line_error() -> model::Error {
     error!(ProgramLimitExceeded, "the line is longer than {LINE_BYTES_MAX} bytes")
 }
 
-/// Returns the end of a line whose string is still open after all of `bytes`, if only its closing quote is missing. That
-/// is assumed if mostly points follow.
+/// Returns the end of a line whose string is still open after all of `bytes`, if only its closing quote is missing.
+/// That is assumed if mostly points follow.
 fn end_unclosed_line(bytes: &[u8]) -> Option<usize> {
     let (end, mut point) = (scan_line(bytes, true).filter(|end| *end <= LINE_BYTES_MAX)?, Point::default());
     let lines =

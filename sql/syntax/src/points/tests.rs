@@ -75,7 +75,8 @@ proptest! {
         (float, signed, unsigned, flag, time) in (-1e12..1e12, any::<i64>(), any::<u64>(), any::<bool>(), any::<i64>()),
     ) {
         let line = LineProtocolBuilder::new().measurement(&names[0]).tag(&names[1], &names[2]);
-        let line = line.field(&names[3], string.as_str()).field::<f64>("F", float).field("I", signed).field("U", unsigned);
+        let line = line.field(&names[3], string.as_str()).field::<f64>("F", float);
+        let line = line.field("I", signed).field("U", unsigned);
         let text = String::from_utf8(line.field("B", flag).timestamp(time).close_line().build()).unwrap();
         let parsed = parse_lines(&text).next().unwrap().unwrap();
         let convert = |value: &FieldValue<'_>| match value {

@@ -1,5 +1,5 @@
-//! The catalog state that protects the constraints of plain tables where locks cannot: across a failover during a schema
-//! change, and after rows have arrived unchecked.
+//! The catalog state that protects the constraints of plain tables where locks cannot: across a failover during a
+//! schema change, and after rows have arrived unchecked.
 
 use std::collections::BTreeMap;
 

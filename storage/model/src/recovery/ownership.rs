@@ -108,8 +108,8 @@ impl WithholdReason {
             Self::Rehearsal(source) => format!("it is a rehearsal, which has not fenced cluster {source:016x}"),
         };
         error!(ObjectInUse, "this cluster does not own {url}: {cause}").with_hint(format!(
-            "If this cluster is production, stop the other and run ALTER CLUSTER CLAIM STORE {}. Otherwise use another URL, \
-             or turn off what writes there",
+            "If this cluster is production, stop the other and run ALTER CLUSTER CLAIM STORE {}. Otherwise use another \
+             URL, or turn off what writes there",
             quote_literal(url)
         ))
     }

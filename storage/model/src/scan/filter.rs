@@ -20,8 +20,8 @@ pub struct ColumnFilter {
     pub test: ValueTest,
 }
 
-/// The kind of comparison in a [`ColumnFilter`]. All but `Range` need [`crate::feature_level::RELEASE_1_1`]. The inexact
-/// filters of a request allow only `Range` and `Extreme`.
+/// The kind of comparison in a [`ColumnFilter`]. All but `Range` need [`crate::feature_level::RELEASE_1_1`]. The
+/// inexact filters of a request allow only `Range` and `Extreme`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ValueTest {
     /// `min <= value <= max`.

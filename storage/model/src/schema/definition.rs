@@ -231,8 +231,8 @@ impl Relation {
         Some(Arc::new(View { suid: self.suid, name: self.name.clone(), query, created_ms: self.created_ms }))
     }
 
-    /// Returns whether only REFRESH writes this table. A continuous aggregate is an ordinary table for dumps, because it
-    /// may have the only copy of old results.
+    /// Returns whether only REFRESH writes this table. A continuous aggregate is an ordinary table for dumps, because
+    /// it may have the only copy of old results.
     #[must_use]
     pub fn is_materialized_view(&self) -> bool {
         self.materialized_query().is_some() && self.hypertable().is_none()
@@ -333,7 +333,8 @@ impl Database {
             .chain(materialized)
     }
 
-    /// Returns the functions that the definition of `table` may call, directly or through others. It goes by their names.
+    /// Returns the functions that the definition of `table` may call, directly or through others. It goes by their
+    /// names.
     #[must_use]
     pub fn list_needed_functions(&self, table: &Relation) -> Vec<&Arc<Relation>> {
         let mut others: Vec<_> = self.definitions().filter(|record| record.function().is_some()).collect();

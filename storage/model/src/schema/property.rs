@@ -43,7 +43,8 @@ pub enum Property {
     Stream(Arc<crate::stream::StreamDefinition>),
     /// The relation is the record of a topic, and has no rows.
     Topic(Arc<crate::stream::SourceQuery>),
-    /// The table was the target of a stream whose windows before this tick were final. A stream that adopts it keeps them.
+    /// The table was the target of a stream whose windows before this tick were final. A stream that adopts it keeps
+    /// them.
     FinalBefore(i64),
     /// A consumer group of this topic.
     Group(crate::stream::ConsumerGroup),

@@ -6,7 +6,8 @@ use super::{DataType, IntervalFields};
 
 macro_rules! element_types {
     ($($name:ident $(($($field:ident: $type:ty),+))?;)+) => {
-        /// The element type of an array. It repeats variants of [`DataType`], which cannot contain itself and be `Copy`.
+        /// The element type of an array. It repeats variants of [`DataType`], which cannot contain itself and be
+        /// `Copy`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum ElementType {
             $(#[doc = concat!("[`DataType::", stringify!($name), "`].")] $name $(($($type),+))?,)+

@@ -18,7 +18,8 @@ use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
 
 impl Vnode {
-    /// Uploads a bucket as the run `id`, whose [`ColdOp::Begin`] is applied. Returns the entry that publishes it. Blocks.
+    /// Uploads a bucket as the run `id`, whose [`ColdOp::Begin`] is applied. Returns the entry that publishes it.
+    /// Blocks.
     ///
     /// # Errors
     ///

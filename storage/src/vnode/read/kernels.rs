@@ -53,8 +53,8 @@ pub(crate) fn sum_longs(values: &[i64], mask: Option<&BooleanBuffer>) -> i128 {
     )
 }
 
-/// A sum of signed values that is kept in two halves, because vectors have no 128-bit addition. Each value counts as its
-/// distance from `i64::MIN`.
+/// A sum of signed values that is kept in two halves, because vectors have no 128-bit addition. Each value counts as
+/// its distance from `i64::MIN`.
 #[derive(Default)]
 struct SplitSum {
     high: u64,

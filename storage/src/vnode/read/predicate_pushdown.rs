@@ -38,7 +38,8 @@ const BLOCKS_PER_STEP: usize = if cfg!(test) { 2 } else { 16 };
 /// The number of matching rows at which a [`FilteringSource`] stops examining further blocks and returns the rows as
 /// one batch.
 const ROWS_PER_STEP: usize = if cfg!(test) { 20 } else { 2048 };
-/// Inexact filters that pass this share of a block are not applied, because selecting the rows costs more than it saves.
+/// Inexact filters that pass this share of a block are not applied, because selecting the rows costs more than it
+/// saves.
 const UNSELECTIVE_PERCENT: usize = 80;
 
 /// The conditions of a scan. A row must satisfy all of them.

@@ -1,4 +1,5 @@
-//! Answers small scans from memory on the caller's thread. Switching to a blocking thread would take longer than they do.
+//! Answers small scans from memory on the caller's thread. Switching to a blocking thread would take longer than they
+//! do.
 
 use arrow::array::RecordBatch;
 use model::aggregate::AggregateRequest;

@@ -204,7 +204,8 @@ impl View {
         Ok(whole + self.count_with_lost_runs(TimeRange::ALL)?)
     }
 
-    /// Counts the rows in `range`. An unreadable cold run that lies within it counts with the rows that were written to it.
+    /// Counts the rows in `range`. An unreadable cold run that lies within it counts with the rows that were written to
+    /// it.
     fn count_with_lost_runs(mut self, range: TimeRange) -> Result<u64, Halt> {
         let (mut readable, mut lost_rows) = (Vec::new(), 0);
         for run in self.runs.runs.clone() {

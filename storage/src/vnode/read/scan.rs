@@ -106,7 +106,8 @@ impl Vnode {
                 let all = known.len() == view.list.len() && overlaid.tables.is_empty();
                 if all { view.all_series() } else { SeriesFilter::Set(known.into()) }
             }
-            // The shards of a table that was dropped after the snapshot are only in the view. Conditions choose the same rows.
+            // The shards of a table that was dropped after the snapshot are only in the view. Conditions choose the
+            // same rows.
             Series::Named(_) if request.relation.is_sharded() && point.view(suid).is_some() => view.all_series(),
             // The name of a table that was dropped after the snapshot is gone, but its only series is in the view.
             Series::Named(list)

@@ -247,7 +247,8 @@ impl View {
         };
         let mut pieces = Vec::new();
         let mut source = 0;
-        // A merge by time often reads few of its blocks, so finding the disjoint ones pays only if they can be filtered.
+        // A merge by time often reads few of its blocks, so finding the disjoint ones pays only if they can be
+        // filtered.
         let unmarked = |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, false)).collect());
         let marked = match filters.is_empty() && conditions.is_empty() {
             true => self.blocks(wanted)?.into_iter().map(unmarked).collect(),

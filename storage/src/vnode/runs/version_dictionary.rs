@@ -37,7 +37,8 @@ pub(crate) struct VersionEncoder<'a> {
 }
 
 impl<'a> VersionEncoder<'a> {
-    /// `rows` is the expected size of the run. The dictionary must fit into `cache`, because each series needs all pages.
+    /// `rows` is the expected size of the run. The dictionary must fit into `cache`, because each series needs all
+    /// pages.
     pub(crate) fn new(source: VersionSource<'a>, rows: u64, cache: &HeaderCache) -> Self {
         let versions_max = ((rows / ROWS_PER_VERSION_MIN) as usize)
             .min(VERSIONS_MAX)

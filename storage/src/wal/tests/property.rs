@@ -347,12 +347,14 @@ proptest! {
                         let log = wal.group(*id).unwrap();
                         let GroupState { vote, purged, .. } = log.state();
                         let model = Model { vote, purged, entries: log.read(0..u64::MAX, usize::MAX).unwrap() };
-                        prop_assert_eq!(Some(&model), expected.get(&id.0), "{} after {:?} in {}", id, start..start + bytes, name);
+                        prop_assert_eq!(Some(&model), expected.get(&id.0),
+                            "{} after {:?} in {}", id, start..start + bytes, name);
                     }
                 }
             }
             for id in expected.keys() {
-                prop_assert!(recovery.groups.contains_key(&VgroupId(*id)), "vg{} vanished: {:?} in {}", id, start..start + bytes, name);
+                prop_assert!(recovery.groups.contains_key(&VgroupId(*id)),
+                    "vg{} vanished: {:?} in {}", id, start..start + bytes, name);
             }
             verdicts.push(damaged);
             drop(wal);

@@ -1,7 +1,7 @@
 //! Keeps new rows and child tables within the writer's conditions on tags.
 //!
-//! A vgroup ignores the given tags if the table exists, and another user can create it at any moment. Missing tables are
-//! therefore created first, and rows are admitted only on the basis of stored tags.
+//! A vgroup ignores the given tags if the table exists, and another user can create it at any moment. Missing tables
+//! are therefore created first, and rows are admitted only on the basis of stored tags.
 
 use std::collections::BTreeMap;
 

@@ -177,8 +177,8 @@ pub(crate) fn add_view_table_usage(context: &CatalogContext, rows: &mut RowsBuil
 fn add_rule_dependencies(context: &CatalogContext, objects: &DatabaseObjects, view: &View, rows: &mut RowsBuilder) {
     let rule = [PG_REWRITE, names::index_oid(view.suid)];
     add_dependency(rows, rule, [PG_CLASS, relation_oid(view.suid)], 0, "i");
-    // A view follows names, not objects. From these rows, dbt would conclude that the view is dropped along with a table
-    // that it has renamed and replaced.
+    // A view follows names, not objects. From these rows, dbt would conclude that the view is dropped along with a
+    // table that it has renamed and replaced.
     if objects.is_dump {
         for source in find_view_sources(context, objects, view) {
             add_dependency(rows, rule, [PG_CLASS, source], 0, "n");

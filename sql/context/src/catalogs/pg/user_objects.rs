@@ -94,7 +94,8 @@ pub fn format_function(record: &Relation) -> Option<String> {
     let [schema, name] = [record.schema_name(), record.defined_name()].map(quote_ident);
     let (parameters, strict) = (format_parameters(function, true), if function.is_strict { " STRICT" } else { "" });
     Some(format!(
-        "CREATE OR REPLACE FUNCTION {schema}.{name}({parameters})\n RETURNS {returns}\n LANGUAGE sql\n {volatility}{strict}\nRETURN {body}\n"
+        "CREATE OR REPLACE FUNCTION {schema}.{name}({parameters})\n RETURNS {returns}\n LANGUAGE sql\n \
+         {volatility}{strict}\nRETURN {body}\n"
     ))
 }
 

@@ -70,9 +70,9 @@ impl DefinitionWriter {
         let of = &database.options;
         let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
         let mut text = format!(
-            "CREATE DATABASE {} BUFFER {} CACHESIZE {} CACHEMODEL '{}' COMP {} DURATION {} WAL_FSYNC_PERIOD {} MAXROWS {} \
-         MINROWS {} STT_TRIGGER {} KEEP {keep} PAGES {} PAGESIZE {} PRECISION '{}' REPLICA {} WAL_LEVEL {} VGROUPS {} \
-         SINGLE_STABLE {} WAL_RETENTION_PERIOD {} WAL_RETENTION_SIZE {}",
+            "CREATE DATABASE {} BUFFER {} CACHESIZE {} CACHEMODEL '{}' COMP {} DURATION {} WAL_FSYNC_PERIOD {} MAXROWS \
+             {} MINROWS {} STT_TRIGGER {} KEEP {keep} PAGES {} PAGESIZE {} PRECISION '{}' REPLICA {} WAL_LEVEL {} \
+             VGROUPS {} SINGLE_STABLE {} WAL_RETENTION_PERIOD {} WAL_RETENTION_SIZE {}",
             self.quote_name(&database.name),
             of.buffer_mb,
             of.cachesize_mb,

@@ -43,7 +43,8 @@ async fn list_local_stores(context: &CatalogContext) -> Result<Vec<String>> {
     Ok(if let Reply::LocalStores(urls) = context.plane.admin(Command::LocalStores).await? { urls } else { Vec::new() })
 }
 
-/// Returns the loss that the best copy outside the cluster leaves, and the reason. Copies in `local_stores` are lost too.
+/// Returns the loss that the best copy outside the cluster leaves, and the reason. Copies in `local_stores` are lost
+/// too.
 fn estimate_loss(context: &CatalogContext, database: &Database, local_stores: &[String]) -> (Loss, &'static str) {
     let catalog = &context.catalog;
     let now_ms = context.now_us / 1000;

@@ -132,7 +132,8 @@ fn object_comment(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     Ok(comments.into_iter().find_map(|(catalog, text)| text.filter(|_| wanted.is_none_or(|of| of == catalog))).into())
 }
 
-/// Returns the bytes of a table, or NULL if a vgroup is unavailable. Other names, such as those of child tables, give 0.
+/// Returns the bytes of a table, or NULL if a vgroup is unavailable. Other names, such as those of child tables, give
+/// 0.
 fn table_size(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let size = call.context()?.fetched.tables.get(&resolve_class(call, &args[0]).unwrap_or(0));
     let is_main_fork = args.get(1).is_none_or(|fork| *fork == "main".into());

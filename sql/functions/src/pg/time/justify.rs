@@ -45,7 +45,8 @@ pub(in crate::pg) fn functions() -> Vec<ScalarUDF> {
 }
 
 fn describe(name: &str, fields: &[FieldRef]) -> Result<FieldRef> {
-    let accepted = matches!(fields, [only] if matches!(only.data_type(), DataType::Interval(_) | DataType::Duration(_) | DataType::Null | DataType::Utf8));
+    use DataType::{Duration, Interval, Null, Utf8};
+    let accepted = matches!(fields, [only] if matches!(only.data_type(), Interval(_) | Duration(_) | Null | Utf8));
     result_field(name, fields, accepted, PgType::INTERVAL)
 }
 

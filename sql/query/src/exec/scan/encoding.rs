@@ -15,7 +15,8 @@ use crate::exec::snapshot_plane::SnapshotPlane;
 use crate::exec::top_rows::TopRows;
 
 impl Portable for VgroupScanExec {
-    /// Writes only the requests of the receiving dnode. Its scan keeps the number of partitions, and the others are empty.
+    /// Writes only the requests of the receiving dnode. Its scan keeps the number of partitions, and the others are
+    /// empty.
     fn encode(&self, to: &mut Encoder<'_>) -> Result<()> {
         for (_, request) in &self.requests {
             if let ScanRequest::Rows(rows)

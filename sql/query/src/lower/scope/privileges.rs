@@ -59,8 +59,8 @@ impl Lowering<'_> {
         Ok(condition)
     }
 
-    /// Returns the reader of a materialized view, if it has a condition on the view's table and no grant on the whole view.
-    /// It then reads the view with its own privileges.
+    /// Returns the reader of a materialized view, if it has a condition on the view's table and no grant on the whole
+    /// view. It then reads the view with its own privileges.
     pub(crate) fn find_tenant(&self, database: &Database, view: &View) -> Option<String> {
         let AccessCheck { catalog, user, .. } = self.access_check();
         let principal = catalog.principal(user);

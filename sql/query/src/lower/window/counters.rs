@@ -1,5 +1,5 @@
-//! Lowers Prometheus' aggregates. `rate(v)` becomes `__rate(__series_points(v, time, tbname), start, end)`, in which the
-//! bounds are added once the grouping is known.
+//! Lowers Prometheus' aggregates. `rate(v)` becomes `__rate(__series_points(v, time, tbname), start, end)`, in which
+//! the bounds are added once the grouping is known.
 
 use std::cell::Cell;
 
@@ -75,7 +75,8 @@ fn build_range(bounds: &[(BinaryOperator, Expr)], sample: &Expr) -> [Expr; 2] {
     [true, false].map(|is_lower| build_range_bound(&bounds, is_lower, sample))
 }
 
-/// Checks WHERE, and adds the bounds in a query without a window clause: those of its time bucket, or else those of WHERE.
+/// Checks WHERE, and adds the bounds in a query without a window clause: those of its time bucket, or else those of
+/// WHERE.
 pub(in crate::lower) fn bind_to_groups(
     list: &mut [SelectColumn],
     parts: &mut Clauses<'_>,

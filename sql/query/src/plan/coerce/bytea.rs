@@ -16,8 +16,8 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue;
 
 impl Coercer<'_> {
-    /// Converts the arguments of a `string_agg` of bytea, and returns the aggregate that takes them. Returns `None` for other
-    /// calls.
+    /// Converts the arguments of a `string_agg` of bytea, and returns the aggregate that takes them. Returns `None` for
+    /// other calls.
     pub(super) fn coerce_bytea_agg(
         &self,
         name: &str,
@@ -40,8 +40,8 @@ impl Coercer<'_> {
         Ok(Some(bytea_agg::function()))
     }
 
-    /// Decodes the hexadecimal literals in a comparison, BETWEEN or IN list that has a `bytea` operand. DataFusion would
-    /// compare the characters of the literal instead.
+    /// Decodes the hexadecimal literals in a comparison, BETWEEN or IN list that has a `bytea` operand. DataFusion
+    /// would compare the characters of the literal instead.
     pub(super) fn decode_hex_operands(&self, expr: Expr) -> Result<Expr> {
         let is_bytea = |operand: &Expr| self.arrow_type(operand) == Some(DataType::Binary);
         if !compares_operands(&expr)

@@ -337,8 +337,8 @@ impl Coercer<'_> {
         rebuilt(self.unify_exprs(construct, args)?)
     }
 
-    /// Decides now whether the second argument of `round` is a constant, because the result type depends on that. Digits
-    /// that are given as a double never count as one, even if the optimizer finds their value.
+    /// Decides now whether the second argument of `round` is a constant, because the result type depends on that.
+    /// Digits that are given as a double never count as one, even if the optimizer finds their value.
     fn settle_digits(&self, digits: Expr) -> Expr {
         let has_parameter = digits.exists(|part| Ok(matches!(part, Expr::Placeholder(_)))).unwrap_or(true);
         if digits.as_literal().is_some() || has_parameter || !self.arrow_type(&digits).is_some_and(|of| of.is_integer())

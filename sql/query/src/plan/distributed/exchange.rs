@@ -149,7 +149,8 @@ impl ExecutionPlan for CoordinatorExec {
         Ok(Arc::new(Self::new(children.swap_remove(0), Arc::clone(&self.properties))))
     }
 
-    /// Starts the stages only when a row is wanted. Scalar subqueries and the filters of joins have their values by then.
+    /// Starts the stages only when a row is wanted. Scalar subqueries and the filters of joins have their values by
+    /// then.
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = Arc::clone(&self.input);
         let rows = async move { DistributedExec::new(identify_stages(input)?).execute(0, context) };

@@ -1,9 +1,9 @@
 //! Runs large queries on the dnodes that lead their vgroups.
 //!
 //! The dnode that receives a query is its *coordinator*. It divides the finished physical plan into *stages*
-//! ([`placement`]), each of which runs as one *task* on each of its dnodes. `datafusion-distributed` sends the tasks and
-//! carries the rows between them ([`exchange`], [`channel`]). A dnode's [`Worker`] runs a query's tasks for as long as
-//! the coordinator holds a [`lease`] there.
+//! ([`placement`]), each of which runs as one *task* on each of its dnodes. `datafusion-distributed` sends the tasks
+//! and carries the rows between them ([`exchange`], [`channel`]). A dnode's [`Worker`] runs a query's tasks for as long
+//! as the coordinator holds a [`lease`] there.
 //!
 //! Placement never decides correctness. A task reads through `DataPlane::scan`, wherever the leader is by then. A query
 //! whose stages fail before its first row runs again without them.

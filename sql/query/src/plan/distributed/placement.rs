@@ -1,8 +1,8 @@
 //! Decides where each operator of a finished physical plan runs.
 //!
 //! Every task keeps the partitions that its operators have in the undivided plan, so the properties on which the
-//! optimizer has relied stay true. Rows leave a dnode only where the plan merges or repartitions them anyway, or where it
-//! has a single partition. An operator that cannot be sent therefore keeps its whole pipeline on the coordinator.
+//! optimizer has relied stay true. Rows leave a dnode only where the plan merges or repartitions them anyway, or where
+//! it has a single partition. An operator that cannot be sent therefore keeps its whole pipeline on the coordinator.
 //!
 //! Start reading at [`Placement::place`].
 
@@ -303,7 +303,8 @@ impl<'a> Placement<'a> {
         Ok(Some(self.shuffle(source, keys, node)?).filter(|shuffled| can_replace(shuffled, node)))
     }
 
-    /// Sends each row of `source` to the task that its `keys` choose. The result has the partitions and order of `like`.
+    /// Sends each row of `source` to the task that its `keys` choose. The result has the partitions and order of
+    /// `like`.
     fn shuffle(&self, source: &Fragment, keys: &[PhysicalExprRef], like: &Plan) -> Result<Plan> {
         let stage = self.create_stage(&source.plan, source.location);
         let rows = stage.shuffle(keys, count_partitions(like), self.dnodes.len())?;

@@ -44,7 +44,8 @@ struct TracedScan<'p> {
     assumed: Option<(ColumnId, Vec<ColumnId>)>,
 }
 
-/// Returns the scans of which `node` needs only the newest or only the oldest row of each table, with their new sources.
+/// Returns the scans of which `node` needs only the newest or only the oldest row of each table, with their new
+/// sources.
 pub(super) fn find_scans(node: &LogicalPlan) -> Vec<(&TableScan, RelationTable)> {
     match node {
         LogicalPlan::Filter(filter) => {

@@ -143,8 +143,8 @@ pub(crate) struct PartialAggregate<'a> {
 }
 
 impl PartialAggregate<'_> {
-    /// Returns an operator that runs this aggregation inside the vgroups, replacing both it and `input`. The error names
-    /// what prevents that.
+    /// Returns an operator that runs this aggregation inside the vgroups, replacing both it and `input`. The error
+    /// names what prevents that.
     pub(crate) fn push_down(
         self,
         input: &Arc<dyn ExecutionPlan>,

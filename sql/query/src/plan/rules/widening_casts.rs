@@ -1,5 +1,5 @@
-//! Removes casts that only widen a value for its comparison with a literal, by narrowing the literal instead. A scan can
-//! then use the comparison. DataFusion does this for other types, but not for dates and 256-bit decimals.
+//! Removes casts that only widen a value for its comparison with a literal, by narrowing the literal instead. A scan
+//! can then use the comparison. DataFusion does this for other types, but not for dates and 256-bit decimals.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::Transformed;

@@ -50,8 +50,8 @@ pub(in crate::plan) fn collects_groups(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.exists(|node| Ok(as_collecting_aggregate(node).is_some())).unwrap_or(false)
 }
 
-/// Returns the batch size with which a plan must restart, if its spilled groups are too large to be merged in batches of
-/// `rows`. It has its first result, which can be a batch although another partition is about to fail.
+/// Returns the batch size with which a plan must restart, if its spilled groups are too large to be merged in batches
+/// of `rows`. It has its first result, which can be a batch although another partition is about to fail.
 pub(in crate::plan) fn find_smaller_batch(
     plan: &Arc<dyn ExecutionPlan>,
     first: Result<(), &DataFusionError>,

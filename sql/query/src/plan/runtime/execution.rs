@@ -86,8 +86,8 @@ impl QueryExecution {
         futures::stream::once(begun).try_flatten().boxed()
     }
 
-    /// Requests a restart with smaller batches if spilled groups are too large to be merged. `first` is the query's first
-    /// result.
+    /// Requests a restart with smaller batches if spilled groups are too large to be merged. `first` is the query's
+    /// first result.
     fn fit_spilled_groups(&mut self, first: &datafusion::common::Result<RecordBatch>) -> Result<()> {
         let rows = self.slot.batch_rows().unwrap_or_else(|| self.tasks.session_config().batch_size());
         if self.spill_guard.may_have_spilled()

@@ -85,7 +85,10 @@ pub(crate) fn has_join(plan: &LogicalPlan) -> bool {
 
 /// Returns whether a plan aggregates many rows of a plain table, in a way that several threads can share.
 pub(crate) async fn is_large_aggregation(state: &QueryState, plan: &LogicalPlan) -> Result<bool> {
-    let is_unordered = |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if UNORDERED_AGGREGATES.contains(&call.func.name()));
+    let is_unordered = |call: &Expr| {
+        matches!(call.clone().unalias(), Expr::AggregateFunction(call)
+            if UNORDERED_AGGREGATES.contains(&call.func.name()))
+    };
     let can_share = |node: &LogicalPlan| match node {
         LogicalPlan::Aggregate(aggregate) => aggregate.aggr_expr.iter().all(is_unordered),
         LogicalPlan::TableScan(scan) => {
@@ -124,7 +127,10 @@ fn is_narrow(plan: &LogicalPlan) -> bool {
 
 /// Keeps the rows of set-returning functions and VALUES in the order in which they are generated, as PostgreSQL does.
 pub(crate) fn keep_generated_order(state: &mut QueryState, plan: &LogicalPlan) {
-    let is_stored = |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if crate::plan::scans::table_of(scan).is_some());
+    let is_stored = |node: &LogicalPlan| {
+        matches!(node, LogicalPlan::TableScan(scan)
+            if crate::plan::scans::table_of(scan).is_some())
+    };
     let is_generated = |node: &LogicalPlan| match node {
         LogicalPlan::TableScan(_) | LogicalPlan::Unnest(_) | LogicalPlan::Values(_) => {
             !node.exists(|input| Ok(is_stored(input))).unwrap_or(true)

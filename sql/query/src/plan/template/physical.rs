@@ -1,4 +1,5 @@
-//! The cached physical plans of a template. An execution replaces their leaves, and the predicate of at most one filter.
+//! The cached physical plans of a template. An execution replaces their leaves, and the predicate of at most one
+//! filter.
 
 use std::sync::Arc;
 
@@ -118,8 +119,8 @@ impl CachedPhysicalPlan {
         Ok(Some(PlanInstance { root, tasks: Arc::clone(&self.tasks), runs_inline: self.runs_inline }))
     }
 
-    /// Copies a cached plan and points its scans at new tables and time ranges. `places` has these targets for each scan.
-    /// Returns `None` if a scan cannot be changed to read its new targets.
+    /// Copies a cached plan and points its scans at new tables and time ranges. `places` has these targets for each
+    /// scan. Returns `None` if a scan cannot be changed to read its new targets.
     fn rebuild(
         &self,
         plan: &Arc<dyn ExecutionPlan>,

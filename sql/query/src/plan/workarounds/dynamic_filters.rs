@@ -1,7 +1,7 @@
 //! Corrects the routing of a hash join's dynamic filter to the scans below it.
 //!
-//! DataFusion follows the filter's columns by name, so it can apply a filter on `b.id` to `a.id`. Here they are followed
-//! by position.
+//! DataFusion follows the filter's columns by name, so it can apply a filter on `b.id` to `a.id`. Here they are
+//! followed by position.
 //!
 //! Without this module, the SQL case `query/join_filter_columns` fails at:
 //!

@@ -1,7 +1,7 @@
 //! Workarounds for bugs in DataFusion's optimizer.
 //!
-//! Each names a query that DataFusion 55 gets wrong. After an upgrade, take a workaround out of [`super::rule_order`], and
-//! delete it if the SQL cases and `make random` still pass.
+//! Each names a query that DataFusion 55 gets wrong. After an upgrade, take a workaround out of [`super::rule_order`],
+//! and delete it if the SQL cases and `make random` still pass.
 
 pub(crate) mod duplicates;
 pub(crate) mod dynamic_filters;

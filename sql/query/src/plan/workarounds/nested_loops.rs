@@ -1,7 +1,7 @@
 //! Keeps nested loop joins from spilling where DataFusion cannot do so correctly. They fail with 53200 instead.
 //!
-//! A join that runs out of memory executes its left input a second time, which makes a repartitioning panic. Its threads
-//! also stop sharing which left rows have found a match.
+//! A join that runs out of memory executes its left input a second time, which makes a repartitioning panic. Its
+//! threads also stop sharing which left rows have found a match.
 
 use std::fmt;
 use std::sync::Arc;

@@ -32,9 +32,10 @@ impl TableEditor<'_> {
     /// Makes a text column hold the labels of an enum, or any text.
     pub(super) fn set_enum(&mut self, name: &str, type_name: Option<&syntax::statement::TableName>) -> Result<()> {
         let Column { id, default, .. } = self.column(name)?.clone();
-        self.table
-            .properties
-            .retain(|property| !matches!(property, Property::EnumColumn((column, _)) | Property::Total((column, _)) if *column == id));
+        self.table.properties.retain(|property| {
+            !matches!(property, Property::EnumColumn((column, _)) | Property::Total((column, _))
+                if *column == id)
+        });
         let Some(type_name) = type_name else { return Ok(()) };
         let enum_type = crate::commands::objects::definitions::find_enum(self.context, &self.database, type_name)?;
         if let Some(label) = default

@@ -32,7 +32,8 @@ pub(in crate::commands::ddl) fn choose_series(
         stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && context.has_properties(database))?;
     let is_sharded_dump = |constraint: &Constraint| {
         constraint.name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
-            && matches!(&constraint.kind, ConstraintKind::Check(text) if matches!(decode_hypertable(text), Some((_, true))))
+            && matches!(&constraint.kind, ConstraintKind::Check(text)
+                if matches!(decode_hypertable(text), Some((_, true))))
     };
     let placement = if create.constraints.iter().any(is_sharded_dump) { Placement::Sharded } else { create.placement };
     Some(database.choose_series(&placed_name(&create.table), placement))

@@ -127,7 +127,8 @@ pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
             "FOLLOW can only be used to restore a whole cluster to its latest state"
         )
         .with_hint(
-            "Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, COLD, REPLICA and KEEP",
+            "Use RESTORE CLUSTER FROM 'url' FOLLOW. The only options allowed with it are CLUSTER, COLD, REPLICA \
+             and KEEP",
         )
         .at(position));
     }

@@ -12,8 +12,8 @@ use crate::statement::{ParsedStatement, Statement};
 
 const NESTING_MAX: usize = 32;
 /// The rest of PL/pgSQL, and the statements that need a client or a transaction of their own.
-const REFUSED_WORDS: &str = "ABORT ASSERT CASE CLOSE COMMIT CONTINUE COPY DO EXECUTE EXIT EXPLAIN FETCH FOREACH GET LOOP \
-    MOVE OPEN PREPARE RELEASE RETURN ROLLBACK SAVEPOINT START WHILE";
+const REFUSED_WORDS: &str = "ABORT ASSERT CASE CLOSE COMMIT CONTINUE COPY DO EXECUTE EXIT EXPLAIN FETCH FOREACH GET \
+    LOOP MOVE OPEN PREPARE RELEASE RETURN ROLLBACK SAVEPOINT START WHILE";
 
 /// Parses `DO [LANGUAGE name] 'body' [LANGUAGE name]`.
 pub(super) fn statement(cursor: &mut Cursor<'_>) -> Result<Statement> {

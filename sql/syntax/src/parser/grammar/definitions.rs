@@ -12,7 +12,8 @@ use crate::statement::definitions::{
     DefinitionAction as Action, DefinitionKind as Kind, DefinitionName, DefinitionStatement,
 };
 
-/// Parses a statement that starts with `verb`. Returns `None`, and consumes nothing, if it is about another kind of object.
+/// Parses a statement that starts with `verb`. Returns `None`, and consumes nothing, if it is about another kind of
+/// object.
 pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Option<Statement>> {
     let or_replace = verb == "CREATE" && cursor.is(1, "OR") && cursor.is(2, "REPLACE") && cursor.is(3, "FUNCTION");
     let start = if or_replace { 3 } else { 1 + usize::from(verb == "COMMENT") };

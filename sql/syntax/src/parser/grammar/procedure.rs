@@ -11,7 +11,10 @@ use crate::statement::procedures::{Procedure, ProcedureQuery, list_procedures};
 
 /// Returns whether the statement has the name of a procedure before a parenthesis.
 pub(super) fn is_mentioned(cursor: &Cursor<'_>) -> bool {
-    cursor.upcoming_tokens().zip(cursor.upcoming_tokens().skip(1)).any(|(name, next)| matches!((&name.token, &next.token), (Token::Word(word), Token::LParen) if Procedure::find(&word.value).is_some()))
+    cursor.upcoming_tokens().zip(cursor.upcoming_tokens().skip(1)).any(|(name, next)| {
+        next.token == Token::LParen
+            && matches!(&name.token, Token::Word(word) if Procedure::find(&word.value).is_some())
+    })
 }
 
 /// Parses a query or a CALL that mentions a procedure.

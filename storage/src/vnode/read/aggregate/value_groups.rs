@@ -208,7 +208,8 @@ impl ValueGroups {
         (sorted.into(), spans)
     }
 
-    /// Removes all groups. Returns the group of series and window that each was divided from, and the bytes of each key.
+    /// Removes all groups. Returns the group of series and window that each was divided from, and the bytes of each
+    /// key.
     pub(super) fn emit(&mut self) -> (Vec<u32>, Vec<ArrayRef>) {
         let (mut groups, mut columns): (Vec<u32>, Vec<ArrayRef>) = ((0..self.len() as u32).collect(), Vec::new());
         for key in self.keys.iter_mut().rev() {

@@ -162,7 +162,8 @@ impl Coercer<'_> {
         let Some(DataType::Timestamp(_, zone)) = column.and_then(|column| self.arrow_type(column)) else { return call };
         if is_bound {
             for bound in &mut call.args[1..] {
-                if matches!(self.arrow_type(bound), Some(DataType::Timestamp(_, own)) if own.is_some() != zone.is_some())
+                if matches!(self.arrow_type(bound), Some(DataType::Timestamp(_, own))
+                    if own.is_some() != zone.is_some())
                 {
                     *bound = self.at_session_zone(std::mem::take(bound));
                 }

@@ -27,7 +27,8 @@ pub(super) fn widen_aggregates(
     let mut calls = Vec::new();
     let mut widen = |part: Expr| {
         // The result of rounding is a double anyway.
-        if matches!(&part, Expr::ScalarFunction(call) if is_rounding(call) && call.args.iter().any(|arg| converted_column(arg).is_some()))
+        if matches!(&part, Expr::ScalarFunction(call)
+            if is_rounding(call) && call.args.iter().any(|arg| converted_column(arg).is_some()))
         {
             return Ok(Transformed::new(part, false, TreeNodeRecursion::Jump));
         }

@@ -1,9 +1,10 @@
 //! Aggregates a time series before it is joined, or before its tags are counted with DISTINCT. In a plain table, the
 //! segment columns and the keys of joins take the place of tags.
 //!
-//! If the operators up to an aggregation see a series only through its tags and through step functions of its time, then
-//! all rows that agree in those fare alike. Each such group is replaced with one row, which carries the partial states of
-//! its readings and its weight in further columns. A join that repeats or drops this row does the same to the states.
+//! If the operators up to an aggregation see a series only through its tags and through step functions of its time,
+//! then all rows that agree in those fare alike. Each such group is replaced with one row, which carries the partial
+//! states of its readings and its weight in further columns. A join that repeats or drops this row does the same to the
+//! states.
 //!
 //! Start reading at [`aggregate_early`].
 
@@ -348,8 +349,8 @@ fn list_join_columns(join: &HashJoinExec) -> Vec<ColumnIndex> {
     join.projection.as_ref().map_or_else(|| all.clone(), |kept| kept.iter().map(|at| all[*at].clone()).collect())
 }
 
-/// Replaces `series` with `groups`, whose further columns are appended to the output of each operator. Returns `None` if
-/// the series is not in `plan`.
+/// Replaces `series` with `groups`, whose further columns are appended to the output of each operator. Returns `None`
+/// if the series is not in `plan`.
 fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Plan>> {
     if Arc::ptr_eq(plan, series) {
         return Ok(Some(Arc::clone(groups)));
