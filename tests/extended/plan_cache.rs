@@ -398,7 +398,7 @@ async fn cached_plans_respect_retention() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_keep_their_positions() {
-    let (server, client) = start_connected().await;
+    let (_server, client) = start_connected().await;
     client.batch_execute("CREATE STABLE m (ts TIMESTAMP, i INT) TAGS (site VARCHAR(10))").await.expect("a table");
     let texts = |time: &str| {
         [
