@@ -14,7 +14,7 @@ macro_rules! python_tests {
     )+ };
 }
 
-python_tests!(containers limits lines logins certificates metrics promql rest statistics);
+python_tests!(containers influx limits lines logins certificates metrics promql rest statistics);
 
 fn run_module(module: &str) {
     let mut python = Command::new(root().join("target/clients-venv/bin/python3"));
