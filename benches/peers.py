@@ -2,8 +2,8 @@
 
 usage: peers.py DuckDB|ClickHouse DATA QUERIES.tsv FOLDER
 
-DATA is rows of cpu (`.csv`), or statements to run first, one a line (`.sql`; `.load` to time the queries;
-`.cpu` for their CPU time).
+Words after the engine's name only label the run.
+DATA is statements to run first, one a line (`.sql`; `.load` to time the queries; `.cpu` for their CPU time).
 Lines on stdout: `load, seconds, CPU
 seconds, bytes on disk`, then `query, times in ms, rows, sum of all numbers`; the first instance of each query only warms
 up. Counting rows and adding numbers up is not timed. The answer of the first instance, after statements of all of them,
@@ -16,9 +16,6 @@ import tempfile
 import time
 from itertools import groupby
 
-GAUGES = ["usage_user", "usage_system", "usage_idle", "usage_nice", "usage_iowait", "usage_irq", "usage_softirq",
-          "usage_steal", "usage_guest", "usage_guest_nice"]
-
 
 def folder_bytes(folder):
     return sum(os.path.getsize(os.path.join(path, name)) for path, _, names in os.walk(folder) for name in names)
@@ -30,13 +27,9 @@ class DuckDB:
 
         self.folder = tempfile.TemporaryDirectory()
         self.connection = duckdb.connect(f"{self.folder.name}/duck.db")
-        self.connection.execute("SET threads = 1")
 
-    def load(self, data):
-        gauges = ", ".join(f"{gauge} BIGINT" for gauge in GAUGES)
-        self.connection.execute(f"CREATE TABLE cpu (hostname VARCHAR, ts TIMESTAMP, {gauges})")
-        self.connection.execute(f"INSERT INTO cpu SELECT * FROM read_csv('{data}', header = false, auto_detect = true)")
-        self.connection.execute("CHECKPOINT")
+    def stored_bytes(self):
+        return folder_bytes(self.folder.name)
 
     def statement(self, sql):
         self.connection.execute(sql)
@@ -64,14 +57,10 @@ class ClickHouse:
         self.session = session.Session(self.folder.name)
         self.session.query("CREATE DATABASE b ENGINE = Atomic")
         self.session.query("USE b")
-        self.session.query("SET max_threads = 1")
 
-    def load(self, data):
-        gauges = ", ".join(f"{gauge} Int64" for gauge in GAUGES)
-        self.session.query(f"CREATE TABLE b.cpu (hostname LowCardinality(String), ts DateTime('UTC'), {gauges}) "
-                           "ENGINE = MergeTree ORDER BY (hostname, ts)")
-        self.session.query(f"INSERT INTO b.cpu SELECT * FROM file('{data}', 'CSV') SETTINGS max_threads = 1")
-        self.session.query("OPTIMIZE TABLE b.cpu FINAL")
+    def stored_bytes(self):
+        # The parts that a merge has replaced stay on disk for some minutes.
+        return int(self.rows("SELECT sum(bytes_on_disk) FROM system.parts WHERE active AND database = 'b'")[0])
 
     def statement(self, sql):
         self.session.query(sql)
@@ -96,17 +85,14 @@ class ClickHouse:
 
 def main():
     name, data, queries, folder = sys.argv[1:]
-    engine = {"DuckDB": DuckDB, "ClickHouse": ClickHouse}[name]()
+    engine = {"DuckDB": DuckDB, "ClickHouse": ClickHouse}[name.split()[0]]()
     every = data.endswith(".sql")
     clock = time.process_time if data.endswith(".cpu") else time.perf_counter
     start, cpu = time.perf_counter(), time.process_time()
-    if not data.endswith(".csv"):
-        for sql in open(data):
-            engine.statement(sql)
-    else:
-        engine.load(data)
+    for sql in open(data):
+        engine.statement(sql)
     print("load", f"{time.perf_counter() - start:.2f}", f"{time.process_time() - cpu:.2f}",
-          folder_bytes(engine.folder.name), sep="\t")
+          engine.stored_bytes(), sep="\t")
     lines = [line.rstrip("\n").split("\t") for line in open(queries)]
     for query, instances in groupby(lines, key=lambda line: line[0]):
         times, rows, total = [], 0, 0.0

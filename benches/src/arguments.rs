@@ -87,13 +87,17 @@ bench [MODE] [OPTIONS]
   latest        each way to query the latest row of each device, next to last_row
   year          a billion rows with 2 GiB: load, restart after kill -9, queries next to DuckDB, backup and restore
   size          bytes per row after a flush, after compaction, next to PostgreSQL
-  answers       shuffled load with updates and deletes; compares results value by value, in every state and with every setting
+  answers       shuffled load with updates and deletes; compares results value by value, in every state and with every
+                setting
   scan          rows per second that one core aggregates, and the time of one series-hour, next to the peers
   points        single-host queries per second and per CPU second, with each protocol, and their planning time
-  latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write amplification
-  idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of --seconds
+  latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write
+                amplification
+  idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of
+                --seconds
   split         the longest write and read while a vgroup with three replicas and --series tables is split
-  dnodes        queries over three dnodes that share the data, and large ones over three and six: results, CPU time and bytes
+  dnodes        queries over three dnodes that share the data, and large ones over three and six: results, CPU time and
+                bytes
   memory        peak memory of the process during queries over much more data than fits, with 256 and 512 MiB
   plain         time range queries on a plain table that was filled in time order, next to a series with the same rows
   hypertables   size, load and retention next to a super table, a long history, and the IoT queries
@@ -102,7 +106,7 @@ bench [MODE] [OPTIONS]
   small         single and batched writes, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
-  dashboards    the same for the queries of Grafana, BI tools and analysts, in UTC and across a clock change
+  dashboards    the same for the queries of Grafana, BI tools and analysts, on super tables and hypertables
   functions     lists the scalar functions and casts that take more than 500 ns a row
   streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB
@@ -113,7 +117,8 @@ bench [MODE] [OPTIONS]
   --days N         year: days of data, a row of each host every two minutes; streams: of 1 % of the hosts (365)
   --clients N,…    concurrent connections that load or query (1; ingest 1,4,50; points 1,8; latency 4; year 2)
   --batch N        rows of an INSERT, of a COPY, or between two Syncs (INSERT and prepared 1000, COPY 10000; year 40000)
-  --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency insert,binary)
+  --form F,…       insert, prepared, csv, binary: only these; queries of the suite need binary (all; latency
+                   insert,binary)
   --vgroups N      vgroups of the database (2)
   --wal OPTIONS    WAL options of the database where one policy is measured (WAL_LEVEL 1)
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
@@ -121,13 +126,16 @@ bench [MODE] [OPTIONS]
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
   --rows N         rows per run, in the modes whose data has no shape (4000000)
   --scale F        tpch: the scale factor (0.5)
+  --zone NAME      dashboards: the time zone; the data has a clock change in Europe/Berlin (UTC)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
   --seconds N      scan, points and small: how long each query is repeated (2)
-  --against FILE   suite, points and cardinality: next to this other build of the server instead of PostgreSQL; small, tpch and dashboards: next to both
+  --against FILE   suite, points and cardinality: next to this other build of the server instead of PostgreSQL; small,
+                   tpch and dashboards: next to both
   --no-peer        without PostgreSQL
-  --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite, scan and dashboards on ClickHouse (chdb) too, where Python has them
+  --embedded       suite, scan, walks, tpch, dashboards, year and answers on DuckDB, suite, scan and dashboards on
+                   ClickHouse (chdb) too, where Python has them
   --debian         suite on VictoriaMetrics and InfluxDB too, as scripts/bench-peers fetches them
   --report FILE    appends the report to this file
   --wait           suite: leave the server running at the end, to look at it";
@@ -154,6 +162,7 @@ pub(crate) struct Arguments {
     pub(crate) instances: usize,
     pub(crate) seconds: usize,
     pub(crate) scale: f64,
+    pub(crate) zone: String,
     pub(crate) against: Option<PathBuf>,
     pub(crate) peer: bool,
     pub(crate) embedded: bool,
@@ -201,6 +210,7 @@ impl Arguments {
             instances: 10,
             seconds: 2,
             scale: 0.5,
+            zone: "UTC".to_owned(),
             against: None,
             peer: true,
             embedded: false,
@@ -258,6 +268,7 @@ impl Arguments {
                     .filter(|scale| (0.01..=100.0).contains(scale))
                     .ok_or("--scale must be from 0.01 to 100")?
             }
+            "--zone" => self.zone = value()?,
             "--report" => self.report = Some(PathBuf::from(value()?)),
             "--against" => self.against = Some(resolve_binary(&value()?)?),
             "--no-peer" => self.peer = false,

@@ -3,6 +3,11 @@
 /// Clock ticks in a second, as Linux counts CPU time for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
+/// Returns the number of cores, which is also the number of threads that each engine gets.
+pub(crate) fn count_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Returns the CPU seconds, in user and kernel mode, used by a process and its running or reaped children.
 pub(crate) fn seconds(pid: u32) -> f64 {
     // A child that ends during a reading can be missed, or counted twice.
@@ -11,7 +16,7 @@ pub(crate) fn seconds(pid: u32) -> f64 {
     readings[1]
 }
 
-/// Returns the CPU milliseconds of one call of `work`, which is repeated for many clock ticks.
+/// Returns the CPU milliseconds of one call of `work`, which is repeated for `runs` tenths of a second.
 pub(crate) async fn measure_ms(pid: u32, runs: usize, mut work: impl AsyncFnMut()) -> f64 {
     work().await;
     let (before, started, mut count) = (seconds(pid), std::time::Instant::now(), 0.0);
@@ -31,10 +36,21 @@ fn read_seconds(pid: u32) -> f64 {
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let parent: u32 = fields.get(1)?.parse().ok()?;
         let ticks = |i: usize| fields.get(i).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
-        // utime, stime, and those of children that have ended.
-        (of == pid || parent == pid).then(|| ticks(11) + ticks(12) + ticks(13) + ticks(14))
+        // The children that have ended are counted only in ticks.
+        (of == pid || parent == pid).then(|| Some(read_cpu_clock(of)? + (ticks(13) + ticks(14)) / TICKS_PER_SECOND))?
     });
-    own_and_children.sum::<f64>() / TICKS_PER_SECOND
+    own_and_children.sum()
+}
+
+/// Returns the CPU seconds of all threads of a process, to the nanosecond, or `None` if it has ended.
+#[expect(unsafe_code, reason = "the standard library has no CPU clocks")]
+fn read_cpu_clock(pid: u32) -> Option<f64> {
+    let (pid, mut clock) = (pid.try_into().ok()?, 0);
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: Each call only writes to the local variable that it is given.
+    let is_read =
+        unsafe { libc::clock_getcpuclockid(pid, &mut clock) == 0 && libc::clock_gettime(clock, &mut time) == 0 };
+    is_read.then_some(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
 
 /// Returns the total size of all files in a directory, recursively.

@@ -14,7 +14,11 @@ use crate::data::{Dialect, STEP_ROWS, step_ticks, write_csv};
 use crate::queries::{QueryComparison, QueryTiming};
 use crate::report::{Report, format_count};
 use crate::results::QueryResult;
+use crate::shapes::GAUGES;
 use crate::suites::{DataExtent, SuiteQuery};
+
+/// The name of DuckDB when its rows are sorted by device and time. Otherwise they are in the order of their arrival.
+pub(crate) const SORTED_DUCKDB: &str = "DuckDB sorted";
 
 /// Adds each embedded engine's timings to `lines`. Returns the names of the engines that ran.
 pub(crate) async fn run(
@@ -31,7 +35,7 @@ pub(crate) async fn run(
         questions.iter().filter_map(of).collect()
     };
     let mut ran = Vec::new();
-    for (name, mut done) in time_queries(texts, arguments, report).await {
+    for (name, mut done) in time_queries(texts, crate::cpu::count_cores(), arguments, report).await {
         for line in &mut *lines {
             line.peers.push(done.remove(line.name));
         }
@@ -44,6 +48,7 @@ pub(crate) async fn run(
 /// query is a warm-up. Engines that are not installed are skipped.
 pub(crate) async fn time_queries<'a>(
     texts: impl Fn(Dialect) -> Vec<(&'a str, Vec<String>)>,
+    threads: usize,
     arguments: &Arguments,
     report: &mut Report,
 ) -> Vec<(&'static str, HashMap<String, QueryTiming>)> {
@@ -51,19 +56,47 @@ pub(crate) async fn time_queries<'a>(
     let data = folder.path().join("data.csv");
     let rows = export_rows(&data, arguments).expect("the data can be written");
     let mut ran = Vec::new();
-    for (name, dialect) in [("DuckDB", Dialect::DuckDb), ("ClickHouse", Dialect::ClickHouse)] {
-        let list = folder.path().join(format!("{name}.tsv"));
+    for (name, dialect, statements) in list_cpu_loads(&data, threads) {
         let texts = texts(dialect);
-        if texts.is_empty() {
-            continue;
-        }
-        write_queries(&list, texts.into_iter()).expect("queries can be written");
-        let given = [data.as_path(), &list, folder.path()];
-        if let Some(done) = run_engine(name, &given, rows, report).await {
+        if !texts.is_empty()
+            && let Some(done) = time_engine(name, false, &statements, rows, texts.into_iter(), report).await
+        {
             ran.push((name, done));
         }
     }
     ran
+}
+
+/// Returns each engine with the statements that load the cpu shape from a CSV file.
+fn list_cpu_loads(data: &Path, threads: usize) -> [(&'static str, Dialect, Vec<String>); 3] {
+    let (file, gauges) = (quote_path(data), GAUGES.map(|gauge| format!("{gauge} BIGINT")).join(", "));
+    let duckdb = |order: &str| {
+        vec![
+            format!("SET threads = {threads}"),
+            format!("CREATE TABLE cpu (hostname VARCHAR, ts TIMESTAMP, {gauges})"),
+            format!("INSERT INTO cpu SELECT * FROM read_csv({file}, header = false) {order}"),
+            "CHECKPOINT".to_owned(),
+        ]
+    };
+    let clickhouse = vec![
+        format!("SET max_threads = {threads}"),
+        format!(
+            "CREATE TABLE cpu (hostname LowCardinality(String), ts DateTime('UTC'), {gauges}) \
+             ENGINE = MergeTree ORDER BY (hostname, ts)"
+        ),
+        format!("INSERT INTO cpu SELECT * FROM file({file}, 'CSV')"),
+        "OPTIMIZE TABLE cpu FINAL".to_owned(),
+    ];
+    [
+        ("DuckDB", Dialect::DuckDb, duckdb("")),
+        (SORTED_DUCKDB, Dialect::DuckDb, duckdb("ORDER BY 1, 2")),
+        ("ClickHouse", Dialect::ClickHouse, clickhouse),
+    ]
+}
+
+/// Returns a path as a string literal.
+pub(crate) fn quote_path(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', "''"))
 }
 
 /// Runs `statements` in DuckDB and returns its results for all query instances, or `None` if DuckDB is not installed.

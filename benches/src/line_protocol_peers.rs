@@ -49,8 +49,8 @@ pub(crate) async fn run(
     let mut rows = vec![report_row("Marigraph", bytes, &ours, &ours)];
     if let Some(mut peer) = ok_or_report(HttpPeer::start_victoria().await, "victoria-metrics", report) {
         let load = peer.load(arguments).await;
+        peer.compact_victoria().await;
         let counted = peer.count_values(arguments).await;
-        peer.request_or_panic("GET", "/internal/force_flush", b"").await;
         rows.push(report_row(peer.name, cpu::folder_bytes(peer.folder.path()), &load, &ours));
         report.line(&format!("VictoriaMetrics has {counted} values of the first field, of {} rows.\n", load.rows));
     }
@@ -86,7 +86,8 @@ fn report_row(name: &str, bytes: u64, load: &LoadStats, ours: &LoadStats) -> Vec
     ]
 }
 
-/// Loads a new server as a user with a password. Returns the figures, which include a final flush, and the stored bytes.
+/// Loads a new server as a user with a password. Returns the figures, which include a final flush, and the stored
+/// bytes.
 async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStats, u64) {
     let ours = MarigraphServer::start_with(arguments, "", &["privileges=enforced".to_owned()]).await;
     let (client, pid) = (ours.server.connect(DATABASE).await, ours.server.pid());
@@ -202,6 +203,20 @@ impl HttpPeer {
 
     async fn request_or_panic(&mut self, method: &str, target: &str, body: &[u8]) -> Vec<u8> {
         self.http.request(method, target, body).await.unwrap_or_else(|why| panic!("{}: {why}", self.name))
+    }
+
+    /// Flushes and merges the data of VictoriaMetrics. It merges in the background, so this waits until it is idle.
+    pub(crate) async fn compact_victoria(&self) {
+        for target in ["/internal/force_flush", "/internal/force_merge"] {
+            self.http.request("GET", target, b"").await.unwrap_or_else(|why| panic!("{}: {why}", self.name));
+        }
+        loop {
+            let before = cpu::seconds(self.child.id());
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            if cpu::seconds(self.child.id()) - before < 0.2 {
+                return;
+            }
+        }
     }
 
     async fn load(&mut self, arguments: &Arguments) -> LoadStats {

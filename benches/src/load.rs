@@ -112,7 +112,7 @@ impl<'a> Loader<'a> {
         for wire in &mut self.raw_connections {
             wire.prepare(&statement).await;
         }
-        let (start, cpu) = (Instant::now(), cpu::seconds(subject.pid));
+        let (cpu, start) = (cpu::seconds(subject.pid), Instant::now());
         if form == IngestForm::Prepared {
             let all = self.raw_connections.iter_mut().zip(jobs).map(|(wire, batches)| send_prepared(wire, batches));
             self.times.extend(join_all(all).await.concat());

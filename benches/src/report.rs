@@ -92,7 +92,7 @@ fn quote_argument(word: &str) -> String {
 /// Describes the commit, the time, and the machine's cores, memory and load.
 fn describe_machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let cores = crate::cpu::count_cores();
     let info = read("/proc/cpuinfo");
     let model =
         info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':')).map_or("", |(_, name)| name);

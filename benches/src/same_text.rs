@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::SinkExt;
 
 use crate::arguments::Arguments;
+use crate::cpu::{self, count_cores};
 use crate::data::Dialect;
-use crate::embedded;
+use crate::embedded::{self, SORTED_DUCKDB, quote_path};
 use crate::queries::QueryTiming;
 use crate::report::Report;
 use crate::results::QueryResult;
@@ -16,10 +17,13 @@ use crate::servers::{BenchSubject, MarigraphServer, Peer};
 
 /// A query that takes longer counts as failed.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
-/// The CPU time of a server is counted in ticks of 10 ms, so one run repeats its query for at least this long.
+/// One run for the CPU time of a server repeats its query for at least this long.
 const CPU_RUN: Duration = Duration::from_millis(50);
 /// The size of the messages of a COPY.
 const MESSAGE_BYTES: usize = 1 << 16;
+
+/// The name and the CREATE statement of each table.
+pub(crate) type Tables = Vec<(&'static str, String)>;
 
 /// The name of an engine, and its timing of each query that succeeded.
 type EngineTimings = (String, Vec<Option<QueryTiming>>);
@@ -29,14 +33,17 @@ pub(crate) struct Workload<'a> {
     /// Has a file for each table, with `|` between the values and nothing for NULL.
     pub(crate) folder: &'a Path,
     pub(crate) rows: usize,
-    /// Returns the name and the CREATE statement of each table.
-    pub(crate) define_tables: fn(Dialect) -> Vec<(&'static str, String)>,
+    pub(crate) define_tables: fn(Dialect) -> Tables,
+    /// The same tables as hypertables. Our server then runs a second time with these.
+    pub(crate) hypertables: Option<Tables>,
+    /// The statements that sort DuckDB's tables by device and time. It then runs a second time after these.
+    pub(crate) duckdb_sorts: &'static [&'static str],
     /// Returns the indexes that a server gets after the load.
     pub(crate) list_indexes: fn(Dialect) -> &'static [&'static str],
     /// The name and the text of each query.
     pub(crate) queries: Vec<(String, String)>,
     /// The time zone of the sessions.
-    pub(crate) zone: &'static str,
+    pub(crate) zone: &'a str,
     /// Whether each query determines the order of all its rows.
     pub(crate) is_ordered: bool,
     /// Whether to report CPU time instead of elapsed time.
@@ -48,14 +55,23 @@ pub(crate) struct Workload<'a> {
 /// Returns false if one of our queries failed, or if answers differ.
 pub(crate) async fn run(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> bool {
     let (options, mut engines) = (arguments.database_options(), Vec::new());
-    let server = MarigraphServer::start(arguments, &options).await;
-    engines.push(measure_server(&server.connect("ours", 1).await, workload, arguments, report).await);
-    drop(server);
+    let own_tables =
+        [("ours", Some((workload.define_tables)(Dialect::Marigraph))), ("hypertables", workload.hypertables.clone())];
+    for (name, tables) in own_tables {
+        let Some(tables) = tables else { continue };
+        let server = MarigraphServer::start(arguments, &options).await;
+        engines.push(measure_server(&server.connect(name, 1).await, tables, workload, arguments, report).await);
+    }
     for peer in Peer::start_all(arguments, &options).await {
-        engines.push(measure_server(&peer.connect(1).await, workload, arguments, report).await);
+        let subject = peer.connect(1).await;
+        let tables = (workload.define_tables)(subject.dialect);
+        engines.push(measure_server(&subject, tables, workload, arguments, report).await);
     }
     if arguments.embedded {
-        engines.extend(measure_duckdb(workload, arguments, report).await);
+        engines.extend(measure_duckdb("DuckDB", &[], workload, arguments, report).await);
+    }
+    if arguments.embedded && !workload.duckdb_sorts.is_empty() {
+        engines.extend(measure_duckdb(SORTED_DUCKDB, workload.duckdb_sorts, workload, arguments, report).await);
     }
     let agree = compare_answers(workload, &engines, report);
     if arguments.embedded && !workload.clickhouse_spellings.is_empty() {
@@ -63,10 +79,6 @@ pub(crate) async fn run(workload: &Workload<'_>, arguments: &Arguments, report: 
     }
     report_times(workload, &engines, report);
     agree
-}
-
-fn count_cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Loads a table from its file in [`Workload::folder`].
@@ -79,8 +91,8 @@ pub(crate) async fn copy_table(subject: &BenchSubject, folder: &Path, name: &str
     copy.finish().await.expect("the rows are stored");
 }
 
-async fn load_tables(subject: &BenchSubject, workload: &Workload<'_>) {
-    for (name, create) in (workload.define_tables)(subject.dialect) {
+async fn load_tables(subject: &BenchSubject, tables: Tables, workload: &Workload<'_>) {
+    for (name, create) in tables {
         subject.run(&create).await;
         copy_table(subject, workload.folder, name).await;
     }
@@ -92,20 +104,15 @@ async fn load_tables(subject: &BenchSubject, workload: &Workload<'_>) {
 
 async fn measure_server(
     subject: &BenchSubject,
+    tables: Tables,
     workload: &Workload<'_>,
     arguments: &Arguments,
     report: &mut Report,
 ) -> EngineTimings {
-    load_tables(subject, workload).await;
+    load_tables(subject, tables, workload).await;
     subject
         .run(&format!("SET statement_timeout = {}; SET TimeZone = '{}'", TIME_LIMIT.as_millis(), workload.zone))
         .await;
-    if subject.dialect == Dialect::Postgres {
-        let workers = count_cores() - 1;
-        subject
-            .run(&format!("SET max_parallel_workers_per_gather = {workers}; SET work_mem = '256MB'; SET jit = off"))
-            .await;
-    }
     let mut timings = Vec::new();
     for (name, sql) in &workload.queries {
         let timing = match workload.uses_cpu_time {
@@ -139,30 +146,31 @@ async fn measure_cpu_time(
     runs: usize,
 ) -> Result<QueryTiming, tokio_postgres::Error> {
     let answer = QueryResult::from_messages(&subject.client().simple_query(sql).await?);
-    let (before, started, mut count) = (crate::cpu::seconds(subject.pid), Instant::now(), 0);
-    while started.elapsed() < CPU_RUN * runs as u32 || crate::cpu::seconds(subject.pid) <= before {
+    let (before, started, mut count) = (cpu::seconds(subject.pid), Instant::now(), 0);
+    while started.elapsed() < CPU_RUN * runs as u32 {
         subject.client().simple_query(sql).await?;
         count += 1;
     }
-    Ok(QueryTiming::new(
-        vec![(crate::cpu::seconds(subject.pid) - before) * 1e3 / f64::from(count)],
-        answer.len(),
-        0.0,
-        answer,
-    ))
+    Ok(QueryTiming::new(vec![(cpu::seconds(subject.pid) - before) * 1e3 / f64::from(count)], answer.len(), 0.0, answer))
 }
 
-async fn measure_duckdb(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> Option<EngineTimings> {
+async fn measure_duckdb(
+    engine: &str,
+    sorts: &[&str],
+    workload: &Workload<'_>,
+    arguments: &Arguments,
+    report: &mut Report,
+) -> Option<EngineTimings> {
     let mut statements = vec![format!("SET threads = {}; SET TimeZone = '{}'", count_cores(), workload.zone)];
     for (name, create) in (workload.define_tables)(Dialect::DuckDb) {
-        let file = workload.folder.join(name).display().to_string().replace('\'', "''");
+        let file = quote_path(&workload.folder.join(name));
         // In UTC, the type without a zone gives the same answers faster.
         let create = if workload.zone == "UTC" { create.replace("timestamptz", "timestamp") } else { create };
-        statements.extend([create, format!("COPY {name} FROM '{file}' (FORMAT csv, DELIMITER '|', HEADER false)")]);
+        statements.extend([create, format!("COPY {name} FROM {file} (FORMAT csv, DELIMITER '|', HEADER false)")]);
     }
-    statements.push("CHECKPOINT".to_owned());
+    statements.extend(sorts.iter().chain(&["CHECKPOINT"]).map(|sql| (*sql).to_owned()));
     measure_embedded(
-        "DuckDB",
+        engine,
         &statements,
         &[("ts AT TIME ZONE", "ts::timestamptz AT TIME ZONE")],
         workload,
@@ -178,15 +186,16 @@ async fn measure_clickhouse(
     report: &mut Report,
 ) -> Option<EngineTimings> {
     let mut statements = vec![format!(
-        "SET max_threads = {}, session_timezone = '{}', format_csv_delimiter = '|', date_time_input_format = 'best_effort'",
+        "SET max_threads = {}, session_timezone = '{}', format_csv_delimiter = '|', \
+         date_time_input_format = 'best_effort'",
         count_cores(),
         workload.zone
     )];
     for (name, create) in (workload.define_tables)(Dialect::ClickHouse) {
-        let file = workload.folder.join(name).display().to_string().replace('\'', "''");
+        let file = quote_path(&workload.folder.join(name));
         statements.extend([
             create,
-            format!("INSERT INTO {name} SELECT * FROM file('{file}', 'CSV')"),
+            format!("INSERT INTO {name} SELECT * FROM file({file}, 'CSV')"),
             format!("OPTIMIZE TABLE {name} FINAL"),
         ]);
     }

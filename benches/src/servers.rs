@@ -53,6 +53,9 @@ impl MarigraphServer {
         let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 VGROUPS {vgroups} {database_options}");
         let admin = self.server.connect("postgres").await;
         admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
+        // A repeated query must read its rows, as it does in the peers. Only an older build may lack the setting.
+        let uncached = admin.batch_execute(&format!("ALTER DATABASE {DATABASE} SET aggregate_cache = off")).await;
+        assert!(uncached.is_ok() || self.options.binary.is_some(), "{uncached:?}");
     }
 
     /// Drops the database and creates an empty one.
@@ -66,10 +69,7 @@ impl MarigraphServer {
     pub(crate) async fn connect(&self, name: &str, clients: usize) -> BenchSubject {
         let mut connections = Vec::new();
         for _ in 0..clients {
-            let client = self.server.connect(DATABASE).await;
-            // A repeated query must read its rows, as it does in the peers. Older builds lack the setting.
-            let _ = client.batch_execute("SET aggregate_cache = off").await;
-            connections.push(client);
+            connections.push(self.server.connect(DATABASE).await);
         }
         let (port, pid) = (self.server.port, self.server.pid());
         BenchSubject { name: name.to_owned(), dialect: Dialect::Marigraph, connections, port, pid }
@@ -99,14 +99,14 @@ impl Peer {
             let options = Options { binary: Some(binary.clone()), ..Options::default() };
             return Some(Self::Build(MarigraphServer::start_as(options, arguments, database_options, &[]).await));
         }
-        if arguments.peer { Some(Self::Postgres(Postgres::start().await)) } else { None }
+        if arguments.peer { Some(Self::Postgres(start_postgres(arguments).await)) } else { None }
     }
 
     /// Starts the other build and PostgreSQL, as far as the command line selects them.
     pub(crate) async fn start_all(arguments: &Arguments, database_options: &str) -> Vec<Self> {
         let mut peers = Vec::from_iter(Self::start(arguments, database_options).await);
         if arguments.against.is_some() && arguments.peer {
-            peers.push(Self::Postgres(Postgres::start().await));
+            peers.push(Self::Postgres(start_postgres(arguments).await));
         }
         peers
     }
@@ -125,6 +125,22 @@ impl Peer {
             other.recreate_database(arguments, database_options).await;
         }
     }
+}
+
+/// Starts PostgreSQL with the usual tuning for a dedicated server. It syncs each commit only if our database does.
+pub(crate) async fn start_postgres(arguments: &Arguments) -> Postgres {
+    let is_synced = arguments.wal.to_ascii_uppercase().contains("WAL_FSYNC_PERIOD 0");
+    Postgres::start_with(&[
+        "shared_buffers=2GB",
+        "work_mem=256MB",
+        "maintenance_work_mem=1GB",
+        "max_wal_size=16GB",
+        "random_page_cost=1.1",
+        "jit=off",
+        &format!("max_parallel_workers_per_gather={}", cpu::count_cores() - 1),
+        &format!("synchronous_commit={is_synced}"),
+    ])
+    .await
 }
 
 /// Opens `clients` connections to PostgreSQL and returns them as a benchmark subject.

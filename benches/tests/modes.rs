@@ -90,6 +90,7 @@ fn query_modes_finish() {
         ("lines --hosts 4 --hours 1", "Marigraph has 1440 rows in the first table, of 1440"),
         ("tpch --scale 0.01 --instances 1", "All engines gave the same answers"),
         ("dashboards --rows 5000 --instances 1", "All engines gave the same answers"),
+        ("dashboards --rows 5000 --instances 1 --zone Europe/Berlin", "All engines gave the same answers"),
         ("hypertables --rows 2000 --hosts 4 --hours 1 --instances 1", "All engines gave the same answers"),
         ("functions --rows 10", "a_numeric::float8"),
         ("streams --hosts 10 --days 2 --form binary --instances 1", "one late row"),

@@ -72,6 +72,15 @@ impl Postgres {
     ///
     /// If PostgreSQL is not installed, has another version or does not start.
     pub async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Starts a server with additional settings, each written as `name=value`.
+    ///
+    /// # Panics
+    ///
+    /// As [`Self::start`] does.
+    pub async fn start_with(settings: &[&str]) -> Self {
         assert_expected_version();
         let folder = std::env::temp_dir().join(format!("marigraph-oracle-{}-{}", std::process::id(), free_port()));
         std::fs::create_dir(&folder).expect("a temporary folder can be made");
@@ -93,6 +102,7 @@ impl Postgres {
             .arg(&data)
             .args(["-h", "127.0.0.1", "-p", &port.to_string(), "-c", "timezone=UTC", "-k"])
             .arg(&folder)
+            .args(settings.iter().flat_map(|setting| ["-c", setting]))
             .current_dir(&folder)
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -45,7 +45,7 @@ async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
         let ticks = (arguments.rows / series).max(1);
         lanes.push(Loader::new(subject, source, form, arguments.batch_rows(form), ticks).await);
         made.push(*series as f64 / start.elapsed().as_secs_f64());
-        println!("{} series created", subject.name);
+        eprintln!("{} series created", subject.name);
     }
     load_in_turns(&mut lanes).await;
     let (base, base_cpu) = (lanes[0].load.rate(), lanes[0].load.cpu_rate());

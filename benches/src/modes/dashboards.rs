@@ -10,25 +10,19 @@ use crate::suites::dashboards;
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let rows = dashboards::write_tables(folder.path(), arguments.rows).expect("the tables can be written");
-    let mut agree = true;
-    for (kind, zone) in [("hypertables", "UTC"), ("super tables", "UTC"), ("super tables", "Europe/Berlin")] {
-        report.line(&format!("CPU time on {kind} in the time zone {zone}:\n"));
-        let workload = Workload {
-            folder: folder.path(),
-            rows,
-            define_tables: if kind == "hypertables" {
-                dashboards::define_hypertables
-            } else {
-                dashboards::define_tables
-            },
-            list_indexes: |dialect| if dialect == Dialect::Postgres { &dashboards::INDEXES } else { &[] },
-            queries: dashboards::list_queries(),
-            zone,
-            is_ordered: true,
-            uses_cpu_time: true,
-            clickhouse_spellings: &dashboards::CLICKHOUSE_SPELLINGS,
-        };
-        agree &= same_text::run(&workload, arguments, report).await;
-    }
-    agree
+    report.line(&format!("CPU time in the time zone {}, on super tables unless named otherwise:\n", arguments.zone));
+    let workload = Workload {
+        folder: folder.path(),
+        rows,
+        define_tables: dashboards::define_tables,
+        hypertables: Some(dashboards::define_hypertables()),
+        duckdb_sorts: &dashboards::DUCKDB_SORTS,
+        list_indexes: |dialect| if dialect == Dialect::Postgres { &dashboards::INDEXES } else { &[] },
+        queries: dashboards::list_queries(),
+        zone: &arguments.zone,
+        is_ordered: true,
+        uses_cpu_time: true,
+        clickhouse_spellings: &dashboards::CLICKHOUSE_SPELLINGS,
+    };
+    same_text::run(&workload, arguments, report).await
 }

@@ -42,6 +42,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         folder: folder.path(),
         rows: write_iot_tables(folder.path(), arguments).expect("the tables can be written"),
         define_tables: define_iot_tables,
+        hypertables: None,
+        duckdb_sorts: &[],
         list_indexes: |_| &["CREATE INDEX ON readings (name, ts DESC)", "CREATE INDEX ON diagnostics (name, ts DESC)"],
         queries: queries.collect(),
         zone: "UTC",
@@ -76,7 +78,7 @@ async fn measure_storage(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
         (cpu_ms, subject.query_number("SELECT pg_table_size('readings')").await / arguments.rows as f64)
     };
     let series = load(&dashboards::define_tables(Dialect::Marigraph)[0].1).await;
-    let create = &dashboards::define_hypertables(Dialect::Marigraph)[0].1;
+    let create = &dashboards::define_hypertables()[0].1;
     let chunks = load(&create.replace("WITH (", "WITH (tsdb.chunk_interval = '1 day', ")).await;
     let drop_before = async |time: &str| {
         measure_once(subject, subject.run(&format!("SELECT drop_chunks('readings', timestamptz '{time}')"))).await

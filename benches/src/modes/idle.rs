@@ -29,7 +29,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         }
     }
     report.line(&format!(
-        "{} vgroups, with pauses of {} s. CPU is that of the busiest dnode. Each write is one INSERT into all vgroups.\n",
+        "{} vgroups, with pauses of {} s. CPU is that of the busiest dnode. Each write is one \
+         INSERT into all vgroups.\n",
         arguments.vgroups, arguments.seconds
     ));
     report

@@ -9,7 +9,7 @@ use crate::arguments::Arguments;
 use crate::data::IngestForm;
 use crate::load::{LoadStats, Loader, load_in_turns};
 use crate::report::Report;
-use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres, start_postgres};
 
 const POLICIES: [(&str, &str); 3] = [
     ("level 1", "WAL_LEVEL 1"),
@@ -26,7 +26,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     for (_, wal) in POLICIES {
         servers.push(MarigraphServer::start(arguments, &format!("{wal} {}", arguments.options)).await);
     }
-    let postgres = if arguments.peer { Some(Postgres::start().await) } else { None };
+    let postgres = if arguments.peer { Some(start_postgres(arguments).await) } else { None };
     let mut rows = Vec::new();
     for form in &arguments.forms {
         for clients in &arguments.clients {
@@ -38,7 +38,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             row.push(format_percent(loads[1].rate(), loads[0].rate()));
             row.push(format_percent(loads[1].cpu_rate(), loads[0].cpu_rate()));
             row.push(format_percent(loads[2].rate(), loads[1].rate()));
-            println!("{}", row.join("  "));
+            eprintln!("{}", row.join("  "));
             rows.push(row);
         }
     }

@@ -14,7 +14,8 @@ const LOOKUPS: usize = 20;
 const BATCH_ROWS: usize = 1000;
 
 const STEPS: [&str; 3] = ["lookup", "lookup after updates", "INSERT of 1,000 rows"];
-/// The type of each key, with a function that gives the key of the n-th row. Text keys are not in the order of the rows.
+/// The type of each key, with a function that gives the key of the n-th row. Text keys are not in the order of the
+/// rows.
 const KEYS: [(&str, KeyFormat); 2] = [
     ("bigint", |row| row.to_string()),
     ("text", |row| format!("device-{:08x}", (row as u32).wrapping_mul(0x9e37_79b1))),

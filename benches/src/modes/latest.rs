@@ -43,7 +43,8 @@ const QUERY_VARIANTS: [(&str, &str); 11] = [
     ),
     (
         "(device, ts) IN (…)",
-        "SELECT device, ts, v0 FROM readings WHERE (device, ts) IN (SELECT device, max(ts) FROM readings GROUP BY device)",
+        "SELECT device, ts, v0 FROM readings WHERE (device, ts) IN (SELECT device, max(ts) FROM \
+         readings GROUP BY device)",
     ),
     (
         "join with max(ts)",
@@ -52,7 +53,8 @@ const QUERY_VARIANTS: [(&str, &str); 11] = [
     ),
     (
         "NOT EXISTS",
-        "SELECT device, ts, v0 FROM readings r WHERE NOT EXISTS (SELECT FROM readings WHERE device = r.device AND ts > r.ts)",
+        "SELECT device, ts, v0 FROM readings r WHERE NOT EXISTS (SELECT FROM readings WHERE device = \
+         r.device AND ts > r.ts)",
     ),
 ];
 

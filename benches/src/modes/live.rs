@@ -31,8 +31,13 @@ async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Ve
         .await;
     let insert = async |steps: std::ops::Range<usize>| {
         for step in steps {
-            subject.run(&format!("INSERT INTO hosts (tbname, device, ts, {names}) SELECT 'h' || d, d, to_timestamp({START_SECONDS} + s * 10), {values} \
-             FROM generate_series(1, {devices}) AS g (d), (SELECT {step} AS s) AS step")).await;
+            subject
+                .run(&format!(
+                    "INSERT INTO hosts (tbname, device, ts, {names}) SELECT 'h' || d, d, \
+                     to_timestamp({START_SECONDS} + s * 10), {values} FROM generate_series(1, {devices}) AS g (d), \
+                     (SELECT {step} AS s) AS step"
+                ))
+                .await;
         }
     };
     let measure = async || {
@@ -65,7 +70,12 @@ async fn measure_refresh(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
     subject.run("CREATE STABLE fleet (ts timestamp, v double) TAGS (site int)").await;
     for device in 0..PANEL_DEVICES {
         subject.run(&format!("CREATE TABLE f{device} USING fleet TAGS ({})", device % 5)).await;
-        subject.run(&format!("INSERT INTO f{device} SELECT to_timestamp(s), floor(random() * 1000) / 10 FROM generate_series({START_SECONDS}, {now}, {interval}) AS g (s)")).await;
+        subject
+            .run(&format!(
+                "INSERT INTO f{device} SELECT to_timestamp(s), floor(random() * 1000) / 10 FROM \
+                 generate_series({START_SECONDS}, {now}, {interval}) AS g (s)"
+            ))
+            .await;
     }
     subject.flush_and_compact().await;
     subject.run("SET aggregate_cache = on").await;

@@ -38,7 +38,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         said("load, including row generation", began.elapsed().as_secs_f64(), watch.take_peak());
         let last = subject.query_number("SELECT count(*) FROM cpu").await - 1.0;
         for (what, sql) in [
-            ("sort of all columns", format!("SELECT * FROM cpu ORDER BY usage_user, usage_idle, ts OFFSET {last} LIMIT 1")),
+            ("sort of all columns", format!("SELECT * FROM cpu ORDER BY usage_user, usage_idle, ts \
+                OFFSET {last} LIMIT 1")),
             (
                 "DISTINCT of five columns",
                 "SELECT count(*) FROM (SELECT DISTINCT ts, usage_user, usage_system, usage_idle, usage_nice FROM cpu) q"

@@ -1,7 +1,5 @@
 //! Sends the same Prometheus samples to our server and to VictoriaMetrics, and compares CPU time and size.
 
-use std::time::Duration;
-
 use super::live::{START_SECONDS, format_ratio};
 use crate::arguments::Arguments;
 use crate::cpu;
@@ -93,10 +91,8 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
     used[0] += cpu::seconds(ours.pid);
     let samples = (scrapes.series * scrapes.rounds) as f64;
     rows.push(format_ratio("remote write, µs a sample", used[0] * 1e6 / samples, used[1] * 1e6 / samples));
-    // The peer merges in the background, and does not tell when it is done.
-    ask_peer("/internal/force_merge").await;
     ours.flush_and_compact().await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    peer.compact_victoria().await;
     rows.push(format_ratio(
         "bytes a sample",
         server.data_bytes() as f64 / samples,

@@ -1,12 +1,10 @@
 //! Measures time range queries on a plain table that was filled in time order. Compares them with a time series of the
 //! same rows, and with PostgreSQL using an index.
 
-use tests::postgres::Postgres;
-
 use crate::arguments::Arguments;
 use crate::queries::{QueryTiming, time_query};
 use crate::report::{Report, format_count};
-use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres, start_postgres};
 
 /// The first timestamp. There is one row per second after it.
 const FIRST: &str = "2016-01-01 00:00:00+00";
@@ -25,7 +23,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         vec![time_ranges(&subject, "series", arguments).await, time_ranges(&subject, "plain", arguments).await];
     let mut head = vec!["range, median ms (min)", "series", "plain table", "plain / series"];
     if arguments.peer {
-        let postgres = Postgres::start().await;
+        let postgres = start_postgres(arguments).await;
         let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
         fill_table(&theirs, "plain", "ts TIMESTAMPTZ, host INT, usage DOUBLE PRECISION", arguments.rows).await;
         theirs.run("CREATE INDEX ON plain (ts)").await;

@@ -4,8 +4,6 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use tests::postgres::Postgres;
-
 use crate::arguments::Arguments;
 use crate::cpu;
 use crate::data::{Dialect, HOUR_MS, START_MS, format_time};
@@ -13,7 +11,7 @@ use crate::embedded;
 use crate::load::load_cpu;
 use crate::report::{Report, format_count};
 use crate::results::QueryResult;
-use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres, start_postgres};
 
 /// The maximum number of runs of one query.
 const RUNS_MAX: usize = 20_000;
@@ -112,7 +110,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut names = Vec::new();
     let mut differences = Vec::new();
     if arguments.peer {
-        let postgres = Postgres::start().await;
+        let postgres = start_postgres(arguments).await;
         let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
         load_cpu(arguments, &theirs).await;
         theirs.run("SET max_parallel_workers_per_gather = 0").await;
@@ -126,7 +124,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     }
     if arguments.embedded {
         let texts = |dialect| SCANS.iter().map(|scan| (scan.name, vec![scan.sql(dialect); 6])).collect();
-        for (name, mut done) in embedded::time_queries(texts, arguments, report).await {
+        for (name, mut done) in embedded::time_queries(texts, 1, arguments, report).await {
             names.push(name);
             for (scan, taken) in SCANS.iter().zip(&mut taken) {
                 let run = done.remove(scan.name);

@@ -1,14 +1,12 @@
 //! Measures bytes per row after a flush and after a compaction, compared with PostgreSQL and its indexes. The WAL is
 //! not counted.
 
-use tests::postgres::Postgres;
-
 use super::suite::postgres_bytes;
 use crate::arguments::Arguments;
 use crate::load::Loader;
 use crate::modes::recovery::metric;
 use crate::report::{Report, format_count};
-use crate::servers::{BenchSubject, MarigraphServer, connect_postgres};
+use crate::servers::{BenchSubject, MarigraphServer, connect_postgres, start_postgres};
 
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
@@ -31,7 +29,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         vec!["after COMPACT".to_owned(), per_row(compacted), per_row(rewritten)],
     ];
     if arguments.peer {
-        let postgres = Postgres::start().await;
+        let postgres = start_postgres(arguments).await;
         let theirs = connect_postgres(&postgres, "PostgreSQL 15", arguments.clients[0]).await;
         load(arguments, &theirs).await;
         theirs.flush_and_compact().await;

@@ -46,7 +46,8 @@ const CHANGES: [(&str, &str); 3] = [
     ("UPDATE", "UPDATE accounts SET balance = balance + 1 WHERE id = :row"),
     (
         "upsert",
-        "INSERT INTO accounts VALUES (:row, 'new', 1) ON CONFLICT (id) DO UPDATE SET balance = accounts.balance + excluded.balance",
+        "INSERT INTO accounts VALUES (:row, 'new', 1) ON CONFLICT (id) DO UPDATE SET balance = \
+         accounts.balance + excluded.balance",
     ),
     ("DELETE", "DELETE FROM accounts WHERE id = :row"),
 ];
@@ -144,7 +145,8 @@ async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
             "CREATE TABLE events (ts timestamp, v int)",
         ),
         _ => (
-            "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int); CREATE INDEX ON readings (device, ts)",
+            "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int); CREATE INDEX ON \
+             readings (device, ts)",
             "CREATE TABLE events (ts timestamptz, v int); CREATE INDEX ON events (ts)",
         ),
     };

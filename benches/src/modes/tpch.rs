@@ -13,6 +13,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         folder: folder.path(),
         rows: tpch::write_tables(folder.path(), arguments.scale).expect("the tables can be written"),
         define_tables: |dialect| tpch::define_tables(dialect != Dialect::DuckDb).into(),
+        hypertables: None,
+        duckdb_sorts: &[],
         list_indexes: |_| &tpch::INDEXES,
         queries: tpch::list_queries(),
         zone: "UTC",

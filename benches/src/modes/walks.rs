@@ -25,7 +25,8 @@ fn list_queries() -> Vec<(&'static str, [String; 2])> {
     };
     let begun = |begins: &str| {
         format!(
-            "SELECT *, sum(b) OVER w AS n FROM (SELECT *, coalesce({begins}, false)::int AS b FROM cpu {BY_HOST}) {BY_HOST}"
+            "SELECT *, sum(b) OVER w AS n FROM (SELECT *, coalesce({begins}, false)::int AS b FROM \
+             cpu {BY_HOST}) {BY_HOST}"
         )
     };
     let walk = |ours: &str, theirs: &str| {
@@ -39,8 +40,9 @@ fn list_queries() -> Vec<(&'static str, [String; 2])> {
         format!("SELECT a.usage_user - b.usage_system AS x FROM cpu a {join} cpu b ON a.{key} = b.{key} {more}")
     };
     // A range join would compare all rows of a host with each other.
-    let frame = "SELECT usage_user - unnest(near) AS x FROM (SELECT usage_user, list(usage_system) OVER (PARTITION BY hostname \
-                 ORDER BY ts RANGE BETWEEN INTERVAL 10 SECONDS PRECEDING AND INTERVAL 10 SECONDS FOLLOWING) AS near FROM cpu)";
+    let frame = "SELECT usage_user - unnest(near) AS x FROM (SELECT usage_user, list(usage_system) OVER (PARTITION \
+                 BY hostname ORDER BY ts RANGE BETWEEN INTERVAL 10 SECONDS PRECEDING AND INTERVAL 10 SECONDS \
+                 FOLLOWING) AS near FROM cpu)";
     vec![
         ("SESSION", windows("SESSION(ts, 10s)", begun("ts > lag(ts) OVER w + INTERVAL 10 SECONDS"))),
         (
@@ -78,7 +80,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             .map(|(name, sql)| (*name, checksum_queries(&sql[1])))
             .collect()
     };
-    let peers = if arguments.embedded { embedded::time_queries(texts, arguments, report).await } else { Vec::new() };
+    let peers = if arguments.embedded { embedded::time_queries(texts, 1, arguments, report).await } else { Vec::new() };
     let (all, watch) = ((arguments.hosts * arguments.ticks()) as f64, MemorySampler::start(subject.pid));
     let (mut rows, mut same) = (Vec::new(), true);
     for (name, sql) in &questions {

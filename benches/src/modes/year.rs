@@ -79,7 +79,7 @@ impl Phases {
             format!("{:.1}", cpu::seconds(subject.pid) - cpu_before),
             (memory.take_peak() >> 20).to_string(),
         ];
-        println!("{}", row.join("  "));
+        eprintln!("{}", row.join("  "));
         self.rows.push(row);
         result
     }
@@ -106,7 +106,7 @@ async fn load_rows(arguments: &Arguments, subject: &BenchSubject, report: &mut R
             &[slowest.as_millis().to_string()],
         ]
         .concat();
-        println!("{}", row.join("  "));
+        eprintln!("{}", row.join("  "));
         table.push(row);
     }
     report.table(&["rows loaded", "rows/s", "rows/CPU s", "slowest COPY, ms"], &table);
@@ -158,7 +158,7 @@ async fn run_queries(arguments: &Arguments, subject: &BenchSubject) -> Vec<queri
 async fn add_duckdb(lines: &mut [queries::QueryComparison], arguments: &Arguments, report: &mut Report) -> bool {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let load = RotatingDay::new(arguments.hosts).export_to_duckdb(arguments.days, &folder.path().join("day.csv"));
-    let statements = [vec!["RESET threads".to_owned()], load.expect("the rows can be written")].concat();
+    let statements = load.expect("the rows can be written");
     let texts = suite_queries(Shape::Cpu).into_iter().filter_map(|question| {
         let instances = count_instances(&question, arguments) + 1;
         Some((question.name, question.instances(instances, extent(arguments), Dialect::DuckDb)?))

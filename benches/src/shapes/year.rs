@@ -53,9 +53,9 @@ impl RotatingDay {
         std::fs::write(file, encode_csv(self.generate_rows(0..TICKS_PER_DAY)))?;
         let table = self.table();
         let (hosts, gauges, columns) = (table.series.len(), GAUGES.join(", "), table.column_list(Dialect::DuckDb));
-        let path = file.display().to_string().replace('\'', "''");
+        let path = crate::embedded::quote_path(file);
         let mut statements = table.schema(Dialect::DuckDb);
-        statements.push(format!("COPY cpu ({columns}) FROM '{path}' (HEADER false)"));
+        statements.push(format!("COPY cpu ({columns}) FROM {path} (HEADER false)"));
         statements.push(format!("CREATE TEMP TABLE day AS SELECT hostname[6:]::INT AS host, ts, {gauges} FROM cpu"));
         for day in 1..days {
             let host = format!("'host_' || (host + {}) % {hosts}", day * DAILY_SHIFT);

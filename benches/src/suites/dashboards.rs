@@ -24,6 +24,12 @@ const EVENTS: [(&str, &str); 4] = [
 pub(crate) const INDEXES: [&str; 3] =
     ["CREATE INDEX ON readings (ts)", "CREATE INDEX ON readings (device, ts)", "CREATE INDEX ON logs (ts)"];
 
+/// The statements that give DuckDB's rows the order of a super table.
+pub(crate) const DUCKDB_SORTS: [&str; 2] = [
+    "CREATE OR REPLACE TABLE readings AS FROM readings ORDER BY device, ts",
+    "CREATE OR REPLACE TABLE logs AS FROM logs ORDER BY device, ts",
+];
+
 /// PostgreSQL's spellings that ClickHouse lacks, with its own.
 pub(crate) const CLICKHOUSE_SPELLINGS: [(&str, &str); 5] = [
     ("T12:00:00Z'", "T12:00:00Z'::DateTime64(3)"),
@@ -42,7 +48,8 @@ pub(crate) fn define_tables(dialect: Dialect) -> Vec<(&'static str, String)> {
             (
                 name,
                 format!(
-                    "CREATE TABLE {name} (tbname {labels}, ts DateTime64(3), {columns}, device {labels}) ORDER BY (device, ts)"
+                    "CREATE TABLE {name} (tbname {labels}, ts DateTime64(3), {columns}, device {labels}) \
+                     ORDER BY (device, ts)"
                 ),
             )
         }
@@ -57,10 +64,7 @@ pub(crate) fn define_tables(dialect: Dialect) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the tables that a user of TimescaleDB would create.
-pub(crate) fn define_hypertables(dialect: Dialect) -> Vec<(&'static str, String)> {
-    if dialect != Dialect::Marigraph {
-        return define_tables(dialect);
-    }
+pub(crate) fn define_hypertables() -> Vec<(&'static str, String)> {
     let mut tables = define_tables(Dialect::Postgres);
     for (name, create) in &mut tables[..2] {
         *create +=

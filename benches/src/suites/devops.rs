@@ -127,7 +127,8 @@ impl Query {
                 let end = time_literal(end, dialect);
                 if influx {
                     return format!(
-                        "SELECT max(usage_user) FROM cpu WHERE time < '{end}' {by} fill(none) ORDER BY time DESC LIMIT 5"
+                        "SELECT max(usage_user) FROM cpu WHERE time < '{end}' {by} fill(none) \
+                         ORDER BY time DESC LIMIT 5"
                     );
                 }
                 format!("SELECT {window}max(usage_user) FROM cpu WHERE ts < '{end}' {by} ORDER BY 1 DESC LIMIT 5")

@@ -152,8 +152,8 @@ impl Query {
                  GROUP BY t.name, t.driver HAVING avg(r.velocity) < 1"
             ),
             Self::LongSessions(..) => format!(
-                "SELECT t.name, t.driver FROM (SELECT {TEN_MINUTE_BIN} AS w, r.name FROM readings r WHERE {when} GROUP BY 1, 2 \
-                 HAVING avg(velocity) > 1) x JOIN tags t ON t.name = x.name WHERE t.fleet = '{fleet}' \
+                "SELECT t.name, t.driver FROM (SELECT {TEN_MINUTE_BIN} AS w, r.name FROM readings r WHERE {when} \
+                 GROUP BY 1, 2 HAVING avg(velocity) > 1) x JOIN tags t ON t.name = x.name WHERE t.fleet = '{fleet}' \
                  GROUP BY t.name, t.driver HAVING count(*) > {least}"
             ),
             Self::AverageVersusProjected => format!(
@@ -174,12 +174,12 @@ impl Query {
                  JOIN tags t ON t.name = d.name GROUP BY t.fleet, t.model, t.load_capacity"
                 .to_owned(),
             Self::DailyActivity => daily_activity_sql(&format!(
-                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.fleet, t.model, count(*) AS n, avg(r.status) AS s FROM diagnostics r \
-                 JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3, 4"
+                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.fleet, t.model, count(*) AS n, avg(r.status) AS s FROM \
+                 diagnostics r JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3, 4"
             )),
             Self::Breakdowns => breakdowns_sql(&format!(
-                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.model, sum(CASE WHEN r.status = 0 THEN 1 ELSE 0 END) * 2 >= count(*) \
-                 AS down FROM diagnostics r JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3"
+                "SELECT {TEN_MINUTE_BIN} AS w, t.name, t.model, sum(CASE WHEN r.status = 0 THEN 1 ELSE 0 END) * 2 >= \
+                 count(*) AS down FROM diagnostics r JOIN tags t ON t.name = r.name GROUP BY 1, 2, 3"
             )),
         }
     }

@@ -8,8 +8,8 @@ use crate::arguments::Arguments;
 use crate::report::{Report, format_count};
 use crate::servers::{BenchSubject, DATABASE, MarigraphServer};
 
-const SCHEMA: &str = "CREATE STABLE requests (ts timestamp, v int) TAGS (id varchar(40), pod varchar(40), \
-    host varchar(40), region varchar(40), service varchar(40), path varchar(40), method varchar(40), status varchar(40)); \
+const SCHEMA: &str = "CREATE STABLE requests (ts timestamp, v int) TAGS (id varchar(40), pod varchar(40), host \
+    varchar(40), region varchar(40), service varchar(40), path varchar(40), method varchar(40), status varchar(40)); \
     CREATE STABLE probes (ts timestamp, v int) TAGS (id int)";
 /// Writes to enough tables to reach every vgroup.
 const PROBE: &str = "INSERT INTO probes (tbname, ts, v, id) SELECT 'p' || g, now(), 1, g FROM generate_series(1, 32) g";
