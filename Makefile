@@ -35,14 +35,14 @@ LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills
 	drills::rehearsal drills::rolling_upgrade every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: serve profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-set bench-long setup setup-test help
+.PHONY: serve profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-page setup-peers setup setup-test help
 
 help:                 ## Lists the targets.
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
 # Building the test `cli` builds the server with the same features as `make test`.
 demo: setup           ## Builds an unoptimized server, starts it on sample data in a temporary directory and runs three queries.
-	@echo "This build is unoptimized, so it compiles sooner and runs much slower. For real use and for measurements: make run"
+	@echo "This build is unoptimized, so it compiles sooner and runs much slower. For real use and for measurements: make serve"
 	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
 	@exec target/debug/marigraph demo $(ARGS)
 
@@ -50,7 +50,7 @@ serve:                ## Builds the optimized server and starts it with defaults
 run:                  ## Does the same with the defaults of version 1.0.
 
 serve run: setup
-	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two cores it takes 40 to 70 minutes; the next one is quick."
+	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two slow cores it takes about an hour; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(if $(filter serve,$@),--set defaults=2) $(ARGS)
 
@@ -165,8 +165,7 @@ licenses:             ## Checks the licences and sources of dependencies, and th
 	$(CARGO) deny --locked check licenses bans sources
 
 # The site has the layout of the repository, so that the same relative links work in both.
-MANUAL_FILES = docs *.md LICENSE benches/README.md benches/src/suites/dashboards.sql tests/data/README.md \
-	tests/src/fixtures/large_queries.rs
+MANUAL_FILES = docs *.md LICENSE benches/README.md benches/src/suites/dashboards.sql tests/data/README.md
 
 manual:               ## Builds the searchable manual in target/manual; needs mdbook.
 	@command -v mdbook >/dev/null || { echo "mdbook is missing. Install it with: cargo install --locked mdbook" >&2; exit 1; }
@@ -205,37 +204,18 @@ bench-cold: bench-build ## Measures cold storage on MinIO, which must be install
 
 RESULTS = target/bench-$(shell date +%F).md
 
-bench-peers: bench-build ## Compares speed and results with DuckDB, ClickHouse, VictoriaMetrics and InfluxDB; writes target/bench-DATE.md.
+setup-peers: bench-build
 	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
 	@scripts/bench-peers
+
+bench-page: setup-peers ## Runs the published benchmarks, and writes the tables of docs/benchmarks.md and the README's chart.
+	target/venv/bin/python3 benches/page/write_page.py $(ARGS)
+
+bench-peers: setup-peers ## Compares speed and results with DuckDB, ClickHouse, VictoriaMetrics and InfluxDB; writes target/bench-DATE.md.
 	target/release/bench suite --embedded --debian --report $(RESULTS) $(ARGS)
 	target/release/bench suite --shape iot --hosts 1000 --hours 6 --form csv,binary --debian --report $(RESULTS)
 	target/release/bench answers --embedded --hours 6 --instances 3 --report $(RESULTS)
 	target/release/bench answers --shape iot --hours 6 --instances 3 --report $(RESULTS)
-
-bench-set: bench-build ## Measures late rows, cardinality, scans, latency and size in about half an hour; appends to target/bench-DATE.md.
-	target/venv/bin/python3 -m pip install --quiet --disable-pip-version-check duckdb chdb numpy pytz
-	@scripts/bench-peers
-	target/release/bench suite --shape iot --hosts 1000 --hours 6 --instances 5 --form binary --debian --report $(RESULTS)
-	target/release/bench answers --embedded --hours 6 --instances 3 --report $(RESULTS)
-	target/release/bench disorder --form binary --report $(RESULTS)
-	target/release/bench cardinality --form binary --report $(RESULTS)
-	target/release/bench scan --form binary --embedded --report $(RESULTS)
-	target/release/bench points --form binary --report $(RESULTS)
-	target/release/bench latency --report $(RESULTS)
-	target/release/bench suite --shape meters --hosts 10000 --form binary --debian --report $(RESULTS)
-	target/release/bench size --hours 12 --form binary --no-peer --report $(RESULTS)
-
-bench-long: bench-build ## Runs the long benchmarks at full size, which takes hours; appends to target/bench-DATE.md.
-	target/release/bench ingest --hours 2 --report $(RESULTS)
-	target/release/bench disorder --hours 3 --form binary --report $(RESULTS)
-	target/release/bench cardinality --form binary --report $(RESULTS)
-	target/release/bench recovery --hours 6 --form csv,binary --report $(RESULTS)
-	target/release/bench live --hosts 20000 --rows 30000000 --report $(RESULTS)
-	target/release/bench size --hours 3 --form binary --report $(RESULTS)
-	target/release/bench suite --hours 12 --form binary --no-peer --embedded --report $(RESULTS)
-	target/release/bench suite --shape devops --hosts 400 --report $(RESULTS)
-	target/release/bench suite --shape meters --hosts 10000 --report $(RESULTS)
 
 setup:
 	@scripts/setup

@@ -39,6 +39,11 @@ fn failover() {
     run_script("scripts/failover.py", &["--rounds=1", "--seconds=1"]);
 }
 
+#[test]
+fn published_figures_match_the_stored_results() {
+    run_script("benches/page/write_page.py", &["--check"]);
+}
+
 /// `make test-upgrade` runs the same with another release.
 #[test]
 fn rolling_upgrade() {

@@ -1,0 +1,191 @@
+"""Builds the tables of docs/benchmarks.md and of the README from the stored outputs."""
+
+from collections.abc import Callable
+
+from figures import (
+    Row,
+    choose_duckdb,
+    compare_rates,
+    compare_times,
+    format_table,
+    list_ratios,
+    mean_ratio,
+    mean_time,
+    show,
+)
+from runs import Output
+
+CLIENTS = ["time-series write", "read", "plain-table write"]
+
+
+def describe_machine() -> str:
+    suite, versions = Output("suite"), Output("versions").text.strip()
+    commit, day, machine = (suite.find(part) for part in (r"commit (\w+)", r", ([\d-]{10}) ", r"UTC, (.*), load"))
+    return f"Commit {commit} was measured on {day}, on {machine}.\nThe peers were PostgreSQL 15, {versions}."
+
+
+def tabulate_inserts() -> str:
+    loads = Output("suite").table("load")
+    rows = [compare_rates(form, rate, loads.figure(form, "PostgreSQL 15 /s")) for form, rate in loads.column("ours /s").items()]
+    return format_table(["rows per second", "Marigraph", "PostgreSQL", "ratio"], rows)
+
+
+def tabulate_collectors() -> str:
+    lines, rows = Output("suite").table("line protocol").column("rows/CPU s"), []
+    for peer in ("VictoriaMetrics", "InfluxDB 1"):
+        name, *figures = compare_rates("line protocol, rows of ten fields", lines["Marigraph"], lines[peer])
+        rows.append([name, peer, *figures])
+    for series in ("1000", "20000", "100000"):
+        table = Output("live").table(f"{series} series")
+        ours, peer_rate = (1e6 / table.figure("remote write, µs a sample", engine) for engine in ("ours", "VictoriaMetrics"))
+        name, *figures = compare_rates(f"remote write, samples of {int(series):,} series", ours, peer_rate)
+        rows.append([name, "VictoriaMetrics", *figures])
+    return format_table(["per CPU second", "peer", "Marigraph", "peer", "ratio"], rows, text_columns=2)
+
+
+def list_sizes() -> dict[str, float]:
+    suite = Output("suite")
+    return {
+        "Marigraph": suite.figure("ours # bytes per row"),
+        "PostgreSQL": suite.figure("PostgreSQL # bytes per row"),
+        "DuckDB": min(suite.figure(f"{engine} loaded .* # bytes/row") for engine in ("DuckDB", "DuckDB sorted")),
+        "ClickHouse": suite.figure("ClickHouse loaded .* # bytes/row"),
+        "VictoriaMetrics": suite.table("line protocol").figure("VictoriaMetrics", "bytes/row"),
+    }
+
+
+def tabulate_sizes() -> str:
+    sizes = list_sizes()
+    return format_table(["", *sizes], [["bytes per row", *(show(size, 3) for size in sizes.values())]])
+
+
+def tabulate_tsbs() -> str:
+    small, large = Output("suite").table("query"), Output("year").table("query")
+    columns = []
+    for table, peers in [(small, ["PostgreSQL 15", choose_duckdb(small), "ClickHouse"]), (large, ["DuckDB"])]:
+        columns.append({**table.column("ours"), "geometric mean": mean_time(table, "ours")})
+        columns += [{**list_ratios(table, "ours", peer), "geometric mean": mean_ratio(table, "ours", peer)} for peer in peers]
+    head = ["query", "one hour, ms", "ratio to PostgreSQL", "to DuckDB", "to ClickHouse", "35 days, ms", "ratio to DuckDB"]
+    return format_table(head, [[query, *(show(column[query]) for column in columns)] for query in columns[0]])
+
+
+def tabulate_dashboards() -> str:
+    rows = []
+    for run, zone in [("dashboards", "UTC"), ("dashboards-berlin", "Europe/Berlin")]:
+        table = Output(run).table("query")
+        duckdb = choose_duckdb(table, ", ms")
+        for kind, ours in [("super tables", "ours, ms"), ("hypertables", "hypertables, ms")]:
+            peers = ["PostgreSQL 15, ms", "ClickHouse, ms", duckdb]
+            means = [show(mean_ratio(table, ours, peer)) if peer in table.head else "not run" for peer in peers]
+            ratios = list_ratios(table, ours, duckdb).values()
+            losses = f"{sum(ratio < 1 for ratio in ratios)} of {len(ratios)}"
+            rows.append([f"{kind}, {zone}", show(mean_time(table, ours)), *means, losses, show(min(ratios))])
+    head = ["tables and time zone", "CPU ms", "ratio to PostgreSQL", "to ClickHouse", "to DuckDB", "slower than DuckDB", "worst ratio"]
+    return format_table(head, rows)
+
+
+def tabulate_refresh() -> str:
+    table = Output("live").table("90 days")
+    rows = [compare_times(panel, time, table.figure(panel, "first run")) for panel, time in table.column("refresh, CPU ms").items()]
+    return format_table(["CPU ms", "refresh", "first run", "ratio"], rows)
+
+
+def tabulate_series() -> str:
+    table = Output("cardinality").table("series")
+    columns = ["tables created/s", "rows/s", "MiB of memory", "bytes/row"]
+    rows = [[series, *(show(table.figure(series, column), 3) for column in columns)] for series in table.rows]
+    return format_table(["series", "tables created per second", "rows per second", "memory, MiB", "bytes per row"], rows)
+
+
+def find_longest_wait(fault: str, client: str) -> float:
+    return Output("failover").figure(f"{fault}, {client}: longest wait # s")
+
+
+def tabulate_failover() -> str:
+    faults = {"crash (kill -9)": "SIGKILL", "planned restart": "SIGTERM", "hang": r"a hang of \d+ s"}
+    rows = [[name, *(show(find_longest_wait(fault, client)) for client in CLIENTS)] for name, fault in faults.items()]
+    return format_table(["longest wait, s", *CLIENTS], rows)
+
+
+def tabulate_recovery() -> str:
+    year, remote, standby, regions = (Output(name) for name in ("year", "remote", "standby", "regions"))
+    phases = year.table("phase").column("s")
+    history, written = (f"{show(rows / 1e6)} million rows" for rows in (year.figure("# rows, "), remote.figure("# rows in batches")))
+    lost_rows = regions.figure(r"# of \d+ acknowledged rows are lost")
+    operations = [
+        ("Restart after kill -9", history, "none", year.figure("counted # s after")),
+        ("Full backup", history, "", phases["backup"]),
+        ("Restore from that backup", history, "writes after the backup", phases["restore"]),
+        ("Takeover from a remote WAL", f"{written} in the WAL", "none", remote.figure(r"RPO 0; RTO # s with \d+ MiB of log")),
+        ("The same", f"{written} in the base backup", "none", remote.figure("RPO 0; RTO # s with the same rows")),
+        ("Promotion of a standby", "`ARCHIVE_INTERVAL 10`", f"the last {show(standby.figure('RPO # s'))} s", standby.figure("RTO # s")),
+        ("Loss of one of three regions", "30 ms each way", f"{lost_rows:.0f} rows" if lost_rows else "none", regions.figure("to # s, by")),
+    ]
+    rows = [[name, setting, loss, show(seconds)] for name, setting, loss, seconds in operations]
+    return format_table(["operation", "with", "data lost", "seconds"], rows, text_columns=3)
+
+
+def tabulate_statements() -> str:
+    small = Output("small")
+    single, batched, changes = (small.table(title) for title in ("statements per second", "batched", "statements per CPU"))
+    statements = [
+        (single, "SELECT 1, simple", "`SELECT 1`"),
+        (single, "newest row by tag, prepared", "newest row of a device"),
+        (single, "lookup by primary key, prepared", "lookup by primary key"),
+        (single, "INSERT, no sync, prepared", "INSERT"),
+        (single, "INSERT, each synced, prepared", "INSERT with fsync"),
+        (batched, "tags", "INSERT with tags, batched¹"),
+        (batched, "a SERIAL key and RETURNING", "INSERT with a SERIAL key, batched¹"),
+        *((changes, change, f"{change} by key¹") for change in ("UPDATE", "upsert", "DELETE")),
+    ]
+    rows = [compare_rates(name, table.figure(row, "ours"), table.figure(row, "PostgreSQL 15")) for table, row, name in statements]
+    return format_table(["statements per second", "Marigraph", "PostgreSQL", "ratio"], rows)
+
+
+def tabulate_slow_queries() -> str:
+    tpch, scans, rows = Output("tpch").table("query"), Output("scan").table("median"), []
+
+    def add_row(name: str, peer: str, ours: float, theirs: float) -> None:
+        rows.append([name, peer, *compare_times(name, ours, theirs)[1:]])
+
+    for peer, column in [("DuckDB", "DuckDB, ms"), ("PostgreSQL", "PostgreSQL 15, ms")]:
+        add_row("TPC-H, geometric mean", peer, mean_time(tpch, "ours, ms"), mean_time(tpch, column))
+    ratios = list_ratios(tpch, "ours, ms", "PostgreSQL 15, ms")
+    worst = min(ratios, key=ratios.__getitem__)
+    add_row(f"TPC-H, worst query ({worst})", "PostgreSQL", tpch.figure(worst, "ours, ms"), tpch.figure(worst, "PostgreSQL 15, ms"))
+    for name, scan in [("sum of every value", "sum, statistics off"), ("maximum of every value", "max, statistics off")]:
+        add_row(name, "DuckDB", scans.figure(scan, "ours"), min(scans.figure(scan, peer) for peer in ("DuckDB", "DuckDB sorted")))
+    for series, samples in [("20000", "40"), ("1000", "3,000")]:
+        table = Output("live").table(f"{series} series")
+        times = (table.figure("rate, ms", engine) for engine in ("ours", "VictoriaMetrics"))
+        add_row(f"`rate` of {int(series):,} series with {samples} samples each", "VictoriaMetrics", *times)
+    return format_table(["ms", "peer", "Marigraph", "peer", "ratio"], rows, text_columns=2)
+
+
+def tabulate_headlines() -> str:
+    """Returns the README's table, which has the figures that are not ratios."""
+    year, waits = Output("year"), [show(find_longest_wait("SIGKILL", client)) for client in CLIENTS]
+    rows: list[Row] = [
+        ["One of three servers crashes", f"Writes to time series wait at most {waits[0]} s, and those to plain tables {waits[2]} s."],
+        ["One of three regions is lost", f"Writes resume within {show(Output('regions').figure('to # s, by'))} s."],
+        ["A backup is restored", f"{show(year.figure('# rows, ') / 1e6)} million rows take {show(year.table('phase').figure('restore', 's'))} s."],
+    ]
+    return format_table(["Event", "Time"], rows, text_columns=2)
+
+
+# The generated parts of the pages, by the name in their marker.
+PARTS: dict[str, Callable[[], str]] = {
+    "machine": describe_machine,
+    "inserts": tabulate_inserts,
+    "collectors": tabulate_collectors,
+    "sizes": tabulate_sizes,
+    "tsbs": tabulate_tsbs,
+    "dashboards": tabulate_dashboards,
+    "refresh": tabulate_refresh,
+    "series": tabulate_series,
+    "failover": tabulate_failover,
+    "recovery": tabulate_recovery,
+    "statements": tabulate_statements,
+    "slow-queries": tabulate_slow_queries,
+    "headlines": tabulate_headlines,
+}
