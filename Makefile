@@ -32,7 +32,7 @@ BEYOND_CORE    = binary(extended) | binary(clients) | binary(modes) $(foreach na
 LONG_NAMES   = @3 drills:: with_more_seeds every_broken_rule eight_large_queries large_groups_spill_in_stages \
 	queries_larger_than_memory_spill spilling::process_memory_stays_bounded
 LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills::stateless drills::kafka \
-	drills::rehearsal drills::rolling_upgrade every_drill_has_a_test suite_loads_every_form
+	drills::rehearsal drills::rolling_upgrade drills::published_figures every_drill_has_a_test suite_loads_every_form
 LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
 .PHONY: serve profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-page setup-peers setup setup-test help
