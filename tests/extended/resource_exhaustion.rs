@@ -23,13 +23,13 @@ impl SmallDisk {
         Self { path: path.to_owned() }
     }
 
-    /// Fills the file system until only `kilobytes` are free. Returns the filler file.
+    /// Fills the file system until only `kilobytes` are free. Returns the filler file, which a repeated call extends.
     fn fill(&self, kilobytes: u64) -> PathBuf {
         let ballast = self.path.join(format!("ballast-{kilobytes}"));
         let free = Command::new("df").args(["--output=avail", "-k"]).arg(&self.path).output().expect("df can be run");
         let text = String::from_utf8_lossy(&free.stdout).into_owned();
         let free: u64 = text.lines().last().and_then(|line| line.trim().parse().ok()).expect("a number of kilobytes");
-        let file = std::fs::File::create(&ballast).expect("a file can be made");
+        let file = std::fs::File::options().create(true).append(true).open(&ballast).expect("a file can be made");
         let bytes = free.saturating_sub(kilobytes) << 10;
         let mut rest = bytes;
         let zeros = vec![0; 1 << 20];
@@ -150,6 +150,9 @@ async fn split_on_full_disk_loses_nothing_and_can_be_retried() {
     client.batch_execute("FLUSH DATABASE full").await.expect("flushed");
     let vgroups = "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'full'";
     let split = format!("SPLIT VGROUP {}", column(&client, vgroups).await[0]);
+    // The server deletes its reserve file when it sees the full disk, which would leave enough room for the split.
+    disk.fill(0);
+    server.wait_for_log("the disk is full").await;
     let ballast = disk.fill(0);
     client.batch_execute(&split).await.expect("the log has room for what is to be done");
     server.wait_for_log("aborting a vgroup split").await;
