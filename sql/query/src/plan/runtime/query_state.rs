@@ -210,14 +210,14 @@ impl Session for QueryState {
 
     fn optimize(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         metrics::counter!("marigraph_optimizer_runs_total").increment(1);
-        let plan = crate::plan::decorrelate::rewrite_as_joins(plan.clone(), &self.props.alias_generator)?;
+        let plan = crate::plan::runtime::series::stream_constant_series(plan.clone(), self)?;
+        let plan = crate::plan::decorrelate::rewrite_as_joins(plan, &self.props.alias_generator)?;
         let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
         let plan = crate::plan::semantics::range_frames::convert_keys(plan)?;
         let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
         let analyzed = crate::plan::semantics::guards::guard_arguments(analyzed)?;
         let zone = sql_functions::pg::scalar::zone(self.config.options())?;
         let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed, zone)?;
-        let analyzed = crate::plan::runtime::series::stream_constant_series(analyzed, self)?;
         let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
         if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
             return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);

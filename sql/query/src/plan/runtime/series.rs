@@ -2,19 +2,22 @@
 //!
 //! Such a call is planned as an unnested list, which the optimizer would compute whole and then copy with the plan.
 
+use std::sync::Arc;
+
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::catalog::TableFunctionArgs;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::datasource::provider_as_source;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit};
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, cast, lit, scalar_subquery};
 
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::all_nodes;
 use crate::tree::PlanTree;
 use sql_functions::pg::TIMESTAMP_SERIES;
 
-/// Replaces the constant series of an analyzed plan with scans.
+/// Replaces the constant series of a plan with scans. This must happen before decorrelation, which would put a join
+/// below the list.
 pub(crate) fn stream_constant_series(plan: LogicalPlan, state: &QueryState) -> Result<LogicalPlan> {
     if all_nodes(&plan, |node| !matches!(node, LogicalPlan::Unnest(_))) {
         return Ok(plan);
@@ -39,7 +42,7 @@ fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static
     let LogicalPlan::Unnest(unnest) = node else { return None };
     let LogicalPlan::Projection(list) = unnest.input.as_ref() else { return None };
     let (input, condition) = match list.input.as_ref() {
-        LogicalPlan::Filter(filter) if !filter.predicate.is_volatile() => (&filter.input, Some(&filter.predicate)),
+        LogicalPlan::Filter(filter) => (&filter.input, Some(to_scan_condition(filter)?)),
         _ => (&list.input, None),
     };
     let ([output], LogicalPlan::EmptyRelation(input)) = (&list.expr[..], input.as_ref()) else { return None };
@@ -53,12 +56,22 @@ fn to_table_function(node: &LogicalPlan, state: &QueryState) -> Option<(&'static
         DataType::Int32 | DataType::Int64 => {
             let numbers =
                 values.iter().map(|value| value.cast_to(&DataType::Int64).ok().map(lit)).collect::<Option<Vec<_>>>()?;
-            (numbers.get(2) != Some(&lit(0_i64))).then_some(("generate_series", numbers, condition.cloned()))
+            (numbers.get(2) != Some(&lit(0_i64))).then_some(("generate_series", numbers, condition))
         }
         DataType::Timestamp(TimeUnit::Microsecond, zone) => {
             let kind = ScalarValue::from(if zone.is_some() { "timestamptz" } else { "timestamp" });
-            Some((TIMESTAMP_SERIES, [kind].into_iter().chain(values).map(lit).collect(), condition.cloned()))
+            Some((TIMESTAMP_SERIES, [kind].into_iter().chain(values).map(lit).collect(), condition))
         }
         _ => None,
     }
+}
+
+/// Returns a condition that keeps all values of a series if `filter` keeps its one row, and no value otherwise.
+fn to_scan_condition(filter: &Filter) -> Option<Expr> {
+    if !filter.predicate.is_volatile() {
+        return Some(filter.predicate.clone());
+    }
+    // A subquery is evaluated once for all values, unless it is correlated.
+    let kept = LogicalPlanBuilder::new(LogicalPlan::Filter(filter.clone())).project([lit(true)]).ok()?.build().ok()?;
+    kept.all_out_ref_exprs().is_empty().then(|| scalar_subquery(Arc::new(kept)))
 }
