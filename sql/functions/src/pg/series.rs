@@ -15,13 +15,14 @@ use arrow::array::{
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{
-    DataType, Decimal128Type, Field, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
-    IntervalUnit, TimeUnit,
+    DataType, Date32Type, Decimal128Type, Field, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano,
+    IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
 };
 use chrono::{Months, TimeDelta};
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
+use model::time::DAY_SECONDS;
 use model::types::interval::length_nanos;
 
 use super::batch_function::BatchFunction;
@@ -100,8 +101,8 @@ fn element_type(fields: &[FieldRef]) -> Option<DataType> {
 
 /// Returns the element type of a `generate_series` of timestamps, or `None` for unsupported argument types.
 ///
-/// Two `timestamp` bounds give `timestamp`, and so do a `timestamp` and a text. All other bounds give `timestamptz`. A
-/// date counts as midnight in the session's time zone.
+/// Two `timestamp` bounds give `timestamp`, and so does one with a text or a date. All other bounds give
+/// `timestamptz`, and a date then counts as midnight in the session's time zone.
 fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
         return None;
@@ -116,7 +117,7 @@ fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Opti
                     unit = TimeUnit::Nanosecond;
                 }
             }
-            DataType::Date32 => zoned = true,
+            DataType::Date32 => {}
             of if is_text(of) => {}
             _ => return None,
         }
@@ -310,6 +311,10 @@ pub(super) fn argument_ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per
     if is_text(array.data_type()) && !zoned {
         return parse_timestamps(call, array, PgType::TIMESTAMP);
     }
+    let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
+    if let Some(dates) = array.as_primitive_opt::<Date32Type>().filter(|_| !zoned) {
+        return dates.try_unary(|days| i64::from(days).checked_mul(DAY_SECONDS * per).ok_or_else(outside));
+    }
     let moments = super::time::to_timestamps(call, array)?;
     let zone = call.zone()?;
     let scale = |ticks: i64| {
@@ -323,7 +328,6 @@ pub(super) fn argument_ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per
         };
         Some(if zoned && !moments.zoned { to_utc(zone, ticks, per) } else { ticks })
     };
-    let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
     let one = |ticks: Option<i64>| ticks.map(|ticks| scale(ticks).ok_or_else(outside)).transpose();
     moments.ticks.iter().map(one).collect()
 }

@@ -6,7 +6,8 @@ use sqlparser::ast::{
     Value,
 };
 
-use syntax::build::{call, cast, is_placeholder};
+use syntax::build::{as_string_literal, call, cast, is_placeholder};
+use syntax::pgtype::PgType;
 
 /// Returns `unnest(pg_series(…))`, which replaces `generate_series` in a select list.
 pub(super) fn unnest_series(args: Vec<Expr>) -> Expr {
@@ -82,40 +83,37 @@ fn syntactic_type(expr: &Expr) -> Option<DataType> {
         Expr::Function(function) => {
             let name = super::system_name(&function.name)?;
             let zoned = matches!(name.as_str(), "now" | "pg_timestamptz" | "date_trunc" | "today" | "to_timestamp");
-            zoned.then(timestamptz)
+            zoned.then_some(DataType::Timestamp(None, TimezoneInfo::WithTimeZone))
         }
         _ => None,
     }
 }
 
-fn timestamptz() -> DataType {
-    DataType::Timestamp(None, TimezoneInfo::WithTimeZone)
+fn is_fractional(data_type: &DataType) -> bool {
+    let resolved = PgType::from_name(&data_type.to_string());
+    matches!(resolved, Some(PgType::NUMERIC | PgType::FLOAT4 | PgType::FLOAT8))
 }
 
-/// Casts literal and parameter arguments to the types that PostgreSQL would infer for them.
+/// Casts the literals and parameters of a series of numbers to the types that PostgreSQL would infer for them. In a
+/// series of times, the planner infers the types of parameters.
 fn cast_arguments(args: Vec<Expr>) -> Vec<Expr> {
-    let bounds: Vec<DataType> = args.iter().take(2).filter_map(syntactic_type).collect();
-    let step = args.get(2).and_then(syntactic_type);
-    let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date);
-    let times = bounds.iter().any(of_time) || matches!(step, Some(DataType::Interval { .. }));
+    let types: Vec<DataType> = args.iter().filter_map(syntactic_type).collect();
+    let is_time =
+        |given: &DataType| matches!(given, DataType::Timestamp(..) | DataType::Date | DataType::Interval { .. });
+    let has_interval_text =
+        args.get(2).and_then(as_string_literal).is_some_and(|step| step.trim().parse::<f64>().is_err());
+    if types.iter().any(is_time) || has_interval_text {
+        return args;
+    }
     let fits = |arg: &Expr| is_placeholder(arg) || integer_literal(arg).is_some_and(|n| i32::try_from(n).is_ok());
     let narrow = args.iter().all(fits) && !args.iter().all(is_placeholder);
-    let one = |(at, arg): (usize, Expr)| {
-        if times {
-            let bound = bounds.iter().find(|of| matches!(of, DataType::Timestamp(..))).cloned();
-            let of = if at < 2 {
-                bound.unwrap_or_else(timestamptz)
-            } else {
-                DataType::Interval { fields: None, precision: None }
-            };
-            return if is_placeholder(&arg) { cast(arg, of) } else { arg };
-        }
-        match literal_scale(&arg) {
-            Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale as i64))),
-            None if narrow => cast(arg, DataType::Int(None)),
-            None if is_placeholder(&arg) => cast(arg, DataType::BigInt(None)),
-            None => arg,
-        }
+    let has_fraction = types.iter().any(is_fractional) || args.iter().any(|arg| literal_scale(arg).is_some());
+    let parameter_type = if has_fraction { DataType::Numeric(ExactNumberInfo::None) } else { DataType::BigInt(None) };
+    let one = |arg: Expr| match literal_scale(&arg) {
+        Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale as i64))),
+        None if narrow => cast(arg, DataType::Int(None)),
+        None if is_placeholder(&arg) => cast(arg, parameter_type.clone()),
+        None => arg,
     };
-    args.into_iter().enumerate().map(one).collect()
+    args.into_iter().map(one).collect()
 }

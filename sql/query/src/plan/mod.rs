@@ -30,6 +30,7 @@ pub mod rules;
 mod runtime;
 mod scans;
 pub(crate) mod semantics;
+mod series_parameters;
 mod shared_states;
 mod snapshots;
 pub mod template;
@@ -253,6 +254,8 @@ impl Planner {
         }
         let without_void = parameters::remove_void_arguments(query, parameter_types);
         let query = without_void.as_ref().unwrap_or(query);
+        let with_casts = series_parameters::cast_to_declared_types(query, parameter_types);
+        let query = with_casts.as_ref().unwrap_or(query);
         let mut types = collect_parameter_types(query, parameter_types)?;
         let mut lowered = lower(query, &names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);

@@ -203,14 +203,19 @@ impl SyntaxInference<'_> {
     /// Infers the parameters of `generate_series` from an argument of known type, as in `generate_series(1, $1)` or
     /// `generate_series($1::timestamptz, $2, $3)`.
     fn infer_series(&mut self, args: &[ast::Expr]) {
-        let of = args.iter().find_map(|arg| match arg {
-            ast::Expr::Value(value) if matches!(value.value, ast::Value::Number(..)) => Some(PgType::INT4),
+        let has_computed_bound = args.iter().take(2).any(|bound| !matches!(bound, ast::Expr::Value(_)));
+        let types = args.iter().filter_map(|arg| match arg {
+            ast::Expr::Value(ast::ValueWithSpan { value: ast::Value::Number(digits, _), .. }) => {
+                Some(if digits.contains('.') { PgType::NUMERIC } else { PgType::INT4 })
+            }
             ast::Expr::Cast { data_type, .. } => PgType::from_name(&data_type.to_string()),
             ast::Expr::TypedString(typed) => PgType::from_name(&typed.data_type.to_string()),
             ast::Expr::Interval(_) => Some(PgType::INTERVAL),
             _ => None,
         });
-        let Some(of) = of else { return };
+        // A fraction outranks an integer. The step does not tell whether a computed bound has a time zone.
+        let types = types.filter(|given| *given != PgType::INTERVAL || !has_computed_bound);
+        let Some(of) = types.min_by_key(|given| *given != PgType::NUMERIC) else { return };
         let of = if matches!(of, PgType::INTERVAL | PgType::DATE) { PgType::TIMESTAMPTZ } else { of };
         for (at, arg) in args.iter().enumerate() {
             let step = at == 2 && matches!(of, PgType::TIMESTAMPTZ | PgType::TIMESTAMP);
@@ -386,6 +391,16 @@ impl PlanInference<'_> {
                 self.record(&call.args[1 - at], element);
                 let third = if call.name() == "array_position" { Some(PgType::INT4) } else { element };
                 call.args[2..].iter().for_each(|arg| self.record(arg, third));
+            }
+            Expr::ScalarFunction(call)
+                if let ("pg_series", [first, last, step]) = (call.name(), call.args.as_slice())
+                    && let Ok(DataType::List(item)) = expr.get_type(self.schema)
+                    && let DataType::Timestamp(_, zone) = item.data_type() =>
+            {
+                let bound = if zone.is_some() { PgType::TIMESTAMPTZ } else { PgType::TIMESTAMP };
+                self.record(first, Some(bound));
+                self.record(last, Some(bound));
+                self.record(step, Some(PgType::INTERVAL));
             }
             Expr::ScalarFunction(call) if SAME_TYPE_FUNCTIONS.contains(&call.name()) => {
                 self.infer_same_type(call.args.iter())
