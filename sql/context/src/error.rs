@@ -80,6 +80,9 @@ fn from_not_implemented(message: &str) -> Error {
     if has("OuterReferenceColumn") || has("InSubquery") || has("Exists(") || has("ScalarSubquery") {
         return unsupported_subquery();
     }
+    if has("Unnest should be rewritten") {
+        return error!(FeatureNotSupported, "set-returning functions are allowed only in FROM and in a select list");
+    }
     if let Some(operator) = message.strip_prefix("Unsupported binary operator: Custom(\"") {
         return error!(
             UndefinedFunction,

@@ -1,14 +1,14 @@
 //! Rewrites the items of FROM, mainly set-returning functions, and names their columns as PostgreSQL does.
 
-use model::{Result, fail};
+use model::{Result, error, fail};
 use sqlparser::ast::{
-    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Select,
+    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select,
     TableAlias, TableAliasColumnDef, TableFactor,
 };
 
 use super::{json, system_name};
 use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
-use syntax::visit::any_own_expr;
+use syntax::visit::{any_own_expr, find_expr};
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
 const TABLE_FUNCTIONS: [(&str, &str); 6] = [
@@ -219,6 +219,28 @@ pub fn contains_set_returning(expr: &Expr) -> bool {
         let call = system_name(&function.name).zip(arguments(function));
         call.is_some_and(|(name, args)| name == "generate_series" || is_set_returning(&name, args.len()))
     })
+}
+
+/// Checks that no CASE or COALESCE contains a set-returning function, which would multiply the rows even if its branch
+/// is not taken.
+///
+/// # Errors
+///
+/// 0A000 if one does.
+pub(crate) fn reject_conditional_sets(query: &Query) -> Result<()> {
+    let find_construct = |expr: &Expr| {
+        let construct = match expr {
+            Expr::Case { .. } => "CASE",
+            Expr::Function(call) if system_name(&call.name).as_deref() == Some("coalesce") => "COALESCE",
+            _ => return None,
+        };
+        contains_set_returning(expr).then_some(construct)
+    };
+    match find_expr(query, find_construct) {
+        Some(construct) => Err(error!(FeatureNotSupported, "set-returning functions are not allowed in {construct}")
+            .with_hint("Move the function into a LATERAL item of FROM.")),
+        None => Ok(()),
+    }
 }
 
 fn argument_expr(arg: &FunctionArg) -> Option<Expr> {

@@ -95,6 +95,9 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
     if context.tdengine_functions {
         dialect::expand_multi_column_calls(query);
     }
+    if context.has_safe_defaults && scope == SESSION_SCOPE {
+        crate::compat::tables::reject_conditional_sets(query)?;
+    }
     naming::name_output_columns(query);
     if context.tdengine_results {
         results::rewrite(query);

@@ -112,6 +112,9 @@ pub(crate) async fn run_insert(
     bound: &BoundParameters<'_>,
 ) -> Result<Outcome> {
     reject_unsupported_clauses(&insert)?;
+    if context.settings().has_safe_defaults() {
+        insert.targets.iter().try_for_each(check_row_lengths)?;
+    }
     insert.targets.iter_mut().try_for_each(values_to_select)?;
     for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
         using.hidden_tags = hidden_tags(context, using)?;
@@ -162,6 +165,15 @@ pub(crate) async fn run_insert(
     let returned = Box::pin(return_inserted_rows(context, &insert, &batches, bound)).await?;
     write_complete_rows(context, batches).await?;
     Ok(Outcome::Rows(returned))
+}
+
+/// Checks that all VALUES rows have the same length. A shorter one would get defaults for its last columns.
+fn check_row_lengths(target: &InsertTarget) -> Result<()> {
+    let InsertSource::Values(rows) = &target.source else { return Ok(()) };
+    match rows.iter().find(|row| row.values.len() != rows[0].values.len()) {
+        Some(row) => Err(error!(SyntaxError, "VALUES lists must all be the same length").at(row.position)),
+        None => Ok(()),
+    }
 }
 
 /// Rewrites a single VALUES row as a SELECT list if it contains a set-returning function, as PostgreSQL does.

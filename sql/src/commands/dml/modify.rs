@@ -161,10 +161,9 @@ impl<'a> RowChanges<'a> {
         Ok(changes)
     }
 
-    /// Removes target rows that the query has already returned, so that none is changed or counted twice. A row repeats
-    /// if it matches several rows of the tables in FROM or USING.
+    /// Removes target rows that the query has already returned, so that none is changed or counted twice.
     fn remove_repeated_rows(&mut self, batch: RecordBatch) -> Result<RecordBatch> {
-        if self.target.statement.sources.is_empty() {
+        if !self.target.repeats_rows {
             return Ok(batch);
         }
         let (tables, keys) = (self.tables.number_rows(self.target, &batch)?, to_ticks(batch.column(0))?);

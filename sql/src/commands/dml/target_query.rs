@@ -29,6 +29,7 @@ use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::{numbered_items, stored_column_names};
 use crate::values::{Description, column_type};
 use sql_context::plain_table::write_column;
+use sql_query::compat::contains_set_returning;
 use sql_query::plan::PlannedQuery;
 use sql_query::tables::PlanContext;
 use sql_query::tables::context::{ReadAccess, mark_write_target};
@@ -45,6 +46,8 @@ pub(super) struct TargetQuery<'a> {
     /// The columns that an UPDATE writes, with their expressions. Empty for DELETE.
     pub(super) assignments: Vec<(Column, Expr)>,
     pub(super) query: ast::Query,
+    /// Whether the query can return a row several times, because of a join or a set-returning function.
+    pub(super) repeats_rows: bool,
 }
 
 impl<'a> TargetQuery<'a> {
@@ -59,6 +62,11 @@ impl<'a> TargetQuery<'a> {
             RowAction::Update(written) => resolve_assignments(written, &table)?,
             RowAction::Delete => Vec::new(),
         };
+        let returns_sets = assignments.iter().any(|(_, value)| contains_set_returning(value));
+        if returns_sets && context.settings().has_safe_defaults() {
+            fail!(FeatureNotSupported, "set-returning functions are not allowed in UPDATE");
+        }
+        let repeats_rows = returns_sets || !statement.sources.is_empty();
         let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
         values.extend(assignments.iter().map(|(_, value)| value.clone()));
         if !statement.returning.is_empty() {
@@ -76,7 +84,7 @@ impl<'a> TargetQuery<'a> {
             select.projection.extend(ReturnedSources::new(statement).select_items());
         }
         select.selection.clone_from(&statement.condition);
-        Ok(Self { statement, table, relation, assignments, query: build::query(select) })
+        Ok(Self { statement, table, relation, assignments, query: build::query(select), repeats_rows })
     }
 
     /// Returns the number of leading columns that identify a row.
