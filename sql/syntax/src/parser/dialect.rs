@@ -102,8 +102,8 @@ impl Dialect for MarigraphDialect {
         if is_trim_with_keyword_ahead(parser) {
             return Some(parse_trim(parser));
         }
-        if let Some(interval) = parse_interval_with_precision(parser) {
-            return Some(Ok(interval));
+        if let Some(literal) = parse_interval_with_precision(parser).or_else(|| parse_inet_literal(parser)) {
+            return Some(Ok(literal));
         }
         let duration = duration_ahead(parser)?;
         let span = parser.next_token().span.union(&parser.next_token().span);
@@ -172,7 +172,7 @@ impl Dialect for MarigraphDialect {
 
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
         matches!(keyword, Keyword::TOP | Keyword::VIEW | Keyword::SORT | Keyword::CLUSTER)
-            || (*keyword != Keyword::FOR && POSTGRES.is_column_alias(keyword, parser))
+            || (!matches!(keyword, Keyword::FOR | Keyword::ON) && POSTGRES.is_column_alias(keyword, parser))
     }
 
     fn supports_limit_comma(&self) -> bool {
@@ -311,6 +311,16 @@ fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
     let interval = crate::build::cast(crate::build::text(text), data_type);
     (0..5).for_each(|_| parser.advance_token());
     Some(interval)
+}
+
+/// Parses `inet '…'`. sqlparser accepts only its own types before a string.
+fn parse_inet_literal(parser: &mut Parser) -> Option<Expr> {
+    let [name, next] = parser.peek_tokens_ref();
+    let (true, Token::SingleQuotedString(text)) = (is_word(name, "INET"), &next.token) else { return None };
+    let data_type = sqlparser::ast::DataType::Custom(vec![sqlparser::ast::Ident::new("inet")].into(), Vec::new());
+    let address = crate::build::cast(crate::build::text(text), data_type);
+    (0..2).for_each(|_| parser.advance_token());
+    Some(address)
 }
 
 /// Returns whether a call of TRIM comes next whose arguments start with a keyword.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
@@ -98,7 +98,11 @@ impl Coercer<'_> {
 /// and an `inet` column parses the text again.
 pub(in crate::plan) fn cast_assigned_addresses(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     let fields = plan.schema().fields();
-    let is_address = |at: &usize| fields.get(*at).is_some_and(|field| PgType::from_field(field) == PgType::INET);
+    let find_type = |at: &usize| fields.get(*at).map(|field| PgType::from_field(field));
+    if context.assigned_outputs.iter().filter_map(find_type).any(|given| given.element == PgType::INET.oid) {
+        return Err(address_array_error());
+    }
+    let is_address = |at: &usize| find_type(at) == Some(PgType::INET);
     let addresses: Vec<usize> = context.assigned_outputs.iter().copied().filter(is_address).collect();
     if addresses.is_empty() {
         return Ok(plan);
@@ -111,6 +115,12 @@ pub(in crate::plan) fn cast_assigned_addresses(plan: LogicalPlan, context: &Plan
         }
     });
     Projection::try_new(outputs.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
+}
+
+/// Returns the error for a conversion of `inet[]` to `text[]`, whose elements would lack their prefix.
+pub(super) fn address_array_error() -> DataFusionError {
+    let error = model::error!(FeatureNotSupported, "an array of inet cannot be stored, or cast to an array of text");
+    to_datafusion(error.with_hint("Cast the elements, as in array_agg(address::text)."))
 }
 
 /// Returns `uuid` or `inet`, given that type or an array of it.

@@ -73,7 +73,8 @@ fn find_collected_alias(expr: &Expr) -> Option<TypeLabel> {
 fn converts_to_text(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarFunction(call) => {
-            matches!(call.name(), "pg_text" | "pg_varchar" | "pg_bpchar") || call.name().starts_with(TEXTCAT.name())
+            matches!(call.name(), "pg_text" | "pg_varchar" | "pg_bpchar" | "quote_literal" | "quote_nullable")
+                || call.name().starts_with(TEXTCAT.name())
         }
         Expr::BinaryExpr(binary) => binary.op == Operator::StringConcat,
         _ => false,
@@ -206,6 +207,12 @@ impl LabelInference {
                 Ok(Transformed::yes(if is_address { sql_functions::pg::inet::to_text().call(vec![arg]) } else { arg }))
             };
             expr = expr.map_children(print).data()?;
+        }
+        if let Expr::ScalarFunction(call) = &expr
+            && let ("pg_text_array" | "pg_varchar_array", [array]) = (call.name(), call.args.as_slice())
+            && self.existing_label(array, site) == Some(TypeLabel::INET)
+        {
+            return Err(super::canonical_text::address_array_error());
         }
         // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
         if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
