@@ -148,7 +148,7 @@ fn normalize_number(number: &str) -> Result<String> {
     let point = whole.len() as i64 + exponent;
     let scale = (fraction.len() as i64 - exponent).max(0) as usize;
     let all = match usize::try_from(point) {
-        Ok(point) => format!("{all:0<point$}"),
+        Ok(point) => format!("{all}{}", "0".repeat(point.saturating_sub(all.len()))),
         Err(_) => format!("{}{all}", "0".repeat(point.unsigned_abs() as usize)),
     };
     let (whole, fraction) = all.split_at(all.len() - scale);

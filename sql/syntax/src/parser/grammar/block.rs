@@ -1,5 +1,6 @@
 //! Parses DO. The SQL in its body is cut out as text, and parsed like any other statement.
 
+use model::quote::quote_literal;
 use model::{Error, Result, error, fail};
 use sqlparser::ast::{DataType, Expr};
 use sqlparser::tokenizer::Token;
@@ -175,11 +176,10 @@ impl BlockParser<'_> {
                 values.push(self.sql("SELECT ", ends_value)?);
             }
         } else if !self.cursor.is(0, "USING") {
-            let quote = if self.cursor.eat("SQLSTATE") { "" } else { "'" };
-            let text = format!("SELECT {quote}{}{quote}", self.cursor.token_text(0));
-            self.cursor.skip();
+            let condition =
+                if self.cursor.eat("SQLSTATE") { self.cursor.string()? } else { self.cursor.identifier()? };
             options.push("ERRCODE");
-            values.push(self.parse(text, 0)?);
+            values.push(self.parse(format!("SELECT {}", quote_literal(&condition)), 0)?);
         }
         let pieces: Vec<_> = format.replace("%%", "\0").split('%').map(|piece| piece.replace('\0', "%")).collect();
         if pieces.len() - 1 + options.len() != values.len() {
