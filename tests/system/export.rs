@@ -66,12 +66,15 @@ async fn every_type_survives_a_round_trip() {
 #[tokio::test]
 async fn parquet_file_gives_a_new_table_its_types_and_a_cut_one_is_refused() {
     let fixture = ImportFixture::start().await;
-    let query = "SELECT 1::smallint AS n, '007' AS code, 1.50::numeric(5, 2) AS price";
+    let query = "SELECT 1::smallint AS n, '007' AS code, 1.50::numeric(5, 2) AS price, 0.1::real AS share";
     fixture.run(&format!("marigraph export --query \"{query}\" --out out --format parquet"));
     let import = "marigraph import out/rows.parquet --format parquet --into d.t --yes";
     fixture.run(import);
     fixture.assert_fails(&format!("truncate -s -1 out/rows.parquet; {import}"), "not Parquet, or is incomplete");
-    assert_eq!(fixture.query("SELECT pg_typeof(n), * FROM t").await, ["smallint|1|007|1.50"]);
+    assert_eq!(
+        fixture.query("SELECT pg_typeof(n), pg_typeof(share), * FROM t").await,
+        ["smallint|real|1|007|1.50|0.1"]
+    );
 }
 
 #[tokio::test]

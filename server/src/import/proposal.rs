@@ -207,16 +207,19 @@ pub(super) fn format_create_database(name: &str, limits: TimeLimits) -> String {
 }
 
 pub(super) fn format_create_table(path: &TablePath, columns: &[TableColumn]) -> String {
+    let is_series = columns.iter().any(|column| column.role == ColumnRole::Key);
+    let define = |column: &TableColumn| match column.data_type {
+        // In a plain table, FLOAT has double precision.
+        DataType::Float if !is_series => format!("{} REAL", quote_ident(&column.name)),
+        data_type => format!("{} {data_type}", quote_ident(&column.name)),
+    };
     let [fields, tags] = [false, true].map(|is_tag| {
         let chosen = columns.iter().filter(|column| (column.role == ColumnRole::Tag) == is_tag);
-        chosen
-            .map(|column| format!("{} {}", quote_ident(&column.name), column.data_type))
-            .collect::<Vec<_>>()
-            .join(", ")
+        chosen.map(define).collect::<Vec<_>>().join(", ")
     });
     if !tags.is_empty() {
         return format!("CREATE STABLE IF NOT EXISTS {path} ({fields}) TAGS ({tags});");
     }
-    let kind = if columns.iter().any(|column| column.role == ColumnRole::Key) { "series" } else { "plain" };
+    let kind = if is_series { "series" } else { "plain" };
     format!("CREATE TABLE IF NOT EXISTS {path} ({fields}) WITH (kind = '{kind}');")
 }
