@@ -170,12 +170,12 @@ settings! {
     pg_tls_key: String = String::new();
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
-    /// The defaults of a new cluster and its databases: 2 for the safe ones, or 1 for those of version 1.0. For an
-    /// existing cluster, use ALTER SYSTEM and ALTER DATABASE.
+    /// The defaults of a new cluster and its databases. Use 2, which syncs commits and checks privileges. 1 keeps the
+    /// behavior of version 1.0. For an existing cluster, use ALTER SYSTEM and ALTER DATABASE.
     defaults: u32 = 1;
-    /// The access of users in a new cluster. With "open", a user can read and change all data until its first GRANT or
-    /// REVOKE. With "enforced", it has only what it is granted. "strict" also checks CONNECT, TEMPORARY and USAGE on
-    /// schemas, and is the default with defaults = 2. For an existing cluster, use ALTER SYSTEM.
+    /// The access of users in a new cluster. With "open", a user can read and change all data until a GRANT or REVOKE
+    /// names it. With "enforced", it has only what it is granted. "strict" also checks CONNECT, TEMPORARY and USAGE on
+    /// schemas. With defaults = 2, the default is "strict" instead. For an existing cluster, use ALTER SYSTEM.
     privileges: String = "open".to_owned();
     /// The file whose first line becomes the password of root in a new cluster. An existing cluster ignores it.
     root_password_file: String = String::new();
@@ -216,17 +216,18 @@ settings! {
     /// the record cannot be written. With 0, the statement runs and the loss is counted.
     audit_required: u32 = 0;
     /// The maximum number of client connections. Further clients are refused with 53300. Superusers get three extra
-    /// connections as long as other users hold some.
+    /// connections, unless all connections belong to superusers.
     pg_connections_max: usize = 1000;
-    /// Further connections for users who hold less than a quarter of this number, so that one pool locks nobody out.
+    /// The number of connections beyond pg_connections_max that are kept for small users, so that one pool cannot lock
+    /// the others out. For example, 200 admits up to 200 more connections from users who have fewer than 50.
     pg_connections_reserve: usize = 0;
     /// The graceful shutdown timeout: how many milliseconds running statements and open transactions get to finish.
     drain_ms: u64 = 3_000;
     /// The number of milliseconds, at most 4000, for which a server still accepts clients after a stop signal. Its
     /// /health already fails, so that a load balancer can take it out first.
     stop_delay_ms: u64 = 0;
-    /// The memory limit of the process, as a size (4GiB, 512MiB) or a percentage of the machine's or container's memory
-    /// (50%). Memtables, caches, queries and uncommitted writes each get a share of it, less 64 MiB.
+    /// The memory budget of the process, as a size (4GiB, 512MiB) or a percentage of the machine's or container's
+    /// memory (50%). After 64 MiB are set aside, memtables, caches, queries and uncommitted writes each get a share.
     memory: Size = Size::Percent(50);
     /// The memory limit for all running queries together. Above it, sorts and aggregates spill to disk, and other
     /// operations fail with 53200 (out of memory). "auto" is 30% of memory.
@@ -234,8 +235,7 @@ settings! {
     /// The disk space limit for temporary files in data_dir/temp, as a size or a percentage of the space that is free
     /// at startup. "auto" is 50%.
     temp_bytes: Size = Size::Auto;
-    /// The degree of parallelism of one query. Beyond 2, it is limited to one partition for each 32 MiB that a query
-    /// may use.
+    /// The number of parallel tasks of one query. Beyond 2, a query gets at most one for each 32 MiB that it may use.
     query_partitions: usize = std::thread::available_parallelism().map_or(2, usize::from);
     /// The number of rows that a query processes at a time, up to 8192. 0 derives it from query_memory_bytes.
     query_batch_rows: usize = 0;
@@ -293,7 +293,8 @@ settings! {
     cold_cache_bytes: Size = Size::Auto;
     /// The seconds for which objects in cold storage are kept after the last replica has stopped using them.
     cold_delete_delay: u32 = Settings::default().cold_delete_delay_s;
-    /// Any new text, for a server that runs on a disk snapshot of another. It then protects its cold data separately.
+    /// Set this to any new text before you start a server on a disk snapshot of another. The server then knows that it
+    /// is a copy, and keeps the original from deleting the objects in cold storage that it still needs.
     cold_copy_label: String = String::new();
     /// 1 lets `recover_from` proceed without the remote WAL's Kafka topic, and gives up the writes that only it had.
     recover_without_kafka: u32 = 0;
@@ -331,8 +332,9 @@ settings! {
     memtable_bytes: Size = Size::Auto;
     /// The size of the block cache that all vnodes share. "auto" is 15% of memory.
     cache_bytes: Size = Size::Auto;
-    /// The memory for child tables, which they take from the two above as they grow. New ones are refused when their
-    /// identities fill three quarters of it. "auto" is 20% of memory, and refuses only at a quarter of the machine's.
+    /// The memory for child tables, which is taken from memtable_bytes and cache_bytes as they grow. If it is set, new
+    /// tables are refused when they need three quarters of it, at about 56 bytes each. "auto" is 20% of memory, but
+    /// refuses new tables only when they need a quarter of the machine's memory.
     series_bytes: Size = Size::Auto;
     /// The number of threads that flush memtables.
     worker_threads: usize = Settings::default().worker_threads;

@@ -13,6 +13,8 @@ const PAGE_HEADER: &str = "\
 # Reference
 
 This page lists all settings, metrics and error codes. It is generated from the source code, so do not edit it by hand.
+The [glossary](glossary.md) explains the terms, and [SQL statements](sql.md#database-options)
+lists the options of databases.
 
 ## Settings of a server
 
@@ -23,6 +25,9 @@ and from flags (`--set data_dir=…`). Flags override the environment, and the e
 | setting | default | description |
 |---|---|---|
 ";
+
+/// The description of the session settings that are only listed by name.
+const NO_EFFECT: &str = "Accepted, without effect.";
 
 /// Escapes text for a cell of a Markdown table.
 fn escape_cell(text: &str) -> String {
@@ -37,13 +42,19 @@ fn render_page() -> String {
     }
     line(format_args!(
         "\n## Settings of a session\n\n\
-         Change these with `SET name = value`, or with `options=-cname=value` in the connection string.\n\n\
+         Change these with `SET name = value`, or with `options=-cname=value` in the connection string. \
+         Those that only describe\nthe server, such as `server_version`, cannot be changed. \
+         \"Turn off to compare\" marks an optimization\nthat you can turn off to check its results or its speed.\n\n\
          | setting | default | description |\n|---|---|---|"
     ));
-    for setting in SETTINGS {
+    let (ignored, effective): (Vec<_>, Vec<_>) = SETTINGS.iter().partition(|setting| setting.description == NO_EFFECT);
+    for setting in effective {
         let default = if setting.default.is_empty() { String::new() } else { format!("`{}`", setting.default) };
         line(format_args!("| `{}` | {default} | {} |", setting.name, escape_cell(setting.description)));
     }
+    let mut ignored: Vec<String> = ignored.iter().map(|setting| format!("`{}`", setting.name)).collect();
+    ignored.sort_unstable();
+    line(format_args!("\nThese settings are accepted, but have no effect: {}.", ignored.join(", ")));
     line(format_args!(
         "\n## Metrics\n\n\
          Each server exports these Prometheus metrics for monitoring at `/metrics` on its `http_listen` address.\n\n\
@@ -65,7 +76,7 @@ fn render_page() -> String {
         let again = match state.retry() {
             Retry::Never => "no",
             Retry::Later => "later",
-            Retry::Unknown => "**outcome unknown: it may have taken effect**",
+            Retry::Unknown => "[**only if a repetition is harmless**](guarantees.md#when-to-retry)",
         };
         line(format_args!("| {} | {} | {again} |", state.code(), escape_cell(state.meaning())));
     }

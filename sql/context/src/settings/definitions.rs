@@ -90,13 +90,13 @@ settings! {
     "log_destination" = "stderr", Check::ReadOnly, false, "The log goes to standard error.";
     "max_identifier_length" = "63", Check::ReadOnly, false, "Same as in PostgreSQL.";
     "max_index_keys" = "32", Check::ReadOnly, false, "Same as in PostgreSQL.";
-    "max_staleness" = "0", Check::Millis, false, "How stale the data that a query reads may be, so that a nearby follower can serve it. 0 reads from the \
-         leaders.";
-    "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns, \
-         direct plans or cached plans, and queries read whole tables.";
-    "postgres_isolation" = "off", Check::Bool, false, "Whether writing transactions get REPEATABLE READ, which can fail with 40001, and FOR UPDATE blocks new referencing rows.";
-    "postgres_tables" = "off", Check::Bool, false, "Whether plain tables follow PostgreSQL where earlier releases differ. Turn on for ORMs and dumps.";
-    "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits.";
+    "max_staleness" = "0", Check::Millis, false, "How stale the data that a query reads may be, such as 5s, so that a nearby follower can serve it. 0 \
+         reads from the leaders.";
+    "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns \
+         or cached plans, and queries read whole tables.";
+    "postgres_isolation" = "off", Check::Bool, false, "Whether a writing transaction that asks for REPEATABLE READ gets it, and FOR UPDATE blocks new referencing rows. `defaults = 2` turns it on.";
+    "postgres_tables" = "off", Check::Bool, false, "Whether table definitions and DDL have their PostgreSQL meaning, as ORMs and dumps need. `defaults = 2` turns it on.";
+    "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits. `defaults = 2` turns it on.";
     "privileges" = "open", Check::ReadOnly, false, "The checks of privileges in the cluster: open, enforced or strict. ALTER SYSTEM changes it.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate conditions on columns themselves. Turn off to compare.";
@@ -105,7 +105,7 @@ settings! {
     "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whether queries return PostgreSQL's or TDengine's results where they differ: the order of NULL, LIMIT \
          with PARTITION BY, aggregates of no rows, and DIFF's first row.";
     "role" = "none", Check::Role, false, "The role that SET ROLE has selected, or none.";
-    "row_security" = "on", Check::Bool, false, "If off, LOCK TABLE warns when a condition on tags hides rows.";
+    "row_security" = "on", Check::Bool, false, "If off, as in pg_dump, LOCK TABLE warns when a condition on tags hides rows. Queries still return the other rows.";
     "search_path" = "\"$user\", public", Check::Names, false, "The schemas that are searched for unqualified names.";
     "server_encoding" = "UTF8", Check::ReadOnly, true, "Always UTF8.";
     "server_version" = SERVER_VERSION, Check::ReadOnly, true, "Version of PostgreSQL that clients should expect.";
@@ -134,7 +134,7 @@ settings! {
     "default_table_access_method" = "heap", Check::Text, false, "Accepted, without effect.";
     "check_function_bodies" = "on", Check::Bool, false, "Accepted, without effect.";
     "session_replication_role" = "origin", Check::OneOf(&["origin", "replica", "local"]), false, "Accepted, without effect.";
-    "direct_plans" = "on", Check::Bool, false, "Accepted for compatibility. It has no effect.";
+    "direct_plans" = "on", Check::Bool, false, "Accepted, without effect.";
     "plan_cache" = "on", Check::Bool, false, "Whether plans are cached and reused across statements. Turn off to compare.";
     "plan_cache_mode" = "auto", Check::OneOf(&["auto", "force_generic_plan", "force_custom_plan"]), false, "Accepted, without effect.";
     "enable_async_append" = "on", Check::Bool, false, "Accepted, without effect.";
