@@ -25,7 +25,7 @@ def list_bars() -> list[tuple[str, str, float]]:
         ("Dashboards on super tables", "DuckDB", mean_ratio(panels, "ours, ms", duckdb)),
         ("Dashboards on hypertables", "DuckDB", mean_ratio(panels, "hypertables, ms", duckdb)),
         ("TPC-H", "DuckDB", mean_ratio(tpch, "ours, ms", "DuckDB, ms")),
-        ("Rates of long series", "VictoriaMetrics", counters.figure("rate, ms", "VictoriaMetrics") / counters.figure("rate, ms", "ours")),
+        ("rate() over long series", "VictoriaMetrics", counters.figure("rate, ms", "VictoriaMetrics") / counters.figure("rate, ms", "ours")),
         ("UPDATE of one row", "PostgreSQL", changes.figure("UPDATE", "ours") / changes.figure("UPDATE", "PostgreSQL 15")),
     ]
     return sorted(bars, key=lambda bar: -bar[2])

@@ -16,6 +16,7 @@ from figures import (
 from runs import Output
 
 CLIENTS = ["time-series write", "read", "plain-table write"]
+HANG = r"a hang of \d+ s"
 
 
 def describe_machine() -> str:
@@ -40,7 +41,7 @@ def tabulate_collectors() -> str:
         ours, peer_rate = (1e6 / table.figure("remote write, µs a sample", engine) for engine in ("ours", "VictoriaMetrics"))
         name, *figures = compare_rates(f"remote write, samples of {int(series):,} series", ours, peer_rate)
         rows.append([name, "VictoriaMetrics", *figures])
-    return format_table(["per CPU second", "peer", "Marigraph", "peer", "ratio"], rows, text_columns=2)
+    return format_table(["workload", "peer", "Marigraph, per CPU second", "peer, per CPU second", "ratio"], rows, text_columns=2)
 
 
 def list_sizes() -> dict[str, float]:
@@ -65,7 +66,7 @@ def tabulate_tsbs() -> str:
     for table, peers in [(small, ["PostgreSQL 15", choose_duckdb(small), "ClickHouse"]), (large, ["DuckDB"])]:
         columns.append({**table.column("ours"), "geometric mean": mean_time(table, "ours")})
         columns += [{**list_ratios(table, "ours", peer), "geometric mean": mean_ratio(table, "ours", peer)} for peer in peers]
-    head = ["query", "one hour, ms", "ratio to PostgreSQL", "to DuckDB", "to ClickHouse", "35 days, ms", "ratio to DuckDB"]
+    head = ["query", "small set, ms", "ratio to PostgreSQL", "to DuckDB", "to ClickHouse", "large set, ms", "ratio to DuckDB"]
     return format_table(head, [[query, *(show(column[query]) for column in columns)] for query in columns[0]])
 
 
@@ -80,14 +81,14 @@ def tabulate_dashboards() -> str:
             ratios = list_ratios(table, ours, duckdb).values()
             losses = f"{sum(ratio < 1 for ratio in ratios)} of {len(ratios)}"
             rows.append([f"{kind}, {zone}", show(mean_time(table, ours)), *means, losses, show(min(ratios))])
-    head = ["tables and time zone", "CPU ms", "ratio to PostgreSQL", "to ClickHouse", "to DuckDB", "slower than DuckDB", "worst ratio"]
+    head = ["tables and time zone", "CPU ms", "ratio to PostgreSQL", "to ClickHouse", "to DuckDB", "slower than DuckDB", "worst ratio to DuckDB"]
     return format_table(head, rows)
 
 
 def tabulate_refresh() -> str:
     table = Output("live").table("90 days")
     rows = [compare_times(panel, time, table.figure(panel, "first run")) for panel, time in table.column("refresh, CPU ms").items()]
-    return format_table(["CPU ms", "refresh", "first run", "ratio"], rows)
+    return format_table(["panel", "refresh, CPU ms", "first run, CPU ms", "first run / refresh"], rows)
 
 
 def tabulate_series() -> str:
@@ -102,7 +103,7 @@ def find_longest_wait(fault: str, client: str) -> float:
 
 
 def tabulate_failover() -> str:
-    faults = {"crash (kill -9)": "SIGKILL", "planned restart": "SIGTERM", "hang": r"a hang of \d+ s"}
+    faults = {"crash (kill -9)": "SIGKILL", "planned restart": "SIGTERM", "hang": HANG}
     rows = [[name, *(show(find_longest_wait(fault, client)) for client in CLIENTS)] for name, fault in faults.items()]
     return format_table(["longest wait, s", *CLIENTS], rows)
 
@@ -117,12 +118,12 @@ def tabulate_recovery() -> str:
         ("Full backup", history, "", phases["backup"]),
         ("Restore from that backup", history, "writes after the backup", phases["restore"]),
         ("Takeover from a remote WAL", f"{written} in the WAL", "none", remote.figure(r"RPO 0; RTO # s with \d+ MiB of log")),
-        ("The same", f"{written} in the base backup", "none", remote.figure("RPO 0; RTO # s with the same rows")),
+        ("Takeover from a remote WAL", f"{written} in the base backup", "none", remote.figure("RPO 0; RTO # s with the same rows")),
         ("Promotion of a standby", "`ARCHIVE_INTERVAL 10`", f"the last {show(standby.figure('RPO # s'))} s", standby.figure("RTO # s")),
-        ("Loss of one of three regions", "30 ms each way", f"{lost_rows:.0f} rows" if lost_rows else "none", regions.figure("to # s, by")),
+        ("Loss of one of three regions", "30 ms of latency each way", f"{lost_rows:.0f} rows" if lost_rows else "none", regions.figure("to # s, by")),
     ]
     rows = [[name, setting, loss, show(seconds)] for name, setting, loss, seconds in operations]
-    return format_table(["operation", "with", "data lost", "seconds"], rows, text_columns=3)
+    return format_table(["operation", "conditions", "data lost", "seconds"], rows, text_columns=3)
 
 
 def tabulate_statements() -> str:
@@ -159,16 +160,18 @@ def tabulate_slow_queries() -> str:
         table = Output("live").table(f"{series} series")
         times = (table.figure("rate, ms", engine) for engine in ("ours", "VictoriaMetrics"))
         add_row(f"`rate` of {int(series):,} series with {samples} samples each", "VictoriaMetrics", *times)
-    return format_table(["ms", "peer", "Marigraph", "peer", "ratio"], rows, text_columns=2)
+    return format_table(["query", "peer", "Marigraph, ms", "peer, ms", "ratio"], rows, text_columns=2)
 
 
 def tabulate_headlines() -> str:
     """Returns the README's table, which has the figures that are not ratios."""
     year, waits = Output("year"), [show(find_longest_wait("SIGKILL", client)) for client in CLIENTS]
+    hang = max(find_longest_wait(HANG, client) for client in (CLIENTS[0], CLIENTS[2]))
     rows: list[Row] = [
         ["One of three servers crashes", f"Writes to time series wait at most {waits[0]} s, and those to plain tables {waits[2]} s."],
+        ["One of three servers hangs", f"Writes through the other two wait at most {show(hang)} s."],
         ["One of three regions is lost", f"Writes resume within {show(Output('regions').figure('to # s, by'))} s."],
-        ["A backup is restored", f"{show(year.figure('# rows, ') / 1e6)} million rows take {show(year.table('phase').figure('restore', 's'))} s."],
+        ["A backup on the same disk is restored", f"{show(year.figure('# rows, ') / 1e6)} million rows take {show(year.table('phase').figure('restore', 's'))} s."],
     ]
     return format_table(["Event", "Time"], rows, text_columns=2)
 
