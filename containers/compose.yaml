@@ -1,4 +1,4 @@
-# Three dnodes and Grafana, reachable from this machine only. See docs/containers.md.
+# Three dnodes and Grafana, reachable from this machine only. See docs/install.md.
 name: marigraph
 
 x-dnode: &dnode

@@ -1,4 +1,4 @@
-# A cluster of three dnodes. It needs the secret "marigraph"; see docs/containers.md.
+# A cluster of three dnodes. It needs the secret "marigraph"; see docs/install.md.
 apiVersion: v1
 kind: Service
 metadata: { name: marigraph-peers }

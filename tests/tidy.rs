@@ -447,6 +447,33 @@ fn documented_make_targets_exist() {
     assert!(found > 5, "{found} commands");
 }
 
+/// Returns the anchors that the site and code hosts derive from the headings of a page.
+fn list_anchors(page: &str) -> Vec<String> {
+    let headings = page.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' ']));
+    let is_dropped = |letter: char| !letter.is_alphanumeric() && !" -_".contains(letter);
+    headings.map(|heading| heading.to_lowercase().replace(is_dropped, "").replace(' ', "-")).collect()
+}
+
+#[test]
+fn links_of_the_manual_have_a_target() {
+    let mut checked = 0;
+    for folder in [root(), root().join("docs"), root().join("docs/decisions")] {
+        let files = fs::read_dir(&folder).expect("there are pages").flatten().map(|entry| entry.path());
+        for page in files.filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
+            let text = read(&page);
+            let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+            for link in links.filter(|link| !link.contains("://")) {
+                let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+                let target = if file.is_empty() { page.clone() } else { folder.join(file) };
+                let has_anchor = || list_anchors(&read(&target)).iter().any(|known| known == anchor);
+                assert!(target.exists() && (anchor.is_empty() || has_anchor()), "{}: {link}", page.display());
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 100, "{checked} links");
+}
+
 /// `Node` only starts and stops services, so no service may reach another one through it.
 #[test]
 fn cluster_services_do_not_use_node() {
