@@ -51,7 +51,7 @@ fn print_next_steps(pg: SocketAddr, http: SocketAddr) {
     print_status(format_args!("    {} sql --server {pg}/demo", program.display()));
     print_status(format_args!("    psql -h {} -p {} -U root demo\n", pg.ip(), pg.port()));
     if cfg!(debug_assertions) {
-        print_status("This build is not optimized. Use `make run` for real use and for any measurement.");
+        print_status("This build is not optimized. Use `make serve` for real use and for any measurement.");
     }
     print_status("Press Ctrl-C to stop the demo and delete its data.");
 }
