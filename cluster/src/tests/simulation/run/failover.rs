@@ -47,11 +47,13 @@ impl ReadChecker {
 impl Simulation {
     /// Puts a living leader behind a firewall, after a false alarm of one follower.
     pub(super) fn test_fast_failover(&mut self) -> SimResult {
-        // A new witness gets the members' addresses with its first entries, which the leader holds back for a second.
-        self.run_until("all replicas know their leaders", |own| {
-            own.groups().iter().flatten().all(|group| group.is_leader() || group.leader_id().is_some())
-        })?;
         let (vgroup, places) = self.vgroups().pop_first().expect("a database has vgroups");
+        // A new witness gets the members' addresses with its first entries, which the leader holds back for a second.
+        self.run_until("all replicas and the witness know their leader", |own| {
+            let witnesses = own.dnodes.iter().filter_map(|dnode| dnode.node()?.vnodes.witness(vgroup));
+            let mut groups = own.groups().into_iter().flatten().chain(witnesses.map(|witness| witness.group.clone()));
+            groups.all(|group| group.is_leader() || group.leader_id().is_some())
+        })?;
         let (leaders, followers): (Vec<_>, Vec<_>) = places.into_iter().partition(|at| self.is_leader(*at, vgroup));
         let leader = *leaders.first().ok_or("a new vgroup has no leader")?;
         if self.rng.random() && followers.len() > 1 {
