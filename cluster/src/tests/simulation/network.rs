@@ -21,6 +21,7 @@ use super::system;
 use super::trace::Trace;
 use crate::codec::{decode, encode};
 use crate::peers::lanes::{Lane, Lanes, Transport};
+use crate::peers::recovery::TaskResponse;
 use crate::peers::{Caller, FollowerReadTarget, Network, RaftCall, Request, Response, Service, Unreachable};
 
 /// The maximum latency of a normal link, in milliseconds.
@@ -275,8 +276,12 @@ impl Transport for SimulatedInterface {
                 .boxed()
             });
             let answer = answer.await?;
-            self.trace.add_to_checksum(&answer);
-            Ok(decode(&answer).expect("what was encoded can be decoded"))
+            let response = decode(&answer).expect("what was encoded can be decoded");
+            // A cold report has the fingerprint of a temporary directory, which differs between runs.
+            if !matches!(response, Response::Recovery(TaskResponse::Cold(_))) {
+                self.trace.add_to_checksum(&answer);
+            }
+            Ok(response)
         })
     }
 }
