@@ -15,7 +15,7 @@ mod wait;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 pub use memory_sampler::MemorySampler;
 pub use ports::free_port;
@@ -280,14 +280,23 @@ impl Server {
         self.child.wait().expect("a child can be waited for");
     }
 
-    /// Sends a signal, such as `STOP`.
+    /// Sends a signal. After `STOP`, waits until the process has stopped, because it still serves requests until then.
     ///
     /// # Panics
     ///
-    /// If the process is gone.
+    /// If the process is gone, or does not stop within [`wait_timeout`].
     pub fn signal(&self, name: &str) {
         let status = Command::new("kill").args([&format!("-{name}"), &self.pid().to_string()]).status();
         assert!(status.expect("kill can be run").success());
+        let started = Instant::now();
+        while name == "STOP" && !self.is_stopped() {
+            assert!(started.elapsed() < wait_timeout(), "the server does not stop");
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        let state = Command::new("ps").args(["-o", "state=", "-p", &self.pid().to_string()]).output();
+        state.expect("ps can be run").stdout.trim_ascii_start().starts_with(b"T")
     }
 
     /// Waits for the process to exit on its own.
