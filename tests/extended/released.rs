@@ -159,3 +159,11 @@ async fn fourth_release_store_is_restored() {
         "RESTORE DATABASE a FROM 'URL/full'; RESTORE DATABASE b FROM 'URL/log'; RESTORE DATABASE d FROM 'URL/cold'";
     check_restore("5b4dbc1", restore, answers, &["a", "b", "d"]).await;
 }
+
+#[tokio::test]
+async fn fifth_release_store_is_restored() {
+    let answers = include_str!("../data/released/16a5fed/answers.txt");
+    let restore = "RESTORE DATABASE a FROM 'URL/full'; RESTORE DATABASE b FROM 'URL/log';
+        RESTORE DATABASE e FROM 'URL/cold'";
+    check_restore("16a5fed", restore, answers, &["a", "b", "e"]).await;
+}

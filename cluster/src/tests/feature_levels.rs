@@ -103,7 +103,7 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     let Err(refused) = versions.start(3, feature_level::FIRST).await else { panic!("an older dnode has joined") };
     let refused = refused.to_string();
     assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
-    assert!(refused.contains("Install marigraph 1.1.0 or newer"), "{refused}");
+    assert!(refused.contains(concat!("Install marigraph ", env!("CARGO_PKG_VERSION"), " or newer")), "{refused}");
 
     // Send a request as an old version that does not know the new level yet.
     let caller = Caller {
@@ -281,13 +281,20 @@ async fn cluster_of_the_last_release_serves_through_crashes_and_upgrades() {
         wait_until("the mnodes have a leader", async || nodes.iter().any(|node| node.mnode().is_leader())).await;
         write_and_read_everywhere(&nodes, &mut tables).await;
         assert_eq!(nodes[0].catalog().level, last_release);
-        let [_, set_defaults] = model::catalog::defaults::set_cluster_defaults(true);
-        assert_eq!(nodes[0].plane().change_catalog(set_defaults).await.unwrap_err().state().code(), "55000");
         nodes.push(versions.start(number, feature_level::NEWEST).await.expect("is upgraded"));
     }
     wait_for_level(&nodes[0], feature_level::NEWEST).await;
     write_and_read_everywhere(&nodes, &mut tables).await;
     futures::future::join_all(nodes.into_iter().map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn safe_defaults_are_refused_below_their_feature_level() {
+    let versions = MixedCluster::new();
+    let node = versions.start(1, feature_level::RELEASE_1_1 - 1).await.expect("starts");
+    let [_, set_defaults] = model::catalog::defaults::set_cluster_defaults(true);
+    assert_eq!(node.plane().change_catalog(set_defaults).await.unwrap_err().state().code(), "55000");
+    stop(node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::catalog::{CatalogChange, relations::RelationEdit};
 use model::chunk::ChunkSummary;
+use model::feature_level::{NEWEST, RELEASE_1_1};
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
 use model::replication::{Action, ReplicationCommand, Url};
@@ -35,6 +36,7 @@ struct Machine {
     node: Mutex<Weak<Node>>,
     is_partitioned: AtomicBool,
     /// Whether it runs the last release.
+    /// Whether the machine runs version 1.0.0.
     is_old: bool,
 }
 
@@ -106,7 +108,7 @@ impl Pair {
         let own = settings(&self.directory.path().join(at.to_string()));
         let own = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..own };
         let sources: Arc<dyn SourceConnector> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
-        let feature_level = model::feature_level::NEWEST - u32::from(self.machines[at].is_old);
+        let feature_level = if self.machines[at].is_old { RELEASE_1_1 - 1 } else { NEWEST };
         let world = World {
             feature_level,
             clock: self.machines[at].clone(),

@@ -130,6 +130,8 @@ levels! {
     IGNORED_TAG_CHANGES "1.0.0",
     /// Everything that version 1.1.0 adds.
     RELEASE_1_1 "1.1.0",
+    /// Everything that version 1.2.0 adds.
+    RELEASE_1_2 "1.2.0",
 }
 
 /// The newest feature level that this version supports.
