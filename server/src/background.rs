@@ -22,7 +22,8 @@ pub(crate) fn spawn_tasks(
     let mut tasks = JoinSet::new();
     tasks.spawn(validate_tables(Arc::clone(engine), Arc::clone(node)));
     let reporter = Arc::clone(node);
-    tasks.spawn(run_streams(Arc::clone(engine), move |health| publish_stream_health(&reporter, &health)));
+    let report_health = Box::new(move |health| publish_stream_health(&reporter, &health));
+    tasks.spawn(run_streams(Arc::clone(engine), report_health));
     let alerts = publish_alerts(Arc::clone(engine), Arc::clone(sessions), Arc::clone(node));
     tasks.spawn(run_critical("process alerts", alerts));
     tasks.spawn(run_critical("memory alert", report_excess_memory(Arc::clone(node), budget.total)));
@@ -31,7 +32,7 @@ pub(crate) fn spawn_tasks(
 
 async fn validate_tables(engine: Arc<Engine>, node: Arc<Node>) {
     let set_alert = |message| node.set_alert("validation", message);
-    keep_running("validation", || run_validator(Arc::clone(&engine), set_alert)).await;
+    keep_running("validation", || run_validator(Arc::clone(&engine), &set_alert)).await;
 }
 
 async fn publish_alerts(engine: Arc<Engine>, sessions: Arc<SessionRegistry>, node: Arc<Node>) {

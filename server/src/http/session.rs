@@ -114,7 +114,7 @@ impl HttpSession {
         if let Some(record) = self.auditor.as_mut().and_then(|auditor| auditor.begin(&self.sql, &parsed)) {
             self.guard.run(record).await?;
         }
-        self.guard.run(crate::wire::backend::WireSession::run_once(&mut self.sql, parsed)).await
+        self.guard.run(self.sql.run_once(parsed)).await
     }
 
     /// Starts a write that has no SQL text. `action` stands for it in the monitoring views and the audit log.

@@ -67,7 +67,7 @@ impl Backend for EngineBackend {
     fn open_session(&self, login: Login) -> BoxFuture<'_, Result<Session>> {
         match self.stall_error() {
             Some(error) => Box::pin(std::future::ready(Err(error))),
-            None => Box::pin(Session::open(&self.engine, login)),
+            None => Session::open(&self.engine, login),
         }
     }
 }
@@ -81,7 +81,7 @@ impl WireSession for Session {
     }
 
     fn parse_to_run<'a>(&'a mut self, text: &'a mut String) -> BoxFuture<'a, Result<Vec<ParsedStatement>>> {
-        Box::pin(Self::parse_simple_query(self, text))
+        Self::parse_simple_query(self, text)
     }
 
     fn find_cached(&mut self, text: &str) -> Option<ParsedStatement> {
@@ -89,7 +89,7 @@ impl WireSession for Session {
     }
 
     fn run_deferred(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(Self::cache_last_plan(self))
+        Self::cache_last_plan(self)
     }
 
     fn prepare<'a>(
@@ -105,7 +105,7 @@ impl WireSession for Session {
         text: &'a str,
         types: &'a [u32],
     ) -> BoxFuture<'a, Result<Option<Arc<PreparedStatement>>>> {
-        Box::pin(Self::prepare_text(self, text, types))
+        Self::prepare_text(self, text, types)
     }
 
     fn describe(&self, prepared: &Arc<PreparedStatement>) -> StatementDescription {
@@ -117,7 +117,7 @@ impl WireSession for Session {
         prepared: &'a Arc<PreparedStatement>,
         parameters: Vec<Parameter>,
     ) -> BoxFuture<'a, Result<Outcome>> {
-        Box::pin(Self::execute(self, prepared, parameters))
+        Self::execute(self, prepared, parameters)
     }
 
     fn try_execute_sync(
@@ -129,11 +129,11 @@ impl WireSession for Session {
     }
 
     fn run_once(&mut self, parsed: ParsedStatement) -> BoxFuture<'_, Result<Outcome>> {
-        Box::pin(Self::run_once(self, parsed))
+        Self::run_once(self, parsed)
     }
 
     fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>> {
-        Box::pin(Self::finish_copy(self, copy))
+        Self::finish_copy(self, copy)
     }
 
     fn begin_implicit(&mut self) {
@@ -141,17 +141,17 @@ impl WireSession for Session {
     }
 
     fn end_implicit(&mut self, ok: bool) -> BoxFuture<'_, Result<()>> {
+        if ok {
+            return Self::end_implicit(self);
+        }
         Box::pin(async move {
-            if ok {
-                return Self::end_implicit(self).await;
-            }
             Self::abort_transaction(self);
             Ok(())
         })
     }
 
     fn check_pending_tags(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(Self::check_pending_tags(self))
+        Self::check_pending_tags(self)
     }
 
     fn fail(&mut self) {
@@ -233,7 +233,7 @@ impl WireSession for Session {
     }
 
     fn fetch_portal<'a>(&'a mut self, name: &'a str, limit: Option<u64>) -> BoxFuture<'a, Result<Rows>> {
-        Box::pin(self.cursors.fetch_portal(&self.context, name, limit))
+        self.cursors.fetch_portal(&self.context, name, limit)
     }
 
     fn close_portal(&mut self, name: &str) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use model::stream::{Stream, StreamDefinition, Topic};
 use model::watch::WatchAction;
 use model::{Catalog, DataPlane, Result, Suid};
@@ -41,7 +42,11 @@ pub struct StreamHealth {
 }
 
 /// Runs this dnode's streams until the future is dropped. `report` receives their health periodically.
-pub async fn run_streams(engine: Arc<Engine>, report: impl Fn(StreamHealth) + Sync) {
+pub fn run_streams(engine: Arc<Engine>, report: Box<dyn Fn(StreamHealth) + Send + Sync>) -> BoxFuture<'static, ()> {
+    Box::pin(run_services(engine, report))
+}
+
+async fn run_services(engine: Arc<Engine>, report: Box<dyn Fn(StreamHealth) + Send + Sync>) {
     let pool = Arc::new(RunnerPool { engine, rounds: Semaphore::new(ROUNDS_MAX), results: 0.into() });
     let policies = Arc::new(super::policies::PolicyScheduler::default());
     let monitor = || async {

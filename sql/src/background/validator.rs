@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use model::access::{Object, ROOT};
 use model::catalog::CatalogChange;
 use model::catalog::integrity::IntegrityChange;
@@ -24,13 +25,15 @@ const SETTINGS: [(&str, &str); 2] = [("lock_timeout", "1s"), ("statement_timeout
 
 /// Validates the tables that await it, whenever this dnode is responsible. `set_alert` receives the reason why
 /// a validation cannot finish, or `None`. Never returns.
-pub async fn run_validator(engine: Arc<Engine>, set_alert: impl Fn(Option<String>)) {
-    loop {
-        let alert = validate_pending_tables(&engine).await;
-        let pause = if alert.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
-        set_alert(alert);
-        tokio::time::sleep(pause).await;
-    }
+pub fn run_validator(engine: Arc<Engine>, set_alert: &(dyn Fn(Option<String>) + Sync)) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        loop {
+            let alert = validate_pending_tables(&engine).await;
+            let pause = if alert.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
+            set_alert(alert);
+            tokio::time::sleep(pause).await;
+        }
+    })
 }
 
 /// Makes one attempt for each table. Returns a message about the last one that could not finish.

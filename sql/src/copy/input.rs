@@ -1,6 +1,7 @@
 //! The handle through which a client sends the data of COPY FROM.
 
 use datafusion::execution::memory_pool::MemoryReservation;
+use futures::future::BoxFuture;
 use model::{Result, error};
 
 use super::{SkippedRows, TableCopy};
@@ -53,17 +54,19 @@ impl CopyIn {
     /// # Errors
     ///
     /// An invalid line, or a lack of memory or temporary space. The whole COPY must then be discarded.
-    pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
-        match &mut self.target {
-            CopyTarget::Table(copy) => copy.feed(data).await,
-            CopyTarget::Database(copy) => {
-                copy.reservation.try_grow(data.len()).map_err(|_| {
-                    error!(OutOfMemory, "not enough memory for the data of COPY DATABASE")
-                        .with_hint("Send the lines in several statements, as marigraph import does.")
-                })?;
-                copy.data.extend_from_slice(data);
-                Ok(())
+    pub fn feed<'a>(&'a mut self, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match &mut self.target {
+                CopyTarget::Table(copy) => copy.feed(data).await,
+                CopyTarget::Database(copy) => {
+                    copy.reservation.try_grow(data.len()).map_err(|_| {
+                        error!(OutOfMemory, "not enough memory for the data of COPY DATABASE")
+                            .with_hint("Send the lines in several statements, as marigraph import does.")
+                    })?;
+                    copy.data.extend_from_slice(data);
+                    Ok(())
+                }
             }
-        }
+        })
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn run<'a>(
 
 async fn prepare_step(session: &mut Session, statement: Statement, oids: &[u32]) -> Result<PreparedStatement> {
     let parsed = ParsedStatement { statement, text: session.context.text.to_string(), offset: 0 };
-    Box::pin(session.prepare(parsed, oids)).await
+    session.prepare(parsed, oids).await
 }
 
 /// Runs the locking subqueries of a statement, the innermost first, and then the statement itself.

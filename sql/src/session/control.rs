@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::{Result, fail};
 
 use super::Session;
@@ -62,11 +63,13 @@ impl Session {
     /// # Errors
     ///
     /// As for an INSERT of their rows. The transaction is then aborted.
-    pub async fn check_pending_tags(&mut self) -> Result<()> {
-        if self.has_pending_tags() {
-            flush_pending_rows(&mut self.context).await.inspect_err(|_| self.abort_transaction())?;
-        }
-        Ok(())
+    pub fn check_pending_tags(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.has_pending_tags() {
+                flush_pending_rows(&mut self.context).await.inspect_err(|_| self.abort_transaction())?;
+            }
+            Ok(())
+        })
     }
 
     /// Ends a message or pipeline. Outside a transaction block, commits the buffered writes.
@@ -74,21 +77,23 @@ impl Session {
     /// # Errors
     ///
     /// The error of the write. An implicit transaction ends in either case.
-    pub async fn end_implicit(&mut self) -> Result<()> {
-        if self.context.transaction.is_block() {
-            return self.check_pending_tags().await;
-        }
-        let committed = match flush_pending_rows(&mut self.context).await {
-            Ok(()) => self.context.commit_buffered_writes().await,
-            Err(error) => Err(error),
-        };
-        if committed.is_err() {
-            self.context.transaction.clear();
-        }
-        self.end_transaction(committed.is_ok());
-        self.context.locks.take_last_release().await;
-        committed?;
-        after_commit(&mut self.context).await
+    pub fn end_implicit(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.context.transaction.is_block() {
+                return self.check_pending_tags().await;
+            }
+            let committed = match flush_pending_rows(&mut self.context).await {
+                Ok(()) => self.context.commit_buffered_writes().await,
+                Err(error) => Err(error),
+            };
+            if committed.is_err() {
+                self.context.transaction.clear();
+            }
+            self.end_transaction(committed.is_ok());
+            self.context.locks.take_last_release().await;
+            committed?;
+            after_commit(&mut self.context).await
+        })
     }
 
     /// Prepares the session for a statement, and starts a transaction for it if none is open.

@@ -10,6 +10,7 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use model::scan::{RowStream, cell_bytes};
 use model::{Result, error, fail};
 use parking_lot::Mutex;
@@ -250,12 +251,19 @@ impl Cursors {
     /// # Errors
     ///
     /// `InvalidCursorName` if there is no such cursor, or the query's error.
-    pub async fn fetch_portal(&mut self, context: &StatementContext, name: &str, count: Option<u64>) -> Result<Rows> {
-        let count = count.map(|count| i64::try_from(count).unwrap_or(i64::MAX));
-        match self.fetch(context, name, count, false).await? {
-            Outcome::Rows(rows) => Ok(Rows { tag: "SELECT", ..rows }),
-            _ => fail!(InternalError, "FETCH did not return a result set"),
-        }
+    pub fn fetch_portal<'a>(
+        &'a mut self,
+        context: &'a StatementContext,
+        name: &'a str,
+        count: Option<u64>,
+    ) -> BoxFuture<'a, Result<Rows>> {
+        Box::pin(async move {
+            let count = count.map(|count| i64::try_from(count).unwrap_or(i64::MAX));
+            match self.fetch(context, name, count, false).await? {
+                Outcome::Rows(rows) => Ok(Rows { tag: "SELECT", ..rows }),
+                _ => fail!(InternalError, "FETCH did not return a result set"),
+            }
+        })
     }
 
     /// Closes the cursor of this name, if there is one, for the protocol's Close message.

@@ -1,5 +1,6 @@
 //! Dispatches a prepared statement to the code that runs it. Start reading at [`Session::execute`].
 
+use futures::future::BoxFuture;
 use model::{Result, SqlState, error, fail};
 
 use super::cursor::CursorOptions;
@@ -38,32 +39,38 @@ impl Session {
     /// # Errors
     ///
     /// As [`Session::prepare`] and [`Session::execute`].
-    pub async fn run_once(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
-        let Statement::Deferred(options) = parsed.statement else {
-            return self.prepare_and_run(parsed).await;
-        };
-        // Treat the statement as if it had arrived in its own message.
-        self.cache_last_plan().await;
-        // An earlier statement may have changed the parser options, but such a change applies only from the next
-        // message on.
-        let known = if options == self.context.parser_options() { self.find_cached_query(&parsed.text) } else { None };
-        let again = match known {
-            Some(known) => Some(known),
-            None => syntax::message::parse(&parsed.text, &options)?.pop(),
-        };
-        let Some(again) = again else { return Ok(Outcome::Empty) };
-        self.prepare_and_run(again).await.map_err(|error| shift_position(error, parsed.offset))
+    pub fn run_once(&mut self, parsed: ParsedStatement) -> BoxFuture<'_, Result<Outcome>> {
+        Box::pin(async move {
+            let Statement::Deferred(options) = parsed.statement else {
+                return self.prepare_and_run(parsed).await;
+            };
+            // Treat the statement as if it had arrived in its own message.
+            self.cache_last_plan().await;
+            // An earlier statement may have changed the parser options, but such a change applies only from the next
+            // message on.
+            let known =
+                if options == self.context.parser_options() { self.find_cached_query(&parsed.text) } else { None };
+            let again = match known {
+                Some(known) => Some(known),
+                None => syntax::message::parse(&parsed.text, &options)?.pop(),
+            };
+            let Some(again) = again else { return Ok(Outcome::Empty) };
+            self.prepare_and_run(again).await.map_err(|error| shift_position(error, parsed.offset))
+        })
     }
 
     async fn prepare_and_run(&mut self, parsed: ParsedStatement) -> Result<Outcome> {
         // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
         flush_pending_rows(&mut self.context).await?;
-        let prepared = self.prepare(parsed, &[]).await;
+        let prepared = self.prepare_parsed(parsed, &[]).await;
         let repeating = self.context.plans.take_text_to_cache();
         let prepared = prepared?;
         prepared.plan.set_text_to_cache(repeating);
         let outcome = self.run_with_timeout(&prepared, Vec::new(), true).await?;
-        self.check_pending_tags().await.map(|()| outcome)
+        if self.has_pending_tags() {
+            self.check_pending_tags().await?;
+        }
+        Ok(outcome)
     }
 
     /// Executes a prepared statement with these parameters.
@@ -72,12 +79,18 @@ impl Session {
     ///
     /// The statement's error. The session stays usable. The caller must call [`Session::abort_transaction`] once it has
     /// sent the error to the client.
-    pub async fn execute(&mut self, prepared: &PreparedStatement, parameters: Vec<Parameter>) -> Result<Outcome> {
-        self.context.plans.start_timer();
-        self.context.check_role(&prepared.parsed.statement)?;
-        self.reject_if_aborted(&prepared.parsed.statement)?;
-        self.begin_statement(&prepared.parsed);
-        self.run_with_timeout(prepared, parameters, false).await
+    pub fn execute<'a>(
+        &'a mut self,
+        prepared: &'a PreparedStatement,
+        parameters: Vec<Parameter>,
+    ) -> BoxFuture<'a, Result<Outcome>> {
+        Box::pin(async move {
+            self.context.plans.start_timer();
+            self.context.check_role(&prepared.parsed.statement)?;
+            self.reject_if_aborted(&prepared.parsed.statement)?;
+            self.begin_statement(&prepared.parsed);
+            self.run_with_timeout(prepared, parameters, false).await
+        })
     }
 
     /// A synchronous fast path of [`Session::execute`] for a prepared INSERT that follows other such INSERTs in a
@@ -307,7 +320,7 @@ impl Session {
         }
         let parsed = self.context.parse_one(text)?;
         let offset = parsed.offset;
-        let prepared = Box::pin(self.prepare(parsed, &[])).await?;
+        let prepared = self.prepare(parsed, &[]).await?;
         if !prepared.parameters.is_empty() {
             return Err(model::Error::internal("an INSERT without a dollar sign unexpectedly has parameters"));
         }

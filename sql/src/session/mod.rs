@@ -19,6 +19,7 @@ mod unsupported;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::Result;
 
 use crate::commands::admin::grants::effects;
@@ -51,15 +52,17 @@ impl Session {
     /// # Errors
     ///
     /// If the database or a startup parameter is invalid, or if the cluster cannot accept the user now.
-    pub async fn open(engine: &Arc<Engine>, login: Login) -> Result<Self> {
-        let mut context = StatementContext::open(engine, login).await?;
-        effects::report_to_pg_dump(&mut context);
-        Ok(Self {
-            cursors: Cursors::new(&context),
-            statements: NamedStatements::new(&context),
-            reported_settings: context.settings(),
-            rollback_settings: context.settings(),
-            context,
+    pub fn open(engine: &Arc<Engine>, login: Login) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let mut context = StatementContext::open(engine, login).await?;
+            effects::report_to_pg_dump(&mut context);
+            Ok(Self {
+                cursors: Cursors::new(&context),
+                statements: NamedStatements::new(&context),
+                reported_settings: context.settings(),
+                rollback_settings: context.settings(),
+                context,
+            })
         })
     }
 
@@ -69,8 +72,8 @@ impl Session {
     }
 
     /// Caches the plan of the last query if it is worth it. Call it between messages, so that no result waits for it.
-    pub async fn cache_last_plan(&mut self) {
-        self.context.plans.cache_last_plan(&self.context).await;
+    pub fn cache_last_plan(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.context.plans.cache_last_plan(&self.context))
     }
 
     /// Writes the rows of a COPY FROM whose data has ended, and returns the command tag.
@@ -78,8 +81,8 @@ impl Session {
     /// # Errors
     ///
     /// An invalid last line, or an error from the write.
-    pub async fn finish_copy(&mut self, copy: CopyIn) -> Result<String> {
-        finish_copy(&mut self.context, copy).await
+    pub fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>> {
+        Box::pin(finish_copy(&mut self.context, copy))
     }
 
     /// Returns the changes since the last call to the settings that clients receive in ParameterStatus messages.

@@ -136,7 +136,7 @@ impl Session {
         // Errors in the statement are reported by EXECUTE, because its tables need not exist until then.
         if text.contains('$')
             && let Ok(parsed) = self.context.parse_one(&text)
-            && let Ok(prepared) = Box::pin(self.prepare(parsed, &types)).await
+            && let Ok(prepared) = self.prepare(parsed, &types).await
         {
             parameters = prepared.parameters;
         }

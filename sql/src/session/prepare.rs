@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::{Result, fail};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -41,14 +42,17 @@ impl Session {
     /// # Errors
     ///
     /// As [`StatementContext::parse`].
-    pub async fn parse_simple_query(&self, sql: &mut String) -> Result<Vec<ParsedStatement>> {
-        // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
-        let refused =
-            self.context.status() == TransactionStatus::Failed || self.context.settings.snapshot().is_read_only();
-        if !refused && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.context.parser_options()) {
-            return Ok(vec![insert]);
-        }
-        self.parse_with(sql, syntax::message::parse_to_run).await
+    pub fn parse_simple_query<'a>(&'a self, sql: &'a mut String) -> BoxFuture<'a, Result<Vec<ParsedStatement>>> {
+        Box::pin(async move {
+            // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
+            let refused =
+                self.context.status() == TransactionStatus::Failed || self.context.settings.snapshot().is_read_only();
+            if !refused && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.context.parser_options())
+            {
+                return Ok(vec![insert]);
+            }
+            self.parse_with(sql, syntax::message::parse_to_run).await
+        })
     }
 
     /// Runs `parse` on a message. A long message is parsed on a planner thread, so that it does not delay other
@@ -78,8 +82,12 @@ impl Session {
     /// # Errors
     ///
     /// As those two methods, and `SyntaxError` if the text holds several statements.
-    pub async fn prepare_text(&mut self, text: &str, types: &[u32]) -> Result<Option<Arc<PreparedStatement>>> {
-        Ok(self.prepare_or_find(text, types, false).await?.map(|(prepared, _)| prepared))
+    pub fn prepare_text<'a>(
+        &'a mut self,
+        text: &'a str,
+        types: &'a [u32],
+    ) -> BoxFuture<'a, Result<Option<Arc<PreparedStatement>>>> {
+        Box::pin(async move { Ok(self.prepare_or_find(text, types, false).await?.map(|(prepared, _)| prepared)) })
     }
 
     /// Prepares the text of a named statement. Also returns whether the result came from the cache.
@@ -112,7 +120,7 @@ impl Session {
             fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
         }
         let Some(parsed) = parsed.pop() else { return Ok(None) };
-        let prepared = Arc::new(self.prepare(parsed, types).await?);
+        let prepared = Arc::new(self.prepare_parsed(parsed, types).await?);
         prepared.plan.set_planning_time(began.elapsed());
         if let Some(key) = key.filter(|_| matches!(prepared.parsed.statement, Statement::Query(_))) {
             self.context.plans.insert_statement(key, &prepared, comes_again);
@@ -126,7 +134,16 @@ impl Session {
     /// # Errors
     ///
     /// Errors in the statement's names and types.
-    pub async fn prepare(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
+    pub fn prepare<'a>(
+        &'a mut self,
+        parsed: ParsedStatement,
+        types: &'a [u32],
+    ) -> BoxFuture<'a, Result<PreparedStatement>> {
+        Box::pin(self.prepare_parsed(parsed, types))
+    }
+
+    /// Does the work of [`Session::prepare`] without allocating a future.
+    pub(super) async fn prepare_parsed(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
         // Drivers send a network as a cidr, which has the formats of an inet.
         const CIDR_OID: u32 = 650;
         let types: &[u32] =

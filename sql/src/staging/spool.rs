@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use datafusion::execution::{SpillFile, SpillWriter};
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use model::{Error, Result};
 use sql_context::error::from_datafusion;
@@ -31,26 +32,29 @@ impl Spool {
     /// # Errors
     ///
     /// A disk error, or 53400 if temporary files would exceed their limit. The buffer is then unusable.
-    pub async fn push(&mut self, bytes: &[u8]) -> Result<()> {
-        self.tail.extend_from_slice(bytes);
-        if self.tail.len() < IN_MEMORY_BYTES_MAX {
-            return Ok(());
-        }
-        let (memory, open, tail) = (self.memory.clone(), self.file.take(), std::mem::take(&mut self.tail));
-        let write = move || {
-            let (file, mut writer) = match open {
-                Some(open) => open,
-                None => {
-                    let file = memory.runtime().disk_manager.create_tmp_file("a response")?;
-                    (Arc::clone(&file), file.open_writer()?)
-                }
+    pub fn push<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.tail.extend_from_slice(bytes);
+            if self.tail.len() < IN_MEMORY_BYTES_MAX {
+                return Ok(());
+            }
+            let (memory, open, tail) = (self.memory.clone(), self.file.take(), std::mem::take(&mut self.tail));
+            let write = move || {
+                let (file, mut writer) = match open {
+                    Some(open) => open,
+                    None => {
+                        let file = memory.runtime().disk_manager.create_tmp_file("a response")?;
+                        (Arc::clone(&file), file.open_writer()?)
+                    }
+                };
+                writer.write_all(&tail)?;
+                writer.flush()?;
+                Ok((file, writer))
             };
-            writer.write_all(&tail)?;
-            writer.flush()?;
-            Ok((file, writer))
-        };
-        self.file = Some(tokio::task::spawn_blocking(write).await.map_err(Error::internal)?.map_err(from_datafusion)?);
-        Ok(())
+            self.file =
+                Some(tokio::task::spawn_blocking(write).await.map_err(Error::internal)?.map_err(from_datafusion)?);
+            Ok(())
+        })
     }
 
     /// Returns the contents in pieces. The buffer must outlive the stream.

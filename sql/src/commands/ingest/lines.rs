@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::Result;
 
 use super::{IngestPermit, PointWriter};
@@ -36,19 +37,21 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`] and [`PointWriter::reserve_input`].
-    pub async fn feed(&mut self, context: &StatementContext, data: &[u8]) -> Result<()> {
-        let memory = &context.engine.ingest.input;
-        for chunk in data.chunks(PERMIT_BYTES) {
-            if self.fresh_bytes >= PIECE_BYTES_MAX.min(memory.capacity / 8) || !memory.has_room(PERMIT_BYTES) {
-                self.flush(context).await?;
+    pub fn feed<'a>(&'a mut self, context: &'a StatementContext, data: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let memory = &context.engine.ingest.input;
+            for chunk in data.chunks(PERMIT_BYTES) {
+                if self.fresh_bytes >= PIECE_BYTES_MAX.min(memory.capacity / 8) || !memory.has_room(PERMIT_BYTES) {
+                    self.flush(context).await?;
+                }
+                if self.buffer.len() + chunk.len() > self.permits.len() * PERMIT_BYTES {
+                    self.permits.push(self.points.reserve_input(PERMIT_BYTES).await?);
+                }
+                self.buffer.extend_from_slice(chunk);
+                self.fresh_bytes += chunk.len();
             }
-            if self.buffer.len() + chunk.len() > self.permits.len() * PERMIT_BYTES {
-                self.permits.push(self.points.reserve_input(PERMIT_BYTES).await?);
-            }
-            self.buffer.extend_from_slice(chunk);
-            self.fresh_bytes += chunk.len();
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Writes the lines that are complete.
@@ -56,8 +59,8 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`].
-    pub async fn flush(&mut self, context: &StatementContext) -> Result<()> {
-        if self.fresh_bytes == 0 { Ok(()) } else { self.write_buffer(context, false).await }
+    pub fn flush<'a>(&'a mut self, context: &'a StatementContext) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { if self.fresh_bytes == 0 { Ok(()) } else { self.write_buffer(context, false).await } })
     }
 
     /// Writes the remaining lines at the end of the input. The last one needs no newline.
@@ -65,8 +68,8 @@ impl LineWriter {
     /// # Errors
     ///
     /// As [`PointWriter::write`].
-    pub async fn finish(&mut self, context: &StatementContext) -> Result<()> {
-        self.write_buffer(context, true).await
+    pub fn finish<'a>(&'a mut self, context: &'a StatementContext) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.write_buffer(context, true))
     }
 
     async fn write_buffer(&mut self, context: &StatementContext, is_last: bool) -> Result<()> {

@@ -60,8 +60,8 @@ impl PointWriter {
     /// # Errors
     ///
     /// `OutOfMemory` after a few seconds, or `ProgramLimitExceeded` if that much can never be free.
-    pub async fn reserve_input(&self, bytes: usize) -> Result<IngestPermit> {
-        self.engine.ingest.input.reserve(&self.memory, bytes).await
+    pub fn reserve_input(&self, bytes: usize) -> BoxFuture<'_, Result<IngestPermit>> {
+        Box::pin(self.engine.ingest.input.reserve(&self.memory, bytes))
     }
 
     /// Stores the complete points of the next piece of input, as durably as an INSERT. Points that cannot be stored are
