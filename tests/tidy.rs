@@ -47,7 +47,7 @@ const CRATE_DEPENDENCIES: [(&str, &[&str]); 14] = [
     ),
     ("tests", &[]),
     ("sqllogictests", &["tests"]),
-    ("benches", &["tests"]),
+    ("benches", &["tests", "marigraph"]),
 ];
 
 /// Only some modules of this folder have a layer.

@@ -6,6 +6,9 @@
 use std::path::Path;
 use std::process::Command;
 
+// This dependency exists only to enable features: see `Cargo.toml`.
+use marigraph as _;
+
 /// Runs `bench` with these arguments and returns its report.
 fn bench(words: &str) -> String {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
