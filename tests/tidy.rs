@@ -1,5 +1,5 @@
 //! Tests the architecture: each third-party library has its owning crates, dependencies follow the layers, and files
-//! and functions have a readable size.
+//! have a readable size. Clippy limits the length of functions.
 //!
 //! The limits are ratchets: they only get tighter.
 
@@ -13,12 +13,10 @@ use influxdb_line_protocol as _;
 use proptest as _;
 use tests::root;
 
-/// The maximum number of lines in a source file.
-const FILE_LINES_MAX: usize = 700;
+/// The maximum number of lines of code in a source file. Comments and blank lines do not count.
+const FILE_LINES_MAX: usize = 600;
 /// The maximum number of characters in a line. rustfmt does not wrap comments, strings or most macro calls.
 const LINE_COLUMNS_MAX: usize = 120;
-/// The maximum number of lines in a function, from `fn` to its closing brace.
-const FUNCTION_LINES_MAX: usize = 70;
 
 /// Types that attract methods: the name, the only folder that may define methods, and the most methods and files.
 const TYPE_LIMITS: [(&str, &str, usize, usize); 5] = [
@@ -344,14 +342,23 @@ fn sources_of(top: &Path) -> Vec<PathBuf> {
     found
 }
 
+fn count_code_lines(text: &str) -> usize {
+    text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+#[test]
+fn comments_and_blank_lines_are_not_code() {
+    assert_eq!(count_code_lines("//! A module.\n\n/// Runs.\nfn run() {\n    // Why.\n\n    step(); // How.\n}\n"), 3);
+}
+
 #[test]
 fn files_are_short_and_have_module_comments() {
     let mut wrong = Vec::new();
     for path in sources() {
         let text = read(&path);
-        let lines = text.lines().count();
+        let lines = count_code_lines(&text);
         if lines > FILE_LINES_MAX {
-            wrong.push(format!("{}: has {lines} lines, the limit is {FILE_LINES_MAX}", path.display()));
+            wrong.push(format!("{}: has {lines} lines of code, the limit is {FILE_LINES_MAX}", path.display()));
         }
         if !text.starts_with("//!") {
             wrong.push(format!("{}: does not start with a module comment", path.display()));
@@ -376,48 +383,12 @@ fn lines_are_short() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Returns the functions of a file that are too long, as (line, name, length).
-///
-/// The sources are formatted, so a function ends at the first closing brace with its own indentation.
-fn long_functions(text: &str) -> Vec<(usize, String, usize)> {
-    let lines: Vec<&str> = text.lines().collect();
-    let mut long = Vec::new();
-    for (start, line) in lines.iter().enumerate() {
-        let code = line.trim_start();
-        let words: Vec<&str> = code.split([' ', '(', '<']).collect();
-        let Some(at) = words.iter().position(|word| *word == "fn") else { continue };
-        let modifiers = ["pub", "async", "const", "unsafe", "crate)", "super)"];
-        if code.starts_with("//") || !words[..at].iter().all(|word| modifiers.contains(word)) {
-            continue;
-        }
-        let end = format!("{}}}", &line[..line.len() - code.len()]);
-        let length = lines[start..].iter().position(|line| *line == end).map_or(0, |length| length + 1);
-        if length > FUNCTION_LINES_MAX && !lines[start].ends_with(';') {
-            long.push((start + 1, words.get(at + 1).unwrap_or(&"").to_string(), length));
-        }
-    }
-    long
-}
-
+/// A future is compiled in the crate that awaits it: see `sql/src/lib.rs`.
 #[test]
-fn functions_are_short() {
-    let mut wrong = Vec::new();
-    for path in sources() {
-        for (line, name, lines) in long_functions(&read(&path)) {
-            wrong.push(format!(
-                "{}:{line}: fn {name} has {lines} lines, the limit is {FUNCTION_LINES_MAX}",
-                path.display()
-            ));
-        }
+fn sql_has_no_public_async_function() {
+    for path in sources_of(&root().join("sql/src")) {
+        assert!(!read(&path).contains("pub async fn"), "{}: return a BoxFuture instead", path.display());
     }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
-}
-
-#[test]
-fn length_check_detects_long_functions() {
-    let body = "    x();\n".repeat(FUNCTION_LINES_MAX);
-    assert_eq!(long_functions(&format!("pub fn long() {{\n{body}}}\n")).len(), 1);
-    assert!(long_functions("fn short() {\n    x();\n}\n").is_empty());
 }
 
 /// Returns the make targets that a page mentions in inline code or at the start of a line.
