@@ -184,9 +184,12 @@ impl Destination {
 
     fn set_columns(&mut self, create: &CreateTable, is_child: bool) {
         let has_second_key = create.constraints.iter().any(|constraint| constraint.is_composite);
-        let is_series = create.tags.is_some()
-            || has_second_key
-            || (create.starts_with_timestamp && create.kind.is_none() && create.primary_key.is_empty());
+        // The server names the kind wherever the session's `defaults` would choose the other one.
+        let is_series = match create.kind.as_deref() {
+            Some(kind) => kind == "series",
+            None => create.starts_with_timestamp && create.primary_key.is_empty(),
+        };
+        let is_series = is_series || create.tags.is_some() || has_second_key;
         let describe = |column: &Column, role| {
             let data_type = if is_series { column.data_type.fallback_type() } else { column.data_type };
             TableColumn {
