@@ -33,6 +33,7 @@ mod json;
 mod keys;
 mod labels;
 mod lists;
+mod local_buckets;
 mod operators;
 mod ordered_text;
 mod padding;
@@ -270,6 +271,9 @@ impl Coercer<'_> {
                 Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
                 Expr::ScalarFunction(call) if call.name() == INTEGER_ARGUMENT => {
                     Transformed::yes(self.check_integer_argument(call)?)
+                }
+                Expr::ScalarFunction(call) if local_buckets::has_zoned_borders(self, &call) => {
+                    Transformed::yes(local_buckets::round_in_session_zone(self, call)?)
                 }
                 Expr::ScalarFunction(call) => {
                     self.record_time_arguments(&call);

@@ -102,7 +102,8 @@ fn converts_zone(expr: &Expr, operands: &[TimeKind], result: TimeKind) -> bool {
         Expr::Function(call) => match (fold_name_parts(&call.name).pop().unwrap_or_default().as_str(), operands) {
             ("date_part", [_, Instant]) => list_operands(expr)[0].to_string() != "'epoch'",
             ("date_trunc", [_, Date]) | ("to_timestamp", [_, _]) | ("make_timestamptz", [_, _, _, _, _, _]) => true,
-            ("date_trunc", [_, _, _]) | ("timezone", _) => has(Date),
+            ("date_trunc", [_, _, _]) => has_local,
+            ("timezone", _) => has(Date),
             // PostgreSQL counts this as immutable.
             ("age", [Instant, Instant]) => false,
             (name, _) if ZONELESS_FUNCTIONS.contains(&name) => has(Instant) && (has_local || has(Text)),
