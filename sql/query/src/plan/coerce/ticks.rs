@@ -2,14 +2,17 @@
 //! where a plain table stores microseconds in a millisecond database.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::{Column, ExprSchema};
-use datafusion::logical_expr::Expr;
+use datafusion::common::{Column, ExprSchema, ScalarValue};
+use datafusion::logical_expr::{Expr, lit};
 use model::Precision;
 
 use super::Coercer;
 use crate::tables::layout::TABLE_OID;
 use sql_context::catalogs::names::relation_oid;
 use syntax::pgvalue::unit_nanos;
+
+/// Added before a time in microseconds is rounded down to milliseconds, this rounds it up.
+const ALMOST_A_MILLISECOND_NS: i64 = 999_000;
 
 impl Coercer<'_> {
     /// Returns whether `time` is a timestamp in microseconds whose ticks are milliseconds.
@@ -58,6 +61,10 @@ impl Coercer<'_> {
         };
         for time in times.iter_mut().filter(|time| self.has_coarser_ticks(time)) {
             let tick_type = self.tick_type(time, self.arrow_type(time).unwrap_or(DataType::Null));
+            // The cast rounds down, but `_qduration` counts only the ticks that lie within its range.
+            if matches!(time, Expr::ScalarFunction(call) if call.name() == "__query_start") {
+                *time = std::mem::take(time) + lit(ScalarValue::new_interval_mdn(0, 0, ALMOST_A_MILLISECOND_NS));
+            }
             *time = super::cast_to(std::mem::take(time), tick_type);
         }
     }
