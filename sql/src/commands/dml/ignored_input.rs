@@ -54,7 +54,9 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
     // Another session may create the same child with other tags. Creating it before the rows are written settles that.
     for (batch, tables) in missing {
         let count = tables.len() as u64;
-        if count > 0 && different.is_empty() && context.settings().has_safe_defaults() {
+        // The target of a stream has rules for the names of its children, which only the write checks.
+        let is_stream_target = context.plane().catalog().stream(batch.rows.suid).is_some();
+        if count > 0 && different.is_empty() && !is_stream_target && context.settings().has_safe_defaults() {
             let changes = vec![Change::CreateTables { suid: batch.rows.suid, tables, if_not_exists: true }];
             if create_children(context, WriteBatch { database: batch.database, changes }).await? < count {
                 compare_tags(context, batch, &mut different).await?;
