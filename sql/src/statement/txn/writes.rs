@@ -156,7 +156,8 @@ impl StatementContext {
 
 /// Writes a batch that creates child tables at once, also in a transaction. Returns how many of them are new.
 pub(crate) async fn create_children(context: &mut StatementContext, batch: WriteBatch) -> Result<u64> {
-    let created = context.engine.plane.write(batch).await?.total()?.created;
+    let effect = context.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
+    let created = effect.map_err(explain_unwritten_rows)?.created;
     if created > 0 && context.transaction.is_block() {
         context.notice(
             "00000",
@@ -164,6 +165,16 @@ pub(crate) async fn create_children(context: &mut StatementContext, batch: Write
         );
     }
     Ok(created)
+}
+
+/// Rewords an unknown outcome of [`create_children`], which the client would otherwise take for that of its rows.
+fn explain_unwritten_rows(error: model::Error) -> model::Error {
+    if error.state() != SqlState::StatementCompletionUnknown {
+        return error;
+    }
+    model::error!(StatementCompletionUnknown, "the rows were not written, but their child tables may have been created")
+        .with_detail(format!("Creating the child tables failed: {}", error.fields().message))
+        .with_hint("Send the rows again.")
 }
 
 /// Returns whether a batch writes rows to the target of a stream.
