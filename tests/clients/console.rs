@@ -1,19 +1,16 @@
 //! Starts servers and runs the browser tests of the web console, which are in `console/`.
 
-use std::process::Command;
-
-use tests::clients::client_file;
+use tests::clients::{client_file, with_bytecode_cache};
 use tests::fixtures::cluster::wait_until_settled;
 use tests::{Options, Server, free_port, root};
 
 fn run_browser_tests(server: &Server, modules: &[&str]) {
-    let output = Command::new(root().join("target/clients-venv/bin/python3"))
+    let output = with_bytecode_cache(root().join("target/clients-venv/bin/python3"))
         .args(["-m", "unittest"])
         .args(modules)
         .current_dir(client_file("console"))
         .env("CONSOLE_URL", format!("http://127.0.0.1:{}/", server.http_port))
         .env("BACKUP_DIR", server.data.with_file_name("backups"))
-        .env("PYTHONPYCACHEPREFIX", root().join("target/pycache"))
         .output()
         .expect("Python can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,8 +1,6 @@
 //! Runs the tests of the HTTP port and of the containers, which are in `web/` and start their own servers.
 
-use std::process::Command;
-
-use tests::clients::client_file;
+use tests::clients::{client_file, with_bytecode_cache};
 use tests::{binary, root};
 
 macro_rules! python_tests {
@@ -17,9 +15,9 @@ macro_rules! python_tests {
 python_tests!(containers influx limits lines logins certificates metrics promql rest statistics);
 
 fn run_module(module: &str) {
-    let mut python = Command::new(root().join("target/clients-venv/bin/python3"));
+    let mut python = with_bytecode_cache(root().join("target/clients-venv/bin/python3"));
     python.args(["-m", "unittest", module]).current_dir(client_file("web"));
-    python.envs([("SERVER_BINARY", binary()), ("PYTHONPYCACHEPREFIX", root().join("target/pycache"))]);
+    python.env("SERVER_BINARY", binary());
     let output = python.output().expect("Python can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -38,14 +38,13 @@ impl ClientDatabase {
     /// Runs a program whose libpq environment variables name this database.
     pub fn try_run(&self, program: &str, args: &[impl AsRef<OsStr>]) -> Output {
         let installed = root().join("target/clients-venv/bin").join(program);
-        Command::new(if installed.exists() { installed } else { find_program(program) })
+        with_bytecode_cache(if installed.exists() { installed } else { find_program(program) })
             .args(args)
             .current_dir(&self.folder)
             .env_remove("PGHOSTADDR")
             .env_remove("PGSERVICE")
             .envs([("PGHOST", "127.0.0.1"), ("PGPORT", &self.port.to_string())])
             .envs([("PGUSER", "root"), ("PGDATABASE", "app"), ("PGCLIENTENCODING", "UTF8"), ("DO_NOT_TRACK", "1")])
-            .env("PYTHONPYCACHEPREFIX", root().join("target/pycache"))
             .output()
             .expect("the program can be started")
     }
@@ -74,6 +73,15 @@ impl ClientDatabase {
     pub fn run_script(&self, path: &str) -> String {
         self.run("psql", &["-XqA", "-v", "ON_ERROR_STOP=1", "-f", path])
     }
+}
+
+/// Returns a command whose Python caches its bytecode in `target`. Many images forbid such caches, and each test would
+/// then compile its libraries for seconds.
+#[must_use]
+pub fn with_bytecode_cache(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    command.env("PYTHONPYCACHEPREFIX", root().join("target/pycache")).env_remove("PYTHONDONTWRITEBYTECODE");
+    command
 }
 
 /// Returns the path of a file in `tests/clients`.
