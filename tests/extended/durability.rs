@@ -35,14 +35,13 @@ async fn crash_at_failpoint(failpoint: &str, data: &Path) {
     let armed = small_memtable().env("FAILPOINTS", &format!("{failpoint}=3*off->return"));
     let mut server = Server::start(data, &armed).await;
     create_database(&server, "WAL_LEVEL 1").await;
-    let dropper = tokio::spawn(drop_and_create(server.connect("crash").await));
+    let dropper = server.connect("crash").await;
     run_writers(&mut server, &mut heard, async |server| {
-        // A failpoint that is never hit leaves the server running, and this fails.
-        let status = server.wait().await;
+        // A failpoint that is never hit leaves the server running, and the wait fails.
+        let (status, ()) = tokio::join!(server.wait(), drop_and_create(dropper));
         assert!(!status.success(), "{failpoint}: the server ended in peace");
     })
     .await;
-    dropper.await.expect("the dropper does not panic");
     let server = Server::start(data, &small_memtable()).await;
     for (writer, heard) in heard.iter().enumerate() {
         assert_rows(&server, writer as u64, heard).await;
