@@ -37,6 +37,17 @@ const DATABASES: [(&str, &str, [bool; 2]); 3] = [
 /// The number of consecutive seeds that share their database and settings.
 const SEEDS_PER_SETUP: u64 = 25;
 
+/// Returns the name of the database in which a seed is checked.
+fn choose_database(seed: u64) -> &'static str {
+    DATABASES[(seed / SEEDS_PER_SETUP) as usize % DATABASES.len()].0
+}
+
+/// Returns the value of `defaults` for the sessions that check a seed. Two setups in a row have the same value, so that
+/// each value meets both dialects.
+fn choose_defaults(seed: u64) -> u8 {
+    if (seed / SEEDS_PER_SETUP / 2).is_multiple_of(2) { 2 } else { 1 }
+}
+
 /// The sessions that check one query at a time.
 struct Checker {
     optimized: Client,
@@ -51,9 +62,15 @@ struct Checker {
 impl Checker {
     async fn configure(&mut self, seed: u64, query: &Query) {
         let round = usize::try_from(seed / SEEDS_PER_SETUP % 90).expect("a small number");
-        let (database, zone) = (DATABASES[round % 3].0, format!("SET timezone = '{}'", ZONES[round / 3 % 3]));
+        let database = choose_database(seed);
+        let zone = format!("SET timezone = '{}'", ZONES[round / 3 % 3]);
         let dialect = if query.is_tdengine && round % 2 == 1 { "tdengine3" } else { "postgresql" };
-        let setup = format!("USE {database}; {zone}; SET dialect = {dialect}; SET enable_hashjoin = {}", round % 5 < 4);
+        let defaults = choose_defaults(seed);
+        let uses_hash_joins = round % 5 < 4;
+        let setup = format!(
+            "USE {database}; SET defaults = {defaults}; {zone}; SET dialect = {dialect}; \
+             SET enable_hashjoin = {uses_hash_joins}"
+        );
         if setup == self.setup {
             return;
         }
@@ -116,12 +133,19 @@ fn list_ordinary_statements(is_postgres: bool) -> [Vec<String>; 2] {
     halves
 }
 
+/// Loads the databases that `seeds` need. The tables of `on_disk` are created with `defaults = 1`, as in a cluster that
+/// has been upgraded.
+///
 /// With the URL of a cold store, every half goes there, except for the last one of `mixed`.
-async fn load_databases(server: &Server, dataset: Dataset, cold_store: Option<&str>) {
+async fn load_databases(server: &Server, dataset: Dataset, seeds: &Range<u64>, cold_store: Option<&str>) {
     let mut client = server.connect("postgres").await;
-    for (name, options, flushes) in DATABASES {
-        let mut statements =
-            vec![format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 {options}"), format!("USE {name}")];
+    let is_needed = |name: &str| seeds.clone().any(|seed| choose_database(seed) == name);
+    for (name, options, flushes) in DATABASES.into_iter().filter(|(name, ..)| is_needed(name)) {
+        let mut statements = vec![
+            format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 REPLICA 1 {options}"),
+            format!("USE {name}"),
+            format!("SET defaults = {}", if name == "on_disk" { 1 } else { 2 }),
+        ];
         statements.extend(cold_store.map(|url| format!("ALTER DATABASE {name} COLD_STORAGE '{url}' COLD_AFTER 0")));
         for (half, is_flushed) in dataset(false).into_iter().zip(flushes) {
             statements
@@ -225,7 +249,7 @@ async fn check_cold_queries(dataset: Dataset, seeds: Range<u64>, generate: fn(u6
         .env("FAILPOINTS", &format!("cold.evict_page=20%return;{SMALL_CHUNKS}"));
     let options = options.set(&format!("backup_dir={}", site.path("store").display()));
     let server = Server::start(&site.path("data"), &options).await;
-    load_databases(&server, dataset, Some(&site.url())).await;
+    load_databases(&server, dataset, &seeds, Some(&site.url())).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
     let requests = metric(&server, "marigraph_cold_read_requests_total");
     println!("{requests} requests went to cold storage");
@@ -260,7 +284,7 @@ async fn stages_on_three_dnodes() {
 async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let cluster = Cluster::start_with(3, |_| with_partitions(2).set("query_batch_rows=200")).await;
     let (coordinator, count) = (&cluster.servers[1], seeds.end - seeds.start);
-    load_databases(coordinator, dataset, None).await;
+    load_databases(coordinator, dataset, &seeds, None).await;
     check_server(coordinator, "distributed_rows_min = 0", dataset, seeds, generate).await;
     for text in ["a query runs again without stages", "panicked"] {
         assert_eq!(cluster.search_logs(text), [""; 0]);
@@ -276,7 +300,7 @@ async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -
 
 async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let server = Server::start_temporary(options).await;
-    load_databases(&server, dataset, None).await;
+    load_databases(&server, dataset, &seeds, None).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
 }
 

@@ -5,7 +5,10 @@ use tests::{Server, grammar};
 
 use super::comparison::{QueryResult, compare_results, normalize};
 use super::report::Report;
-use super::{ZONES, load_databases, may_hit_postgres_bug, read_seeds, start_postgres, with_partitions};
+use super::{
+    SEEDS_PER_SETUP, ZONES, choose_database, choose_defaults, load_databases, may_hit_postgres_bug, read_seeds,
+    start_postgres, with_partitions,
+};
 
 /// Returns the described types of the parameters, and then the rows that the statement returns or leaves in `w`.
 fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryResult {
@@ -39,8 +42,11 @@ fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryRes
 async fn untyped_parameters() {
     let (server, postgres) =
         (Server::start_temporary(&with_partitions(2)).await, start_postgres(super::list_ordinary_statements).await);
-    load_databases(&server, super::list_ordinary_statements, None).await;
-    let mut clients = [RawClient::connect(server.port, "mixed"), RawClient::connect(postgres.port, "postgres")];
+    // All statements share one database: that of this seed, whose rows are partly flushed.
+    let seed = 2 * SEEDS_PER_SETUP;
+    load_databases(&server, super::list_ordinary_statements, &(seed..seed + 1), None).await;
+    let mut clients =
+        [RawClient::connect(server.port, choose_database(seed)), RawClient::connect(postgres.port, "postgres")];
     for client in &mut clients {
         client.query("CREATE TABLE w (LIKE x); INSERT INTO w SELECT * FROM x");
     }
@@ -55,12 +61,14 @@ async fn untyped_parameters() {
             client.query(&zone);
         }
         let [ours, oracle] = &mut clients;
+        let defaults = format!("SET defaults = {}", choose_defaults(seed));
+        ours.query(&defaults);
         let expected = run_statement(oracle, &sql, &values).or_else(|_| {
             sql = cast_sql;
             run_statement(oracle, &sql, &values)
         });
         let verdict = compare_results(&run_statement(ours, &sql, &values), &expected);
-        report.record(&format!("SEED={seed} {zone};\n{sql}; -- {values:?}"), vec![("postgres", verdict)]);
+        report.record(&format!("SEED={seed} {defaults}; {zone};\n{sql}; -- {values:?}"), vec![("postgres", verdict)]);
     }
     report.finish();
 }

@@ -28,7 +28,7 @@ async fn record(client: &Client, statements: &str) -> Vec<String> {
 
 async fn check_writes(table_options: &str, chunk_bits: u8) {
     let (site, postgres) = (Site::new(), Postgres::start().await);
-    let options = Options::default().set("defaults=2").set(&format!("backup_dir={}", site.path("store").display()));
+    let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let options = options.env("FAILPOINTS", &format!("chunks.small=return({chunk_bits})"));
     let mut server = Server::start(&site.path("data"), &options).await;
     let (mut ours, theirs) = (server.connect("postgres").await, postgres.connect().await);
@@ -41,6 +41,7 @@ async fn check_writes(table_options: &str, chunk_bits: u8) {
     tokio::join!(run_each(&ours, &setup), run_each(&theirs, TABLE));
     for seed in super::read_seeds(300) {
         let [step, equivalent, query] = tests::grammar::hypertables::generate(seed);
+        run_each(&ours, &format!("SET defaults = {}", super::choose_defaults(seed))).await;
         if step != equivalent {
             tokio::join!(run_each(&ours, &step), run_each(&theirs, &equivalent));
         } else if !(table_options.contains("sharded") && step.contains("SET device")) {
