@@ -81,7 +81,7 @@ class Store(contextlib.ExitStack):
 
 def load(admin: psycopg.Connection, name: str, rows: int, options: str = "") -> None:
     """Creates a database with rows that are spread evenly over devices and days."""
-    admin.execute(f"CREATE DATABASE {name} VGROUPS 1 DURATION 1d KEEP 36500 {options}")
+    admin.execute(f"CREATE DATABASE {name} VGROUPS 1 DURATION 1d KEEP 36500 WAL_LEVEL 1 {options}")
     admin.execute(f"CREATE STABLE {name}.m (ts TIMESTAMP, a DOUBLE, b DOUBLE) TAGS (k INT)")
     admin.execute(
         f"INSERT INTO {name}.m (tbname, k, ts, a, b) SELECT 't' || g % {DEVICES}, g % {DEVICES},"

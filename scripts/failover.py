@@ -113,7 +113,7 @@ def count_elections(cluster: Cluster, load: ClientLoad, seconds: float) -> None:
     deadline, load.pause = time.monotonic() + seconds, 0
 
     def keep_busy(dnode: int) -> None:
-        query(cluster, dnode, f"CREATE TABLE d.bulk{dnode} (ts TIMESTAMP, v DOUBLE)")
+        query(cluster, dnode, f"CREATE TABLE d.bulk{dnode} (ts TIMESTAMP, v DOUBLE) WITH (kind = 'series')")
         rows = f"SELECT to_timestamp({START_MS // 1000} - g), random() FROM generate_series(1, 50000) g"
         while time.monotonic() < deadline:
             query(cluster, dnode, f"INSERT INTO d.bulk{dnode} {rows}")

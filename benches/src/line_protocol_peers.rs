@@ -89,7 +89,7 @@ fn report_row(name: &str, bytes: u64, load: &LoadStats, ours: &LoadStats) -> Vec
 /// Loads a new server as a user with a password. Returns the figures, which include a final flush, and the stored
 /// bytes.
 async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStats, u64) {
-    let ours = MarigraphServer::start_with(arguments, "", &["privileges=enforced".to_owned()]).await;
+    let ours = MarigraphServer::start(arguments, "WAL_LEVEL 1").await;
     let (client, pid) = (ours.server.connect(DATABASE).await, ours.server.pid());
     let setup = format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector");
     client.batch_execute(&setup).await.expect("the user can be created");

@@ -46,7 +46,7 @@ def latency(site, admin, what):
 def remote(site):
     """a server is killed while a client writes, and its disk deleted; the next one hangs, is replaced, and wakes up"""
     first, admin, _ = server(site)
-    admin.execute(f"CREATE DATABASE d VGROUPS 1; {Writer.TABLE}; CREATE TABLE d.one (ts TIMESTAMP, v INT); CREATE USER u")
+    admin.execute(f"CREATE DATABASE d VGROUPS 1; {Writer.TABLE}; CREATE TABLE d.one (ts TIMESTAMP, v INT) WITH (kind = 'series'); CREATE USER u")
     latency(site, admin, "without WAL_REMOTE")
     for linger in (0, 250):
         admin.execute(f"ALTER DATABASE d WAL_REMOTE '{URL}' LINGER {linger}")

@@ -31,7 +31,7 @@ def replace_server(site: Site, via: str) -> None:
     history = 10_000 if site.small else 2_000_000
     admin.execute(f"CREATE DATABASE d VGROUPS 1 DURATION 1d COLD_STORAGE '{URL}' COLD_AFTER 0")
     admin.execute(f"ALTER DATABASE d WAL_REMOTE '{URL}' LINGER 0")
-    admin.execute(f"{Writer.TABLE}; CREATE TABLE d.one (ts TIMESTAMP, v INT)")
+    admin.execute(f"{Writer.TABLE}; CREATE TABLE d.one (ts TIMESTAMP, v INT) WITH (kind = 'series')")
     admin.execute(
         "INSERT INTO d.m (tbname, k, ts, batch, a, b) SELECT 't' || g % 100, g % 100,"
         f" ({int(time.time() - 2 * 86_400) * 1000} - g::bigint * {HISTORY_DAYS * 86_400_000 // history})::timestamp,"

@@ -40,7 +40,8 @@ impl ArbitratedCluster {
         wait_for(&client, ready, "any any arb").await;
         let voting = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')";
         wait_for(&client, voting, "3").await;
-        let create = "CREATE DATABASE d REPLICA 2 VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, n INT)";
+        let create =
+            "CREATE DATABASE d REPLICA 2 VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, n INT) WITH (kind = 'series')";
         client.batch_execute(create).await.expect("created");
         trio
     }

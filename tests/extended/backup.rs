@@ -189,8 +189,8 @@ async fn standby_follows_rejects_writes_and_can_be_promoted() {
         ["8", "9"]
     );
     assert_eq!(
-        column(&standby, "SELECT setconfig FROM pg_db_role_setting ORDER BY setrole").await,
-        ["{my.early=1}", "{dialect=tdengine}"]
+        column(&standby, "SELECT setconfig FROM pg_db_role_setting ORDER BY setrole, setdatabase").await,
+        ["{defaults=2}", "{defaults=2,my.early=1}", "{dialect=tdengine}"]
     );
     insert_rows(&standby, 900).await;
     run(&standby, "CREATE TABLE new AS SELECT one + 1 AS two FROM last").await;
@@ -239,7 +239,8 @@ async fn store_outage_fails_no_write_and_at_worst_leaves_gap() {
 #[tokio::test]
 async fn cloned_cluster_is_fenced_from_archive() {
     let site = Site::new();
-    let mut server = site.start("one", &[]).await;
+    // With `defaults = 2`, its new address alone would stop the copy.
+    let mut server = site.start("one", &["defaults=1"]).await;
     site.enable_archive(&create_filled_database(&server).await).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));

@@ -72,7 +72,7 @@ async fn parameters_and_copy_round_trip_as_in_postgres() {
 
 #[tokio::test]
 async fn notices_name_the_setting_where_it_would_matter() {
-    let server = Server::start_temporary(&Options::default()).await;
+    let server = Server::start_temporary(&Options::default().set("defaults=1")).await;
     let mut client = RawClient::connect(server.port, "postgres");
     for (statement, has_notice) in [
         ("CREATE TABLE a (at timestamp, n int)", true),
@@ -87,6 +87,8 @@ async fn notices_name_the_setting_where_it_would_matter() {
 #[tokio::test]
 async fn clients_receive_padding_with_postgres_values() {
     let fixture = tests::fixtures::import::ImportFixture::start().await;
-    assert_eq!(fixture.query("CREATE TABLE c (a char(3)); INSERT INTO c VALUES ('é'); SELECT * FROM c").await, ["é"]);
-    assert_eq!(fixture.query("SET postgres_values = on; SELECT * FROM c").await, ["é  "]);
+    fixture.query("CREATE TABLE c (a char(3)); INSERT INTO c VALUES ('é')").await;
+    assert_eq!(fixture.query("SELECT * FROM c").await, ["é  "]);
+    assert_eq!(fixture.query("SET defaults = 1; SELECT * FROM c").await, ["é"]);
+    assert_eq!(fixture.query("SET defaults = 1; SET postgres_values = on; SELECT * FROM c").await, ["é  "]);
 }

@@ -138,8 +138,9 @@ async fn a_pair_keeps_the_neighbors_of_changed_rows() {
         ["20001|18000000|6000000"]
     );
     pair.run_on_both("stop");
-    run_each(&both[0], "DELETE FROM t WHERE k = 1 OR k > 3; INSERT INTO logs (ts, v) VALUES (1, 1)").await;
-    run_each(&both[1], "UPDATE t SET b = 'new' WHERE k IN (2, 3); INSERT INTO logs (ts, v) VALUES (1, 2)").await;
+    run_each(&both[0], "DELETE FROM t WHERE k = 1 OR k > 3; INSERT INTO logs (ts, v) VALUES ('2026-01-01', 1)").await;
+    run_each(&both[1], "UPDATE t SET b = 'new' WHERE k IN (2, 3); INSERT INTO logs (ts, v) VALUES ('2026-01-01', 2)")
+        .await;
     pair.run_on_both("restart");
     assert_eq!(
         converged_rows(&both, "SELECT k, length(a), b FROM t; SELECT sum(v) FROM logs").await,
@@ -152,7 +153,8 @@ async fn a_pair_keeps_the_neighbors_of_changed_rows() {
 async fn the_initial_merge_of_a_pair_compares_second_keys() {
     let pair = ClusterPair::start(&Options::default()).await;
     let both = pair.create_unlinked().await;
-    for (client, rows) in both.iter().zip(["(1, 1, 10) (1, 2, 10)", "(1, 2, 20) (1, 3, 20)"]) {
+    for (client, rows) in both.iter().zip(["($t, 1, 10) ($t, 2, 10)", "($t, 2, 20) ($t, 3, 20)"]) {
+        let rows = rows.replace("$t", "'2026-01-01'");
         run_each(
             client,
             &format!("CREATE TABLE t (ts TIMESTAMP, k INT COMPOSITE KEY, v INT); INSERT INTO t VALUES {rows}"),
@@ -174,6 +176,6 @@ async fn only_equal_second_keys_are_reported_as_duplicates() {
     )
     .await;
     let insert = |rows| tests::fixtures::statements::notices(&server, &format!("INSERT INTO d.t VALUES {rows}"));
-    assert!(!insert("(1, 2, 0) (1, 1, 0)").contains("replaced"));
-    assert!(insert("(2, 1, 0) (2, 1, 0)").contains("composite key"));
+    assert!(!insert("('2026-01-01', 2, 0) ('2026-01-01', 1, 0)").contains("replaced"));
+    assert!(insert("('2026-01-02', 1, 0) ('2026-01-02', 1, 0)").contains("composite key"));
 }

@@ -88,7 +88,7 @@ async fn compiled_inserts_agree_with_planned_ones() {
             let (client, insert) =
                 (server.connect("d").await, format!("(bigint, {parameter}) AS INSERT INTO t VALUES ($1, {expr})"));
             run(&client, &format!("SET plan_cache = {is_cached}; DROP TABLE IF EXISTS t")).await;
-            run(&client, &format!("CREATE TABLE t (ts timestamp, v {column})")).await;
+            run(&client, &format!("CREATE TABLE t (ts timestamp, v {column}) WITH (kind = 'series')")).await;
             run(&client, &format!("PREPARE a {insert}; PREPARE b {insert} RETURNING *, v IS NULL")).await;
             run(&client, &format!("PREPARE c {insert} RETURNING v, ts")).await;
             for (round, settings) in
@@ -140,13 +140,14 @@ async fn batches_return_the_same_as_planned_statements() {
     let inserts = [
         "s (ts, v, t) VALUES (to_timestamp($1::int), $1::int, nullif($1::int, 3)::text) RETURNING t, ts, v",
         "s (ts, v) VALUES (to_timestamp($1::int), 0) RETURNING t",
-        "s (ts, v) VALUES (7, $1::int), (7, 0) RETURNING v",
+        "s (ts, v) VALUES ('2026-01-01', $1::int), ('2026-01-01', 0) RETURNING v",
         "p (v) VALUES ($1::int), (-$1::int) RETURNING *",
     ];
     let [cached, planned] = [true, false].map(|is_cached| {
         let mut client = RawClient::connect(server.port, "d");
         client.query(&format!("SET plan_cache = {is_cached}; DROP TABLE IF EXISTS s, p"));
-        client.query("CREATE TABLE s (ts timestamp, v int, t text); CREATE TABLE p (id serial, v int UNIQUE, t text)");
+        client.query("CREATE TABLE s (ts timestamp, v int, t text) WITH (kind = 'series')");
+        client.query("CREATE TABLE p (id serial, v int UNIQUE, t text)");
         let mut responses = Vec::new();
         // The second batch fails at its third value.
         for values in [["1", "2", "3", "4", "5"], ["6", "7", "6", "8", "9"], ["10", "11", "12", "13", "14"]] {

@@ -5,7 +5,7 @@ use tests::fixtures::site::Site;
 use tests::fixtures::statements::{run, run_each, wait_for_row};
 use tests::{Server, column, sqlstate};
 
-const SETUP: &str = "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, v INT)";
+const SETUP: &str = "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series')";
 const INSERT: &str = "INSERT INTO d.t VALUES (now, 1)";
 
 async fn assert_replaced(old: &Server, new: &Server) {

@@ -107,7 +107,7 @@ async fn dnodes_that_stop_together_archive_every_row() {
 #[tokio::test]
 async fn sequential_shutdown_archives_writes_to_remaining_dnodes() {
     let (site, mut writers) = (Site::new(), Writers::default());
-    let (mut servers, options) = start_three_dnodes(&site, "VGROUPS 3").await;
+    let (mut servers, options) = start_three_dnodes(&site, "VGROUPS 3 REPLICA 1").await;
     writers.start(&servers[2], 12).await;
     servers[0].stop().await;
     run(&servers[2].connect("postgres").await, "ALTER DATABASE d COMMENT 'late'").await;
@@ -153,7 +153,7 @@ async fn shutdown_during_store_outage_is_reported_and_restart_catches_up() {
 #[tokio::test]
 async fn drop_during_writes_on_all_dnodes_archives_every_row() {
     let (site, mut writers) = (Site::new(), Writers::default());
-    let (servers, _) = start_three_dnodes(&site, "VGROUPS 3").await;
+    let (servers, _) = start_three_dnodes(&site, "VGROUPS 3 REPLICA 1").await;
     for server in &servers {
         writers.start(server, 2).await;
     }

@@ -68,7 +68,7 @@ async fn clients_and_leaders_leave_a_dnode_whose_disk_hangs() {
     cluster.servers.rotate_left(leader);
     let proxy = Server::start_proxy(&["--primary", &host_list(&cluster.servers)]).await;
     let (client, other) = (proxy.connect("postgres").await, cluster.servers[1].connect("postgres").await);
-    run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+    run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
 
     std::fs::write(switch(leader), "").unwrap();
     // A change of the catalog is synced on every dnode. It may time out if the stalled one leads the mnodes.

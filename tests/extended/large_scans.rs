@@ -62,11 +62,11 @@ async fn parallel_scans_and_text_groups_match_postgres() {
 async fn alternatives_on_one_column_narrow_the_scan() {
     let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
     let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
-    let load = "CREATE TABLE t (ts TIMESTAMP, id INT, name TEXT, price NUMERIC(9, 2));
+    let load = "CREATE TABLE t (ts TIMESTAMP, id INT, name TEXT, price NUMERIC(9, 2)) WITH (kind = 'series');
         INSERT INTO t SELECT to_timestamp(2000000000 + i), i, 'n' || nullif(i % 50, 7), i / 4.0
           FROM generate_series(1, 20000) AS g (i)";
     run_all(ours, &format!("{load}; FLUSH DATABASE postgres"));
-    run_all(theirs, load);
+    run_all(theirs, &load.replace("WITH (kind = 'series')", ""));
     for (condition, is_narrowed) in [
         ("id IN (9000, 5)", true),
         ("name IN ('n3', 'n21')", true),

@@ -49,7 +49,10 @@ async fn wide_rows_are_processed_in_small_batches() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = start_server(folder.path()).await;
     let client = server.connect("postgres").await;
-    client.batch_execute("CREATE TABLE w (ts TIMESTAMP, v VARCHAR(60000))").await.expect("a table");
+    client
+        .batch_execute("CREATE TABLE w (ts TIMESTAMP, v VARCHAR(60000)) WITH (kind = 'series')")
+        .await
+        .expect("a table");
     let watch = MemorySampler::start(server.pid());
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY w (ts, v) FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);

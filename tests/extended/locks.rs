@@ -183,11 +183,12 @@ async fn a_stricter_isolation_level_raises_a_warning() {
     let server = Server::start_temporary(&Options::default()).await;
     for (sql, warns) in [
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", true),
-        ("SET default_transaction_isolation = 'repeatable read'", true),
+        ("SET default_transaction_isolation = 'repeatable read'", false),
+        ("SET defaults = 1; SET default_transaction_isolation = 'repeatable read'", true),
         ("BEGIN ISOLATION LEVEL READ COMMITTED", false),
     ] {
         let responses = RawClient::connect(server.port, "postgres").query(sql);
-        assert_eq!(responses[0].starts_with("warning 01000 isolation level"), warns, "{responses:?}");
+        assert_eq!(responses.concat().contains("warning 01000 isolation level"), warns, "{responses:?}");
     }
 }
 

@@ -14,7 +14,7 @@ const BACKUP: &str = "BACKUP DATABASE d TO ''";
 
 /// Writes the rows `first` to `last` to the table `d.t`.
 pub(crate) async fn write_rows(client: &Client, first: u32, last: u32) {
-    run(client, "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT)").await;
+    run(client, "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     let rows =
         format!("SELECT '2024-01-01'::timestamptz + g * interval '1 s', g FROM generate_series({first}, {last}) g");
     run(client, &format!("INSERT INTO d.t {rows}")).await;
@@ -129,7 +129,8 @@ async fn nothing_is_written_to_an_encrypted_store_without_its_key() {
 #[tokio::test]
 async fn latest_backup_is_chosen_after_data_directory_rollback() {
     let site = Site::new();
-    let (mut server, _) = start_with_rows(&site, &[], ARCHIVE_OPTIONS).await;
+    // Only with `defaults = 1` does a BACKUP claim the store for an older data directory.
+    let (mut server, _) = start_with_rows(&site, &["defaults=1"], ARCHIVE_OPTIONS).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
     let (server, client) = start_server(&site, &[]).await;

@@ -68,10 +68,10 @@ async fn parameter_types_are_inferred_from_casts() {
     let postgres = Postgres::start().await;
     server.connect("postgres").await.batch_execute("CREATE DATABASE d KEEP 36500").await.expect("a database");
     let (ours, theirs) = (server.connect("d").await, postgres.connect().await);
-    for (client, time) in [(&ours, "TIMESTAMP"), (&theirs, "TIMESTAMPTZ")] {
+    for (client, options) in [(&ours, "WITH (kind = 'series')"), (&theirs, "")] {
         for table in ["d1", "d2"] {
             let made = format!(
-                "SET TIME ZONE 'Asia/Kolkata'; CREATE TABLE {table} (ts {time}, id INT);
+                "SET TIME ZONE 'Asia/Kolkata'; CREATE TABLE {table} (ts TIMESTAMPTZ, id INT) {options};
                  INSERT INTO {table} VALUES ('2024-03-31 23:30', 1), ('2024-04-01 12:00', 2), ('2024-04-02 01:30', 3)"
             );
             client.batch_execute(&made).await.expect("a table");

@@ -10,7 +10,11 @@ fn run_python(fixture: &ImportFixture, code: &str) -> String {
 #[tokio::test]
 async fn rows_return_unchanged_from_other_programs() {
     let fixture = ImportFixture::start().await;
-    fixture.query("CREATE TABLE t (ts TIMESTAMP, d DOUBLE, n DECIMAL(9, 2), s TEXT, b VARBINARY(2))").await;
+    fixture
+        .query(
+            "CREATE TABLE t (ts TIMESTAMP, d DOUBLE, n DECIMAL(9, 2), s TEXT, b VARBINARY(2)) WITH (kind = 'series')",
+        )
+        .await;
     let rows = r"('2026-01-01 00:00:00.001', 0.1, 1.50, '', '\x00ff') ('2026-01-02', NULL, 2, 'é,', NULL)";
     fixture.query(&format!("INSERT INTO t VALUES {rows}")).await;
     fixture.run("marigraph export d.t --out out --format parquet");

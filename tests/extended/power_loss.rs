@@ -45,7 +45,8 @@ async fn recovery_waits_for_hung_dnode_until_data_loss_is_accepted() {
     }
     wait_until_settled(&servers).await;
     let client = servers[0].connect("postgres").await;
-    let create = "CREATE DATABASE d REPLICA 3 VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, n INT); \
+    let create = "CREATE DATABASE d REPLICA 3 VGROUPS 1 WAL_LEVEL 1; \
+                  CREATE TABLE d.t (ts TIMESTAMP, n INT) WITH (kind = 'series'); \
                   INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
     client.batch_execute(create).await.expect("written");
     let vgroup = column(&client, "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'd'").await;

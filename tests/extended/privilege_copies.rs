@@ -11,6 +11,8 @@ const DENIED: &str = "42501";
 const METERS: &str = "SELECT sum(v) FROM d.m";
 const SECRET: &str = "SELECT v FROM d.secret";
 const VIEW: &str = "SELECT * FROM d.total";
+/// Gives default access to `legacy`, which has no grants.
+const OPEN: &str = "privileges=open";
 const USERS: &str = "CREATE USER tenant; CREATE USER viewer; CREATE USER idle; CREATE USER legacy; CREATE ROLE readers";
 
 /// The dropped column makes the ids of the tags differ from those in a new table.
@@ -78,7 +80,7 @@ async fn set_up(server: &Server, options: &str) {
 #[tokio::test]
 async fn restored_databases_and_tables_keep_their_grants() {
     let site = Site::new();
-    let server = site.start("one", &[]).await;
+    let server = site.start("one", &[OPEN]).await;
     set_up(&server, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 600", site.url())).await;
     run_each(&server, "CREATE TABLE late (v INT)").await;
     let then = now(&server.connect("d").await).await;
@@ -96,7 +98,7 @@ async fn restored_databases_and_tables_keep_their_grants() {
         assert_eq!(answer(&server, "tenant", &METERS.replace("d.m", table)).await, wanted, "{table}");
     }
 
-    let other = site.start("two", &[]).await;
+    let other = site.start("two", &[OPEN]).await;
     notices(&other, "CREATE USER viewer");
     let said = notices(&other, "RESTORE CLUSTER FROM ''");
     assert!(said.contains("do not exist here") && said.contains("tenant"), "{said}");
@@ -108,7 +110,8 @@ async fn restored_databases_and_tables_keep_their_grants() {
 #[tokio::test]
 async fn a_restored_cluster_keeps_memberships_and_enforcement() {
     let site = Site::new();
-    let (one, two, three) = tokio::join!(site.start("one", &[]), site.start("two", &[]), site.start("three", &[]));
+    let (one, two, three) =
+        tokio::join!(site.start("one", &[OPEN]), site.start("two", &[OPEN]), site.start("three", &[OPEN]));
     set_up(&one, "").await;
     run_each(&one, "BACKUP CLUSTER TO '' WITH (USERS = 'plain')").await;
     notices(&two, "RESTORE CLUSTER FROM ''");
@@ -123,7 +126,7 @@ async fn a_standby_follows_grants_with_or_without_the_accounts() {
     for is_encrypted in [true, false] {
         let site = Site::new();
         let key = site.write_key();
-        let settings = Vec::from_iter(is_encrypted.then_some(key.as_str()));
+        let settings = Vec::from_iter(is_encrypted.then_some(key.as_str()).into_iter().chain([OPEN]));
         let (one, two) = tokio::join!(site.start("one", &settings), site.start("two", &settings));
         set_up(&one, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
         run_each(&one, "GRANT SELECT ON secret TO tenant; GRANT pg_read_all_data TO idle").await;
@@ -143,16 +146,16 @@ async fn a_standby_follows_grants_with_or_without_the_accounts() {
 async fn an_acknowledged_revoke_survives_the_loss_of_the_server() {
     let site = Site::new();
     let key = site.write_key();
-    let mut one = site.start("one", &[&key]).await;
+    let mut one = site.start("one", &[OPEN, &key]).await;
     set_up(&one, &format!("WAL_REMOTE '{}' LINGER 0", site.url())).await;
     run_each(&one, "GRANT SELECT ON m TO idle; UPDATE secret SET v = 7; REVOKE SELECT ON m FROM idle").await;
     one.kill();
-    assert_answers(&site.start("two", &[&key, &format!("recover_from={}", site.url())]).await, "d").await;
+    assert_answers(&site.start("two", &[OPEN, &key, &format!("recover_from={}", site.url())]).await, "d").await;
 }
 
 #[tokio::test]
 async fn a_pair_with_users_agrees_on_privileges() {
-    let pair = ClusterPair::start(&Options::default()).await;
+    let pair = ClusterPair::start(&Options::default().set(OPEN)).await;
     let [one, two] = &pair.servers;
     set_up(one, "").await;
     notices(two, "CREATE DATABASE d VGROUPS 1");
@@ -186,7 +189,7 @@ async fn a_pair_with_users_agrees_on_privileges() {
 
 #[tokio::test]
 async fn the_replication_role_copies_data_but_no_users() {
-    let pair = ClusterPair::start(&Options::default()).await;
+    let pair = ClusterPair::start(&Options::default().set(OPEN)).await;
     let [one, two] = &pair.servers;
     set_up(one, "").await;
     run_each(one, "GRANT marigraph_replication TO idle; CREATE VIEW shown AS SELECT v FROM secret").await;
@@ -234,7 +237,7 @@ async fn the_backup_role_uses_only_the_listed_stores() {
 #[tokio::test]
 async fn a_restore_does_not_widen_access() {
     let site = Site::new();
-    let server = site.start("one", &[]).await;
+    let server = site.start("one", &[OPEN]).await;
     set_up(&server, "").await;
     let script =
         "GRANT tenant TO legacy; GRANT READ ON d.* TO legacy; ALTER DEFAULT PRIVILEGES GRANT READ ON TABLES TO idle;

@@ -69,7 +69,11 @@ async fn revoke_stops_prepared_statements_and_cached_plans() {
     let server = Server::start_temporary(&Options::default().set("privileges=enforced")).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE USER bob; CREATE ROLE staff NOLOGIN");
-    run_all(root, "CREATE TABLE t (v INT); CREATE TABLE m (ts TIMESTAMP, v INT); GRANT ALL ON t, m TO staff");
+    run_all(
+        root,
+        "CREATE TABLE t (v INT); CREATE TABLE m (ts TIMESTAMP, v INT) WITH (kind = 'series');
+         GRANT ALL ON t, m TO staff",
+    );
     let bob = &mut RawClient::connect_as(server.port, "bob", "postgres");
     for granted in ["ALL ON t, m", "staff"] {
         for sql in [
@@ -126,7 +130,7 @@ async fn grant_holds_at_once_on_another_dnode() {
 
 #[tokio::test]
 async fn user_without_grants_has_default_access() {
-    let server = Server::start_temporary(&Options::default()).await;
+    let server = Server::start_temporary(&Options::default().set("privileges=open")).await;
     run_all(
         &mut RawClient::connect(server.port, "postgres"),
         "CREATE USER ann; CREATE DATABASE d; USE d; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT);
@@ -154,7 +158,7 @@ async fn user_without_grants_has_default_access() {
 
 #[tokio::test]
 async fn risky_and_ineffective_statements_warn() {
-    let server = Server::start_temporary(&Options::default()).await;
+    let server = Server::start_temporary(&Options::default().set("privileges=open")).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT)");
     for (sql, message) in [

@@ -50,7 +50,9 @@ async fn drivers_keep_connections_and_rows_when_primary_is_killed() {
         run(admin, &format!("CREATE TABLE site AS SELECT '{site}' AS name")).await;
     }
     run(&admins[0], "CREATE DATABASE d VGROUPS 2 KEEP 36500").await;
-    run(&admins[0], "CREATE TABLE d.psycopg (ts TIMESTAMP, v INT); CREATE TABLE d.pgjdbc (ts TIMESTAMP, v INT)").await;
+    for table in ["psycopg", "pgjdbc"] {
+        run(&admins[0], &format!("CREATE TABLE d.{table} (ts TIMESTAMP, v INT) WITH (kind = 'series')")).await;
+    }
     run(&admins[1], &format!("CREATE REPLICA r FROM '{}' DATABASE d WITH (MODE = 'sync')", hosts[0])).await;
     run(&admins[0], &format!("CREATE REPLICA r FROM '{}' DATABASE d", hosts[1])).await;
     for admin in &admins {
@@ -86,13 +88,17 @@ async fn a_session_moves_to_another_dnode_and_leaves_a_cluster_without_a_majorit
     let folder = tempfile::tempdir().expect("a directory");
     let mut dnodes = start_three_dnodes(folder.path()).await;
     let other = [Server::start(&folder.path().join("other"), &Options::default()).await];
-    for sql in ["CREATE DATABASE d VGROUPS 1", "CREATE TABLE d.t (ts TIMESTAMP, v INT)"] {
+    for sql in ["CREATE DATABASE d VGROUPS 1", "CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series')"] {
         run(&other[0].connect("postgres").await, sql).await;
     }
     let sites = ["--primary", &host_list(&dnodes), "--secondary", &host_list(&other)];
     let proxy = Server::start_proxy(&[&sites[..], &["--reconnect-interval-ms", "100"]].concat()).await;
     let client = proxy.connect("postgres").await;
-    for sql in ["CREATE DATABASE d VGROUPS 1 REPLICA 3", "USE d", "CREATE TABLE t (ts TIMESTAMP, v INT)"] {
+    for sql in [
+        "CREATE DATABASE d VGROUPS 1 REPLICA 3",
+        "USE d",
+        "CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')",
+    ] {
         run(&client, sql).await;
     }
     run(&client, "INSERT INTO t VALUES (now, 1)").await;

@@ -10,7 +10,7 @@ utc = datetime.timezone.utc
 
 with psycopg.connect(where) as connection:
     with connection.cursor() as cursor:
-        cursor.execute("CREATE TABLE p (ts TIMESTAMP, n INT, x DOUBLE, s VARCHAR(20))")
+        cursor.execute("CREATE TABLE p (ts TIMESTAMP, n INT, x DOUBLE, s VARCHAR(20)) WITH (kind = 'series')")
         start = datetime.datetime(2025, 1, 1, tzinfo=utc)
         rows = [(start + datetime.timedelta(seconds=i), i, i / 4, f"row {i}") for i in range(100)]
         cursor.executemany("INSERT INTO p VALUES (%s, %s, %s, %s)", rows)

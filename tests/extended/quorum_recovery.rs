@@ -81,7 +81,8 @@ async fn single_dnode_recovers_after_permanent_loss_of_majority() {
     wait_for(&client, &count_voters("ins_vnodes", "status"), 6).await;
     // With the second dnode stopped, every acknowledged write must be on the third.
     assert_eq!(servers[1].stop().await.code(), Some(0), "{}", servers[1].log());
-    let write = "CREATE TABLE d.t (ts TIMESTAMP, n INT); INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
+    let write = "CREATE TABLE d.t (ts TIMESTAMP, n INT) WITH (kind = 'series');
+        INSERT INTO d.t VALUES (now, 1) (now + 1s, 2) (now + 2s, 3)";
     client.batch_execute(write).await.expect("written");
     drop(client);
 

@@ -118,7 +118,7 @@ async fn check_method(method: Method) {
     let site = Site::new();
     let store = std::env::var("STORE_URL").unwrap_or_else(|_| site.url());
     let steps = std::env::var("STEP").map_or(STEPS, |at| &STEPS[at.parse().expect("an index")..][..1]);
-    let mut server = site.start("first", &[&site.write_key(), "defaults=2"]).await;
+    let mut server = site.start("first", &[&site.write_key()]).await;
     create_database(&server, 1).await;
     for (at, step) in steps.iter().enumerate() {
         let name = format!("{method:?}{at}");

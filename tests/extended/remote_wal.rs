@@ -26,7 +26,7 @@ async fn start_owner(site: &Site, settings: &[&str]) -> (Server, Client) {
     let server = site.start("one", settings).await;
     let client = server.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 0", site.url())).await;
-    run(&client, &format!("CREATE TABLE d.t (ts TIMESTAMP, v INT); {}", insert_sql(1))).await;
+    run(&client, &format!("CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series'); {}", insert_sql(1))).await;
     (server, client)
 }
 
@@ -143,7 +143,7 @@ async fn nothing_is_acknowledged_during_store_outage() {
     assert_eq!(sqlstate(&client, &insert_sql(3)).await, "58030");
     // Each of these may be a retry of a statement that failed with 40003.
     let repeated = [
-        "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT)",
+        "CREATE TABLE IF NOT EXISTS d.t (ts TIMESTAMP, v INT) WITH (kind = 'series')",
         "DROP TABLE IF EXISTS d.gone",
         "DROP VIEW IF EXISTS d.gone",
         "DELETE FROM d.t WHERE v = 9",
@@ -191,7 +191,8 @@ async fn interrupted_recovery_serves_nothing_and_resumes() {
 #[tokio::test]
 async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     let site = Site::new();
-    let (mut server, _) = start_owner(&site, &[]).await;
+    // With `defaults = 2`, its new address alone would stop the copy.
+    let (mut server, _) = start_owner(&site, &["defaults=1"]).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
     let mut server = site.start("one", &["remote_base_interval=1"]).await;

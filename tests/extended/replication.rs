@@ -98,25 +98,30 @@ async fn new_sink_receives_existing_and_new_data() {
 async fn last_writer_wins_after_disconnection() {
     let two = ClusterPair::start(&Options::default()).await;
     let schema = "CREATE STABLE m (ts TIMESTAMP, a INT, b INT, t VARCHAR(5), old INT) TAGS (x INT, y INT);
-        INSERT INTO one USING m TAGS (1, 1) (ts, a) VALUES (1, 0) (2, 0) (3, 0) gone USING m TAGS (0, 0) (ts, a) \
-        VALUES (1, 0);
-        CREATE TABLE n (ts TIMESTAMP, v INT); CREATE VIEW w AS SELECT 1 AS v";
+        INSERT INTO one USING m TAGS (1, 1) (ts, a) VALUES (1::timestamp, 0) (2::timestamp, 0) (3::timestamp, 0) \
+        gone USING m TAGS (0, 0) (ts, a) \
+        VALUES (1::timestamp, 0);
+        CREATE TABLE n (ts TIMESTAMP, v INT) WITH (kind = 'series'); CREATE VIEW w AS SELECT 1 AS v";
     let both = two.link_both_ways(schema).await;
     two.run_on_both("stop");
     let statements = [
-        "INSERT INTO one (ts, a) VALUES (1, 10); ALTER TABLE one SET TAG x = 10; \
+        "INSERT INTO one (ts, a) VALUES (1::timestamp, 10); ALTER TABLE one SET TAG x = 10; \
          CREATE TABLE twice USING m TAGS (1, 1)",
-        "INSERT INTO one (ts, a, t) VALUES (1, 15, 'b'); ALTER TABLE one SET TAG y = 15; \
+        "INSERT INTO one (ts, a, t) VALUES (1::timestamp, 15, 'b'); ALTER TABLE one SET TAG y = 15; \
          CREATE TABLE twice USING m TAGS (2, NULL)",
-        "INSERT INTO one (ts, b) VALUES (1, 20) (2, 20); DROP TABLE gone; DROP TABLE n; ALTER STABLE m DROP COLUMN old",
-        "DELETE FROM m WHERE ts >= 2; INSERT INTO gone (ts, a) VALUES (5, 5); INSERT INTO n VALUES (1, 1); \
+        "INSERT INTO one (ts, b) VALUES (1::timestamp, 20) (2::timestamp, 20); DROP TABLE gone; DROP TABLE n; \
+         ALTER STABLE m DROP COLUMN old",
+        "DELETE FROM m WHERE ts >= 2; INSERT INTO gone (ts, a) VALUES (5::timestamp, 5); \
+         INSERT INTO n VALUES (1::timestamp, 1); \
          ALTER STABLE m ADD COLUMN q INT",
-        "INSERT INTO one (ts, b) VALUES (3, 30); ALTER STABLE m ADD COLUMN p INT; ALTER STABLE m ADD COLUMN q INT; \
+        "INSERT INTO one (ts, b) VALUES (3::timestamp, 30); ALTER STABLE m ADD COLUMN p INT; \
+         ALTER STABLE m ADD COLUMN q INT; \
          COMPACT DATABASE d",
-        "INSERT INTO twice (ts, q, old) VALUES (1, 7, 7); ALTER STABLE m MODIFY COLUMN t VARCHAR(9); \
+        "INSERT INTO twice (ts, q, old) VALUES (1::timestamp, 7, 7); ALTER STABLE m MODIFY COLUMN t VARCHAR(9); \
          CREATE OR REPLACE VIEW w AS SELECT 2 AS v",
-        "INSERT INTO twice (ts, p) VALUES (1, 8); CREATE TABLE n (ts TIMESTAMP, again INT); \
-         INSERT INTO n VALUES (2, 2)",
+        "INSERT INTO twice (ts, p) VALUES (1::timestamp, 8); \
+         CREATE TABLE n (ts TIMESTAMP, again INT) WITH (kind = 'series'); \
+         INSERT INTO n VALUES (2::timestamp, 2)",
     ];
     run_alternating(&both, &statements).await;
     two.run_on_both("restart");
@@ -144,8 +149,8 @@ async fn last_writer_wins_after_disconnection() {
     let before = column(&both[0], taken).await;
     run(
         &both[0],
-        "ALTER STABLE m RENAME TAG x x2; INSERT INTO one (ts, a) VALUES (9, 9); \
-         CREATE TABLE brief (ts TIMESTAMP, v INT)",
+        "ALTER STABLE m RENAME TAG x x2; INSERT INTO one (ts, a) VALUES (9::timestamp, 9); \
+         CREATE TABLE brief (ts TIMESTAMP, v INT) WITH (kind = 'series')",
     )
     .await;
     wait_for_columns(&both, "brief", "ts v").await;
@@ -173,7 +178,7 @@ async fn wal_archive_includes_rows_of_both_sides() {
     let (two, both) = start_with_table().await;
     let url = format!("file://{}/backups/log", two.folder.path().display());
     run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1")).await;
-    run_alternating(&both, &["INSERT INTO t VALUES (1, 7)", "INSERT INTO t VALUES (2, 8)"]).await;
+    run_alternating(&both, &["INSERT INTO t VALUES (1::timestamp, 7)", "INSERT INTO t VALUES (2::timestamp, 8)"]).await;
     wait_caught_up(&both).await;
     run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE ''; RESTORE DATABASE d FROM '{url}' AS e")).await;
     assert_eq!(column(&both[1], "SELECT v FROM e.m ORDER BY ts; DROP DATABASE e").await, ["7", "8"]);
@@ -182,14 +187,14 @@ async fn wal_archive_includes_rows_of_both_sides() {
 #[tokio::test]
 async fn pair_supports_bound_parameters() {
     let (_two, both) = start_with_table().await;
-    both[0].execute("INSERT INTO t VALUES (1, $1)", &[&7_i32]).await.expect("bound");
+    both[0].execute("INSERT INTO t VALUES (1::timestamp, $1)", &[&7_i32]).await.expect("bound");
     assert_eq!(converged_rows(&both, "SELECT v FROM t").await, ["7"]);
 }
 
 #[tokio::test]
 async fn pair_supports_use_statement() {
     let (two, both) = start_with_table().await;
-    run(&two.servers[0].connect("postgres").await, "USE d; INSERT INTO t VALUES (1, 8)").await;
+    run(&two.servers[0].connect("postgres").await, "USE d; INSERT INTO t VALUES (1::timestamp, 8)").await;
     assert_eq!(converged_rows(&both, "SELECT v FROM t").await, ["8"]);
 }
 
@@ -215,8 +220,9 @@ async fn client_fails_over_with_host_list() {
     let (mut two, both) = start_with_table().await;
     two.servers[0].kill();
     let hosts = format!("postgresql://root@{},{}/d", two.host(0), two.host(1));
-    let psql =
-        Command::new("psql").args(["-XAtq", &hosts, "-c", "INSERT INTO t VALUES (5002, 9)", "-c", COUNT]).output();
+    let psql = Command::new("psql")
+        .args(["-XAtq", &hosts, "-c", "INSERT INTO t VALUES (5002::timestamp, 9)", "-c", COUNT])
+        .output();
     assert_eq!(String::from_utf8_lossy(&psql.expect("psql runs").stdout), "1\n");
     wait_for(&both[1], STATUS, "interrupted").await;
     wait_for(&both[1], "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'replica'", 1).await;
@@ -234,7 +240,7 @@ async fn client_fails_over_with_host_list() {
 async fn sync_mode_has_acknowledged_writes_on_both_sides() {
     let two = ClusterPair::start(&Options::default().set("leader_wait_ms=4000")).await;
     let both = two.link_both_ways("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)").await;
-    let insert = |row: u32| format!("INSERT INTO t{} USING m TAGS (1) VALUES ({row}, {row})", row % 4);
+    let insert = |row: u32| format!("INSERT INTO t{} USING m TAGS (1) VALUES ({row}::timestamp, {row})", row % 4);
     two.run_cli(1, "update a --mode sync");
     for row in 1..=20 {
         run(&both[0], &insert(row)).await;
@@ -243,6 +249,10 @@ async fn sync_mode_has_acknowledged_writes_on_both_sides() {
     two.run_cli(1, "stop a");
     wait_for(&both[0], "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'marigraph replica'", 0).await;
     assert_eq!(sqlstate(&both[0], &insert(21)).await, "40003");
+    // A new child table waits for the sink too, before its rows are written.
+    let refused = both[0].batch_execute("INSERT INTO new USING m TAGS (1) VALUES (now, 1)").await.unwrap_err();
+    assert!(refused.as_db_error().unwrap().message().starts_with("the rows were not written"), "{refused:?}");
+    assert_eq!(column(&both[0], "SELECT count(*) FROM m WHERE tbname = 'new'").await, ["0"]);
     two.run_cli(1, "update a --mode sync --or-async");
     run(&both[0], &insert(22)).await;
     let alerts = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'subscriber'";
@@ -270,10 +280,10 @@ async fn incompatible_databases_are_rejected_or_reported() {
     let both = two.link_both_ways("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)").await;
     let (source, sink) = (two.host(0), &both[1]);
     let there = "CREATE DATABASE fine; CREATE DATABASE ticks; CREATE DATABASE types; \
-        CREATE TABLE types.t (ts TIMESTAMP, v INT);
+        CREATE TABLE types.t (ts TIMESTAMP, v INT) WITH (kind = 'series');
         CREATE DATABASE plain; CREATE TABLE plain.t (v INT); CREATE USER ann PASS 'Secret-123'";
-    let here =
-        "CREATE DATABASE ticks PRECISION 'ns'; CREATE DATABASE types; CREATE TABLE types.t (ts TIMESTAMP, v DOUBLE);
+    let here = "CREATE DATABASE ticks PRECISION 'ns'; CREATE DATABASE types;
+         CREATE TABLE types.t (ts TIMESTAMP, v DOUBLE) WITH (kind = 'series');
         CREATE DATABASE plain; CREATE TABLE plain.t (v INT); INSERT INTO plain.t VALUES (1)";
     run_alternating(&both, &[there, here]).await;
     for (rest, state) in [
@@ -301,7 +311,7 @@ async fn incompatible_databases_are_rejected_or_reported() {
     // A schema conflict that arises later interrupts the link, and no change is skipped.
     two.run_on_both("stop");
     let statements = [
-        "ALTER STABLE m ADD COLUMN w INT; INSERT INTO t USING m TAGS (1) VALUES (1, 2, 3)",
+        "ALTER STABLE m ADD COLUMN w INT; INSERT INTO t USING m TAGS (1) VALUES (1::timestamp, 2, 3)",
         "ALTER STABLE m ADD COLUMN w BOOL",
     ];
     run_alternating(&both, &statements).await;

@@ -41,7 +41,12 @@ async fn replicated_child_drop_spares_new_relation_with_same_name() {
     let two = ClusterPair::start(&Options::default()).await;
     let both = two.link_both_ways(&format!("{METERS}; {}", insert_sql(3, 6))).await;
     two.run_on_both("stop");
-    run(&both[1], "DROP TABLE c1; CREATE TABLE c1 (ts TIMESTAMP, w INT); INSERT INTO c1 VALUES (1, 7)").await;
+    run(
+        &both[1],
+        "DROP TABLE c1; CREATE TABLE c1 (ts TIMESTAMP, w INT) WITH (kind = 'series'); \
+         INSERT INTO c1 VALUES (1::timestamp, 7)",
+    )
+    .await;
     run(&both[0], "DROP TABLE c0, c1; CREATE VIEW c0 AS SELECT 1 AS v").await;
     two.run_on_both("restart");
     assert_eq!(converged_rows(&both, &format!("{COUNTS}; SELECT w FROM c1")).await, ["c2|2", "7"]);
@@ -50,7 +55,7 @@ async fn replicated_child_drop_spares_new_relation_with_same_name() {
 #[tokio::test]
 async fn rows_larger_than_log_entry_are_replicated() {
     let two = ClusterPair::start(&Options::default()).await;
-    let schema = "CREATE TABLE docs (ts TIMESTAMP, a TEXT, b TEXT);
+    let schema = "CREATE TABLE docs (ts TIMESTAMP, a TEXT, b TEXT) WITH (kind = 'series');
         INSERT INTO docs (ts, a) SELECT g::timestamp, repeat('x', 1000) FROM generate_series(1, 1800) g;
         INSERT INTO docs (ts, a) SELECT 2000::timestamp, repeat('y', 15500000);
         INSERT INTO docs (ts, b) SELECT 2000::timestamp, repeat('z', 5000000)";
@@ -65,7 +70,7 @@ async fn rows_larger_than_log_entry_are_replicated() {
 async fn reverse_link_does_not_echo_initial_copy() {
     let two = ClusterPair::start(&Options::default()).await;
     let both = link_one_way(&two, &format!("{METERS}; {}", insert_sql(5, 100))).await;
-    run(&both[1], "INSERT INTO c0 VALUES (1000, 1)").await;
+    run(&both[1], "INSERT INTO c0 VALUES (1000::timestamp, 1)").await;
     two.link(0, "d");
     assert_eq!(converged_rows(&both, "SELECT count(*) FROM m").await, ["101"]);
     assert_eq!(column(&both[0], "SELECT sum(rows_taken) FROM information_schema.ins_replica_vgroups").await, ["1"]);
@@ -74,7 +79,11 @@ async fn reverse_link_does_not_echo_initial_copy() {
 #[tokio::test]
 async fn latest_ttl_change_wins_on_both_sides() {
     let two = ClusterPair::start(&Options::default()).await;
-    let both = two.link_both_ways(&format!("{METERS} KEEP 400d; CREATE TABLE n (ts TIMESTAMP, v INT) TTL 5")).await;
+    let both = two
+        .link_both_ways(&format!(
+            "{METERS} KEEP 400d; CREATE TABLE n (ts TIMESTAMP, v INT) WITH (kind = 'series') TTL 5"
+        ))
+        .await;
     let ttl = "SELECT coalesce(ttl, 0) FROM information_schema.ins_tables WHERE table_name = 'n'";
     wait_for(&both[1], ttl, 5).await;
     assert!(query_lines(&both[1], "SHOW CREATE STABLE m").await[0].ends_with("KEEP 576000m"));
@@ -107,12 +116,13 @@ async fn link_retaining_too_many_deletes_is_reported_as_abandoned() {
 #[tokio::test]
 async fn verify_reports_and_repairs_changes_at_sink() {
     let two = ClusterPair::start(&Options::default()).await;
-    let others = "CREATE TABLE n (ts TIMESTAMP, v INT); INSERT INTO n VALUES (1, 1); CREATE TABLE p (v TEXT); \
+    let others = "CREATE TABLE n (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO n VALUES (1::timestamp, 1); \
+                  CREATE TABLE p (v TEXT); \
         INSERT INTO p VALUES ('x')";
     let both = link_one_way(&two, &format!("{METERS}; {others}; {}", insert_sql(3, 90_000))).await;
     assert_eq!(verify(&two, ""), (0, Vec::new()));
     let changes = "DROP TABLE n; DROP TABLE c0; CREATE TABLE extra USING m TAGS (1); ALTER TABLE c1 SET TAG x = 2;
-        DELETE FROM c2 WHERE ts = 2; INSERT INTO c2 VALUES (5, NULL) (6, 6)";
+        DELETE FROM c2 WHERE ts = 2; INSERT INTO c2 VALUES (5::timestamp, NULL) (6::timestamp, 6)";
     run(&both[1], changes).await;
     let (code, mut findings) = verify(&two, "a d");
     findings.sort();
@@ -146,7 +156,11 @@ async fn verify_ignores_lag_and_retention() {
     let writer = two.servers[0].connect("d").await;
     let writing = tokio::spawn(async move {
         loop {
-            run(&writer, "INSERT INTO c0 VALUES (now, 1) c1 VALUES (1, 1); UPDATE c1 SET v = v + 1 WHERE ts = 3").await;
+            run(
+                &writer,
+                "INSERT INTO c0 VALUES (now, 1) c1 VALUES (1::timestamp, 1); UPDATE c1 SET v = v + 1 WHERE ts = 3",
+            )
+            .await;
         }
     });
     let statuses = query_lines(&both[1], "VERIFY REPLICA a").await;

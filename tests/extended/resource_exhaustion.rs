@@ -81,7 +81,7 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     server.connect("postgres").await.batch_execute("CREATE DATABASE full VGROUPS 1").await.expect("a database");
     let client = server.connect("full").await;
     for table in ["o", "k", "n"] {
-        let create = format!("CREATE TABLE {table} (ts TIMESTAMP, v BIGINT, pad VARCHAR(4000))");
+        let create = format!("CREATE TABLE {table} (ts TIMESTAMP, v BIGINT, pad VARCHAR(4000)) WITH (kind = 'series')");
         client.batch_execute(&create).await.expect("a table");
     }
     let time = |n: u64| 1_700_000_000_000 + n / 4000 * 30 * 86_400_000 + n;
@@ -173,7 +173,8 @@ async fn full_disk_delays_backup_and_rejects_restore() {
     let server = Server::start(&disk.path.join("data"), &options).await;
     let client = server.connect("postgres").await;
     let rows: String = (0..5000).map(|n| format!("(now + {n}s, '{}')", incompressible_text(n))).collect();
-    let create = "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, pad VARCHAR(4000))";
+    let create =
+        "CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (ts TIMESTAMP, pad VARCHAR(4000)) WITH (kind = 'series')";
     for sql in [create, &format!("INSERT INTO d.t VALUES {rows}"), "FLUSH DATABASE d"] {
         client.batch_execute(sql).await.expect("there is room");
     }

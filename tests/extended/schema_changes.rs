@@ -69,7 +69,7 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
     run_each(&client, &format!("FLUSH DATABASE d; COMPACT DATABASE d; SPLIT VGROUP {home}")).await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'd'", 4).await;
     assert_places(&client, "place").await;
-    assert!(notices(&server, "BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
+    assert!(notices(&server, "SET defaults = 1; BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
     assert!(!notices(&server, "SET postgres_tables = on; BEGIN; DROP TABLE t").contains("notice"));
     assert!(notices(&server, &format!("COMMENT ON TABLE t IS '{}'", "x".repeat(2000))).contains("too long"));
     let renamed = notices(&server, "CREATE VIEW v AS SELECT a FROM t; ALTER TABLE t RENAME a TO b; SELECT a FROM v");
@@ -117,7 +117,8 @@ async fn a_restored_table_loses_its_retention_policy_and_missing_enums() {
         SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now()), ('ok', now() - interval '10 days')",
     )
     .await;
-    let added = notices(&server, "BEGIN; SELECT add_retention_policy('d.t', INTERVAL '9 days'); ROLLBACK");
+    let add_policy = "SET defaults = 1; BEGIN; SELECT add_retention_policy('d.t', INTERVAL '9 days'); ROLLBACK";
+    let added = notices(&server, add_policy);
     assert!(added.contains("not undone by ROLLBACK"), "{added}");
     wait_for(&client, "SELECT count(*) FROM t", 1).await;
     run_each(&client, "BACKUP DATABASE d TO ''").await;
@@ -165,7 +166,7 @@ async fn a_table_of_a_release_is_renamed_and_altered_in_place() {
     run_each(&client, "ALTER TABLE shop RENAME TO store").await;
     for (sql, state) in [
         ("SELECT * FROM shop", "42P01"),
-        ("CREATE TABLE shop (ts TIMESTAMP, v INT)", "42P07"),
+        ("CREATE TABLE shop (ts TIMESTAMP, v INT) WITH (kind = 'series')", "42P07"),
         ("CREATE TABLE shelf (store int REFERENCES store)", "0A000"),
     ] {
         assert_eq!(sqlstate(&client, sql).await, state, "{sql}");

@@ -82,7 +82,7 @@ async fn drop_under_a_view_warns() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     let mut raw = tests::raw::RawClient::connect(server.port, "postgres");
-    raw.query("CREATE TABLE t (k INT); CREATE VIEW v AS SELECT k FROM t");
+    raw.query("SET defaults = 1; CREATE TABLE t (k INT); CREATE VIEW v AS SELECT k FROM t");
     let replies = raw.query("DROP TABLE t");
     assert!(replies[0].starts_with("warning 01000"), "{replies:?}");
 }

@@ -121,7 +121,7 @@ async fn settings_protect_a_cluster_from_its_first_start() {
 #[tokio::test]
 async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
     let (folder, port, second_port) = (tempdir().expect("a folder"), free_port(), free_port());
-    let options = Options::default().dnode(port, None).set("join_token=right");
+    let options = Options::default().dnode(port, None).set("join_token=right").set("privileges=open");
     let first = Server::start(&folder.path().join("1"), &options).await;
     let (admin, data) = (first.connect("postgres").await, folder.path().join("2"));
     let with_token = |token| Options::default().dnode(second_port, Some(port)).set(&format!("join_token={token}"));

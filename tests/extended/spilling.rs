@@ -269,7 +269,10 @@ async fn message_exceeding_memory_is_rejected_and_session_continues() {
     let text = format!("SELECT length('{}')", "x".repeat(2 << 20));
     assert_eq!(column(&client, &text).await, [(2 << 20).to_string()]);
     // Send the COPY data in a single message.
-    client.batch_execute("CREATE TABLE c (ts TIMESTAMP, v VARCHAR(100))").await.expect("a table");
+    client
+        .batch_execute("CREATE TABLE c (ts TIMESTAMP, v VARCHAR(100)) WITH (kind = 'series')")
+        .await
+        .expect("a table");
     let sink = client.copy_in::<_, Cursor<Vec<u8>>>("COPY c FROM STDIN").await.expect("COPY");
     let mut sink = std::pin::pin!(sink);
     let piece = Cursor::new(vec![b'x'; 40 << 20]);

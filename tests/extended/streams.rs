@@ -92,8 +92,9 @@ impl Workload {
             let rows: Vec<_> = (0..=self.below(3) * count)
                 .map(|_| format!("({}, {}, {})", self.time(), self.below(100), self.below(3)))
                 .collect();
-            run(client, &format!("INSERT INTO m{table} USING m TAGS ({site}, {floor}) VALUES {}", rows.join(" ")))
-                .await;
+            // A table that exists keeps its tags, and an INSERT with other ones would fail.
+            run(client, &format!("CREATE TABLE IF NOT EXISTS m{table} USING m TAGS ({site}, {floor})")).await;
+            run(client, &format!("INSERT INTO m{table} VALUES {}", rows.join(" "))).await;
             let range = format!("ts BETWEEN {from} AND {}", from + self.below(20) * 3_600_000);
             let change = match self.below(14) {
                 0 => format!("DROP TABLE m{table}"),
@@ -202,7 +203,8 @@ async fn a_stream_that_fails_or_loses_its_source_raises_an_alert() {
     let client = server.connect("postgres").await;
     let alerts = "SELECT count(*) FROM information_schema.ins_alerts WHERE message LIKE 'stream s in %'";
     let status = "SELECT status FROM information_schema.ins_streams";
-    let setup = "CREATE DATABASE rollup; CREATE TABLE t (ts TIMESTAMP, v INT); INSERT INTO t VALUES ('2026-01-01', 0);
+    let setup = "CREATE DATABASE rollup; CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series');
+        INSERT INTO t VALUES ('2026-01-01', 0);
         CREATE STREAM s FILL_HISTORY 1 INTO rollup.r AS SELECT _wstart, 6 / sum(v) AS x FROM t INTERVAL(1h)";
     for sql in setup.split(';') {
         run(&client, sql).await;
@@ -234,7 +236,7 @@ async fn the_clock_closes_the_last_window_of_a_silent_device() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     let client = server.connect("postgres").await;
-    run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+    run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     run(
         &client,
         "CREATE STREAM s WATERMARK 1s INTO r AS SELECT _wstart, _wend, sum(v) AS x FROM t INTERVAL(2s) SLIDING(1s)",

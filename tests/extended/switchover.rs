@@ -81,7 +81,11 @@ async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported()
     run(&user, "CREATE DATABASE new VGROUPS 1").await;
     assert!(!notices(&server, "RESTORE DATABASE d FROM '' AS f").contains("unprotected"));
     run(&client, &format!("CREATE DATABASE remote VGROUPS 1 WAL_REMOTE '{url}/remote'")).await;
-    run(&client, "CREATE DATABASE scratch VGROUPS 1 WAL_ARCHIVE ''; CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+    run(
+        &client,
+        "CREATE DATABASE scratch VGROUPS 1 WAL_ARCHIVE ''; CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')",
+    )
+    .await;
     let all = ["d|", "e|", "f|", "new|", "own|/own", "postgres|", "remote|/remote", "*|"];
     assert_eq!(list_archives(&site, &client).await, all);
     wait_for_row(&client, "SHOW CREATE DATABASE new", "ARCHIVE_INTERVAL 2").await;

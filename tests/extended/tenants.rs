@@ -135,7 +135,7 @@ async fn only_one_tenant_gets_a_contested_name() {
             scope.spawn(move || {
                 for table in 0..50 {
                     barrier.wait();
-                    client.query(&format!("INSERT INTO c{table} USING meters TAGS ('{site}', {n}) VALUES ({n}, {n})"));
+                    client.query(&format!("INSERT INTO c{table} USING meters TAGS ('{site}', {n}) VALUES (now, {n})"));
                 }
             });
         }

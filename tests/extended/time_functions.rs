@@ -76,8 +76,9 @@ async fn check_precision(precision: &str, per_second: i64, zones: &[&str]) {
         let seconds = starts.iter().flat_map(|start| (48..128).map(|n| start.parse::<i64>().unwrap() + n * 900));
         let rows: Vec<_> =
             seconds.zip(0..).map(|(second, v)| format!("({}, {v})", second * per_second - before)).collect();
-        run(&both[0], &format!("FLUSH DATABASE d; INSERT INTO {table} USING m TAGS ({tag}) VALUES {}", rows.join(" ")))
-            .await;
+        let insert = format!("INSERT INTO {table} USING m TAGS ({tag}) VALUES {}", rows.join(" "));
+        // Only `defaults = 1` accepts the numbers that are times in 1970.
+        run(&both[0], &format!("FLUSH DATABASE d; SET defaults = 1; {insert}; RESET defaults")).await;
     }
     run(&both[0], "UPDATE a SET v = NULL WHERE v % 7 = 0; DELETE FROM b WHERE v % 11 = 0").await;
     for zone in zones {

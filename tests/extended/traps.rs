@@ -77,7 +77,7 @@ fn runs_as(uid: u32, command: &str) -> bool {
 async fn safe_defaults_agree_with_postgres() {
     let site = Site::new();
     let (old, safe, postgres) =
-        tokio::join!(site.start("old", &[]), site.start("safe", &["defaults=2"]), Postgres::start());
+        tokio::join!(site.start("old", &["defaults=1"]), site.start("safe", &["defaults=2"]), Postgres::start());
     for (script, old_result) in TRAPS {
         let expected = run_trap(postgres.port, script);
         assert_ne!(expected, old_result, "{script}");

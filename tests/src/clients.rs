@@ -21,7 +21,7 @@ impl ClientDatabase {
     /// Starts Marigraph with `defaults = 2`, and creates the database with these options.
     pub async fn marigraph(options: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let server = Server::start(&folder.path().join("data"), &Options::default().set("defaults=2")).await;
+        let server = Server::start(&folder.path().join("data"), &Options::default()).await;
         let create = format!("CREATE DATABASE app {options}");
         server.connect("postgres").await.batch_execute(&create).await.expect("the database can be created");
         Self { port: server.port, _server: Box::new(server), folder }

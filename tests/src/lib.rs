@@ -41,14 +41,14 @@ pub struct Server {
     folder: Option<tempfile::TempDir>,
 }
 
-/// The options for starting a server.
+/// The options for starting a server. It gets `defaults = 2`, as the manual recommends, unless they set another value.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Settings, each passed as `--set key=value`.
     pub settings: Vec<String>,
     /// Environment variables, such as `FAILPOINTS`.
     pub environment: Vec<(String, String)>,
-    /// The port for other dnodes, which must stay the same across restarts in a cluster. `None` picks a free one.
+    /// The port for other dnodes. `None` picks a free one for each data directory, and keeps it across restarts.
     pub rpc_port: Option<u16>,
     /// Whether stdout and stderr are broken pipes, without a reader.
     pub broken_pipes: bool,
@@ -117,6 +117,11 @@ pub fn binary() -> PathBuf {
     binary
 }
 
+/// Returns whether another build knows the setting `defaults`. Version 1.0 would refuse to start with it.
+fn has_defaults_setting(binary: &Path) -> bool {
+    Command::new(binary).args(["config", "--set", "defaults=2"]).output().is_ok_and(|output| output.status.success())
+}
+
 /// Returns a source file that was modified after `built`, if there is one. Test files are ignored, because they are not
 /// part of the binary.
 fn find_newer_source(folder: &Path, built: SystemTime) -> Option<PathBuf> {
@@ -169,7 +174,11 @@ impl Server {
     #[must_use]
     pub fn spawn(data: &Path, options: &Options) -> Self {
         let (port, http_port) = (free_port(), free_port());
-        let rpc = options.rpc_port.unwrap_or_else(free_port);
+        let rpc = options.rpc_port.unwrap_or_else(|| ports::find_rpc_port(data));
+        // The flags are applied in order, so the settings of `options` override this one.
+        let recommended = options.binary.as_deref().is_none_or(has_defaults_setting).then_some("defaults=2");
+        let settings = recommended.into_iter().chain(options.settings.iter().map(String::as_str));
+
         let mut command = Command::new(options.binary.clone().unwrap_or_else(binary));
         command
             .args(["serve", "--data-dir"])
@@ -177,7 +186,7 @@ impl Server {
             .args(["--pg-listen", &format!("127.0.0.1:{port}")])
             .args(["--rpc-listen", &format!("127.0.0.1:{rpc}")])
             .args(["--http-listen", &format!("127.0.0.1:{http_port}")])
-            .args(options.settings.iter().flat_map(|setting| ["--set", setting]))
+            .args(settings.flat_map(|setting| ["--set", setting]))
             .envs(options.environment.iter().map(|(name, value)| (name, value)));
         Self::spawn_command(command, data, (port, http_port), options.broken_pipes)
     }

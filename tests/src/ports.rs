@@ -4,8 +4,10 @@
 //! A process claims a block of ports by binding its first port for UDP. No server here uses UDP, and the system
 //! releases the port however the process ends. `scripts/three_dnodes.py` claims the same blocks in the same way.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use tokio::net::TcpSocket;
@@ -26,6 +28,13 @@ const BLOCK_SIZE: u16 = 100;
 pub fn free_port() -> u16 {
     static OWN: Mutex<PortAllocator> = Mutex::new(PortAllocator::new());
     OWN.lock().expect("nobody panics with the ports").next().expect("there is a free port")
+}
+
+/// Returns the cluster port for a data directory, which is the same each time. With `defaults = 2`, a server at a new
+/// address would take itself for a copy.
+pub(crate) fn find_rpc_port(data: &Path) -> u16 {
+    static ASSIGNED: Mutex<BTreeMap<PathBuf, u16>> = Mutex::new(BTreeMap::new());
+    *ASSIGNED.lock().expect("nobody panics with the ports").entry(data.to_owned()).or_insert_with(free_port)
 }
 
 /// An iterator over free ports, which claims further blocks as needed.

@@ -6,7 +6,7 @@ use tests::{Options, Server, column, sqlstate, start_connected};
 
 #[tokio::test]
 async fn users_are_isolated_from_each_other() {
-    let server = Server::start_temporary(&Options::default().set("log=debug")).await;
+    let server = Server::start_temporary(&Options::default().set("log=debug").set("privileges=open")).await;
     let root = server.connect("postgres").await;
     let port = server.port;
     let asked = move || {

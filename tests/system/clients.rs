@@ -18,7 +18,8 @@ async fn tokio_postgres_binds_and_reads_typed_values() {
     let mut client = server.connect("driven").await;
     run(
         &client,
-        "CREATE TABLE t (ts TIMESTAMP, b BOOL, i INT, l BIGINT, f FLOAT, d DOUBLE, s VARCHAR(20), x VARBINARY(8))",
+        "CREATE TABLE t (ts TIMESTAMP, b BOOL, i INT, l BIGINT, f FLOAT, d DOUBLE, s VARCHAR(20), x VARBINARY(8))
+         WITH (kind = 'series')",
     )
     .await;
     let insert = client.prepare("INSERT INTO t VALUES ($1, $2, $3, $4, $5, $6, $7, $8)").await.expect("prepared");

@@ -144,7 +144,7 @@ async fn any_dnode_serves_any_statement() {
     let (one, other) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
     let refused = one.batch_execute("CREATE DATABASE d REPLICA 3").await.expect_err("two dnodes");
     assert!(refused.as_db_error().expect("said").message().contains("more dnodes are needed"), "{refused:?}");
-    other.batch_execute("CREATE DATABASE d VGROUPS 4").await.expect("created");
+    other.batch_execute("CREATE DATABASE d VGROUPS 4 REPLICA 1").await.expect("created");
     let (one, other) = (cluster.servers[0].connect("d").await, cluster.servers[1].connect("d").await);
     other.batch_execute("CREATE STABLE s (ts TIMESTAMP, v DOUBLE) TAGS (g INT)").await.expect("created");
     for at in 0..20 {
@@ -164,7 +164,10 @@ async fn any_dnode_serves_any_statement() {
         assert_eq!(column(client, "SELECT sum(v) FROM s").await, ["1200"]);
         client.batch_execute("ROLLBACK").await.expect("undone");
     }
-    // Neither dnode allocates a number that the other has allocated, or that is already in the table.
+    // Neither dnode allocates a number that the other has allocated, or with `defaults = 1` one that is in the table.
+    for client in [&one, &other] {
+        run(client, "SET defaults = 1").await;
+    }
     run(&other, "CREATE TABLE numbered (id SERIAL, v INT); INSERT INTO numbered VALUES (50, 0)").await;
     for at in 0..50 {
         let client = if at % 2 == 0 { &one } else { &other };
@@ -238,7 +241,7 @@ async fn split_under_queries(cluster: &Cluster, client: &Client) {
 async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.servers[1].connect("postgres").await;
-    client.batch_execute("CREATE DATABASE demo VGROUPS 3").await.expect("created");
+    client.batch_execute("CREATE DATABASE demo VGROUPS 3 REPLICA 1").await.expect("created");
     let (stop, ports, writers) = spawn_writers(&cluster, &client).await;
     let stalls = || writers.iter().map(|(written, _)| written.stall_ms.swap(0, Ordering::Relaxed)).max();
 

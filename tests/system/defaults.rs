@@ -94,7 +94,7 @@ async fn errors_and_commands_guide_a_newcomer() {
 #[tokio::test]
 async fn risks_end_with_their_remedies() {
     let site = Site::new();
-    let server = site.start("data", &[]).await;
+    let server = site.start("data", &["defaults=1"]).await;
     let client = server.connect("postgres").await;
     let risks = "SELECT risk, detail FROM information_schema.ins_risks WHERE name IN ('d', 'u')";
     run_each(&client, "CREATE DATABASE d VGROUPS 1; CREATE USER u").await;

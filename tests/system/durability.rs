@@ -65,7 +65,7 @@ async fn blocks_with_incompressible_keys_are_readable() {
     let (server, admin) = start_connected().await;
     admin.batch_execute("CREATE DATABASE wide PRECISION 'ns' KEEP 36500 VGROUPS 1").await.expect("a database");
     let client = server.connect("wide").await;
-    client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT)").await.expect("a table");
+    client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await.expect("a table");
     let mut time = 1_700_000_000_000_000_000_u64;
     for _ in 0..50 {
         let rows: Vec<String> = (0..100)

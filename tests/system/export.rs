@@ -26,7 +26,7 @@ const PLAIN: &str = r#"
         '{1,NULL}', '{"a,b","","NULL"}', 'éé');
     INSERT INTO p (v) VALUES (NULL), (NULL);
     CREATE TABLE single (s TEXT); INSERT INTO single VALUES (NULL), (''), ('\.'), (' ');
-    CREATE TABLE normal (ts TIMESTAMP, v INT); INSERT INTO normal VALUES ('2026-01-01', 1);
+    CREATE TABLE normal (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO normal VALUES ('2026-01-01', 1);
     CREATE STABLE j (ts TIMESTAMP, v INT) TAGS (info JSON);
     INSERT INTO j1 USING j TAGS ('{"k":"v"}') VALUES ('2026-01-01', 1)"#;
 
@@ -81,6 +81,8 @@ async fn parquet_file_gives_a_new_table_its_types_and_a_cut_one_is_refused() {
 async fn line_protocol_survives_a_round_trip_or_is_refused() {
     let fixture = ImportFixture::start().await;
     fixture.query(SERIES).await;
+    // A row of 1970 would otherwise be refused, as a time in the wrong unit.
+    fixture.query("ALTER SYSTEM SET defaults = 1").await;
     fixture.run("marigraph export a.t --out t --format lines; sql -d b -f t/schema.sql");
     fixture.run("marigraph import t --format lines --into b");
     assert_same_rows(&fixture, "tbname, *", "t").await;
@@ -95,7 +97,7 @@ async fn line_protocol_survives_a_round_trip_or_is_refused() {
 #[tokio::test]
 async fn repeated_export_writes_only_missing_slices() {
     let fixture = ImportFixture::start().await;
-    fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT)").await;
+    fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     fixture.assert_prints("marigraph export d.t --out empty", "Exported 0 rows");
     fixture
         .query("INSERT INTO t VALUES ('2026-01-01 05:59:59.999', 1) ('2026-01-01 06:00', 2) ('2026-06-01', 3)")
@@ -117,7 +119,8 @@ async fn repeated_export_writes_only_missing_slices() {
 #[tokio::test]
 async fn incomplete_export_is_not_imported() {
     let fixture = ImportFixture::start().await;
-    fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT); CREATE TABLE copied (ts TIMESTAMP, v INT)").await;
+    fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
+    fixture.query("CREATE TABLE copied (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     fixture.query("INSERT INTO t VALUES ('2026-01-01', 1) ('2026-01-02', 234)").await;
     let (export, import) = ("marigraph export d.t --out out", "marigraph import out --into d.copied");
     for (damage, reason) in [

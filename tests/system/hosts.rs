@@ -14,7 +14,9 @@ async fn links_and_commands_skip_a_host_that_hangs() {
     let source = start_three_dnodes(folder.path()).await;
     let sink = Server::start(&folder.path().join("sink"), &Options::default()).await;
     let writer = source[1].connect("postgres").await;
-    for sql in ["CREATE DATABASE d VGROUPS 1 REPLICA 3", "CREATE TABLE d.t (ts TIMESTAMP, v INT)"] {
+    for sql in
+        ["CREATE DATABASE d VGROUPS 1 REPLICA 3", "CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series')"]
+    {
         writer.batch_execute(sql).await.expect(sql);
     }
     writer.batch_execute("INSERT INTO d.t VALUES (now, 1)").await.expect("a row");

@@ -122,7 +122,9 @@ async fn line_protocol_is_checked_and_resumed() {
 async fn signs_are_kept_and_changed_values_are_reported() {
     let fixture = ImportFixture::start().await;
     let import = "marigraph import in.csv --into d.t --yes";
-    fixture.query(r#"CREATE TABLE t (ts TIMESTAMP, "a+" FLOAT, "a-" DECIMAL(5,2), s TEXT)"#).await;
+    fixture
+        .query(r#"CREATE TABLE t (ts TIMESTAMP, "a+" FLOAT, "a-" DECIMAL(5,2), s TEXT) WITH (kind = 'series')"#)
+        .await;
     fixture.write("in.csv", "ts,A-\n2026-03-13 10:00 GMT+02:00,5\n");
     fixture.run(import);
     assert_eq!(fixture.query("SELECT * FROM t").await, ["2026-03-13 08:00:00+00|∅|5.00|∅"]);

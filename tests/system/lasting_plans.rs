@@ -92,7 +92,7 @@ async fn prepared_insert_stores_the_time_of_each_transaction() {
     let server = Server::start_temporary(&Options::default()).await;
     let client = &mut RawClient::connect(server.port, "postgres");
     run_all(client, "CREATE DATABASE d PRECISION 'us'");
-    run_all(client, "CREATE TABLE d.e (ts TIMESTAMP, v INT, note TEXT)");
+    run_all(client, "CREATE TABLE d.e (ts TIMESTAMP, v INT, note TEXT) WITH (kind = 'series')");
     for (name, note) in [("key", "NULL"), ("text", "now()")] {
         client.exchange(&[parse(name, &format!("INSERT INTO d.e VALUES (now(), $1, {note})"), &[]), sync()].concat());
         for value in ["1", "2"] {

@@ -30,14 +30,14 @@ async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
 #[tokio::test]
 async fn changing_the_password_in_a_loop_does_not_undo_other_changes() {
     let (server, root) = start_connected().await;
-    root.batch_execute("CREATE USER ann PASSWORD 'p'").await.expect("created");
+    root.batch_execute("CREATE USER ann PASSWORD 'a long one'").await.expect("created");
     for _ in 0..10 {
         root.batch_execute("ALTER USER ann ENABLE 1; ALTER USER ann SYSINFO 1").await.expect("enabled");
-        let ann = log_in(&server, "ann", "p").await.expect("ann is enabled");
-        ann.batch_execute("ALTER USER ann PASSWORD 'p'").await.expect("her own password");
+        let ann = log_in(&server, "ann", "a long one").await.expect("ann is enabled");
+        ann.batch_execute("ALTER USER ann PASSWORD 'a long one'").await.expect("her own password");
         let changing = tokio::spawn(async move {
             for _ in 0..20 {
-                if ann.batch_execute("ALTER USER ann PASSWORD 'p'").await.is_err() {
+                if ann.batch_execute("ALTER USER ann PASSWORD 'a long one'").await.is_err() {
                     return;
                 }
             }

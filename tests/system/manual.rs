@@ -16,8 +16,7 @@ async fn examples_print_documented_output() {
             continue;
         }
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let options =
-            Options::default().set("defaults=2").set(&format!("backup_dir={}/backups", folder.path().display()));
+        let options = Options::default().set(&format!("backup_dir={}/backups", folder.path().display()));
         let server = Server::start(&folder.path().join("data"), &options).await;
         let mut answers = run_examples(server.port, &examples).into_iter();
         for (at, _) in fences.iter().enumerate().filter(|(_, (word, _))| word == "sql") {
@@ -38,7 +37,7 @@ async fn readme_tour_and_manual_can_be_followed_on_one_server() {
         fences.into_iter().find(|(word, _)| word == "sql").expect("it has an example").1
     });
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let server = Server::start(folder.path(), &Options::default().set("defaults=2")).await;
+    let server = Server::start(folder.path(), &Options::default()).await;
     let answers = run_examples(server.port, &[&readme, "\\i docs/tour.sql", "SELECT count(*) FROM etth1;", &manual]);
     assert!(answers[2].ends_with(" 17420"), "{}", answers[2]);
 }

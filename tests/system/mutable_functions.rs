@@ -23,7 +23,7 @@ const DEFINITIONS: [(&str, &str); 5] = [
 #[tokio::test]
 async fn definitions_that_a_release_accepts_warn_and_keep_running() {
     let site = Site::new();
-    let mut server = site.start("data", &[]).await;
+    let mut server = site.start("data", &["defaults=1"]).await;
     run_each(&server.connect("postgres").await, SCHEMA).await;
     let strict = server.connect("postgres").await;
     run(&strict, "SET defaults = 2").await;
@@ -37,7 +37,7 @@ async fn definitions_that_a_release_accepts_warn_and_keep_running() {
     }
     assert!(!notices(&server, "CREATE INDEX ON p (age(born, born))").contains("warning"));
     server.kill();
-    let server = site.start("data", &[]).await;
+    let server = site.start("data", &["defaults=1"]).await;
     let client = server.connect("postgres").await;
     run_each(&client, "INSERT INTO m1 USING m TAGS (1) VALUES (now(), 7); INSERT INTO p VALUES (1, now())").await;
     wait_for(&client, "SELECT total FROM sums", 7).await;

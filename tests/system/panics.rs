@@ -50,7 +50,7 @@ async fn streams_policies_and_jobs_restart_with_an_alert() {
     let site = Site::new();
     let server = start_server(&site).await;
     let client = server.connect("postgres").await;
-    let schema = "CREATE DATABASE d VGROUPS 1; USE d; CREATE TABLE m (ts timestamp, v int);
+    let schema = "CREATE DATABASE d VGROUPS 1; USE d; CREATE TABLE m (ts timestamp, v int) WITH (kind = 'series');
         CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT time_bucket('1 day', ts), sum(v) FROM m GROUP BY 1;
         CREATE TABLE h (id int, ts timestamptz NOT NULL); SELECT create_hypertable('h', 'ts');
         SELECT add_retention_policy('h', INTERVAL '1 day', schedule_interval => INTERVAL '1 second')";

@@ -12,7 +12,7 @@ async fn start_server() -> Server {
     let client = server.connect("d").await;
     let tables = "CREATE STABLE meters (ts TIMESTAMP, a INT, b VARCHAR(8)) TAGS (g INT);
         CREATE TABLE d1 USING meters TAGS (1) d2 USING meters TAGS (2) d3 USING meters TAGS (3);
-        CREATE TABLE n (ts TIMESTAMP, x DOUBLE)";
+        CREATE TABLE n (ts TIMESTAMP, x DOUBLE) WITH (kind = 'series')";
     client.batch_execute(tables).await.expect("tables");
     server
 }
@@ -41,17 +41,17 @@ async fn a_pipeline_of_executions_is_one_transaction() {
         let both = [parse("one", INSERT_ONE, &[]), parse("n", "INSERT INTO n VALUES ($1, $2)", &[]), sync()].concat();
         assert_eq!(raw.exchange(&both), ["parsed", "parsed", "ready I"]);
         // Two statements alternate. For equal timestamps the later row wins, column by column.
-        let b = "INSERT INTO d1 (ts, b) VALUES ($1, $2), (3000, 'three')";
+        let b = "INSERT INTO d1 (ts, b) VALUES ($1, $2), ('2026-01-03', 'three')";
         let answers = send_pipeline(
             &mut raw,
             &[
-                bind_execute("one", &["d1", "1000", "1"]),
-                bind_execute("n", &["1", "0.5"]),
-                bind_execute("one", &["d2", "2000", "2"]),
-                bind_execute("n", &["2", "1.5"]),
+                bind_execute("one", &["d1", "2026-01-01", "1"]),
+                bind_execute("n", &["2026-01-01", "0.5"]),
+                bind_execute("one", &["d2", "2026-01-02", "2"]),
+                bind_execute("n", &["2026-01-02", "1.5"]),
                 parse("", b, &[]),
-                bind_execute("", &["1000", "x"]),
-                bind_execute("one", &["d2", "2000", "22"]),
+                bind_execute("", &["2026-01-01", "x"]),
+                bind_execute("one", &["d2", "2026-01-02", "22"]),
             ],
         );
         let done = "complete INSERT 0 1";
@@ -60,20 +60,20 @@ async fn a_pipeline_of_executions_is_one_transaction() {
         let answers = send_pipeline(
             &mut raw,
             &[
-                bind_execute("one", &["d3", "1", "1"]),
+                bind_execute("one", &["d3", "2026-01-01", "1"]),
                 statement("SELECT count(*) FROM meters"),
-                bind_execute("one", &["d3", "2", "2"]),
+                bind_execute("one", &["d3", "2026-01-02", "2"]),
                 statement("SELECT count(*) FROM meters"),
-                bind_execute("one", &["d3", "3", "three"]),
-                bind_execute("one", &["d3", "4", "4"]),
+                bind_execute("one", &["d3", "2026-01-03", "three"]),
+                bind_execute("one", &["d3", "2026-01-04", "4"]),
             ],
         );
         let refused = "error 22P02 invalid input syntax for type integer: \"three\"";
         let counted = "complete SELECT 1";
         assert_eq!(answers, [done, "row 4", counted, done, "row 5", counted, refused, "ready I"]);
-        let untagged = send_pipeline(&mut raw, &[bind_execute("one", &["new", "1", "1"])]);
+        let untagged = send_pipeline(&mut raw, &[bind_execute("one", &["new", "2026-01-01", "1"])]);
         assert_eq!(untagged, [done, "ready I"]);
-        assert_eq!(send_pipeline(&mut raw, &[bind_execute("one", &["d3", "5", "5"])]), [done, "ready I"]);
+        assert_eq!(send_pipeline(&mut raw, &[bind_execute("one", &["d3", "2026-01-05", "5"])]), [done, "ready I"]);
     });
     sent.await.expect("the script runs");
     assert_eq!(column(&client, ROWS).await, ["d1 1 x", "d1 three", "d2 22", "d3 5", "new 1"]);
@@ -89,29 +89,35 @@ async fn savepoints_separate_merged_executions() {
         let mut raw = RawClient::connect(port, "d");
         raw.exchange(&[parse("one", INSERT_ONE, &[]), sync()].concat());
         raw.exchange(&query("BEGIN"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "1", "1"]), bind_execute("one", &["d1", "2", "2"])]);
+        send_pipeline(
+            &mut raw,
+            &[bind_execute("one", &["d1", "2026-01-01", "1"]), bind_execute("one", &["d1", "2026-01-02", "2"])],
+        );
         raw.exchange(&query("SAVEPOINT s"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "3", "3"])]);
-        let failed = send_pipeline(&mut raw, &[bind_execute("one", &["d1", "4", "9999999999"])]);
+        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-03", "3"])]);
+        let failed = send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-04", "9999999999"])]);
         assert_eq!(failed.last().map(String::as_str), Some("ready E"), "{failed:?}");
         raw.exchange(&query("ROLLBACK TO s"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "5", "5"])]);
+        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-05", "5"])]);
         // A DELETE runs between two executions.
-        raw.exchange(&query("DELETE FROM d1 WHERE ts = 2"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "6", "6"])]);
+        raw.exchange(&query("DELETE FROM d1 WHERE ts = '2026-01-02'"));
+        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-06", "6"])]);
         assert_eq!(raw.exchange(&query("COMMIT")), ["complete COMMIT", "ready I"]);
         raw.exchange(&query("BEGIN"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "7", "7"])]);
+        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-07", "7"])]);
         raw.exchange(&query("ROLLBACK"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "8", "8"])]);
+        send_pipeline(&mut raw, &[bind_execute("one", &["d1", "2026-01-08", "8"])]);
         // A change of the transaction's mode applies to the next execution.
         raw.exchange(&query("BEGIN"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d2", "1", "1"]), bind_execute("one", &["d2", "2", "2"])]);
+        send_pipeline(
+            &mut raw,
+            &[bind_execute("one", &["d2", "2026-01-01", "1"]), bind_execute("one", &["d2", "2026-01-02", "2"])],
+        );
         raw.exchange(&query("SAVEPOINT s; SET TRANSACTION READ ONLY"));
-        let refused = send_pipeline(&mut raw, &[bind_execute("one", &["d2", "3", "3"])]);
+        let refused = send_pipeline(&mut raw, &[bind_execute("one", &["d2", "2026-01-03", "3"])]);
         assert_eq!(refused, ["error 25006 cannot execute INSERT in a read-only transaction", "ready E"]);
         raw.exchange(&query("ROLLBACK TO s"));
-        send_pipeline(&mut raw, &[bind_execute("one", &["d2", "4", "4"])]);
+        send_pipeline(&mut raw, &[bind_execute("one", &["d2", "2026-01-04", "4"])]);
         raw.exchange(&query("COMMIT"));
     });
     sent.await.expect("the script runs");
@@ -145,6 +151,8 @@ async fn parameters_accept_any_format_and_type() {
 async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
     let server = start_server().await;
     let (client, mut raw) = (server.connect("d").await, RawClient::connect(server.port, "d"));
+    // Other tags would be an error with `defaults = 2`.
+    raw.query("SET defaults = 1");
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts, a) VALUES ($1, $2, $3, 1)", &[])]);
     let mut send = |rows: [[&str; 3]; 3]| send_pipeline(&mut raw, &rows.map(|row| bind_execute("tags", &row))).concat();
     assert!(!send([["d1", "1", "1"], ["d4", "4", "1"], ["d4", "4", "2"]]).contains("warning"));

@@ -64,7 +64,10 @@ async fn server_survives_broken_log_pipe() {
 #[tokio::test]
 async fn every_metric_is_described() {
     let (server, client) = start_connected().await;
-    client.batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT); INSERT INTO t VALUES (now, 1)").await.expect("a row");
+    client
+        .batch_execute("CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO t VALUES (now, 1)")
+        .await
+        .expect("a row");
     client.batch_execute("SELECT * FROM t; FLUSH DATABASE postgres").await.expect("flushed");
     assert_eq!(sqlstate(&client, "SELECT nosuch").await, "42703");
     let (_, page) = http_get(&server, "/metrics").expect("the server answers");

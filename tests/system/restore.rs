@@ -8,7 +8,7 @@ use tests::fixtures::statements::{notices, now, query_lines, run_each, wait_for_
 use tests::{Options, Server, column, free_port, sqlstate, wait_for};
 use tokio_postgres::Client;
 
-const ROWS: &str = "CREATE TABLE d.t (ts TIMESTAMP, v INT);
+const ROWS: &str = "CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series');
     INSERT INTO d.t SELECT now() - g * interval '1 second', g FROM generate_series(1, 100) g";
 
 async fn count_rows(client: &Client, table: &str) -> String {
@@ -105,7 +105,7 @@ async fn ambiguous_restore_lists_other_candidates() {
     )
     .await;
     assert!(notices(&two, &create).contains(&format!("another cluster ({own})")));
-    run_each(&other, "CREATE TABLE d.t (ts TIMESTAMP, v INT); BACKUP DATABASE d TO ''").await;
+    run_each(&other, "CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series'); BACKUP DATABASE d TO ''").await;
     run_each(&client, "DROP DATABASE d; BACKUP CLUSTER TO ''").await;
     run_each(&other, "BACKUP DATABASE d TO ''").await;
 
@@ -150,6 +150,7 @@ async fn archived_ddl_gives_restore_point_before_each_statement() {
     let client = create_filled_database(&server).await;
     run_each(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{}'", site.url())).await;
     wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
+    run_each(&client, "DROP VIEW busy").await;
     let mistakes = [
         ("m1", "TRUNCATE m1"),
         ("m2", "DROP TABLE m2"),
@@ -189,7 +190,9 @@ async fn each_table_kind_is_restored_individually() {
     let server = site.start("one", &[]).await;
     let client = create_filled_database(&server).await;
     let (before, rows) = (dump_database(&client).await, count_rows(&client, "m").await);
-    run_each(&client, "BACKUP DATABASE d TO ''; DROP STABLE m; DROP TABLE normal, plain").await;
+    // Only `defaults = 1` drops the table of a view and keeps the view.
+    run_each(&client, "BACKUP DATABASE d TO ''; SET defaults = 1; DROP STABLE m; RESET defaults").await;
+    run_each(&client, "DROP TABLE normal, plain").await;
     run_each(&client, "RESTORE TABLE m FROM ''; RESTORE TABLE d.normal FROM ''; RESTORE TABLE public.plain FROM ''")
         .await;
     assert_eq!(dump_database(&client).await, before);

@@ -14,7 +14,7 @@ async fn backup_is_incremental_and_holds_only_its_tables() {
     run_each(
         &client,
         "CREATE TABLE d.plain (id INT PRIMARY KEY, name TEXT); INSERT INTO d.plain VALUES (1, 'kept');
-        CREATE TABLE d.other (ts TIMESTAMP, v TEXT);
+        CREATE TABLE d.other (ts TIMESTAMP, v TEXT) WITH (kind = 'series');
         INSERT INTO d.other SELECT timestamp '2020-01-01' + g * interval '1 second', md5(g::text) \
         FROM generate_series(1, 10000) g",
     )

@@ -126,7 +126,8 @@ async fn user_cannot_exceed_its_limits() {
 
 #[tokio::test]
 async fn open_transactions_of_one_user_do_not_stop_another() {
-    let (cluster, root) = start("memory=256MiB", "CREATE USER ann; CREATE USER bob; CREATE TABLE t (v text)").await;
+    let setup = "CREATE USER ann; CREATE USER bob; CREATE TABLE t (v text); GRANT INSERT ON t TO ann, bob";
+    let (cluster, root) = start("memory=256MiB", setup).await;
     let fill = |rows| format!("BEGIN; INSERT INTO t SELECT repeat('x', 10000) FROM generate_series(1, {rows})");
     let mut open = Vec::new();
     loop {

@@ -35,7 +35,7 @@ async fn invalid_values_are_rejected_and_nothing_is_written() {
         ("INSERT INTO d1 VALUES (now(), 1.5, 1, 'nine bytes')", "22001"),
         ("INSERT INTO d1 VALUES (now(), 1.5, 1, 'x')(now() + 1a, 1.5, 'oops', 'x')", "22P02"),
         ("INSERT INTO nowhere VALUES (now(), 1)", "42P01"),
-        ("INSERT INTO d1 VALUES ('1970-01-01 00:00:00', 1, 1, 'x')", "22008"),
+        ("INSERT INTO d1 VALUES ('1870-01-01 00:00:00', 1, 1, 'x')", "22008"),
         ("INSERT INTO d1 VALUES ('3000-01-01 00:00:00', 1, 1, 'x')", "22008"),
         ("INSERT INTO d1 VALUES (NULL, 1, 1, 'x')", "23502"),
         ("INSERT INTO d1 (ts, nosuch) VALUES (now(), 1)", "42703"),

@@ -49,7 +49,7 @@ async fn a_rollup_counts_each_row_once_when_the_rules_change() {
         let client = server.connect("postgres").await;
         for sql in [
             "SET timezone = 'America/Vancouver'",
-            "CREATE TABLE m (ts TIMESTAMP, v INT)",
+            "CREATE TABLE m (ts TIMESTAMP, v INT) WITH (kind = 'series')",
             "INSERT INTO m SELECT timestamptz '2026-12-01' + g * interval '1 hour', 1 FROM generate_series(0, 239) g",
             "CREATE MATERIALIZED VIEW days WITH (continuous) AS SELECT date_trunc('day', ts) AS d, count(*) AS n \
              FROM m GROUP BY 1",

@@ -142,7 +142,7 @@ async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
     let (readings, events) = match subject.dialect {
         Dialect::Marigraph => (
             "CREATE STABLE readings (ts timestamp, v int) TAGS (device int)",
-            "CREATE TABLE events (ts timestamp, v int)",
+            "CREATE TABLE events (ts timestamp, v int) WITH (kind = 'series')",
         ),
         _ => (
             "CREATE TABLE readings (tbname text, ts timestamptz, v int, device int); CREATE INDEX ON \

@@ -22,12 +22,12 @@ class LinesTest(ServerTest):
         self.assertTrue(first.ping())
         first.create_database("my-db")
         self.assertIn({"name": "my-db"}, first.get_list_database())
-        point = {"measurement": "a.b c", "tags": {"k y": "ü,= "}, "fields": {"s": 'x"\\', "i": 2**62, "b": True}}
+        point = {"measurement": "a,b c", "tags": {"k y": "ü,= "}, "fields": {"s": 'x"\\', "i": 2**62, "b": True}}
         first.write_points([point | {"time": NOW * 10**9 + 1}])
         first.close()
         with influxdb_client.InfluxDBClient(self.server.url, ":".join(WRITER), org="any", enable_gzip=True) as second:
             second.write_api(SYNCHRONOUS).write("my-db", record=point | {"time": NOW * 10**9 + 2})
-        self.check_rows('SELECT "k y", s, i, b FROM "my-db"."a_b c"', *[("ü,= ", 'x"\\', 2**62, True)] * 2)
+        self.check_rows('SELECT "k y", s, i, b FROM "my-db"."a,b c"', *[("ü,= ", 'x"\\', 2**62, True)] * 2)
 
     def test_the_schema_grows_and_fields_merge(self):
         self.check(self.write(f"grow,b=2,a=1 x=1,y=2 {NOW}"), 204)
@@ -45,9 +45,9 @@ class LinesTest(ServerTest):
     def test_bad_lines_leave_nothing_behind(self):
         bad = {
             'bad,new=1 other=1,v="x"': "field type conflict",
-            "bad v=1.5": "field type conflict",
+            "bad v=true": "field type conflict",
             "bad,t=C:\\,u=b v=1i": "",
-            "never v=1 1": "1970-01-01 00:00:01 UTC is outside the retention",
+            "never v=1 1": "the timestamp falls in 1970",
             f"bad v=1i {NOW}000000000": "the timestamp is out of range",
             "bad " + ",".join(f"f{n}=1" for n in range(4095)): 'table "bad" cannot have more than 4096',
         }
@@ -139,7 +139,7 @@ class LinesTest(ServerTest):
         self.check_rows("SELECT tbname FROM d.taken", ("s.q",))
 
     def test_a_float_widens_an_integer_field(self):
-        self.server.sql("CREATE DATABASE w VGROUPS 2", "writer")
+        self.server.sql("CREATE DATABASE w VGROUPS 2; ALTER DATABASE w SET defaults = 1", "writer")
 
         def write(line):
             return self.server.post("/write?db=w", line)

@@ -19,7 +19,7 @@ fn with_small_chunks() -> Options {
 }
 
 fn with_store(site: &Site, options: Options) -> Options {
-    options.set("defaults=2").set(&format!("backup_dir={}", site.path("store").display()))
+    options.set(&format!("backup_dir={}", site.path("store").display()))
 }
 
 /// Returns a statement that adds 1 to the row of each of 100 devices at a time.

@@ -49,7 +49,7 @@ async fn upserts_count_once_through_a_split_and_a_failover() {
 #[tokio::test]
 async fn no_id_is_assigned_twice_after_a_takeover_and_a_return() {
     for options in ["WITH (tsdb.hypertable)", SHARDED] {
-        let pair = ClusterPair::start(&with_small_chunks().set("defaults=2")).await;
+        let pair = ClusterPair::start(&with_small_chunks()).await;
         let both = pair.link_both_ways(&format!("{TABLE} {options}; {}", upsert("'2020-01-01'"))).await;
         if options != SHARDED {
             assert_eq!(sqlstate(&both[0], "CLUSTER r").await, "55000");

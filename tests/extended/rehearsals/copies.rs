@@ -84,7 +84,7 @@ async fn production_claims_its_store_from_a_copy_that_started_first() {
 #[tokio::test]
 async fn safe_defaults_need_a_claim_at_a_new_address() {
     let site = Site::new();
-    let options = configure(&site, &["defaults=2"]).dnode(tests::free_port(), None);
+    let options = configure(&site, &["defaults=2"]);
     Host::start_with(&site, "production", &options).await.fill(REMOTE).await.stop().await;
     copy_folder(&site, "production", "copy");
     Host::start(&site, "copy", &[]).await.await_alert("it has a new address").await;

@@ -33,7 +33,8 @@ pub(super) async fn wait_for_note(client: &Client, status: &str, words: &str) {
 #[tokio::test]
 async fn re_added_database_converges() {
     let two = ClusterPair::start(&Options::default()).await;
-    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) gone USING m TAGS (1) VALUES (1, 1)";
+    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1) (2::timestamp, 2) \
+        gone USING m TAGS (1) VALUES (1::timestamp, 1)";
     let many = "CREATE TABLE many (v INT); INSERT INTO many SELECT g FROM generate_series(1, 20000) g";
     let both = two.link_both_ways(&format!("{METERS}; {rows}; {DEVICES}; {many}")).await;
     run(&both[1], "ALTER REPLICA a DROP DATABASE d").await;
@@ -75,7 +76,7 @@ async fn one_statement_takes_over_and_old_primary_can_fail_back() {
     run(
         &second,
         &format!(
-            "{}; DELETE FROM devices WHERE id = 2; INSERT INTO c USING m TAGS (1) VALUES (1, 1)",
+            "{}; DELETE FROM devices WHERE id = 2; INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)",
             insert_sql("at b")
         ),
     )
@@ -155,7 +156,7 @@ async fn rows_missed_by_takeover_suspend_sync_and_survive_repair() {
     run(&both[1], "TAKE OVER FORCE").await;
     two.run_on_both("restart");
     wait_for_note(&both[1], "interrupted", "deleted rows at the source that never reached").await;
-    run(&both[1], "INSERT INTO c USING m TAGS (1) VALUES (1, 1)").await;
+    run(&both[1], "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)").await;
     wait_for(&both[0], "SELECT count(*) FROM m", 1).await;
 
     for side in 0..2 {
@@ -192,7 +193,7 @@ async fn one_command_at_the_primary_pairs_identical_deployments() {
             two.host(1)
         )
     );
-    run_alternating(&both, &[&insert_sql("four"), "INSERT INTO c USING m TAGS (1) VALUES (1, 1)"]).await;
+    run_alternating(&both, &[&insert_sql("four"), "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)"]).await;
     assert_eq!(converged_rows(&both, NAMES).await, ["one", "two", "three", "four"]);
     assert_eq!(converged_rows(&both, COUNTS).await, ["c|1"]);
     assert_eq!(sqlstate(&both[1], "INSERT INTO empty VALUES (1)").await, "25006");
@@ -219,7 +220,8 @@ async fn new_database_replicates_in_both_directions() {
     // Wait until the first check for new databases is over. The next is an hour away.
     run(&second, "CREATE TABLE probe (v INT)").await;
     wait_for(&first, "SELECT count(*) FROM information_schema.tables WHERE table_name = 'probe'", 1).await;
-    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) e USING m TAGS (1) VALUES (1, 1)";
+    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1) (2::timestamp, 2) \
+        e USING m TAGS (1) VALUES (1::timestamp, 1)";
     run(&first, &format!("CREATE DATABASE d VGROUPS 1 KEEP 36500; USE d; {METERS}; {rows}")).await;
     wait_for(&second, "SELECT count(*) FROM information_schema.ins_stables WHERE db_name = 'd'", 1).await;
     wait_for(&second, "SELECT count(*) FROM d.m", 3).await;
@@ -232,7 +234,7 @@ async fn renames_merge_independently_and_columns_keep_creation_order() {
     let two = ClusterPair::start(&Options::default()).await;
     let stable = |name: &str| {
         format!(
-            "{}; INSERT INTO {name}1 USING {name} TAGS (1) VALUES (1, 1)",
+            "{}; INSERT INTO {name}1 USING {name} TAGS (1) VALUES (1::timestamp, 1)",
             METERS.replace(" m ", &format!(" {name} "))
         )
     };
@@ -241,7 +243,8 @@ async fn renames_merge_independently_and_columns_keep_creation_order() {
     let swap = "ALTER STABLE p RENAME TO tmp; ALTER STABLE q RENAME TO p; ALTER STABLE tmp RENAME TO q";
     let statements = [
         &format!(
-            "{swap}; ALTER STABLE m RENAME TO archive; {METERS}; INSERT INTO fresh USING m TAGS (1) VALUES (1, 1)"
+            "{swap}; ALTER STABLE m RENAME TO archive; {METERS}; \
+             INSERT INTO fresh USING m TAGS (1) VALUES (1::timestamp, 1)"
         ),
         "ALTER STABLE m ADD COLUMN amps INT",
         "ALTER STABLE archive RENAME TAG x place; ALTER STABLE archive ADD COLUMN volts INT",
@@ -255,7 +258,10 @@ async fn renames_merge_independently_and_columns_keep_creation_order() {
     assert_eq!(converged_rows(&both, children).await, ["q1", "p1", "fresh", "m1"]);
     run_alternating(
         &both,
-        &["INSERT INTO m1 VALUES (2, 0, 5, 230, 1150)", "INSERT INTO m1 VALUES (3, 0, 5, 230, 1150)"],
+        &[
+            "INSERT INTO m1 VALUES (2::timestamp, 0, 5, 230, 1150)",
+            "INSERT INTO m1 VALUES (3::timestamp, 0, 5, 230, 1150)",
+        ],
     )
     .await;
     assert_eq!(
@@ -307,7 +313,7 @@ async fn cloned_sink_does_not_replicate() {
     let path = two.folder.path().join("copy");
     copy_directory(&two.servers[1].data, &path);
     let mut other = Server::start(&path, &options).await;
-    run(&first, "INSERT INTO c USING m TAGS (1) VALUES (1, 1)").await;
+    run(&first, "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)").await;
     let client = other.connect("d").await;
     wait_for_note(&client, "stopped", "a copy of the data directory").await;
     run(&client, "DROP REPLICA ALL").await;
@@ -327,8 +333,9 @@ async fn rolled_back_directory_interrupts_link_without_loss_on_other_side() {
     let (data, older) = (two.servers[0].data.clone(), two.folder.path().join("older"));
     copy_directory(&data, &older);
     let both = [two.restart(0, &options).await, second];
-    let later = "CREATE TABLE later (ts TIMESTAMP, v INT); INSERT INTO later VALUES (1, 7); \
-        INSERT INTO c USING m TAGS (1) VALUES (1, 1)";
+    let later = "CREATE TABLE later (ts TIMESTAMP, v INT) WITH (kind = 'series'); \
+        INSERT INTO later VALUES (1::timestamp, 7); \
+        INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)";
     run(&both[0], &format!("{later}; {}", insert_sql("three"))).await;
     wait_caught_up(&both).await;
     two.servers[0].kill();
@@ -337,7 +344,12 @@ async fn rolled_back_directory_interrupts_link_without_loss_on_other_side() {
     let [_, second] = both;
     let both = [two.restart(0, &options).await, second];
     // The new table gets the suid that `later` had.
-    run(&both[0], "CREATE TABLE other (ts TIMESTAMP, w DOUBLE); INSERT INTO other VALUES (1, 0.5)").await;
+    run(
+        &both[0],
+        "CREATE TABLE other (ts TIMESTAMP, w DOUBLE) WITH (kind = 'series'); \
+         INSERT INTO other VALUES (1::timestamp, 0.5)",
+    )
+    .await;
     wait_for_note(&both[0], "interrupted", "this cluster has lost changes").await;
     wait_for_note(&both[1], "interrupted", "the source has lost changes").await;
     run(&both[1], "ALTER REPLICA a DROP DATABASE d; ALTER REPLICA a ADD DATABASE d").await;

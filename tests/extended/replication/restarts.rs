@@ -9,7 +9,8 @@ use tests::{Options, column, wait_for};
 use super::STATUS;
 use super::lifecycle::{COUNTS, DEVICES, METERS, NAMES, insert_sql, wait_for_note};
 
-const ROWS: &str = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) (2, 2) gone USING m TAGS (1) VALUES (1, 1)";
+const ROWS: &str = "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1) (2::timestamp, 2) \
+    gone USING m TAGS (1) VALUES (1::timestamp, 1)";
 const REMOVE: &str = "ALTER REPLICA a DROP DATABASE d";
 const ADD: &str = "ALTER REPLICA a ADD DATABASE d";
 
@@ -29,13 +30,13 @@ async fn source_deletes_while_unlinked_are_reported() {
     run(source, "DELETE FROM c WHERE ts < 2; DROP TABLE gone").await;
     run(sink, ADD).await;
     wait_for_note(sink, "interrupted", "has differed from the source%gone").await;
-    run(source, "INSERT INTO c VALUES (3, 3)").await;
+    run(source, "INSERT INTO c VALUES (3::timestamp, 3)").await;
     wait_for(sink, "SELECT max(v) FROM c", 3).await;
     two.run_cli(1, "verify --repair");
     assert_eq!(column(sink, STATUS).await, ["running"]);
     assert_eq!(column(sink, "SELECT v FROM m ORDER BY v").await, ["2", "3"]);
 
-    run(sink, &format!("INSERT INTO c VALUES (4, 4); {REMOVE}; {ADD}")).await;
+    run(sink, &format!("INSERT INTO c VALUES (4::timestamp, 4); {REMOVE}; {ADD}")).await;
     wait_for_note(sink, "interrupted", "1 only here").await;
     run(sink, "ALTER REPLICA a STOP; ALTER REPLICA a RESTART").await;
     assert_eq!(column(sink, STATUS).await, ["interrupted"]);
@@ -58,14 +59,14 @@ async fn source_rollback_that_loses_only_rows_is_detected() {
     two.servers[0].signal("STOP");
     copy_directory(&data, &older);
     two.servers[0].signal("CONT");
-    run(&source, &format!("INSERT INTO c VALUES (3, 3); {}", insert_sql("lost"))).await;
+    run(&source, &format!("INSERT INTO c VALUES (3::timestamp, 3); {}", insert_sql("lost"))).await;
     wait_caught_up(std::slice::from_ref(&sink)).await;
     two.run_cli(1, "stop");
     two.servers[0].kill();
     std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&older, &data)).expect("it is put back");
 
     // The source advances past the sink's position again before the sink reconnects.
-    run(&two.restart(0, &options).await, "INSERT INTO c VALUES (4, 4)").await;
+    run(&two.restart(0, &options).await, "INSERT INTO c VALUES (4::timestamp, 4)").await;
     two.run_cli(1, "restart");
     wait_for_note(&sink, "interrupted", "the source has lost changes: its data directory was replaced").await;
     two.servers[0].stop().await;

@@ -68,7 +68,7 @@ async fn survivor_keeps_table_created_on_both_sites() {
 #[tokio::test]
 async fn a_forced_takeover_releases_a_write_that_waits_for_the_lost_site() {
     let mut two = ClusterPair::start(&Options::default().set("leader_wait_ms=30000")).await;
-    let [_, writer] = two.link_both_ways(METERS).await;
+    let [_, writer] = two.link_both_ways(&format!("{METERS}; CREATE TABLE c USING m TAGS (1)")).await;
     two.run_cli(0, "update b --mode sync");
     two.servers[0].kill();
     let operator = two.servers[1].connect("d").await;
@@ -76,13 +76,13 @@ async fn a_forced_takeover_releases_a_write_that_waits_for_the_lost_site() {
         wait_for(&operator, "SELECT count(*) FROM m", 1).await;
         run(&operator, "TAKE OVER FORCE").await;
     };
-    tokio::join!(run(&writer, "INSERT INTO c USING m TAGS (1) VALUES (1, 1)"), take_over);
+    tokio::join!(run(&writer, "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1)"), take_over);
 }
 
 #[tokio::test]
 async fn archived_ddl_includes_replicated_statements() {
     let two = ClusterPair::start(&Options::default()).await;
-    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1, 1) e USING m TAGS (1) VALUES (1, 1)";
+    let rows = "INSERT INTO c USING m TAGS (1) VALUES (1::timestamp, 1) e USING m TAGS (1) VALUES (1::timestamp, 1)";
     let both = two.link_both_ways(&format!("{METERS}; {rows}")).await;
     let store = two.folder.path().join("backups");
     run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE 'file://{}'", store.display())).await;
