@@ -25,20 +25,16 @@ CARGO_TEST = $(DEV_CARGO) test $(FEATURES)
 NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 # nextest if it is installed, unless there are ARGS, which are arguments of `cargo test`.
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
-# A test of a default target is left to the extended suite if its name contains one of these.
-EXTENDED_NAMES = ::extended:: @3 @stages function/generate_series replicas_move_while_rows_are_written_and_a_source_dies
-BEYOND_CORE    = binary(extended) | binary(clients) | binary(modes) $(foreach name,$(EXTENDED_NAMES),| test($(name)))
-# CI runs every other test, at the size that TEST_PERCENT has by default. Of these it runs only the LONG_SAMPLES.
-LONG_NAMES   = @3 drills:: with_more_seeds every_broken_rule eight_large_queries large_groups_spill_in_stages \
-	queries_larger_than_memory_spill spilling::process_memory_stays_bounded
-LONG_SAMPLES = select@3 insert@3 windows@3 drills::backup drills::standby drills::stateless drills::kafka \
-	drills::rehearsal drills::rolling_upgrade drills::published_figures every_drill_has_a_test suite_loads_every_form
-LONG_TESTS   = (binary(modes) $(foreach name,$(LONG_NAMES),| test($(name)))) $(foreach name,$(LONG_SAMPLES),- test($(name)))
 
-.PHONY: serve profile soak manual licenses demo lint test-kafka bench-cold test-all test-extended test-long console-vendor console-images package test-packages test-clients test-upgrade run cluster test slt system unit quick random simulate chaos faults replicas drill verify fix bench bench-build bench-peers bench-page setup-peers setup setup-test help
+.PHONY: help demo serve run cluster test test-extended test-long test-all lint verify fix slt system unit quick random \
+	simulate chaos soak faults replicas drill test-clients test-kafka test-upgrade profile bench bench-build bench-cold \
+	bench-page bench-peers manual console-vendor console-images package test-packages licenses setup setup-test setup-peers
 
-help:                 ## Lists the targets.
-	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
+# A line that starts with `##@` heads a group, and `##` describes a target.
+help:
+	@awk -F ':.*## ' '/^##@/ { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+##@ Run
 
 # Building the test `cli` builds the server with the same features as `make test`.
 demo: setup           ## Builds an unoptimized server, starts it on sample data in a temporary directory and runs three queries.
@@ -58,19 +54,22 @@ cluster: setup        ## Builds the server and starts three dnodes of one cluste
 	@$(CARGO) build --release -p marigraph
 	@exec scripts/cluster $(ARGS)
 
-test:                 ## Runs the core suite, which needs only psql; ARGS go to cargo test.
-	@scripts/setup core
-	$(RUN_TESTS) --workspace $(or $(ARGS),--tests) $(if $(filter --,$(ARGS)),,--) $(addprefix --skip ,$(EXTENDED_NAMES))
+##@ Check a change
 
-test-extended: setup-test ## Runs the rest of CI's tests; needs root, PostgreSQL 15, Python, Java and Chromium.
+# The profile `extended` in .config/nextest.toml has the tests that this leaves out. A name with @ is a further run of a SQL case.
+test:                 ## Runs the SQL cases, the system tests and the structure checks on the demo's build; needs only psql.
+	@scripts/setup core
+	$(RUN_TESTS) --workspace $(or $(ARGS),--test tidy --test cli --test cases --test system) $(if $(filter --,$(ARGS)),,--) --skip @
+
+test-extended: setup-test ## Runs the rest of CI's tests, with the unit tests; needs root, PostgreSQL 15, Python, Java and Chromium.
 	@scripts/setup nextest
-	$(NEXTEST) $(ALL_TARGETS) -E '($(BEYOND_CORE)) - ($(LONG_TESTS))'
+	$(NEXTEST) $(ALL_TARGETS) --profile extended
 	$(CARGO_TEST) --workspace --doc
 
-test-long: setup-test ## Runs all tests at full size, with every drill and benchmark mode, and compiles the fuzz targets.
+test-long: setup-test profile ## Runs all tests at full size against the optimized server, and continues a run that was interrupted.
 	@scripts/setup nextest
-	TEST_PERCENT=$(or $(TEST_PERCENT),100) $(NEXTEST) $(ALL_TARGETS) -E 'not binary(slow_clients)'
 	cp Cargo.lock fuzz/ && $(CARGO) check --manifest-path fuzz/Cargo.toml
+	TEST_PERCENT=$(or $(TEST_PERCENT),100) SERVER_BINARY=$(CURDIR)/$(BIN) scripts/resume-tests env $(NEXTEST) $(ALL_TARGETS) --profile long
 
 test-all: test-long   ## Runs all tests at full size, and the doctests.
 	$(CARGO_TEST) --workspace --doc
@@ -86,21 +85,17 @@ lint: setup           ## Runs the lints of CI: formatting, Python, JavaScript, c
 		case $$messages in *'"level":"warning"'*) echo "lint: fix the warnings above" >&2; exit 1 ;; esac
 	$(CARGO_TEST) --workspace --test tidy
 
-test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
-	@scripts/setup clients
-	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
+verify: lint          ## Runs the lints and all tests.
+	@$(MAKE) --no-print-directory test-all
 
-test-kafka: setup-test ## Tests the takeover of a remote WAL in the Kafka topic marigraph-drill of BROKER (host:port), or of a mock broker.
-	$(CARGO_TEST) --workspace --test cli --test extended -- drills::kafka
+fix:                  ## Formats the code and applies clippy's automatic fixes.
+	$(CARGO) fmt --all
+	$(CARGO) clippy $(ALL_TARGETS) --profile test $(FEATURES) --fix --allow-dirty --allow-staged
 
-test-upgrade: setup-test ## Upgrades a cluster under load from OLD, the path of another release's binary.
-	$(if $(OLD),,$(error name the old binary, as in: make test-upgrade OLD=/usr/bin/marigraph))
-	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
-	BINARY=$(CURDIR)/target/debug/marigraph target/venv/bin/python3 scripts/upgrade.py $(abspath $(OLD))
+##@ Run a few tests
 
-# The development loop.
 # Selecting one crate alone would give its dependencies other features, and compile them again.
-UNIT_TESTS = $(if $(filter marigraph server,$(1)),--workspace --bin marigraph,--lib $(addprefix -p ,$(patsubst sql,'sql*',$(1)) marigraph benches tests sqllogictests))
+UNIT_TESTS = --lib $(addprefix -p ,$(patsubst sql,'sql*',$(1:server=marigraph)) benches tests sqllogictests)
 
 # With `cargo test`, the cases share one server.
 slt: setup            ## Runs the SQL cases whose file name contains CASE; BLESS=1 rewrites their answers.
@@ -117,6 +112,8 @@ quick: setup          ## Checks formatting and structure, and runs the unit test
 	$(CARGO) fmt --all --check
 	$(CARGO_TEST) --workspace --test tidy
 	@for crate in $$(scripts/changed-crates $(BASE)); do $(MAKE) --no-print-directory unit CRATE=$$crate || exit; done
+
+##@ Search for faults
 
 random: setup-test    ## Checks STATEMENTS (100000) random queries in each MODE; SEED sets the first seed, and ORACLE is postgres or optimizer.
 	SEED=$(or $(SEED),$$(date +%s)000000) STATEMENTS=$(or $(STATEMENTS),100000) $(CARGO_TEST) --workspace --test cli --test extended -- random::$(MODE) --nocapture
@@ -146,43 +143,19 @@ faults replicas drill:
 	@$(CARGO) build --release -p marigraph
 	@target/venv/bin/python3 scripts/$(if $(filter faults,$@),failover.py $(ARGS),$@) $(if $(filter drill,$@),$(NAME) $(ARGS))
 
-package: setup        ## Builds a .deb, a Python wheel and a tar archive in target/packages.
-	$(CARGO) build --release -p marigraph
-	scripts/package
+test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
+	@scripts/setup clients
+	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
-test-packages:        ## Installs, starts, queries and removes each package; the .deb needs root and debootstrap.
-	scripts/test-packages
+test-kafka: setup-test ## Tests the takeover of a remote WAL in the Kafka topic marigraph-drill of BROKER (host:port), or of a mock broker.
+	$(CARGO_TEST) --workspace --test cli --test extended -- drills::kafka
 
-verify: lint          ## Runs the lints and all tests.
-	@$(MAKE) --no-print-directory test-all
+test-upgrade: setup-test ## Upgrades a cluster under load from OLD, the path of another release's binary.
+	$(if $(OLD),,$(error name the old binary, as in: make test-upgrade OLD=/usr/bin/marigraph))
+	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
+	BINARY=$(CURDIR)/target/debug/marigraph target/venv/bin/python3 scripts/upgrade.py $(abspath $(OLD))
 
-fix:                  ## Formats the code and applies clippy's automatic fixes.
-	$(CARGO) fmt --all
-	$(CARGO) clippy $(ALL_TARGETS) --profile test $(FEATURES) --fix --allow-dirty --allow-staged
-
-licenses:             ## Checks the licences and sources of dependencies, and the banned crates; needs cargo-deny.
-	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing. Install it with: cargo install --locked cargo-deny" >&2; exit 1; }
-	$(CARGO) deny --locked check licenses bans sources
-
-# The site has the layout of the repository, so that the same relative links work in both.
-MANUAL_FILES = docs *.md LICENSE benches/README.md benches/src/suites/dashboards.sql tests/data/README.md
-
-manual:               ## Builds the searchable manual in target/manual; needs mdbook.
-	@command -v mdbook >/dev/null || { echo "mdbook is missing. Install it with: cargo install --locked mdbook" >&2; exit 1; }
-	@rm -rf target/manual-source && mkdir -p target/manual-source
-	@cp -r --parents $(MANUAL_FILES) target/manual-source
-	@{ sed -E 's|\]\(([^)])|](docs/\1|; s|docs/\.\./||' docs/SUMMARY.md; printf '\n[Contents](docs/SUMMARY.md)\n'; } >target/manual-source/SUMMARY.md
-	mdbook build
-	@echo "Open target/manual/index.html"
-
-console-vendor:       ## Rebuilds the console's bundled libraries from scripts/console/package-lock.json; needs Node.js.
-	@scripts/console/install
-	node scripts/console/build.js server/console/vendor
-
-console-images: setup-test ## Runs the console's browser tests, saves screenshots in target/screenshots and updates docs/images.
-	SCREENSHOTS=$(CURDIR)/target/screenshots $(CARGO_TEST) --workspace --test cli --test clients -- console::
-	cp target/screenshots/chart-dark.png docs/images/console.png
-	cp target/screenshots/cluster-light.png docs/images/console-cluster.png
+##@ Measure
 
 bench: bench-build    ## Compares ingest and query speed with PostgreSQL 15; ARGS="MODE …", see benches/README.md.
 	target/release/bench $(ARGS)
@@ -192,7 +165,7 @@ bench-build:
 	$(CARGO) build --release -p marigraph -p benches
 
 profile: setup        ## Builds an optimized server incrementally. With ARGS="MODE …", also runs that benchmark under perf.
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/profile-rustc $(CARGO) build --release --config .cargo/profile.toml -p marigraph -p benches
+	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/profile-rustc $(CARGO) build --release --config .cargo/profile.toml $(FEATURES) -p marigraph -p benches
 ifneq ($(ARGS),)
 	@scripts/setup test && scripts/setup perf
 	perf record $(PERF_ARGS) --output target/perf.data -- target/release/bench $(ARGS)
@@ -216,6 +189,39 @@ bench-peers: setup-peers ## Compares speed and results with DuckDB, ClickHouse, 
 	target/release/bench suite --shape iot --hosts 1000 --hours 6 --form csv,binary --debian --report $(RESULTS)
 	target/release/bench answers --embedded --hours 6 --instances 3 --report $(RESULTS)
 	target/release/bench answers --shape iot --hours 6 --instances 3 --report $(RESULTS)
+
+##@ Document and release
+
+# The site has the layout of the repository, so that the same relative links work in both.
+MANUAL_FILES = docs *.md LICENSE benches/README.md benches/src/suites/dashboards.sql tests/data/README.md
+
+manual:               ## Builds the searchable manual in target/manual; needs mdbook.
+	@command -v mdbook >/dev/null || { echo "mdbook is missing. Install it with: cargo install --locked mdbook" >&2; exit 1; }
+	@rm -rf target/manual-source && mkdir -p target/manual-source
+	@cp -r --parents $(MANUAL_FILES) target/manual-source
+	@{ sed -E 's|\]\(([^)])|](docs/\1|; s|docs/\.\./||' docs/SUMMARY.md; printf '\n[Contents](docs/SUMMARY.md)\n'; } >target/manual-source/SUMMARY.md
+	mdbook build
+	@echo "Open target/manual/index.html"
+
+console-vendor:       ## Rebuilds the console's bundled libraries from scripts/console/package-lock.json; needs Node.js.
+	@scripts/console/install
+	node scripts/console/build.js server/console/vendor
+
+console-images: setup-test ## Runs the console's browser tests, saves screenshots in target/screenshots and updates docs/images.
+	SCREENSHOTS=$(CURDIR)/target/screenshots $(CARGO_TEST) --workspace --test cli --test clients -- console::
+	cp target/screenshots/chart-dark.png docs/images/console.png
+	cp target/screenshots/cluster-light.png docs/images/console-cluster.png
+
+package: setup        ## Builds a .deb, a Python wheel and a tar archive in target/packages.
+	$(CARGO) build --release -p marigraph
+	scripts/package
+
+test-packages:        ## Installs, starts, queries and removes each package; the .deb needs root and debootstrap.
+	scripts/test-packages
+
+licenses:             ## Checks the licences and sources of dependencies, and the banned crates; needs cargo-deny.
+	@$(CARGO) deny --version >/dev/null 2>&1 || { echo "cargo-deny is missing. Install it with: cargo install --locked cargo-deny" >&2; exit 1; }
+	$(CARGO) deny --locked check licenses bans sources
 
 setup:
 	@scripts/setup

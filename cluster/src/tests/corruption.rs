@@ -221,39 +221,35 @@ async fn corrupt_replica_is_rebuilt_from_peers() {
     cluster.shutdown().await;
 }
 
-mod extended {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn bit_flip_in_any_file_never_loses_rows_silently() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let template = directory.path().join("template");
-        let (vgroup, meters, all) = create_crashed_directory(&template).await;
-        let mut written = Vec::new();
-        collect_files(&template, &mut written);
-        written.sort();
-        let mut chance = StdRng::seed_from_u64(1);
-        let mut flips = Vec::new();
-        for file in written {
-            let name = file.strip_prefix(&template).expect("inside").to_owned();
-            // Skip the other vnodes, which have the same kinds of files.
-            if name.starts_with("vnode") && !name.starts_with(format!("vnode/{}", vgroup.0)) {
-                continue;
-            }
-            for _ in 0..::tests::scaled(FLIPS_PER_FILE) {
-                let Some(at) = random_offset(&file, &mut chance) else { continue };
-                flips.push((name.clone(), at, chance.random_range(0..8)));
-            }
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bit_flip_in_any_file_never_loses_rows_silently() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let template = directory.path().join("template");
+    let (vgroup, meters, all) = create_crashed_directory(&template).await;
+    let mut written = Vec::new();
+    collect_files(&template, &mut written);
+    written.sort();
+    let mut chance = StdRng::seed_from_u64(1);
+    let mut flips = Vec::new();
+    for file in written {
+        let name = file.strip_prefix(&template).expect("inside").to_owned();
+        // Skip the other vnodes, which have the same kinds of files.
+        if name.starts_with("vnode") && !name.starts_with(format!("vnode/{}", vgroup.0)) {
+            continue;
         }
-        let flipped = flips.len();
-        // Run several at once, because each mostly waits for the disk.
-        let served: Vec<bool> = futures::stream::iter(flips)
-            .map(|(name, at, bit)| survives_bit_flip(&template, name, at, bit, &meters, &all))
-            .buffer_unordered(CONCURRENCY)
-            .collect()
-            .await;
-        let served = served.into_iter().filter(|served| *served).count();
-        println!("{} were refused, {served} did no harm", flipped - served);
-        assert!(flipped - served > ::tests::scaled(10) && served > 0);
+        for _ in 0..::tests::scaled(FLIPS_PER_FILE) {
+            let Some(at) = random_offset(&file, &mut chance) else { continue };
+            flips.push((name.clone(), at, chance.random_range(0..8)));
+        }
     }
+    let flipped = flips.len();
+    // Run several at once, because each mostly waits for the disk.
+    let served: Vec<bool> = futures::stream::iter(flips)
+        .map(|(name, at, bit)| survives_bit_flip(&template, name, at, bit, &meters, &all))
+        .buffer_unordered(CONCURRENCY)
+        .collect()
+        .await;
+    let served = served.into_iter().filter(|served| *served).count();
+    println!("{} were refused, {served} did no harm", flipped - served);
+    assert!(flipped - served > ::tests::scaled(10) && served > 0);
 }

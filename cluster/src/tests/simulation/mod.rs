@@ -291,44 +291,38 @@ fn nothing_is_lost_in_a_cold_store() {
     simulate_all(Kind::Cold);
 }
 
-/// `make test` leaves modules with this name to `make test-all`.
-mod extended {
-    use super::*;
-
-    #[test]
-    fn nothing_is_lost_with_more_seeds() {
-        for kind in Kind::ALL {
-            simulate_seeds(kind, kind.extended_seeds());
-        }
+#[test]
+fn nothing_is_lost_with_more_seeds() {
+    for kind in Kind::ALL {
+        simulate_seeds(kind, kind.extended_seeds());
     }
+}
 
-    #[test]
-    fn same_seed_gives_same_history() {
-        for kind in ::tests::sample(Kind::ALL, 0) {
-            let (first, second) = std::thread::scope(|scope| {
-                let first = scope.spawn(|| simulate(kind, 1, None).text);
-                let second = simulate(kind, 1, None).text;
-                (first.join().expect("no panic"), second)
-            });
-            assert!(first.contains(COUNTS_PREFIX), "the history did not run: {first}");
-            assert_eq!(first, second);
-        }
+#[test]
+fn same_seed_gives_same_history() {
+    for kind in ::tests::sample(Kind::ALL, 0) {
+        let (first, second) = std::thread::scope(|scope| {
+            let first = scope.spawn(|| simulate(kind, 1, None).text);
+            let second = simulate(kind, 1, None).text;
+            (first.join().expect("no panic"), second)
+        });
+        assert!(first.contains(COUNTS_PREFIX), "the history did not run: {first}");
+        assert_eq!(first, second);
     }
+}
 
-    #[test]
-    fn every_broken_rule_is_noticed() {
-        let noticed = |(rule, kind, recorded): (SafetyRule, Kind, u64)| {
-            let violated = |seed| simulate(kind, seed, Some(rule)).violation.map(|violation| (seed, violation));
-            let others =
-                (0..DETECTION_SEEDS_MAX).filter(|seed| *seed != recorded && rule.is_detectable_by(kind, *seed));
-            let (seed, violation) = std::iter::once(recorded)
-                .chain(others)
-                .find_map(violated)
-                .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
-            assert_ne!(violation, HANG_MESSAGE, "{rule:?}: a timeout, as on a busy machine, is no detection");
-            let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
-            println!("{rule:?}: seed {seed}{advice}: {violation}");
-        };
-        std::thread::scope(|scope| SafetyRule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
-    }
+#[test]
+fn every_broken_rule_is_noticed() {
+    let noticed = |(rule, kind, recorded): (SafetyRule, Kind, u64)| {
+        let violated = |seed| simulate(kind, seed, Some(rule)).violation.map(|violation| (seed, violation));
+        let others = (0..DETECTION_SEEDS_MAX).filter(|seed| *seed != recorded && rule.is_detectable_by(kind, *seed));
+        let (seed, violation) = std::iter::once(recorded)
+            .chain(others)
+            .find_map(violated)
+            .unwrap_or_else(|| panic!("{rule:?}: nobody notices that it is broken"));
+        assert_ne!(violation, HANG_MESSAGE, "{rule:?}: a timeout, as on a busy machine, is no detection");
+        let advice = if seed == recorded { "" } else { " (record it in rules.rs)" };
+        println!("{rule:?}: seed {seed}{advice}: {violation}");
+    };
+    std::thread::scope(|scope| SafetyRule::ALL.map(|rule| drop(scope.spawn(move || noticed(rule)))));
 }

@@ -525,51 +525,47 @@ fn reverse_link_does_not_echo_replicated_rows() {
     }
 }
 
-mod extended {
-    use super::*;
+#[test]
+fn last_writer_wins_per_cell_and_deletes_persist() {
+    for_each_seed(8, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
+        two.converge();
+        two.run(200, false, false);
+        assert_eq!(two.converge(), two.ledger.lines());
+    });
+}
 
-    #[test]
-    fn last_writer_wins_per_cell_and_deletes_persist() {
-        for_each_seed(8, |mut two| {
-            two.start_link(0);
-            two.start_link(1);
-            two.converge();
-            two.run(200, false, false);
-            assert_eq!(two.converge(), two.ledger.lines());
-        });
-    }
+#[test]
+fn drop_discards_concurrent_changes() {
+    for_each_seed(6, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
+        two.converge();
+        two.run(200, true, false);
+        assert_eq!(two.converge(), two.ledger.lines());
+    });
+}
 
-    #[test]
-    fn drop_discards_concurrent_changes() {
-        for_each_seed(6, |mut two| {
-            two.start_link(0);
-            two.start_link(1);
-            two.converge();
-            two.run(200, true, false);
-            assert_eq!(two.converge(), two.ledger.lines());
-        });
-    }
+#[test]
+fn converges_with_recreated_tables_and_restarted_rounds() {
+    for_each_seed(8, |mut two| {
+        two.start_link(0);
+        two.start_link(1);
+        two.run(200, true, true);
+        two.converge();
+    });
+}
 
-    #[test]
-    fn converges_with_recreated_tables_and_restarted_rounds() {
-        for_each_seed(8, |mut two| {
-            two.start_link(0);
-            two.start_link(1);
-            two.run(200, true, true);
-            two.converge();
-        });
-    }
-
-    #[test]
-    fn initial_copy_merges_existing_data() {
-        for_each_seed(8, |mut two| {
-            two.run(80, true, true);
-            let first = two.random.random_range(0..2);
-            two.start_link(first);
-            (0..two.random.random_range(0..3) * 40).for_each(|page| _ = two.pull(first, page % 2));
-            two.start_link(1 - first);
-            two.run(100, true, true);
-            two.converge();
-        });
-    }
+#[test]
+fn initial_copy_merges_existing_data() {
+    for_each_seed(8, |mut two| {
+        two.run(80, true, true);
+        let first = two.random.random_range(0..2);
+        two.start_link(first);
+        (0..two.random.random_range(0..3) * 40).for_each(|page| _ = two.pull(first, page % 2));
+        two.start_link(1 - first);
+        two.run(100, true, true);
+        two.converge();
+    });
 }

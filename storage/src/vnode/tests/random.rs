@@ -600,44 +600,40 @@ fn retention_removes_rows_from_last_cache() {
     check_last_cache(&bench, range);
 }
 
-mod extended {
-    use super::*;
+/// `PROPTEST_RNG_SEED` chooses other histories.
+fn configure(full_cases: usize) -> ProptestConfig {
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(1);
+    ProptestConfig { cases: ::tests::scaled(full_cases) as u32, rng_seed, ..ProptestConfig::default() }
+}
 
-    /// `PROPTEST_RNG_SEED` chooses other histories.
-    fn configure(full_cases: usize) -> ProptestConfig {
-        let rng_seed = proptest::test_runner::RngSeed::Fixed(1);
-        ProptestConfig { cases: ::tests::scaled(full_cases) as u32, rng_seed, ..ProptestConfig::default() }
+proptest! {
+    #![proptest_config(configure(64))]
+
+    #[test]
+    fn in_memory(
+        steps in prop::collection::vec(step(), 1..40),
+        probe in (range(), 1..30usize),
+        held in rows(),
+    ) {
+        let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
+        run_history(&mut bench, &steps, probe, &held);
     }
+}
 
-    proptest! {
-        #![proptest_config(configure(64))]
+proptest! {
+    #![proptest_config(configure(8))]
 
-        #[test]
-        fn in_memory(
-            steps in prop::collection::vec(step(), 1..40),
-            probe in (range(), 1..30usize),
-            held in rows(),
-        ) {
-            let mut bench = TestVnode::new(StorageEnv::in_memory(), std::path::Path::new("/memory/vnode"));
-            run_history(&mut bench, &steps, probe, &held);
-        }
-    }
-
-    proptest! {
-        #![proptest_config(configure(8))]
-
-        #[test]
-        fn on_rocksdb(
-            steps in prop::collection::vec(step(), 20..40),
-            probe in (range(), 1..30usize),
-            held in rows(),
-        ) {
-            let root = tempfile::tempdir().expect("a temporary directory");
-            let options =
-                EnvOptions { block_cache_bytes: 8 << 20, header_bytes_max: 1, workers: 0, ..EnvOptions::default() };
-            let env = StorageEnv::new(&options).expect("environment");
-            let mut bench = TestVnode::new(env, &root.path().join("vnode"));
-            run_history(&mut bench, &steps, probe, &held);
-        }
+    #[test]
+    fn on_rocksdb(
+        steps in prop::collection::vec(step(), 20..40),
+        probe in (range(), 1..30usize),
+        held in rows(),
+    ) {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let options =
+            EnvOptions { block_cache_bytes: 8 << 20, header_bytes_max: 1, workers: 0, ..EnvOptions::default() };
+        let env = StorageEnv::new(&options).expect("environment");
+        let mut bench = TestVnode::new(env, &root.path().join("vnode"));
+        run_history(&mut bench, &steps, probe, &held);
     }
 }
