@@ -162,6 +162,11 @@ impl ImportArgs {
         if table.key().is_some() && self.options.duplicates == Some(DuplicatePolicy::Keep) {
             fail!(WrongObjectType, "--duplicates keep needs a plain table, but {} is a time series", table.path);
         }
+        let is_plain_table = !table.columns.is_empty() && table.key().is_none();
+        if is_plain_table && self.options.duplicates == Some(DuplicatePolicy::Replace) {
+            let path = &table.path;
+            print_error(format_args!("warning: {path} is a plain table, so --duplicates replace has no effect"));
+        }
         if !table.columns.is_empty() && (self.options.tags.is_some() || !self.options.text.is_empty()) {
             print_error(format_args!("warning: {} exists, so --tags and --text have no effect", table.path));
         }

@@ -173,7 +173,7 @@ impl Destination {
             self.definition.insert_str(0, &format!("{text};\n"));
             match parse_first_statement(&text)? {
                 Statement::CreateTable(create) => {
-                    self.set_columns(&create, path.name != self.path.name);
+                    self.set_columns(&create, &text, path.name != self.path.name);
                     return Ok(());
                 }
                 Statement::CreateChildren(mut children) => path.name = children.swap_remove(0).using.stable.name,
@@ -182,7 +182,7 @@ impl Destination {
         }
     }
 
-    fn set_columns(&mut self, create: &CreateTable, is_child: bool) {
+    fn set_columns(&mut self, create: &CreateTable, definition: &str, is_child: bool) {
         let has_second_key = create.constraints.iter().any(|constraint| constraint.is_composite);
         // The server names the kind wherever the session's `defaults` would choose the other one.
         let is_series = match create.kind.as_deref() {
@@ -191,7 +191,11 @@ impl Destination {
         };
         let is_series = is_series || create.tags.is_some() || has_second_key;
         let describe = |column: &Column, role| {
-            let data_type = if is_series { column.data_type.fallback_type() } else { column.data_type };
+            let data_type = match column.data_type {
+                declared if is_series => declared.fallback_type(),
+                DataType::NUMERIC if is_wide_numeric(definition, column) => DataType::WideNumeric,
+                declared => declared,
+            };
             TableColumn {
                 nullable: column.nullable && role != ColumnRole::Key,
                 is_second_key: has_second_key && create.columns.get(1) == Some(column),
@@ -222,6 +226,13 @@ impl Destination {
     pub(crate) fn key(&self) -> Option<&TableColumn> {
         self.columns.iter().find(|column| column.role == ColumnRole::Key)
     }
+}
+
+/// Returns whether a `numeric` has the range of `defaults = 2`. The parser reads both ranges as one type, but the
+/// server writes the narrower one with its precision.
+fn is_wide_numeric(definition: &str, column: &Column) -> bool {
+    let narrow = format!("{} {}", quote_ident(&column.name), DataType::NUMERIC);
+    !["(", ", "].iter().any(|before| definition.contains(&format!("{before}{narrow}")))
 }
 
 /// Parses the CREATE TABLE that precedes the table's CREATE INDEX statements. A semicolon in quotes does not end it.
