@@ -215,6 +215,16 @@ fn timestamp_field(of: &FieldRef) -> FieldRef {
     Arc::new(arrow::datatypes::Field::new("time", data_type, true))
 }
 
+/// Like [`timestamp_field`], but a timestamp without a zone gets one. The planner converts such an argument.
+fn instant_field(time: &FieldRef) -> FieldRef {
+    match time.data_type() {
+        DataType::Timestamp(unit, None) => {
+            Arc::new(arrow::datatypes::Field::new("time", DataType::Timestamp(*unit, Some("UTC".into())), true))
+        }
+        _ => timestamp_field(time),
+    }
+}
+
 fn interval_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("age", PgType::INTERVAL, true)))
 }

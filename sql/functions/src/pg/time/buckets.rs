@@ -45,6 +45,9 @@ pub fn date_keeping_bucket() -> ScalarUDF {
 
 fn date_bin_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
+        [_, time, origin] if matches!(origin.data_type(), DataType::Timestamp(_, Some(_))) => {
+            Ok(super::instant_field(time))
+        }
         [_, time] | [_, time, _] => Ok(timestamp_field(time)),
         _ => Err(undefined_function("date_bin", fields)),
     }

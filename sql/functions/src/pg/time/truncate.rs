@@ -27,7 +27,8 @@ fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
         [_, value, rest @ ..] if is_interval_or_time(value.data_type()) => {
             result_field("date_trunc", fields, rest.is_empty(), PgType::INTERVAL)
         }
-        [_, value] | [_, value, _] => Ok(timestamp_field(value)),
+        [_, value] => Ok(timestamp_field(value)),
+        [_, value, _] => Ok(super::instant_field(value)),
         _ => Err(undefined_function("date_trunc", fields)),
     }
 }

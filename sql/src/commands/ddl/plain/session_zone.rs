@@ -3,7 +3,8 @@
 use sqlparser::ast::{BinaryOperator, DateTimeField, Expr};
 
 use super::TableEditor;
-use syntax::build::{arguments, fold_name_parts};
+use syntax::build::{arguments, as_string_literal, fold_name_parts};
+use syntax::pgvalue::TimeZone;
 use syntax::visit::for_each_expr;
 
 /// The functions that take an instant and do not read the session's zone.
@@ -89,6 +90,10 @@ fn is_clock_interval(expr: &Expr) -> bool {
             .all(|word| ["", "interval", "hour", "h", "minute", "min", "second", "sec", "millisecond"].contains(&word))
 }
 
+fn is_zone_literal(expr: &Expr) -> bool {
+    as_string_literal(expr).is_some_and(|text| TimeZone::parse_at_time_zone(text).is_ok())
+}
+
 fn converts_zone(expr: &Expr, operands: &[TimeKind], result: TimeKind) -> bool {
     use TimeKind::{Date, Instant, Integer, Interval, Local, Text};
     let has = |kind| operands.contains(&kind);
@@ -104,6 +109,8 @@ fn converts_zone(expr: &Expr, operands: &[TimeKind], result: TimeKind) -> bool {
             ("date_trunc", [_, Date]) | ("to_timestamp", [_, _]) | ("make_timestamptz", [_, _, _, _, _, _]) => true,
             ("date_trunc", [_, _, _]) => has_local,
             ("timezone", _) => has(Date),
+            ("time_bucket", [_, Local, _, _, ..] | [_, Local, Text]) => true,
+            ("time_bucket", [_, Local, _]) if is_zone_literal(list_operands(expr)[2]) => true,
             // PostgreSQL counts this as immutable.
             ("age", [Instant, Instant]) => false,
             (name, _) if ZONELESS_FUNCTIONS.contains(&name) => has(Instant) && (has_local || has(Text)),
