@@ -102,14 +102,8 @@ async fn create_database(server: &Server, replicas: usize) {
     run_each(&server.connect("d").await, SETUP).await;
 }
 
-/// Verifies the step at `current` and a sample of the earlier ones. What a recovery has lost stays lost, so it is
-/// enough to verify all of them after the last step.
-async fn verify(server: &Server, steps: &[Step], current: usize) {
-    let mut earlier: Vec<&Step> = steps[..current].iter().collect();
-    if current + 1 < steps.len() {
-        earlier = tests::sample(earlier, current).collect();
-    }
-    for step in earlier.into_iter().chain([&steps[current]]) {
+async fn verify(server: &Server, steps: &[Step]) {
+    for step in steps {
         step.verify(&server.connect("d").await).await;
     }
 }
@@ -123,7 +117,7 @@ async fn check_method(method: Method) {
     for (at, step) in steps.iter().enumerate() {
         let name = format!("{method:?}{at}");
         server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, step).await;
-        verify(&server, steps, at).await;
+        verify(&server, &steps[..=at]).await;
         assert_eq!(tests::column(&server.connect("d").await, "SHOW defaults").await, ["2"]);
         let risks = tests::fixtures::statements::query_lines(&server.connect("d").await, "SHOW RISKS").await.concat();
         assert!(risks.contains("The server's account and root"), "{risks}");
@@ -169,7 +163,7 @@ async fn failover() {
     for (at, step) in STEPS.iter().enumerate() {
         run_each(&cluster.servers[at % 3].connect("d").await, &step.changes.replace("$store", &site.url())).await;
         cluster.servers[at % 3].kill();
-        verify(&cluster.servers[(at + 1) % 3], STEPS, at).await;
+        verify(&cluster.servers[(at + 1) % 3], &STEPS[..=at]).await;
         cluster.servers[at % 3] = cluster.start_dnode(at % 3).await;
     }
 }
