@@ -155,6 +155,25 @@ async fn sync_pair() {
 }
 
 #[tokio::test]
+async fn consumer_group_misses_no_row_after_two_takeovers() {
+    let site = Site::new();
+    let mut server = site.start("first", &[&site.write_key()]).await;
+    run(&server.connect("postgres").await, "CREATE DATABASE d").await;
+    let setup = "CREATE TABLE m (ts TIMESTAMP, v INT) WITH (kind = 'series'); CREATE TOPIC t AS SELECT v FROM m; \
+        CONSUME t GROUP 'g'; INSERT INTO m VALUES (now, 7)";
+    run_each(&server.connect("d").await, setup).await;
+    for name in ["second", "third"] {
+        let drill = Drill { site: &site, method: Method::SyncPair, url: site.url(), name: name.to_owned() };
+        let partner = drill.protect(&server).await.expect("a pair has two sites");
+        server.kill();
+        run_each(&partner.connect("postgres").await, "TAKE OVER FORCE; DROP REPLICA ALL FORCE").await;
+        server = partner;
+    }
+    let rows = tests::fixtures::statements::query_lines(&server.connect("d").await, "CONSUME t GROUP 'g'").await;
+    assert!(rows.iter().any(|row| row.ends_with("|7")), "{rows:?}");
+}
+
+#[tokio::test]
 async fn failover() {
     let site = Site::new();
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));

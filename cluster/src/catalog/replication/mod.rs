@@ -216,6 +216,11 @@ fn add_inbound_link(
 /// has a different partner.
 fn ensure_paired(catalog: &mut Catalog, id: DatabaseId, other: RemoteDatabase) -> Result<&mut DatabaseLinks> {
     let name = database(catalog, id)?.name.clone();
+    let has_new_partner = catalog.partner(id).is_some_and(|partner| partner.other != other);
+    if has_new_partner && catalog.level >= feature_level::RELEASE_1_2 {
+        streams::adopt_remote_groups(super::database_mut(catalog, id)?);
+    }
+
     let new = || Arc::new(DatabaseLinks { other, inbound: None, outbound: None });
     let paired = catalog.replication.pairs.entry(id).or_insert_with(new);
     if paired.other != other {

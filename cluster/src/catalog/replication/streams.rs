@@ -56,6 +56,19 @@ pub(in crate::catalog) fn is_shared(catalog: &Catalog, stream: &Stream) -> bool 
         .is_some_and(|pair| find_shared_source(catalog, stream, pair.other.cluster).is_some())
 }
 
+/// Makes the consumer groups of a former partner this site's own, so that the next partner learns of them too.
+pub(super) fn adopt_remote_groups(database: &mut Database) {
+    let topics = database.relations.values().filter(|record| record.groups().any(|group| group.is_remote));
+    for topic in topics.cloned().collect::<Vec<_>>() {
+        let is_new = |group: &&ConsumerGroup| local_groups(&topic).all(|local| local.name != group.name);
+        let adopted = topic.groups().filter(is_new).map(|group| ConsumerGroup { is_remote: false, ..group.clone() });
+
+        let mut record = Relation { version: topic.version + 1, ..Relation::clone(&topic) };
+        set_groups(&mut record, local_groups(&topic).chain(adopted));
+        database.relations.insert(record.name.clone(), Arc::new(record));
+    }
+}
+
 fn local_groups(topic: &Relation) -> impl Iterator<Item = ConsumerGroup> {
     topic.groups().filter(|group| !group.is_remote).cloned()
 }
