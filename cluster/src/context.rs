@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica as Place};
-use model::{DnodeId, Error, Result, VgroupId, error, fail};
+use model::{AlertKind, DnodeId, Error, Result, VgroupId, error, fail};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -29,7 +29,7 @@ pub(crate) const NOT_JOINED: &str = "this dnode has not joined a cluster yet";
 pub(crate) const OTHER_CLUSTER: &str = "this dnode does not belong to cluster";
 
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
-pub(crate) type AlertCondition = (DnodeId, &'static str, String);
+pub(crate) type AlertCondition = (DnodeId, AlertKind, String);
 
 /// Whether a running dnode should be given work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::catalog::{Catalog, CatalogChange, Dnode};
 use model::plane::DnodeVersion;
-use model::{DnodeId, Error, Result, error, feature_level};
+use model::{AlertKind, DnodeId, Error, Result, error, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -216,7 +216,7 @@ impl PeerMonitor {
                 why(peer)?,
                 catalog.level
             );
-            Some((peer.id, "level", message))
+            Some((peer.id, AlertKind::Level, message))
         };
         joined_peers(catalog, self.context.dnode()).filter_map(wrong).collect()
     }
@@ -230,7 +230,7 @@ impl PeerMonitor {
                  all dnodes the same version and tzdata_dir",
                 peer.id.0
             );
-            (own != other).then_some((peer.id, "tzdata", message))
+            (own != other).then_some((peer.id, AlertKind::Tzdata, message))
         };
         joined_peers(catalog, self.context.dnode()).filter_map(compare).collect()
     }

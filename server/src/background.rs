@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Node;
+use model::AlertKind;
 use sql::background::{run_streams, run_validator};
 use sql::statement::Engine;
 use supervisor::{keep_running, run_critical};
@@ -31,16 +32,16 @@ pub(crate) fn spawn_tasks(
 }
 
 async fn validate_tables(engine: Arc<Engine>, node: Arc<Node>) {
-    let set_alert = |message| node.set_alert("validation", message);
+    let set_alert = |message| node.set_alert(AlertKind::Validation, message);
     keep_running("validation", || run_validator(Arc::clone(&engine), &set_alert)).await;
 }
 
 async fn publish_alerts(engine: Arc<Engine>, sessions: Arc<SessionRegistry>, node: Arc<Node>) {
     loop {
-        node.set_alert("connections", sessions.describe_pressure());
-        node.set_alert("staging", engine.memory().describe_pressure());
-        node.set_alert("ingest", engine.describe_rejected_points());
-        node.set_alert("panic", supervisor::describe_recent_panics());
+        node.set_alert(AlertKind::Connections, sessions.describe_pressure());
+        node.set_alert(AlertKind::Staging, engine.memory().describe_pressure());
+        node.set_alert(AlertKind::Ingest, engine.describe_rejected_points());
+        node.set_alert(AlertKind::Panic, supervisor::describe_recent_panics());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -50,5 +51,5 @@ fn publish_stream_health(node: &Node, health: &sql::background::StreamHealth) {
     metrics::gauge!("marigraph_stream_lag_seconds").set(health.stream_lag_ms as f64 / 1000.0);
     metrics::gauge!("marigraph_consumer_lag_seconds").set(health.consumer_lag_ms as f64 / 1000.0);
     metrics::counter!("marigraph_stream_results_total").absolute(health.results);
-    node.set_alert("streams", (!health.problems.is_empty()).then(|| health.problems.join("; ")));
+    node.set_alert(AlertKind::Streams, (!health.problems.is_empty()).then(|| health.problems.join("; ")));
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{MemoryUse, Node, Settings};
+use model::AlertKind;
 use sql_context::memory::QueryMemory;
 
 use crate::config::Config;
@@ -246,7 +247,7 @@ pub(crate) async fn report_excess_memory(node: Arc<Node>, budget: u64) {
                 budget >> 20
             )
         });
-        node.set_alert("memory", message);
+        node.set_alert(AlertKind::Memory, message);
         tokio::time::sleep(ALERT_INTERVAL).await;
     }
 }

@@ -1,10 +1,10 @@
-//! Generates `docs/reference.md`, which lists every setting, metric and error code. A test checks that the page is
-//! current, and `WRITE=1 make test` regenerates it.
+//! Generates `docs/reference.md`, which lists every setting, metric, alert and error code. A test checks that the
+//! page is current, and `WRITE=1 make test` regenerates it.
 
 use std::fmt::Write as _;
 
-use model::SqlState;
 use model::error::sqlstate::Retry;
+use model::{AlertKind, SqlState};
 use sql_context::settings::SETTINGS;
 
 use crate::{config, http, prometheus};
@@ -12,7 +12,7 @@ use crate::{config, http, prometheus};
 const PAGE_HEADER: &str = "\
 # Reference
 
-This page lists all settings, metrics and error codes. It is generated from the source code, so do not edit it by hand.
+This page lists all settings, metrics, alerts and error codes. It is generated from the source, so do not edit it.
 The [glossary](glossary.md) explains the terms, and [SQL statements](sql.md#database-options)
 lists the options of databases.
 
@@ -64,6 +64,15 @@ fn render_page() -> String {
     metrics.sort_unstable();
     for (name, what) in metrics {
         line(format_args!("| `{name}` | {} |", escape_cell(what)));
+    }
+    line(format_args!(
+        "\n## Alerts\n\n\
+         [`SHOW ALERTS`](monitoring.md#alerts) lists these.\n\n\
+         | alert | meaning | remedy |\n|---|---|---|"
+    ));
+    for kind in AlertKind::ALL {
+        let (meaning, remedy) = kind.meaning_and_remedy();
+        line(format_args!("| `{}` | {meaning} | {remedy} |", kind.name()));
     }
     line(format_args!(
         "\n## Error codes\n\n\

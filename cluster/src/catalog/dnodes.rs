@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use model::catalog::moves::{DroppedDnode, TransactionKind};
 use model::catalog::{CatalogOutcome, Dnode, Mnode, Vgroup};
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, error, fail};
+use model::{AlertKind, Catalog, DatabaseId, DnodeId, Error, Result, error, fail};
 
 use super::quorum_recovery::format_dnode;
 use super::{limits, mnode_replica, moves, placement};
@@ -243,7 +243,7 @@ pub(super) fn begin_drop(
     catalog.work.new_dnodes.remove(&id);
     if automatic {
         let message = format!("dnode {} at {endpoint} was unreachable for too long and is being dropped", id.0);
-        moves::record_alert(catalog, id, "dropped", message, stamp_ms);
+        moves::record_alert(catalog, id, AlertKind::Dropped, message, stamp_ms);
     }
     Ok(CatalogOutcome::Done)
 }
@@ -337,7 +337,7 @@ pub(super) fn mark_unreachable(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64
         return CatalogOutcome::Existed;
     }
     catalog.work.unreachable.insert(id, stamp_ms);
-    moves::record_alert(catalog, id, "offline", message, stamp_ms);
+    moves::record_alert(catalog, id, AlertKind::Offline, message, stamp_ms);
     CatalogOutcome::Done
 }
 
@@ -346,7 +346,7 @@ pub(super) fn mark_reachable(catalog: &mut Catalog, id: DnodeId, stamp_ms: i64) 
     if catalog.work.unreachable.remove(&id).is_none() {
         return CatalogOutcome::Existed;
     }
-    moves::record_alert(catalog, id, "online", format!("dnode {} is reachable again", id.0), stamp_ms);
+    moves::record_alert(catalog, id, AlertKind::Online, format!("dnode {} is reachable again", id.0), stamp_ms);
     CatalogOutcome::Done
 }
 

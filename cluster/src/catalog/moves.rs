@@ -6,7 +6,7 @@
 
 use model::catalog::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
 use model::catalog::{CatalogOutcome, Replica};
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
+use model::{AlertKind, Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
 
 use super::{placement, vgroup};
 
@@ -280,14 +280,14 @@ pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) ->
     super::split::abort(catalog, id);
     catalog.work.accepted_losses.insert(id, catalog.index);
     let message = format!("vgroup {} continues without its unreachable replicas: data loss was accepted", id.0);
-    record_alert(catalog, missing, "restored", message, stamp_ms);
+    record_alert(catalog, missing, AlertKind::Restored, message, stamp_ms);
     Ok(CatalogOutcome::Done)
 }
 
 /// Records an alert for operators in the catalog, and discards the oldest ones above the limit.
-pub(crate) fn record_alert(catalog: &mut Catalog, dnode: DnodeId, name: &str, message: String, stamp_ms: i64) {
+pub(crate) fn record_alert(catalog: &mut Catalog, dnode: DnodeId, kind: AlertKind, message: String, stamp_ms: i64) {
     let alerts = &mut catalog.work.alerts;
-    alerts.push(Alert { time_ms: stamp_ms, dnode, name: name.to_owned(), message });
+    alerts.push(Alert { time_ms: stamp_ms, dnode, name: kind.name().to_owned(), message });
     let over = alerts.len().saturating_sub(ALERTS_MAX);
     alerts.drain(..over);
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use model::catalog::moves::TransactionKind;
 use model::catalog::{CatalogOutcome, Replica, Vgroup};
-use model::{Catalog, DnodeId, Result, VgroupId, error};
+use model::{AlertKind, Catalog, DnodeId, Result, VgroupId, error};
 
 use super::{moves, placement, split};
 
@@ -79,7 +79,7 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms:
         format_dnode(catalog, heir.dnode),
         format_dnodes(catalog, missing.iter().copied())
     );
-    moves::record_alert(catalog, heir.dnode, "restored", message, stamp_ms);
+    moves::record_alert(catalog, heir.dnode, AlertKind::Restored, message, stamp_ms);
     replenish_replicas(catalog, id, stamp_ms);
     if let Some(before) = before {
         moves::end_transaction_if_done(catalog, before);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::command::COUNTER_BITS;
-use model::{DnodeId, Result, error};
+use model::{AlertKind, DnodeId, Result, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -199,7 +199,7 @@ impl ClusterClock {
             let side = if ahead > 0 { "ahead of" } else { "behind" };
             let message =
                 format!("the clock of dnode {} is {} {side} {advice}", dnode.0, format_duration(ahead.unsigned_abs()));
-            (ahead.abs() > SKEW_MAX_MS).then_some((dnode, "clock", message))
+            (ahead.abs() > SKEW_MAX_MS).then_some((dnode, AlertKind::Clock, message))
         };
         others.into_iter().chain([own]).filter_map(wrong).collect()
     }

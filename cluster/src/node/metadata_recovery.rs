@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::catalog::{Catalog, Mnode};
-use model::{DnodeId, VgroupId};
+use model::{AlertKind, DnodeId, VgroupId};
 
 use super::StartError;
 use super::force_membership::OfflineMnode;
@@ -158,5 +158,5 @@ fn mark_dnodes_lost(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId
     let list: Vec<String> = gone.iter().map(|dnode| dnode.0.to_string()).collect();
     let message =
         format!("the metadata was recovered from dnode {}, without the lost dnodes {}", own.0, list.join(", "));
-    record_alert(catalog, own, "restored", message, now_ms);
+    record_alert(catalog, own, AlertKind::Restored, message, now_ms);
 }

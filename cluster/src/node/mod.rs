@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use model::connection::Connections;
-use model::{DataPlane, DnodeId, Result, VgroupId};
+use model::{AlertKind, DataPlane, DnodeId, Result, VgroupId};
 use tokio::time::Instant;
 
 use crate::changes::ChangeExecutor;
@@ -275,9 +275,9 @@ impl Node {
         self.storage.stall_error()
     }
 
-    /// Raises the alert `name` for a problem elsewhere in the process. `None` resolves it.
-    pub fn set_alert(&self, name: &'static str, message: Option<String>) {
-        self.status.process_alerts.lock().insert(name, message);
+    /// Raises an alert for a problem elsewhere in the process. `None` resolves it.
+    pub fn set_alert(&self, kind: AlertKind, message: Option<String>) {
+        self.status.process_alerts.lock().insert(kind, message);
     }
 
     /// Registers the client sessions of this process, so that every dnode can list and cancel them.

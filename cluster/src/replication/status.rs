@@ -9,7 +9,7 @@ use model::command::COUNTER_BITS;
 use model::replication::LinkProgress;
 use model::replication::pair::{Direction, HashRange};
 use model::replication::partner::TableRole;
-use model::{Catalog, DatabaseId, Result, VgroupId};
+use model::{AlertKind, Catalog, DatabaseId, Result, VgroupId};
 
 use super::ReplicationService;
 use super::protocol::{LogHead, SourceRequest};
@@ -148,7 +148,7 @@ impl ReplicationService {
                 format!("the subscriber of \"{}\" runs an older version, which checks no privileges", own.name)
             }));
         }
-        let all: [(_, Vec<String>); 2] = [("replica", stuck.collect()), ("subscriber", subscribers)];
+        let all: [(_, Vec<String>); 2] = [(AlertKind::Replica, stuck.collect()), (AlertKind::Subscriber, subscribers)];
         all.into_iter()
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))

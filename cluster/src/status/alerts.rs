@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::moves::Alert;
-use model::{Catalog, DnodeId};
+use model::{AlertKind, Catalog, DnodeId};
 use parking_lot::Mutex;
 
 use super::StatusReporter;
@@ -17,7 +17,7 @@ const LOCK_WAIT_ALERT: Duration = Duration::from_secs(5);
 
 /// The alerts that are currently active on this dnode.
 #[derive(Default)]
-pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, &'static str), Alert>>);
+pub(crate) struct Alerts(Mutex<BTreeMap<(DnodeId, AlertKind), Alert>>);
 
 impl Alerts {
     /// Replaces the active alerts with the currently observed problems (`wrong`), and logs alerts that start or end. An
@@ -25,13 +25,13 @@ impl Alerts {
     pub(super) fn set(&self, now_ms: i64, wrong: Vec<AlertCondition>) {
         let mut known = self.0.lock();
         let mut before = std::mem::take(&mut *known);
-        for (dnode, name, message) in wrong {
-            let time_ms = before.remove(&(dnode, name)).map(|alert| alert.time_ms);
+        for (dnode, kind, message) in wrong {
+            let time_ms = before.remove(&(dnode, kind)).map(|alert| alert.time_ms);
             if time_ms.is_none() {
                 tracing::warn!(dnode = dnode.0, "{message}");
             }
-            let alert = Alert { time_ms: time_ms.unwrap_or(now_ms), dnode, name: name.to_owned(), message };
-            known.insert((dnode, name), alert);
+            let alert = Alert { time_ms: time_ms.unwrap_or(now_ms), dnode, name: kind.name().to_owned(), message };
+            known.insert((dnode, kind), alert);
         }
         for alert in before.into_values() {
             tracing::info!(dnode = alert.dnode.0, "alert resolved: {}", alert.message);
@@ -63,7 +63,7 @@ impl StatusReporter {
                  unreachable. Start that dnode. If it is permanently lost, run RESTORE VGROUP {vgroups} ACCEPT \
                  DATA LOSS to continue without it"
             );
-            (dnode, "unsynced", message)
+            (dnode, AlertKind::Unsynced, message)
         };
         missed.into_iter().map(wrong).collect()
     }
@@ -75,7 +75,7 @@ impl StatusReporter {
         let (seconds, waiter, holder) = (waited.as_secs(), waiter.session.1, holder.session.1);
         let message =
             format!("the session with pid {waiter} has waited {seconds} s for a lock that pid {holder} holds");
-        Some((self.context.dnode(), "lock", message))
+        Some((self.context.dnode(), AlertKind::Lock, message))
     }
 
     /// Returns an alert for the tables whose rows have failed validation.
@@ -89,7 +89,7 @@ impl StatusReporter {
             "these tables have failed validation: {tables}. ALTER TABLE … VALIDATE CONSTRAINT gives details, and \
              clears this alert once the rows are corrected"
         );
-        (!tables.is_empty()).then_some((self.context.dnode(), "constraint", message))
+        (!tables.is_empty()).then_some((self.context.dnode(), AlertKind::Constraint, message))
     }
 
     /// Returns an alert if lookups by key have to scan, because an index does not fit in memory.
@@ -100,7 +100,7 @@ impl StatusReporter {
             "lookups by key scan table {}.{}, because its index does not fit in memory. Raise the setting memory",
             database.name, table.name
         );
-        Some((self.context.dnode(), "index", message))
+        Some((self.context.dnode(), AlertKind::Index, message))
     }
 
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
@@ -117,17 +117,19 @@ impl StatusReporter {
             problems.extend(self.peers.tzdata_alerts(&catalog));
             problems.extend(self.unsynced_alerts());
             let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
-            problems.extend(lost_quorums.map(|message| (self.context.dnode(), "quorum", message)));
+            problems.extend(lost_quorums.map(|message| (self.context.dnode(), AlertKind::Quorum, message)));
             problems.extend(self.health.alerts(self.context.dnode()));
             problems.extend(self.lock_alert());
-            problems.extend(self.storage.describe_low_space().map(|message| (self.context.dnode(), "disk", message)));
+            problems.extend(
+                self.storage.describe_low_space().map(|message| (self.context.dnode(), AlertKind::Disk, message)),
+            );
             problems.extend(
                 catalog
                     .fenced_error()
-                    .map(|why| (self.context.dnode(), "fenced", crate::context::format_with_hint(&why))),
+                    .map(|why| (self.context.dnode(), AlertKind::Fenced, crate::context::format_with_hint(&why))),
             );
             let raised = self.process_alerts.lock().clone().into_iter();
-            problems.extend(raised.filter_map(|(name, message)| Some((self.context.dnode(), name, message?))));
+            problems.extend(raised.filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))));
             problems.extend(super::security::security_alerts(&self.context, &catalog));
             problems.extend(self.constraint_alert(&catalog));
             problems.extend(self.key_index_alert(&catalog));
@@ -137,7 +139,7 @@ impl StatusReporter {
                 .into_iter()
                 .filter_map(|replica| Some((replica.id(), replica.shard.vnode().ok()?)));
             let shortage = self.storage.series.describe_shortage(&catalog, vnodes);
-            problems.extend(shortage.map(|message| (self.context.dnode(), "series", message)));
+            problems.extend(shortage.map(|message| (self.context.dnode(), AlertKind::Series, message)));
             problems.extend(self.recovery_alerts(&catalog));
             problems.extend(self.replication.replication_alerts(&catalog));
             self.alerts.set(self.context.wall_clock_ms(), problems);
@@ -157,7 +159,7 @@ mod tests {
     #[test]
     fn ongoing_alert_keeps_its_start_time() {
         let alerts = Alerts::default();
-        let wrong = |dnode, message: &str| (DnodeId(dnode), "clock", message.to_owned());
+        let wrong = |dnode, message: &str| (DnodeId(dnode), AlertKind::Clock, message.to_owned());
         let shown = || alerts.all().into_iter().map(|of| (of.time_ms, of.dnode.0, of.message)).collect::<Vec<_>>();
         alerts.set(10, vec![wrong(2, "5 s")]);
         alerts.set(20, vec![wrong(1, "7 s"), wrong(2, "6 s")]);

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use model::catalog::{Catalog, Replica, Vgroup};
 use model::plane::Status;
 use model::redundancy::{GroupRedundancy, Redundancy, Voter};
-use model::{DnodeId, VgroupId, feature_level};
+use model::{AlertKind, DnodeId, VgroupId, feature_level};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -54,18 +54,18 @@ impl HealthMonitor {
 
     /// Returns the alerts for cut links, stalled disks and lost redundancy.
     pub(super) fn alerts(&self, own: DnodeId) -> Vec<AlertCondition> {
-        let links = self.cut_links().into_iter().map(|(dnode, _)| (dnode, "link", describe_cut_link(dnode)));
+        let links = self.cut_links().into_iter().map(|(dnode, _)| (dnode, AlertKind::Link, describe_cut_link(dnode)));
         let mut alerts: Vec<AlertCondition> = links.collect();
         let [older, newer] = &*self.polls.lock();
         for (dnode, _) in newer.redundancy.dnodes.iter().filter(|(_, status)| *status == "stalled") {
             let message = format!("the disk of dnode {} does not complete writes. Check or replace it", dnode.0);
-            alerts.push((*dnode, "stalled", message));
+            alerts.push((*dnode, AlertKind::Stalled, message));
         }
         let degraded = older.redundancy.groups.iter().filter(|group| group.missing_voters() > 0);
         let degraded: BTreeSet<VgroupId> = degraded.map(|group| group.id).collect();
         let names = newer.redundancy.name_groups(|group| group.missing_voters() > 0 && degraded.contains(&group.id));
         let describe = |names| format!("replicas of {names} are missing, down or catching up. See SHOW REDUNDANCY");
-        alerts.extend(names.map(|names| (own, "redundancy", describe(names))));
+        alerts.extend(names.map(|names| (own, AlertKind::Redundancy, describe(names))));
         alerts
     }
 }

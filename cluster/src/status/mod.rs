@@ -11,8 +11,8 @@ mod security;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use model::VgroupId;
 use model::plane::{DnodeStatus, MnodeStatus, Status, VnodeStatus};
+use model::{AlertKind, VgroupId};
 
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
@@ -34,8 +34,8 @@ use alerts::Alerts;
 pub(crate) struct StatusReporter {
     pub(crate) alerts: Alerts,
     pub(crate) health: health::HealthMonitor,
-    /// The messages of the alerts that other parts of the process have raised, by name.
-    pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<&'static str, Option<String>>>,
+    /// The messages of the alerts that other parts of the process have raised.
+    pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<AlertKind, Option<String>>>,
     pub(crate) mover: Arc<ReplicaMover>,
     pub(crate) restores: Arc<RestoreService>,
     pub(crate) replication: Arc<ReplicationService>,

@@ -4,6 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use model::AlertKind;
 use model::Catalog;
 use model::recovery::{ArchiveHealth, ArchiveState};
 
@@ -131,21 +132,21 @@ impl StatusReporter {
         let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
         let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use an object store: {why}", dnode.0));
         let all: [(_, Vec<String>); 5] = [
-            ("store", unusable.collect()),
-            ("backup", old.collect()),
-            ("archive", failing.collect()),
-            ("standby", stuck.collect()),
-            ("unarchived", left_out.collect()),
+            (AlertKind::Store, unusable.collect()),
+            (AlertKind::Backup, old.collect()),
+            (AlertKind::Archive, failing.collect()),
+            (AlertKind::Standby, stuck.collect()),
+            (AlertKind::Unarchived, left_out.collect()),
         ];
         all.into_iter()
-            .chain([("restore", self.restores.stalled_restores(catalog))])
+            .chain([(AlertKind::Restore, self.restores.stalled_restores(catalog))])
             .chain([
-                ("owner", crate::object_stores::ownership::list_ownership_problems(catalog)),
-                ("partial", list_partial_backups(catalog)),
-                ("cold", self.restores.cold.list_problems()),
-                ("kafka", self.restores.stores.list_topic_problems()),
+                (AlertKind::Owner, crate::object_stores::ownership::list_ownership_problems(catalog)),
+                (AlertKind::Partial, list_partial_backups(catalog)),
+                (AlertKind::Cold, self.restores.cold.list_problems()),
+                (AlertKind::Kafka, self.restores.stores.list_topic_problems()),
             ])
-            .chain([("schedule", schedule::schedule_failures(catalog))])
+            .chain([(AlertKind::Schedule, schedule::schedule_failures(catalog))])
             .filter(|(_, said)| !said.is_empty())
             .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))
             .collect()

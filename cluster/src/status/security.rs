@@ -1,7 +1,7 @@
 //! Alerts about users and passwords that are less protected than an operator may assume.
 
 use model::catalog::User;
-use model::{Catalog, feature_level};
+use model::{AlertKind, Catalog, feature_level};
 
 use crate::catalog::passwords::is_converted;
 use crate::context::{AlertCondition, DnodeContext};
@@ -23,12 +23,12 @@ pub(super) fn security_alerts(context: &DnodeContext, catalog: &Catalog) -> Vec<
             "other machines can connect, and these users have default access to all data: {users}. Grant them \
              what they need, or run ALTER SYSTEM SET privileges = 'enforced'"
         );
-        alerts.push((context.dnode(), "access", message));
+        alerts.push((context.dnode(), AlertKind::Access, message));
     }
     if context.settings.has_safe_defaults && !catalog.has_safe_defaults() {
         let message = "the cluster has the old defaults, because the server setting applies only to a new cluster. Run \
                        ALTER SYSTEM SET defaults = 2, and ALTER DATABASE … SET defaults = 2 for each database";
-        alerts.push((context.dnode(), "defaults", message.to_owned()));
+        alerts.push((context.dnode(), AlertKind::Defaults, message.to_owned()));
     }
     if context.settings.privileges > catalog.access.mode() {
         let mode = context.settings.privileges.name();
@@ -36,14 +36,14 @@ pub(super) fn security_alerts(context: &DnodeContext, catalog: &Catalog) -> Vec<
             "privileges are not {mode}, because the server setting applies only to a new cluster. Run \
              ALTER SYSTEM SET privileges = '{mode}'"
         );
-        alerts.push((context.dnode(), "enforcement", message));
+        alerts.push((context.dnode(), AlertKind::Enforcement, message));
     }
     if let Some(users) = list_users(catalog, |user| user.password.as_ref().is_some_and(|own| !is_converted(own))) {
         let message = format!(
             "a subscriber runs an older version, so the passwords of these users are stored in a form that suffices to \
              log in: {users}. Upgrade the subscriber"
         );
-        alerts.push((context.dnode(), "passwords", message));
+        alerts.push((context.dnode(), AlertKind::Passwords, message));
     }
     alerts
 }

@@ -18,7 +18,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, SystemTime};
 
 use cluster::Node;
-use model::{Catalog, Result, error};
+use model::{AlertKind, Catalog, Result, error};
 use parking_lot::Mutex;
 use sql::session::summary::StatementClass;
 use tokio::sync::oneshot;
@@ -153,7 +153,10 @@ impl AuditLog {
             known = catalog;
             let cause = self.losses.cause.lock().take();
             if cause.is_some() || self.losses.count.load(Ordering::Relaxed) == 0 {
-                node.set_alert("audit", cause.map(|cause| format!("the audit log is losing records: {cause}")));
+                node.set_alert(
+                    AlertKind::Audit,
+                    cause.map(|cause| format!("the audit log is losing records: {cause}")),
+                );
             }
         }
     }

@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod aggregate;
+pub mod alert;
 pub mod cardinality;
 pub mod catalog;
 pub mod chunk;
@@ -40,6 +41,7 @@ pub mod types;
 pub mod watch;
 pub mod write;
 
+pub use alert::AlertKind;
 pub use catalog::Catalog;
 pub use error::sqlstate::SqlState;
 pub use error::{Cause, Error, Result};

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use model::catalog::moves::TransactionKind;
 use model::catalog::{CatalogOutcome, User};
 use model::recovery::{Backup, RecoveryChange, Restore};
-use model::{Catalog, DatabaseId, Error, Result, error};
+use model::{AlertKind, Catalog, DatabaseId, Error, Result, error};
 
 use super::{ROOT, moves};
 pub(crate) use archive::DEFAULT_ARCHIVE_INTERVAL_S;
@@ -102,7 +102,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
 fn fail_job(catalog: &mut Catalog, transaction: u64, dnode: model::DnodeId, error: Error, stamp_ms: i64) {
     let text = format!("backup or restore transaction {transaction} failed: {error}");
     if finish_job(catalog, transaction, Err(error)) == CatalogOutcome::Done {
-        moves::record_alert(catalog, dnode, "failed", text, stamp_ms);
+        moves::record_alert(catalog, dnode, AlertKind::Failed, text, stamp_ms);
     }
 }
 

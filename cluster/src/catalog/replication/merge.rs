@@ -10,7 +10,7 @@ use std::sync::Arc;
 use model::replication::partner::{Ownership, RelationDates, SchemaChanges, TableRole};
 use model::replication::{RelationMapping, SourceSchemaChange};
 use model::schema::{Relation, RelationKind};
-use model::{Catalog, DatabaseId, Error, Result, Suid};
+use model::{AlertKind, Catalog, DatabaseId, Error, Result, Suid};
 
 use super::column_conflicts::rename_conflicts;
 use super::modification_times::{self, RelationVersion};
@@ -206,7 +206,7 @@ impl<'a> SchemaMerger<'a> {
             let message =
                 format!("the sites gave a column of \"{}\" two types: one is now \"{column}\"", relation.name);
             let dnode = self.catalog.dnodes.keys().next().copied().unwrap_or_default();
-            record_alert(self.catalog, dnode, "renamed", message, relation.altered_ms);
+            record_alert(self.catalog, dnode, AlertKind::Renamed, message, relation.altered_ms);
         }
         modification_times::store(self.catalog, relation.suid, dates);
         database_mut(self.catalog, self.database)?.relations.insert(relation.name.clone(), Arc::new(relation));

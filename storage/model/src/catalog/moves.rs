@@ -136,7 +136,7 @@ pub struct Alert {
     pub time_ms: i64,
     /// The dnode that the alert is about.
     pub dnode: DnodeId,
-    /// The kind of alert, in one word: `offline`, `online`, `dropped`, `restored`, `failed`.
+    /// The name of its [`AlertKind`](crate::AlertKind).
     pub name: String,
     /// A description in one sentence.
     pub message: String,

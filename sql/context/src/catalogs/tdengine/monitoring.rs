@@ -131,7 +131,7 @@ pub(crate) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, sta
         rows.add([
             ("time", timestamp_cell(vnode.role_ms)),
             ("dnode_id", vnode.dnode.0.into()),
-            ("name", "broken".into()),
+            ("name", model::AlertKind::Broken.name().into()),
             ("message", format!("the replica of vgroup {} on dnode {}: {what}", vnode.vgroup.0, vnode.dnode.0).into()),
         ]);
     }
