@@ -132,8 +132,8 @@ impl Router {
     }
 
     async fn has_leader(&self, vgroup: VgroupId) -> bool {
-        if let Some(replica) = self.vnodes.replica(vgroup) {
-            return replica.group.leader().is_some();
+        if self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.leader().is_some()) {
+            return true;
         }
         let Some(member) = self.leader_of(vgroup, 0) else { return false };
         let asked = self.context.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await;

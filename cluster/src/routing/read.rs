@@ -79,35 +79,32 @@ impl Router {
         names: Vec<String>,
     ) -> Result<Vec<Option<FoundTable>>> {
         let deadline = self.context.deadline();
-        loop {
-            self.check_vgroup_exists(vgroup)?;
-            if let Some(replica) = self.vnodes.replica(vgroup) {
-                if let Some(error) = replica.sole_voter_error() {
-                    return Err(error);
-                }
-                match replica.lookup(&names).await {
-                    Ok(found) => return Ok(found),
-                    Err(ReplicaError::Rejected(error)) => return Err(error),
-                    Err(ReplicaError::Unavailable(lost)) => self.wait_before_retry(vgroup, &lost, deadline).await?,
-                }
-                if replica.group.is_leader() || replica.group.leader().is_none() {
-                    continue;
+        let look_up_locally = || async {
+            let replica = self.vnodes.replica(vgroup)?;
+            if let Some(error) = replica.sole_voter_error() {
+                return Some(Err(error));
+            }
+            match replica.lookup(&names).await {
+                Ok(found) => Some(Ok(Response::Found(found))),
+                Err(ReplicaError::Rejected(error)) => Some(Err(error)),
+                Err(ReplicaError::Unavailable(lost)) => {
+                    self.check_replica_can_recover(vgroup, &lost).await.err().map(Err)
                 }
             }
-            let request = Request::Lookup { vgroup, names: names.clone() };
-            return match self.call_leader(vgroup, &request, deadline).await? {
-                Response::Found(found) => Ok(found),
-                other => Err(Error::internal(format!("unexpected response to a table lookup: {other:?}"))),
-            };
+        };
+
+        self.check_vgroup_exists(vgroup)?;
+        if let Some(answer) = look_up_locally().await {
+            return into_found_tables(answer?);
         }
+        // The names are copied only if the local replica does not lead.
+        let request = Request::Lookup { vgroup, names: names.clone() };
+        into_found_tables(Box::pin(self.run_on_leader(vgroup, &request, deadline, look_up_locally)).await?)
     }
 
-    /// Waits briefly before the retry of a read that the local replica could not serve. Does not wait if another dnode
-    /// is already known to lead. A retry can succeed once the replica has moved or reopened, or a new leader is
-    /// elected.
-    ///
-    /// Fails if `deadline` has passed, or if the local replica has stopped and is the vgroup's only voter.
-    async fn wait_before_retry(&self, vgroup: VgroupId, lost: &ProposeError, deadline: Instant) -> Result<()> {
+    /// Fails if a read that the local replica could not serve is not worth a retry, because the replica has stopped
+    /// and is the vgroup's only voter.
+    async fn check_replica_can_recover(&self, vgroup: VgroupId, lost: &ProposeError) -> Result<()> {
         if let ProposeError::Stopped(why) = lost
             && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_sole_voter())
         {
@@ -116,12 +113,6 @@ impl Router {
                 .no_leader_error(vgroup)
                 .await
                 .with_detail(format!("The replica on this dnode has stopped: {why}")));
-        }
-        if Instant::now() > deadline {
-            return Err(self.no_leader_error(vgroup).await);
-        }
-        if !matches!(lost, ProposeError::NotLeader(Some(leader)) if leader.dnode != self.context.dnode()) {
-            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -138,7 +129,7 @@ impl Router {
                 match replica.scan(request.clone()).await {
                     Ok(stream) => return Ok(stream),
                     Err(ReplicaError::Rejected(error)) => return Err(error),
-                    Err(ReplicaError::Unavailable(lost)) => self.wait_before_retry(vgroup, &lost, deadline).await?,
+                    Err(ReplicaError::Unavailable(lost)) => self.check_replica_can_recover(vgroup, &lost).await?,
                 }
             }
             if let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) {
@@ -193,6 +184,13 @@ impl Router {
         let outcome = write.await;
         announce(SnapshotAction::EndCommit).await;
         outcome
+    }
+}
+
+fn into_found_tables(response: Response) -> Result<Vec<Option<FoundTable>>> {
+    match response {
+        Response::Found(found) => Ok(found),
+        other => Err(Error::internal(format!("unexpected response to a table lookup: {other:?}"))),
     }
 }
 

@@ -95,15 +95,16 @@ impl StatusReporter {
     /// Returns the status of one open replica, as SHOW VNODES displays it.
     fn vnode_status(&self, replica: &Replica) -> VnodeStatus {
         let vnode = replica.shard.vnode().ok();
+        let is_open = vnode.is_some() || replica.shard.is_installing() || replica.shard.vnode().is_ok();
         let count = |of: fn(&storage::vnode::Vnode) -> u64| vnode.as_deref().map_or(0, of);
         let applied = replica.group.applied_index();
         VnodeStatus {
             dnode: self.context.dnode(),
             vgroup: replica.id(),
-            role: if vnode.is_some() { replica.group.role().to_owned() } else { "offline".to_owned() },
+            role: if is_open { replica.group.role().to_owned() } else { "offline".to_owned() },
             role_ms: replica.group.role_ms(),
             start_ms: replica.start_ms,
-            restored: applied >= replica.start_index && replica.group.has_caught_up(),
+            restored: vnode.is_some() && applied >= replica.start_index && replica.group.has_caught_up(),
             tables: count(storage::vnode::Vnode::table_count),
             memtable_rows: count(storage::vnode::Vnode::memtable_rows),
             disk_bytes: count(storage::vnode::Vnode::disk_bytes),

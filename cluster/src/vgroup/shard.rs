@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -26,6 +26,7 @@ pub(crate) struct Shard {
     options: VnodeOptions,
     env: Arc<StorageEnv>,
     vnode: RwLock<Option<Arc<Vnode>>>,
+    is_installing: AtomicBool,
     /// An upper bound on the timestamps of all applied entries.
     hlc: AtomicU64,
     /// The index of the last log entry that all consumers, such as the WAL archive, have read. Later entries are
@@ -40,7 +41,15 @@ impl Shard {
         // Flushed entries are not applied again, so only the vnode knows their timestamps.
         let hlc = AtomicU64::new(vnode.clock());
         let floor = Arc::new(AtomicU64::new(vnode.bookmarks().min_acked_index()));
-        Ok(Arc::new(Self { directory, options, env, vnode: RwLock::new(Some(vnode)), hlc, reader_watermark: floor }))
+        Ok(Arc::new(Self {
+            directory,
+            options,
+            env,
+            vnode: RwLock::new(Some(vnode)),
+            is_installing: AtomicBool::new(false),
+            hlc,
+            reader_watermark: floor,
+        }))
     }
 
     /// Returns the current vnode, or `Halt::Closed` if it is closed or being replaced.
@@ -96,6 +105,18 @@ impl Shard {
 
     /// Replaces the vnode with the snapshot in `from`. Readers get `Halt::Closed` in the meantime.
     pub(crate) async fn install(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
+        self.is_installing.store(true, Ordering::Release);
+        let installed = Arc::clone(&self).replace_vnode(from).await;
+        self.is_installing.store(false, Ordering::Release);
+        installed
+    }
+
+    /// Returns whether the vnode is closed only because a snapshot is replacing it.
+    pub(crate) fn is_installing(&self) -> bool {
+        self.is_installing.load(Ordering::Acquire)
+    }
+
+    async fn replace_vnode(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
         let old = self.vnode.write().take();
         if let Some(vnode) = old {
             let closed = Arc::downgrade(&vnode);
