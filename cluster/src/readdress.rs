@@ -143,4 +143,8 @@ impl Network for RedirectedNetwork {
     fn set_caller(&self, caller: Caller) {
         self.inner.set_caller(caller);
     }
+
+    fn cluster_level(&self) -> u32 {
+        self.inner.cluster_level()
+    }
 }

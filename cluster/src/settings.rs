@@ -99,7 +99,7 @@ pub struct Settings {
     pub cold_copy_label: String,
     /// Whether `recover_from` gives up the writes that are only in the remote WAL's Kafka topic.
     pub recover_without_kafka: bool,
-    /// The maximum amount of log that is retained for lagging WAL archives, in bytes.
+    /// The maximum amount of log that is retained for lagging WAL archives and absent replicas, in bytes.
     pub archive_log_bytes: u64,
     /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
     pub replica_deletes_max: u64,

@@ -298,8 +298,8 @@ settings! {
     cold_copy_label: String = String::new();
     /// 1 lets `recover_from` proceed without the remote WAL's Kafka topic, and gives up the writes that only it had.
     recover_without_kafka: u32 = 0;
-    /// The maximum bytes of WAL that a dnode retains while the object storage of a WAL archive is unreachable. Above
-    /// the limit the archive gets a gap, which point-in-time recovery cannot cover.
+    /// The maximum bytes of WAL that a dnode retains for an unreachable WAL archive, or for an absent replica. Above
+    /// the limit the archive gets a gap, which point-in-time recovery cannot cover, and the replica a full copy.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
     /// The maximum number of deletes and drops that a vgroup keeps in memory for replication to another cluster. Above
     /// the limit, a replication link that makes no progress for a minute is abandoned.

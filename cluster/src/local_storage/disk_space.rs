@@ -18,6 +18,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The approximate number of files that an empty vnode keeps open.
 const FILES_PER_VNODE: u64 = 8;
 
+/// Returns the free space below which a disk of this size raises an alert.
+fn low_space_bytes(total: u64) -> u64 {
+    (total / 10).min(5 << 30).max(total / 50)
+}
+
 impl LocalStorage {
     /// Monitors the free disk space until shutdown.
     pub(crate) async fn monitor_space(self: Arc<Self>) {
@@ -46,7 +51,7 @@ impl LocalStorage {
     /// Returns an alert if less than 2% of the disk is free, or less than both 10% and 5 GiB.
     pub(crate) fn describe_low_space(&self) -> Option<String> {
         let (free, total) = self.space.free_and_total_bytes()?;
-        (self.space.is_full() || free < (total / 10).min(5 << 30).max(total / 50)).then(|| {
+        (self.space.is_full() || free < low_space_bytes(total)).then(|| {
             format!(
                 "the disk of the data has {} of {} MiB free, and refuses writes when it is full. Enlarge it, lower \
                  KEEP, or move old rows to cold storage",
@@ -54,6 +59,12 @@ impl LocalStorage {
                 total >> 20
             )
         })
+    }
+
+    /// Returns whether the free space is less than one and a half times that at which the alert is raised.
+    pub(crate) fn is_nearly_low(&self) -> bool {
+        let is_near = |(free, total)| free < low_space_bytes(total) / 2 * 3;
+        self.space.is_full() || self.space.free_and_total_bytes().is_some_and(is_near)
     }
 
     /// Checks that the disk is not full if `steps` add rows or tables.
@@ -87,7 +98,8 @@ impl LocalStorage {
         }
     }
 
-    fn disk_full_error(&self) -> Error {
+    /// Returns the 53100 error of this dnode.
+    pub(crate) fn disk_full_error(&self) -> Error {
         let (dnode, free) = (self.context.dnode().0, self.space.free_bytes().unwrap_or(0) >> 20);
         error!(DiskFull, "the disk of dnode {dnode} is full: the last {free} MiB are reserved for deletes and drops")
             .with_hint(

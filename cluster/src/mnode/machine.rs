@@ -210,9 +210,7 @@ impl StateMachine for CatalogMachine {
                 Snapshot::Catalog(bytes) => bytes,
                 Snapshot::Received(received) => {
                     let directory = received.sync_and_take_directory().await?;
-                    let bytes = std::fs::read(directory.join(CatalogFile::NAME))?;
-                    std::fs::remove_dir_all(directory)?;
-                    Bytes::from(bytes)
+                    Bytes::from(std::fs::read(directory.path().join(CatalogFile::NAME))?)
                 }
                 Snapshot::Vnode(_) | Snapshot::MetadataOnly => {
                     return Err(io::Error::other("the mnode group received a vnode snapshot instead of a catalog"));

@@ -331,6 +331,7 @@ impl Node {
         self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_stalled());
         self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
         self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());
+        self.context.spawn_service("log retention", self.status.log_retention.clone().run());
         self.context.spawn_service("mnode health", self.router.clone().monitor_mnode());
         self.context.spawn_service("membership", self.membership.clone().run());
         self.context.spawn_to_completion("moves", self.mover.clone().run());

@@ -45,6 +45,7 @@ use crate::status::StatusReporter;
 use crate::status::alerts::Alerts;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
+use crate::vnodes::log_retention::LogRetention;
 use crate::vnodes::replica_manifest::ReplicaManifest;
 use crate::wal_archive::WalArchiver;
 use crate::wal_archive::drop_database::DropCoordinator;
@@ -314,6 +315,7 @@ fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<Rep
         alerts: Alerts::default(),
         health: Default::default(),
         process_alerts: Default::default(),
+        log_retention: LogRetention::new(&core.context, &core.storage, &core.vnodes),
         storage: core.storage.clone(),
         context: core.context.clone(),
         peers: core.peers.clone(),

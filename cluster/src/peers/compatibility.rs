@@ -174,6 +174,11 @@ fn calls() -> Vec<RaftCall> {
         RaftCall::SnapshotInstall { transfer: 1, vote: bytes(), meta: bytes(), parts: 4 },
         RaftCall::LastLogId,
         RaftCall::Standing,
+        RaftCall::SnapshotOffer {
+            transfer: 300,
+            sender: 9,
+            files: vec![super::SnapshotFile { name: "db/7.sst".to_owned(), bytes: 300, origin: Some((4, 5, 6)) }],
+        },
     ]
 }
 

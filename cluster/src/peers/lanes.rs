@@ -31,7 +31,7 @@ const SMALL_BYTES: usize = 64 << 10;
 const WINDOW_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// An append of at most this size has few or no entries, and is treated as a heartbeat.
-const HEARTBEAT_BYTES_MAX: usize = 96;
+const HEARTBEAT_BYTES_MAX: usize = 104;
 
 /// The interval between liveness probes to a dnode while a long request to it is pending.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         Request::Raft { call: RaftCall::Append(append), .. } if append.len() > HEARTBEAT_BYTES_MAX => {
             return (Lane::Log, None);
         }
-        Request::Raft { call: RaftCall::SnapshotPart(_), .. }
+        Request::Raft { call: RaftCall::SnapshotPart(_) | RaftCall::SnapshotOffer { .. }, .. }
         | Request::Write { .. }
         | Request::GuardedWrite { .. }
         | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })

@@ -253,6 +253,27 @@ pub enum RaftCall {
     LastLogId,
     /// Asks whether the replica is the leader and where its log ends.
     Standing,
+    /// Begins the transfer of a snapshot, and asks how many bytes of each file an earlier attempt has delivered. Counts
+    /// as the first part. Needs [`model::feature_level::RELEASE_1_2`].
+    SnapshotOffer {
+        /// The id of the snapshot transfer.
+        transfer: u64,
+        /// The id of the sending replica.
+        sender: u64,
+        /// All files of the snapshot.
+        files: Vec<SnapshotFile>,
+    },
+}
+
+/// One file of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SnapshotFile {
+    /// The file's path within the snapshot.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+    /// If the file never changes, its inode and its modification time in seconds and nanoseconds on the sender's disk.
+    pub origin: Option<(u64, i64, i64)>,
 }
 
 /// One part of a snapshot file, sent to another dnode.
@@ -478,6 +499,9 @@ pub trait Network: Send + Sync {
 
     /// Sets the caller identity that is sent with all later requests.
     fn set_caller(&self, caller: Caller);
+
+    /// Returns the feature level of the cluster, as [`Network::set_caller`] has last set it.
+    fn cluster_level(&self) -> u32;
 }
 
 /// Handles requests from other dnodes.

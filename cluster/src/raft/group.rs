@@ -23,10 +23,12 @@ use tokio::time::Instant;
 use super::catch_up::CatchUp;
 use super::config::build_config;
 use super::failover::{ReadLease, announced_lease, watch_leader};
+use super::log_holds::LogHolds;
 use super::log_store::LogStore;
 use super::machine::{MachineAdapter, StateMachine};
-use super::network::{ConnectionFactory, SnapshotTransfers};
+use super::network::ConnectionFactory;
 use super::quiescence::Quiescence;
+use super::snapshot_sender::SnapshotTransfers;
 use super::types::{LogId, Member, Types, Vote};
 use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
@@ -84,7 +86,8 @@ pub(crate) struct Group {
     /// Restricts voting while this replica may have lost log entries, as after a power failure. With `Some(end)` it
     /// votes only for candidates whose log reaches `end`, and with `None` for nobody.
     vote_floor: Mutex<Option<Option<LogId>>>,
-    inbox: SnapshotInbox,
+    pub(super) holds: Arc<LogHolds>,
+    pub(crate) inbox: Arc<SnapshotInbox>,
     /// The snapshots that are being sent to other replicas.
     pub(crate) transfers: Arc<SnapshotTransfers>,
     role_ms: AtomicI64,
@@ -142,10 +145,11 @@ impl Group {
     /// Starts a replica. A sole voter campaigns immediately, because no other replica can be the leader.
     pub(crate) async fn start(parts: GroupParts, settings: &Settings) -> io::Result<Arc<Self>> {
         let GroupParts { id, replica, store, machine, network, unsynced: suspicion, inbox } = parts;
-        let config = build_config(settings, replica).map_err(io::Error::other)?;
+        let config = build_config(settings, id, replica).map_err(io::Error::other)?;
         // A replica that has never voted has not granted any lease.
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
+        let holds = Arc::new(LogHolds::new(state.purged.map_or(0, |purged| purged.index + 1)));
         let transfers = Arc::new(SnapshotTransfers::new(settings.move_bytes_per_second));
         let lease = Duration::from_millis(settings.election_max_ms) * LEASE_PERCENT / 100;
         let gate = Arc::new(WitnessGate::new(
@@ -162,6 +166,7 @@ impl Group {
             network: network.clone(),
             read_lease: announced_lease(settings),
             transfers: transfers.clone(),
+            holds: holds.clone(),
             gate: gate.clone(),
             log,
             waking: waking.clone(),
@@ -186,7 +191,8 @@ impl Group {
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
             unsynced: suspicion,
             vote_floor: Mutex::new(None),
-            inbox,
+            holds,
+            inbox: Arc::new(inbox),
             transfers,
             role_ms: AtomicI64::new(0),
             catch_up: Mutex::default(),
@@ -407,7 +413,7 @@ impl Group {
         self.role_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Notifies openraft that the state machine has flushed to disk, so that the log up to that state can be purged.
+    /// Notifies openraft that the state machine has flushed to disk, which allows a purge up to that state.
     pub(crate) async fn notify_flushed(&self) -> io::Result<()> {
         self.raft.trigger().snapshot().await.map_err(io::Error::other)
     }
@@ -418,6 +424,7 @@ impl Group {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = %self.id, %error, "Raft group did not shut down cleanly");
         }
+        self.inbox.close();
     }
 
     /// Changes the membership, provided that it still equals `seen`. Fails unless this replica is the leader.

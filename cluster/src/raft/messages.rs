@@ -178,15 +178,28 @@ impl Encoded for AppendEntriesRequest<Types> {
     }
 }
 
-/// Encodes an append, with the leader's read lease as the trailer.
-pub(super) fn encode_append(request: &AppendEntriesRequest<Types>, read_lease: Duration) -> Vec<u8> {
-    encode(&(request.to_layout(), read_lease.as_millis() as u64)).into()
+/// What a leader tells its followers in the trailer of an append. Older versions leave out the later fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Announcement {
+    pub(super) read_lease: Option<Duration>,
+    /// The first entry that any member still needs.
+    pub(super) first_needed: Option<u64>,
 }
 
-/// Decodes an append and the read lease that it announces.
-pub(super) fn decode_append(bytes: &[u8]) -> io::Result<(AppendEntriesRequest<Types>, Option<Duration>)> {
-    let (layout, lease_ms) = decode_with_trailer(bytes)?;
-    Ok((AppendEntriesRequest::from_layout(layout)?, lease_ms.map(Duration::from_millis)))
+/// Encodes an append, with the leader's [`Announcement`] as the trailer.
+pub(super) fn encode_append(request: &AppendEntriesRequest<Types>, read_lease: Duration, first_needed: u64) -> Vec<u8> {
+    encode(&(request.to_layout(), read_lease.as_millis() as u64, first_needed)).into()
+}
+
+/// Decodes an append and its trailer.
+pub(super) fn decode_append(bytes: &[u8]) -> io::Result<(AppendEntriesRequest<Types>, Announcement)> {
+    let (layout, trailer) = decode_prefix(bytes)?;
+    let mut announcement = Announcement::default();
+    if !trailer.is_empty() {
+        let (lease_ms, first_needed) = decode_with_trailer(trailer)?;
+        announcement = Announcement { read_lease: Some(Duration::from_millis(lease_ms)), first_needed };
+    }
+    Ok((AppendEntriesRequest::from_layout(layout)?, announcement))
 }
 
 /// The response to an append.

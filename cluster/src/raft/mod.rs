@@ -7,6 +7,7 @@ mod failover;
 mod force_membership;
 pub(crate) mod group;
 mod leader_transfer;
+pub(crate) mod log_holds;
 pub(crate) mod log_repair;
 pub(crate) mod log_store;
 pub(crate) mod machine;
@@ -15,6 +16,7 @@ pub(crate) mod network;
 pub(crate) mod quiescence;
 pub(crate) mod recovery_election;
 pub(crate) mod snapshot_inbox;
+pub(crate) mod snapshot_sender;
 pub(crate) mod types;
 mod witness_gate;
 

@@ -1,33 +1,81 @@
 //! Collects the parts of an incoming snapshot on disk until the snapshot is complete.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use crate::peers::SnapshotPart;
+use crate::peers::{SnapshotFile, SnapshotPart};
 
-/// Receives snapshots for one replica, one transfer at a time. The first part of a new transfer discards the previous
-/// one. Parts must arrive in order, so a completed transfer has no gaps.
-pub(crate) struct SnapshotInbox {
-    directory: PathBuf,
-    transfer: Mutex<Option<IncomingTransfer>>,
+/// The number of parts after which a file is synced. One sync of a whole vnode would hold up the WAL for seconds.
+const SYNC_PARTS: u64 = 16;
+
+/// A directory that is removed when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct TemporaryDirectory(pub(crate) PathBuf);
+
+impl TemporaryDirectory {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
 }
 
-/// The id of the current snapshot transfer, and the number of parts received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct IncomingTransfer {
-    id: u64,
-    parts: u64,
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        discard_directory(&self.0);
+    }
+}
+
+/// Receives snapshots for one replica, one transfer at a time. Parts must arrive in order, so a completed transfer has
+/// no gaps. A new transfer discards the previous one, except for the files that both have in common.
+pub(crate) struct SnapshotInbox {
+    directory: PathBuf,
+    state: Mutex<InboxState>,
+}
+
+#[derive(Default)]
+struct InboxState {
+    /// The id of the current transfer, and the number of its parts that have arrived. An offer counts as a part.
+    transfer: Option<(u64, u64)>,
+    /// The replica that has offered the files in the directory, and those files.
+    offer: Option<(u64, Vec<SnapshotFile>)>,
+    /// The time at which the directory was last written, if it exists.
+    written_at: Option<Instant>,
+    is_closed: bool,
 }
 
 impl SnapshotInbox {
     /// Creates an inbox that stores parts in `directory`, and deletes any previous contents.
     pub(crate) fn new(directory: PathBuf) -> io::Result<Self> {
         remove_directory(&directory)?;
-        Ok(Self { directory, transfer: Mutex::new(None) })
+        Ok(Self { directory, state: Mutex::default() })
+    }
+
+    /// Begins transfer `id` of `files` from the replica `sender`. Returns how many bytes of each are here already.
+    pub(crate) fn accept_offer(&self, id: u64, sender: u64, files: Vec<SnapshotFile>) -> io::Result<Vec<u64>> {
+        let paths = files.iter().map(|file| self.resolve_name(&file.name)).collect::<io::Result<Vec<_>>>()?;
+        let mut state = self.state.lock();
+        state.begin_write()?;
+        state.transfer = None;
+
+        match state.offer.take().filter(|(previous, _)| *previous == sender) {
+            None => remove_directory(&self.directory)?,
+            Some((_, previous)) => {
+                let unchanged: BTreeSet<&SnapshotFile> = files.iter().filter(|file| file.origin.is_some()).collect();
+                for file in previous.iter().filter(|file| !unchanged.contains(file)) {
+                    ignore_missing(fs::remove_file(self.directory.join(&file.name)))?;
+                }
+            }
+        }
+
+        state.transfer = Some((id, 1));
+        state.offer = Some((sender, files));
+        Ok(paths.iter().map(|path| path.metadata().map_or(0, |file| file.len())).collect())
     }
 
     /// Verifies a snapshot part and writes it to its file.
@@ -36,49 +84,95 @@ impl SnapshotInbox {
             let message = format!("checksum mismatch in a received part of snapshot file {}", part.file);
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
-        let name = Path::new(&part.file);
-        if !name.components().all(|component| matches!(component, Component::Normal(_))) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("invalid snapshot file name {}", part.file),
-            ));
-        }
-        let mut transfer = self.transfer.lock();
+        let path = self.resolve_name(&part.file)?;
+
+        let mut state = self.state.lock();
+        state.begin_write()?;
         if part.number == 0 {
             // Accept no further parts until the first one is written.
-            *transfer = None;
+            (state.transfer, state.offer) = (None, None);
             remove_directory(&self.directory)?;
-        } else if *transfer != Some(IncomingTransfer { id: part.transfer, parts: part.number }) {
+        } else if state.transfer != Some((part.transfer, part.number)) {
             let message = format!("snapshot part {} arrived out of order", part.number);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let path = self.directory.join(name);
+
+        // After a failed write or sync the contents are unknown, so no later transfer may build on them.
+        let offer = state.offer.take();
         fs::create_dir_all(path.parent().unwrap_or(&self.directory))?;
         let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&path)?;
         file.write_all_at(&part.bytes, part.offset)?;
-        *transfer = Some(IncomingTransfer { id: part.transfer, parts: part.number + 1 });
+        if (part.number + 1).is_multiple_of(SYNC_PARTS) {
+            file.sync_data()?;
+        }
+        (state.transfer, state.offer) = (Some((part.transfer, part.number + 1)), offer);
         Ok(())
     }
 
-    /// Completes transfer `id` if all of its `parts` have arrived. Returns the directory with the files, which the
-    /// caller now owns.
-    pub(crate) fn complete(&self, id: u64, parts: u64) -> io::Result<PathBuf> {
-        let mut own = self.transfer.lock();
-        if *own != Some(IncomingTransfer { id, parts }) {
+    /// Completes transfer `id` if all of its `parts` have arrived, and returns the directory with the files.
+    pub(crate) fn complete(&self, id: u64, parts: u64) -> io::Result<TemporaryDirectory> {
+        let mut state = self.state.lock();
+        if state.transfer != Some((id, parts)) {
             return Err(io::Error::other(
                 "the snapshot is incomplete: parts are missing, or another transfer has replaced it",
             ));
         }
-        *own = None;
-        let complete = self.directory.with_extension("complete");
-        remove_directory(&complete)?;
-        fs::rename(&self.directory, &complete)?;
+        let complete = TemporaryDirectory(self.directory.with_extension(format!("complete-{id:016x}")));
+        fs::rename(&self.directory, complete.path())?;
+        *state = InboxState::default();
         Ok(complete)
+    }
+
+    /// Deletes the files of a transfer that has received nothing for the time `idle`.
+    pub(crate) fn discard_if_idle(&self, idle: Duration) {
+        // Whoever holds the lock is writing.
+        let Some(mut state) = self.state.try_lock() else { return };
+        if state.written_at.is_some_and(|time| time.elapsed() >= idle) {
+            *state = InboxState::default();
+            discard_directory(&self.directory);
+        }
+    }
+
+    /// Deletes the files of an unfinished transfer, and refuses further parts.
+    pub(crate) fn close(&self) {
+        let closed = InboxState { is_closed: true, ..InboxState::default() };
+        if std::mem::replace(&mut *self.state.lock(), closed).written_at.is_some() {
+            discard_directory(&self.directory);
+        }
+    }
+
+    /// Returns the path of a snapshot file. Fails if it would lie outside the directory.
+    fn resolve_name(&self, name: &str) -> io::Result<PathBuf> {
+        if Path::new(name).components().all(|component| matches!(component, Component::Normal(_))) {
+            return Ok(self.directory.join(name));
+        }
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid snapshot file name {name}")))
+    }
+}
+
+impl InboxState {
+    fn begin_write(&mut self) -> io::Result<()> {
+        if self.is_closed {
+            return Err(io::Error::other("the replica has stopped"));
+        }
+        self.written_at = Some(Instant::now());
+        Ok(())
+    }
+}
+
+/// Removes a directory. If that fails, the next start of the dnode tries again.
+fn discard_directory(directory: &Path) {
+    if let Err(error) = remove_directory(directory) {
+        tracing::warn!(directory = %directory.display(), %error, "could not delete the files of a snapshot");
     }
 }
 
 fn remove_directory(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
+    ignore_missing(fs::remove_dir_all(directory))
+}
+
+fn ignore_missing(removal: io::Result<()>) -> io::Result<()> {
+    match removal {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -104,13 +198,13 @@ mod tests {
         inbox.receive_part(&part(1, 3)).expect_err("one is left out");
         inbox.receive_part(&part(1, 2)).expect("the last");
         let complete = inbox.complete(1, 3).expect("all are there");
-        assert_eq!(fs::read(complete.join("a/b")).expect("reads"), [[0; 8], [1; 8], [2; 8]].concat());
+        assert_eq!(fs::read(complete.path().join("a/b")).expect("reads"), [[0; 8], [1; 8], [2; 8]].concat());
 
         // A late part of an old transfer neither damages the current transfer nor completes it.
         inbox.receive_part(&part(2, 0)).expect("the first");
         inbox.receive_part(&part(1, 5)).expect_err("of a transfer that is over");
         inbox.receive_part(&part(2, 1)).expect("the next");
-        assert_eq!(inbox.complete(2, 2).expect("all are there"), complete);
+        inbox.complete(2, 2).expect("all are there");
         inbox.receive_part(&part(3, 0)).expect("the first");
         inbox.receive_part(&part(1, 0)).expect("another one begins");
         inbox.receive_part(&part(3, 1)).expect_err("its beginning is gone");
@@ -118,5 +212,39 @@ mod tests {
         // A restart discards the transfer in progress.
         let again = SnapshotInbox::new(directory.path().join("2.incoming")).expect("cleared");
         again.receive_part(&part(1, 1)).expect_err("its beginning is gone");
+    }
+
+    #[test]
+    fn new_transfer_reuses_only_unchanged_files_of_the_same_sender() {
+        let directory = tempfile::tempdir().unwrap();
+        let inbox = SnapshotInbox::new(directory.path().join("2.incoming")).unwrap();
+        let files = |origin| vec![SnapshotFile { name: "a/b".to_owned(), bytes: 64, origin }];
+        for (id, sender, origin, kept) in [
+            (1, 1, Some((7, 0, 0)), 0),
+            (2, 1, Some((7, 0, 0)), 16),
+            (3, 2, Some((7, 0, 0)), 0),
+            (4, 2, None, 0),
+            (5, 2, None, 0),
+        ] {
+            assert_eq!(inbox.accept_offer(id, sender, files(origin)).unwrap(), [kept], "transfer {id}");
+            inbox.receive_part(&part(id, 1)).unwrap();
+        }
+    }
+
+    #[test]
+    fn abandoned_transfer_leaves_no_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let inbox = SnapshotInbox::new(directory.path().join("2.incoming")).unwrap();
+        let count_files = || fs::read_dir(directory.path()).unwrap().count();
+        let endings: [&dyn Fn(); 3] =
+            [&|| drop(inbox.complete(1, 1)), &|| inbox.discard_if_idle(Duration::ZERO), &|| inbox.close()];
+        for abandon in endings {
+            inbox.receive_part(&part(1, 0)).unwrap();
+            inbox.discard_if_idle(Duration::MAX);
+            assert_eq!(count_files(), 1);
+            abandon();
+            assert_eq!(count_files(), 0);
+        }
+        inbox.receive_part(&part(2, 0)).expect_err("it is closed");
     }
 }

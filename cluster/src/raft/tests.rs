@@ -17,7 +17,9 @@ use storage::wal::{Position, Record, Wal, WalSettings};
 
 use super::log_store::LogStore;
 use super::machine::MachineAdapter;
-use super::network::{ConnectionFactory, ReceivedSnapshot, SnapshotTransfers};
+use super::network::{ConnectionFactory, ReceivedSnapshot};
+use super::snapshot_inbox::TemporaryDirectory;
+use super::snapshot_sender::SnapshotTransfers;
 use super::types::{Member, Types, Vote, log_id};
 use super::witness_gate::{GateTimeouts, WitnessGate};
 use crate::mnode;
@@ -59,7 +61,8 @@ async fn truncation_survives_power_loss() {
     // Install a snapshot from a newer term that ends at entry 100.
     store.truncate_after(Some(log_id(at(50)))).await.expect("truncated");
     ::tests::wait_until("the truncation is written", async || files.counts().0 != writes).await;
-    let received = ReceivedSnapshot::new("snapshot".into(), store);
+    let directory = tempfile::tempdir().expect("a directory");
+    let received = ReceivedSnapshot::new(TemporaryDirectory(directory.path().join("snapshot")), store);
     received.sync_and_take_directory().await.expect("synced");
     files.crash_machine_hard();
     let (wal, _) = Wal::open(Arc::new(files), WalSettings::default()).expect("opens");
@@ -80,6 +83,7 @@ async fn purged_entries_end_replication_stream_but_not_heartbeats() {
         group: VgroupId(2),
         network: LocalNetwork::new().interface("here"),
         transfers,
+        holds: Arc::new(super::log_holds::LogHolds::new(0)),
         gate,
         log,
         read_lease: Duration::ZERO,

@@ -54,6 +54,8 @@ pub struct Gauges {
     pub failure: Option<String>,
     /// The free bytes and the size of the disk of the data.
     pub disk_bytes: Option<(u64, u64)>,
+    /// The bytes of log that are kept only for replicas that are behind.
+    pub retained_log_bytes: u64,
 }
 
 /// The metrics of one vnode.
@@ -111,6 +113,7 @@ impl StatusReporter {
             replica_lags: self.sink.replica_lags(),
             failure: self.context.failure.borrow().clone(),
             disk_bytes: self.storage.space.free_and_total_bytes(),
+            retained_log_bytes: self.log_retention.retained_bytes(),
         }
     }
 

@@ -27,6 +27,7 @@ use crate::routing::Router;
 use crate::routing::read_index::ReadIndexCache;
 use crate::vgroup::Replica;
 use crate::vnodes::VnodeManager;
+use crate::vnodes::log_retention::LogRetention;
 use crate::vnodes::witnesses::vgroup_of_log;
 use alerts::Alerts;
 
@@ -36,6 +37,7 @@ pub(crate) struct StatusReporter {
     pub(crate) health: health::HealthMonitor,
     /// The messages of the alerts that other parts of the process have raised.
     pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<AlertKind, Option<String>>>,
+    pub(crate) log_retention: Arc<LogRetention>,
     pub(crate) mover: Arc<ReplicaMover>,
     pub(crate) restores: Arc<RestoreService>,
     pub(crate) replication: Arc<ReplicationService>,

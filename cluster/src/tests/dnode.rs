@@ -479,7 +479,7 @@ async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
     let (old, snapshot) = (shard.vnode().expect("open"), directory.path().join("snapshot"));
     old.checkpoint(&snapshot).expect("made");
     let replaced = Arc::clone(&shard);
-    let installed = tokio::spawn(replaced.install(snapshot));
+    let installed = tokio::spawn(replaced.install(Arc::new(crate::raft::snapshot_inbox::TemporaryDirectory(snapshot))));
     while shard.vnode().is_ok() {
         tokio::task::yield_now().await;
     }

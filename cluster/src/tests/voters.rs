@@ -352,6 +352,7 @@ async fn a_follower_that_missed_the_log_gets_a_snapshot() {
         voter.mnode.notify_flushed().await.expect("told");
     }
     wait_until("the leader purges its log", async || {
+        leader.replica.group.purge_log(crate::raft::log_holds::KeepFor::Nobody).await.expect("asked");
         leader.replica.group.last_purged().is_some_and(|purged| purged.index > missed)
     })
     .await;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::raft::messages::Encoded;
 use crate::raft::network::Checkpoint;
+use crate::raft::snapshot_inbox::TemporaryDirectory;
 use crate::raft::types::{Membership, SnapshotMeta, StoredMembership, log_id};
 use crate::world::run_blocking;
 
@@ -104,7 +105,7 @@ impl Shard {
     }
 
     /// Replaces the vnode with the snapshot in `from`. Readers get `Halt::Closed` in the meantime.
-    pub(crate) async fn install(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
+    pub(crate) async fn install(self: Arc<Self>, from: Arc<TemporaryDirectory>) -> io::Result<()> {
         self.is_installing.store(true, Ordering::Release);
         let installed = Arc::clone(&self).replace_vnode(from).await;
         self.is_installing.store(false, Ordering::Release);
@@ -116,7 +117,7 @@ impl Shard {
         self.is_installing.load(Ordering::Acquire)
     }
 
-    async fn replace_vnode(self: Arc<Self>, from: PathBuf) -> io::Result<()> {
+    async fn replace_vnode(self: Arc<Self>, from: Arc<TemporaryDirectory>) -> io::Result<()> {
         let old = self.vnode.write().take();
         if let Some(vnode) = old {
             let closed = Arc::downgrade(&vnode);
@@ -131,7 +132,7 @@ impl Shard {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
-        Ok(run_blocking(move || self.replace_files(&from)).await.map_err(io::Error::other)??)
+        Ok(run_blocking(move || self.replace_files(from.path())).await.map_err(io::Error::other)??)
     }
 
     /// Replaces the files of the closed vnode with those in `from`, and opens it again. Blocks.
@@ -155,10 +156,10 @@ fn decode_membership(kept: Option<(storage::wal::Position, bytes::Bytes)>) -> io
 }
 
 impl Checkpoint for Shard {
-    fn write_checkpoint(&self, transfer: u64) -> io::Result<(PathBuf, SnapshotMeta)> {
-        let directory = self.directory.with_extension(format!("outgoing-{transfer:016x}"));
+    fn write_checkpoint(&self, transfer: u64) -> io::Result<(TemporaryDirectory, SnapshotMeta)> {
+        let directory = TemporaryDirectory(self.directory.with_extension(format!("outgoing-{transfer:016x}")));
         let vnode = self.vnode()?;
-        let made = vnode.checkpoint(&directory)?;
+        let made = vnode.checkpoint(directory.path())?;
         Ok((directory, Self::snapshot_meta(made)?))
     }
 }

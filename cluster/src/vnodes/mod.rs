@@ -4,6 +4,7 @@ pub(crate) mod compaction;
 pub(crate) mod files;
 mod follower_read;
 mod heartbeats;
+pub(crate) mod log_retention;
 mod reconcile;
 pub(crate) mod replica_config;
 pub(crate) mod replica_manifest;

@@ -388,8 +388,7 @@ impl VnodeManager {
         *seen = catalog.databases.values().map(|database| (database.id, Arc::clone(database))).collect();
     }
 
-    /// Subscribes to the role changes and flushes of a replica. After every flush, openraft is notified so that it
-    /// purges the log.
+    /// Subscribes to the role changes and flushes of a replica. Every flush is followed by a purge of the log.
     fn watch_flushes(&self, replica: &Arc<Replica>) {
         let (weak, clock) = (Arc::downgrade(replica), self.context.world.clock.clone());
         replica.group.on_role_change(move || {
@@ -429,7 +428,10 @@ async fn forward_flushes(replica: Weak<Replica>) {
             Some(durable) => {
                 while durable.changed().await.is_ok() {
                     let Some(replica) = replica.upgrade() else { return };
-                    if replica.group.notify_flushed().await.is_err() {
+                    let group = Arc::clone(&replica.group);
+                    drop(replica);
+                    let index = durable.borrow_and_update().map_or(0, |position| position.index);
+                    if group.purge_after_flush(index).await.is_err() {
                         return;
                     }
                 }

@@ -22,11 +22,8 @@ use crate::tasks::not_leader_error;
 use crate::vgroup::{Replica, halt_to_error};
 use crate::vnodes::VnodeManager;
 use crate::vnodes::files::run_disk_io;
+use crate::vnodes::log_retention::RETAINED_ENTRIES_MAX;
 use crate::world::spawn_critical;
-
-/// The maximum number of log entries that a dnode keeps only because a WAL archive has not read them yet. Each takes
-/// about 100 bytes of memory.
-const RETAINED_ENTRIES_MAX: u64 = 1_000_000;
 
 /// The maximum number of new log entries that [`has_data_changes`] inspects. If there are more, it assumes that they
 /// change data.

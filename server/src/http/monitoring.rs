@@ -165,6 +165,8 @@ const VNODE_ROLE: (&str, &str) =
 
 const DISK_FREE: (&str, &str) = ("marigraph_disk_free_bytes", "Free space on the disk of the data directory.");
 const DISK_SIZE: (&str, &str) = ("marigraph_disk_size_bytes", "Size of the disk of the data directory.");
+const RETAINED_LOG: (&str, &str) =
+    ("marigraph_log_retained_bytes", "Disk space of the WAL that this dnode keeps only for replicas that are behind.");
 const HEALTHY: (&str, &str) = ("marigraph_healthy", "1 if /health returns 200, so that this dnode can serve clients.");
 const DNODES_OFFLINE: (&str, &str) = ("marigraph_dnodes_offline", "Number of dnodes that do not respond to this one.");
 const REPLICAS_MISSING: (&str, &str) =
@@ -184,7 +186,7 @@ pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'stat
         .map(|(name, what, _)| (name, what))
         .chain([RESTORES_STALLED, SCHEDULES_FAILING])
         .chain([VNODES, VNODES_BROKEN, CLOCK_SKEW, BACKUP_AGE, ARCHIVE_LAG, REPLICATION_LAG, VNODE_ROLE])
-        .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK])
+        .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK, RETAINED_LOG])
         .chain([DISK_FREE, DISK_SIZE, HEALTHY, DNODES_OFFLINE, REPLICAS_MISSING, FAILURES_TOLERATED, ALERT])
 }
 
@@ -214,6 +216,7 @@ fn render_health(text: &mut String, own: &Gauges, is_healthy: bool) {
     }
     write_gauge(text, DISK_FREE, own.disk_bytes.map(|(free, _)| (String::new(), free)));
     write_gauge(text, DISK_SIZE, own.disk_bytes.map(|(_, size)| (String::new(), size)));
+    write_gauge(text, RETAINED_LOG, [(String::new(), own.retained_log_bytes)]);
     let tolerated = groups.iter().map(|group| (format!("vgroup=\"{}\"", group.id.0), group.failures_tolerated()));
     write_gauge(text, FAILURES_TOLERATED, tolerated);
     write_gauge(text, ALERT, own.alerts.iter().map(|(name, dnode)| (format!("name=\"{name}\",dnode=\"{dnode}\""), 1)));

@@ -142,6 +142,7 @@ impl RocksShared {
         // reached.
         options.set_table_cache_num_shard_bits(1);
         options.set_keep_log_file_num(2);
+        options.set_max_log_file_size(1 << 20);
         options.set_stats_dump_period_sec(0);
         options.set_paranoid_checks(true);
         // Otherwise RocksDB would open with the state before a damaged record, and silently drop everything after it.

@@ -199,6 +199,10 @@ impl Network for WireNetwork {
     fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
     }
+
+    fn cluster_level(&self) -> u32 {
+        self.caller.read().cluster_level
+    }
 }
 
 fn unreachable_error(endpoint: &str, why: impl std::fmt::Display, sent: bool) -> Unreachable {

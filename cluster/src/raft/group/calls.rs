@@ -1,8 +1,8 @@
 //! Handles the messages that a replica receives from the other replicas of its group.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use model::catalog::is_witness;
 use openraft::async_runtime::WatchReceiver;
@@ -14,9 +14,10 @@ use super::Group;
 use crate::codec::encode;
 use crate::peers::RaftCall;
 use crate::raft::machine::SnapshotWithMeta;
-use crate::raft::messages::{AppendResponse, Encoded, decode_append, decode_vote_request};
+use crate::raft::messages::{Announcement, AppendResponse, Encoded, decode_append, decode_vote_request};
 use crate::raft::network::{ReceivedSnapshot, Snapshot};
 use crate::raft::types::{LogId, SnapshotMeta, Types, Vote};
+use crate::world::run_blocking;
 
 impl Group {
     /// Handles a Raft message from another replica, and returns the encoded response.
@@ -26,8 +27,8 @@ impl Group {
         }
         Ok(match call {
             RaftCall::Append(rpc) => {
-                let (request, lease) = decode_append(&rpc)?;
-                encode(&self.handle_append(request, lease).await?).into()
+                let (request, announcement) = decode_append(&rpc)?;
+                encode(&self.handle_append(request, announcement).await?).into()
             }
             RaftCall::Vote(rpc) => self.handle_vote(&rpc, false).await?.encode(),
             RaftCall::PreVote(rpc) => self.handle_vote(&rpc, true).await?.encode(),
@@ -41,8 +42,13 @@ impl Group {
                 self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?.encode()
             }
             RaftCall::SnapshotPart(part) => {
-                self.inbox.receive_part(&part)?;
+                let inbox = Arc::clone(&self.inbox);
+                run_blocking(move || inbox.receive_part(&part)).await??;
                 Vec::new()
+            }
+            RaftCall::SnapshotOffer { transfer, sender, files } => {
+                let inbox = Arc::clone(&self.inbox);
+                encode(&run_blocking(move || inbox.accept_offer(transfer, sender, files)).await??).into()
             }
             RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
                 let (vote, meta) = (Vote::decode(&vote)?, SnapshotMeta::decode(&meta)?);
@@ -67,6 +73,7 @@ impl Group {
         let is_accepted = !self.is_unsynced() && self.quiescence.accept_heartbeat(last);
         if is_accepted {
             self.read_lease.extend();
+            self.holds.set_first_needed(last.index + 1);
             self.catch_up.lock().record(last.index, last.index, Instant::now());
         }
         is_accepted
@@ -75,12 +82,14 @@ impl Group {
     async fn handle_append(
         &self,
         request: AppendEntriesRequest<Types>,
-        lease: Option<Duration>,
+        announcement: Announcement,
     ) -> io::Result<AppendResponse> {
-        self.read_lease.renew(request.vote, lease).await;
+        self.read_lease.renew(request.vote, announcement.read_lease).await;
         if let Some(committed) = request.leader_commit {
             let applied = self.applied_index();
             self.catch_up.lock().record(committed.index, applied, Instant::now());
+            // The leaders of older versions keep no log for anybody.
+            self.holds.set_first_needed(announcement.first_needed.unwrap_or(committed.index + 1));
         }
         let last = request.last_log_id();
         Ok(AppendResponse::new(self.raft.append_entries(request).await.map_err(io::Error::other)?, last))
@@ -94,7 +103,7 @@ impl Group {
     /// restart, that can include acknowledged entries. A crash before the snapshot is installed would lose them.
     async fn truncate_conflicts(&self, vote: Vote, last: Option<LogId>) -> io::Result<()> {
         let request = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: None };
-        self.handle_append(request, None).await.map(drop)
+        self.handle_append(request, Announcement::default()).await.map(drop)
     }
 
     /// Handles a request for a vote or a pre-vote.

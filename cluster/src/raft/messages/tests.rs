@@ -74,10 +74,12 @@ fn released_transfer_vote_overrides_only_the_previous_leader() {
 }
 
 #[test]
-fn read_lease_follows_the_released_append() {
+fn announcement_follows_the_released_append() {
     let lease = Duration::from_millis(300);
-    let bytes = encode_append(&append(), lease);
-    assert_eq!(bytes, [APPEND, &[172, 2]].concat());
-    assert_eq!(decode_append(&bytes).unwrap().1, Some(lease));
-    assert_eq!(decode_append(APPEND).unwrap().1, None);
+    let bytes = encode_append(&append(), lease, 7);
+    assert_eq!(bytes, [APPEND, &[172, 2, 7]].concat());
+    for (missing, read_lease, first_needed) in [(0, Some(lease), Some(7)), (1, Some(lease), None), (3, None, None)] {
+        let announcement = decode_append(&bytes[..bytes.len() - missing]).unwrap().1;
+        assert_eq!(announcement, Announcement { read_lease, first_needed });
+    }
 }

@@ -330,4 +330,8 @@ impl Network for SimulatedInterface {
     fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
     }
+
+    fn cluster_level(&self) -> u32 {
+        self.caller.read().cluster_level
+    }
 }
