@@ -68,6 +68,16 @@ impl Service for PeerService {
         }
     }
 
+    fn list_peers(&self) -> Vec<String> {
+        let catalog = self.context.catalog();
+        if catalog.level < model::feature_level::RELEASE_1_2 {
+            return Vec::new();
+        }
+        // At a start, the log knows more members than the catalog.
+        let members = self.context.mnode.other_members();
+        members.iter().map(|member| self.context.addresses.redirect(&catalog, &member.endpoint).to_owned()).collect()
+    }
+
     fn authorize(&self, caller: &Caller) -> Result<()> {
         self.peers.check_version(caller)?;
         self.membership.authorize_peer(caller)
@@ -139,6 +149,7 @@ impl PeerService {
             Request::Status => Response::Status(self.status.local_status().into()),
             Request::StatusOf(dnode) => self.status.relay_status(dnode).await,
             Request::FreeSeries => Response::Index(self.storage.series.count_free()),
+            Request::Probe(padding) => Response::Probe(padding),
             Request::Hello => Response::Hello(self.peers.hello()),
             Request::CheckToken => acknowledge(self.membership.check_token(caller)),
             Request::Moving => Response::Moving(self.mover.move_statuses()),
@@ -301,7 +312,10 @@ impl PeerService {
 /// Returns the span for the log messages of a request. Heartbeats and appends are too frequent to have one.
 fn request_span(caller: &Caller, request: &Request) -> Span {
     let (kind, vgroup) = match *request {
-        Request::Raft { call: RaftCall::Append(_), .. } | Request::Heartbeats(_) | Request::QuietHeartbeats(_) => {
+        Request::Raft { call: RaftCall::Append(_), .. }
+        | Request::Heartbeats(_)
+        | Request::QuietHeartbeats(_)
+        | Request::Probe(_) => {
             return Span::none();
         }
         Request::Raft { group, .. } => ("raft", Some(group)),

@@ -147,4 +147,12 @@ impl Network for RedirectedNetwork {
     fn cluster_level(&self) -> u32 {
         self.inner.cluster_level()
     }
+
+    fn monitor_links(&self) -> BoxFuture<'_, ()> {
+        self.inner.monitor_links()
+    }
+
+    fn link_faults(&self) -> crate::peers::links::LinkFaults {
+        self.inner.link_faults()
+    }
 }

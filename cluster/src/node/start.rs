@@ -43,10 +43,12 @@ impl Node {
         if self.context.dnode() == FIRST_DNODE {
             self.initialize_mnode().await?;
         }
-        self.bootstrap_cluster(waiting).await?;
-        self.context.startup_index.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
-        self.allocate_writer_id(waiting).await?;
-        self.register_zone(waiting).await?;
+        tokio::select! {
+            biased;
+            registered = self.register_with_mnodes(waiting) => registered?,
+            // The leader of the mnodes may be reachable only through a relay.
+            () = self.context.world.network.monitor_links() => {}
+        }
         waiting.clear();
         self.vnodes
             .remove_orphan_files()
@@ -74,6 +76,14 @@ impl Node {
             let _ = self.shutdown(Duration::from_millis(self.context.settings.leader_wait_ms)).await;
         }
         taken
+    }
+
+    /// Catches up with the catalog, and records this start in it.
+    async fn register_with_mnodes(&self, waiting: &StartupStatus) -> Result<(), StartError> {
+        self.bootstrap_cluster(waiting).await?;
+        self.context.startup_index.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
+        self.allocate_writer_id(waiting).await?;
+        self.register_zone(waiting).await
     }
 
     /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
@@ -331,6 +341,8 @@ impl Node {
         self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_stalled());
         self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
         self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());
+        let network = Arc::clone(&self.context.world.network);
+        self.context.spawn_service("links", async move { network.monitor_links().await });
         self.context.spawn_service("log retention", self.status.log_retention.clone().run());
         self.context.spawn_service("mnode health", self.router.clone().monitor_mnode());
         self.context.spawn_service("membership", self.membership.clone().run());

@@ -145,6 +145,7 @@ fn requests() -> Vec<Request> {
         Request::StatusOf(DnodeId(2)),
         Request::FreeSeries,
         Request::PolicyRuns,
+        Request::Probe("..".to_owned()),
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
@@ -208,6 +209,7 @@ fn responses() -> Vec<Response> {
         Response::Maintained,
         Response::Locks(None),
         Response::PolicyRuns(vec![Default::default()]),
+        Response::Probe("..".to_owned()),
         Response::Status(status),
         Response::Joined(Identity { cluster_id: 1, dnode: DnodeId(2), uuid: 3 }),
         Response::NotLeader(Some("h:1".to_owned())),

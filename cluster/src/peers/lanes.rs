@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
+use super::links::{Links, Route};
 use super::locks::{LockAction, LockRequest};
 use super::recovery::RecoveryTask;
 use super::{RaftCall, Request, Response, Unreachable};
@@ -40,8 +42,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of consecutive failed liveness probes after which a pending request to that dnode fails.
 const PROBE_FAILURES_MAX: u32 = 2;
 
+/// A request with a longer timeout than this is not given up for a better route, because it may not be repeatable.
+const REROUTED_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
 /// A channel to another dnode. Traffic on one lane does not delay the other lanes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Lane {
     /// The connection for short requests, such as heartbeats, votes and status queries.
     Calls,
@@ -51,17 +56,25 @@ pub(crate) enum Lane {
     Bulk,
     /// The connection for the rows of scans and of query stages. It is separate because a slow reader may stall it.
     Scans,
+    /// The connection for the checks of [`Links`]. It is separate because a lost large packet blocks a connection.
+    Probes,
 }
 
 /// Delivers requests to other dnodes and returns their responses. A transport applies no timeouts.
 pub(crate) trait Transport: Send + Sync {
-    /// Sends a request on `lane` to the dnode at `endpoint` and waits for the response.
+    /// Sends a request on `lane` along `route` and waits for the response.
     fn send_request<'a>(
         &'a self,
-        endpoint: &'a str,
+        route: &'a Route<'a>,
         lane: Lane,
         request: Request,
     ) -> BoxFuture<'a, Result<Response, Unreachable>>;
+
+    /// Returns the state of the links to the other dnodes.
+    fn links(&self) -> &Links;
+
+    /// Returns the endpoints of the dnodes whose links are checked.
+    fn list_peers(&self) -> Vec<String>;
 
     /// Discards the connections to an unresponsive dnode, so that requests do not wait on them when it returns.
     fn disconnect(&self, _endpoint: &str) {
@@ -108,6 +121,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Recovery(RecoveryTask::Progress) => 2,
         Request::Recovery(RecoveryTask::InspectLog(..) | RecoveryTask::AckReader(..) | RecoveryTask::Refresh) => 5,
         Request::Statistics(_) | Request::PolicyRuns => return (Lane::Bulk, Some(Duration::from_secs(4))),
+        Request::Probe(_) => return (Lane::Probes, None),
         Request::Recovery(_) => return (Lane::Bulk, None),
         Request::Define(_) | Request::Join { .. } => 20,
         Request::Maintain { .. } | Request::Compact { .. } => 24 * 3600,
@@ -129,23 +143,36 @@ impl Lanes {
         endpoint: &str,
         request: Request,
     ) -> Result<Response, Unreachable> {
+        let answer = self.send_along(carrier, &carrier.links().choose_route(endpoint), request).await;
+        answer.inspect_err(|_| carrier.links().suspect(endpoint))
+    }
+
+    async fn send_along(
+        &self,
+        carrier: &dyn Transport,
+        route: &Route<'_>,
+        request: Request,
+    ) -> Result<Response, Unreachable> {
+        let endpoint = route.endpoint;
         let (lane, patience) = lane_and_timeout(&request);
         if let Some(limit) = patience {
-            let answer = timeout(limit, carrier.send_request(endpoint, lane, request)).await;
-            return answer.unwrap_or_else(|_| {
-                Err(unreachable_error(endpoint, format!("no response within {} s", limit.as_secs())))
-            });
+            let late = |_| Err(unreachable_error(endpoint, format!("no response within {} s", limit.as_secs())));
+            return tokio::select! {
+                biased;
+                answer = timeout(limit, carrier.send_request(route, lane, request)) => answer.unwrap_or_else(late),
+                error = watch_route(carrier, route), if limit <= REROUTED_TIMEOUT_MAX => Err(error),
+            };
         }
         let passage = self.reserve_inflight(endpoint, lane, &request).await;
         let asked = async {
-            let mut asked = carrier.send_request(endpoint, lane, request);
+            let mut asked = carrier.send_request(route, lane, request);
             if let Ok(answer) = timeout(WINDOW_HOLD_MAX, &mut asked).await {
                 return answer;
             }
             drop(passage);
             asked.await
         };
-        let answer = await_while_alive(carrier, endpoint, asked);
+        let answer = await_while_alive(carrier, route, asked);
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::SlowIsNotLost.is_broken() {
             let answer = timeout(Duration::from_secs(2), answer).await;
@@ -176,20 +203,21 @@ impl Lanes {
     }
 }
 
-/// Awaits the response future `asked` without a fixed timeout. Fails if the dnode at `endpoint` stops answering
-/// liveness probes meanwhile.
+/// Awaits the response future `asked` without a fixed timeout. Fails if `route` breaks meanwhile, or if the
+/// dnode stops answering liveness probes.
 pub(crate) async fn await_while_alive<T>(
     carrier: &dyn Transport,
-    endpoint: &str,
+    route: &Route<'_>,
     asked: impl Future<Output = Result<T, Unreachable>>,
 ) -> Result<T, Unreachable> {
+    let endpoint = route.endpoint;
     let gone = async {
         let mut missed = 0;
         loop {
             sleep(PROBE_INTERVAL).await;
             // The probe is an empty batch of heartbeats, which is cheap and which every dnode answers.
             let question = Request::Heartbeats(Vec::new());
-            match timeout(PROBE_TIMEOUT, carrier.send_request(endpoint, Lane::Calls, question)).await {
+            match timeout(PROBE_TIMEOUT, carrier.send_request(route, Lane::Calls, question)).await {
                 Ok(Ok(_)) => missed = 0,
                 Ok(Err(_)) | Err(_) => missed += 1,
             }
@@ -201,8 +229,15 @@ pub(crate) async fn await_while_alive<T>(
     tokio::select! {
         biased;
         answer = asked => answer,
+        error = watch_route(carrier, route) => Err(error),
         () = gone => Err(unreachable_error(endpoint, "it stopped responding to liveness probes".to_owned())),
     }
+}
+
+/// Returns the error for a pending request once its route is known to be broken.
+async fn watch_route(carrier: &dyn Transport, route: &Route<'_>) -> Unreachable {
+    carrier.links().wait_until_broken(route).await;
+    unreachable_error(route.endpoint, "the link has failed its check".to_owned())
 }
 
 fn unreachable_error(endpoint: &str, why: String) -> Unreachable {

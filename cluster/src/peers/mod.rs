@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod compatibility;
 pub(crate) mod lanes;
+pub mod links;
 #[cfg(test)]
 pub mod local;
 pub mod locks;
@@ -162,6 +163,8 @@ pub enum Request {
     FreeSeries,
     /// Asks for the runs of policies. Needs [`model::feature_level::RELEASE_1_1`].
     PolicyRuns,
+    /// Checks a link. The receiver sends the padding back. Needs [`model::feature_level::RELEASE_1_2`].
+    Probe(String),
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -352,6 +355,8 @@ pub enum Response {
     Locks(Option<locks::LockHandover>),
     /// The response to [`Request::PolicyRuns`].
     PolicyRuns(Vec<model::policy::JobHistory>),
+    /// The response to [`Request::Probe`].
+    Probe(String),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.
@@ -502,6 +507,16 @@ pub trait Network: Send + Sync {
 
     /// Returns the feature level of the cluster, as [`Network::set_caller`] has last set it.
     fn cluster_level(&self) -> u32;
+
+    /// Checks the links to the other dnodes, so that requests can avoid those that fail. Never returns.
+    fn monitor_links(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Returns the links that have failed their last check.
+    fn link_faults(&self) -> links::LinkFaults {
+        links::LinkFaults::new()
+    }
 }
 
 /// Handles requests from other dnodes.
@@ -512,6 +527,11 @@ pub trait Service: Send + Sync {
     /// Returns the member of the cluster that has this endpoint.
     fn find_dnode(&self, _endpoint: &str) -> Option<model::DnodeId> {
         None
+    }
+
+    /// Returns the endpoints of the other dnodes, if all of them can answer probes and serve as relays.
+    fn list_peers(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Fails unless `caller` may read data on this dnode.

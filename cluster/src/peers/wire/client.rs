@@ -25,6 +25,7 @@ use super::resolver::Resolver;
 use super::{BytesCodec, CALL_PATH, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, SCAN_PATH, WireNetwork, unreachable_error};
 use crate::codec::{decode, encode};
 use crate::peers::lanes::{Lane, Transport, await_while_alive};
+use crate::peers::links::{Links, Route};
 use crate::peers::{FollowerReadTarget, Request, Response, Unreachable};
 use crate::tls::PeerTls;
 
@@ -80,15 +81,15 @@ impl Service<Uri> for PeerConnector {
 impl Transport for WireNetwork {
     fn send_request<'a>(
         &'a self,
-        endpoint: &'a str,
+        route: &'a Route<'a>,
         lane: Lane,
         request: Request,
     ) -> BoxFuture<'a, std::result::Result<Response, Unreachable>> {
         Box::pin(async move {
-            let message = encode(&self.envelope(request));
-            let mut grpc = self.client(endpoint, lane).await?;
-            let answer =
-                grpc.unary(self.address(endpoint, message), PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
+            let endpoint = route.endpoint;
+            let message = self.address(route, lane, encode(&self.envelope(request)));
+            let mut grpc = self.client(route.first_hop(), lane).await?;
+            let answer = grpc.unary(message, PathAndQuery::from_static(CALL_PATH), BytesCodec).await;
             let answer = answer
                 .inspect_err(|status| self.reconnect_if_misdirected(endpoint, status))
                 .map_err(|status| status_to_unreachable(endpoint, &status))?
@@ -97,8 +98,16 @@ impl Transport for WireNetwork {
         })
     }
 
+    fn links(&self) -> &Links {
+        &self.links
+    }
+
+    fn list_peers(&self) -> Vec<String> {
+        self.service().map(|service| service.list_peers()).unwrap_or_default()
+    }
+
     fn disconnect(&self, endpoint: &str) {
-        self.channels.lock().retain(|(to, lane), _| to != endpoint || *lane == Lane::Calls);
+        self.channels.lock().retain(|(to, lane), _| to != endpoint || matches!(lane, Lane::Calls | Lane::Probes));
     }
 }
 
@@ -114,12 +123,12 @@ impl WireNetwork {
         let to = to
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(match lane {
-                Lane::Calls => KEEP_ALIVE,
+                Lane::Calls | Lane::Probes => KEEP_ALIVE,
                 Lane::Log | Lane::Bulk | Lane::Scans => BULK_KEEP_ALIVE_TIMEOUT,
             })
             .keep_alive_while_idle(true)
             .initial_stream_window_size(match lane {
-                Lane::Calls | Lane::Log | Lane::Bulk => CALL_WINDOW_BYTES,
+                Lane::Calls | Lane::Log | Lane::Bulk | Lane::Probes => CALL_WINDOW_BYTES,
                 Lane::Scans => SCAN_WINDOW_BYTES,
             })
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -129,9 +138,9 @@ impl WireNetwork {
         Ok(channel)
     }
 
-    fn address(&self, endpoint: &str, message: Bytes) -> tonic::Request<Bytes> {
+    fn address(&self, route: &Route<'_>, lane: Lane, message: Bytes) -> tonic::Request<Bytes> {
         let mut request = tonic::Request::new(message);
-        self.name_addressee(endpoint, request.metadata_mut());
+        self.add_route_headers(route, lane, request.metadata_mut());
         request
     }
 
@@ -156,10 +165,11 @@ impl WireNetwork {
             None => (SCAN_PATH, encode(&self.envelope(body))),
             Some(reached) => (FOLLOWER_SCAN_PATH, encode(&self.envelope((reached, body)))),
         };
-        let mut grpc = self.client(endpoint, Lane::Scans).await?;
+        let route = self.links.choose_route(endpoint);
+        let mut grpc = self.client(route.first_hop(), Lane::Scans).await?;
         let path = PathAndQuery::from_static(path);
         let begun = async {
-            let answer = grpc.server_streaming(self.address(endpoint, message), path, BytesCodec).await;
+            let answer = grpc.server_streaming(self.address(&route, Lane::Scans, message), path, BytesCodec).await;
             let stream = answer
                 .inspect_err(|status| self.reconnect_if_misdirected(endpoint, status))
                 .map_err(|status| status_to_unreachable(endpoint, &status))?
@@ -168,10 +178,10 @@ impl WireNetwork {
             let first = frames.next().await;
             Ok((first, frames))
         };
-        let (first, frames) = await_while_alive(self, endpoint, begun).await?;
+        let (first, frames) = await_while_alive(self, &route, begun).await?;
         // The first frame reports whether the scan has started. An error before that is an error of the request.
         match first {
-            Some(Ok(Frame::Started)) => Ok(Ok(into_row_stream(frames, endpoint.to_owned(), self.weak_self.clone()))),
+            Some(Ok(Frame::Started)) => Ok(Ok(into_row_stream(frames, route, self.weak_self.clone()))),
             Some(Ok(Frame::Failed(error))) => Ok(Err(error)),
             Some(Ok(Frame::Rows(_))) => {
                 Err(unreachable_error(endpoint, "received rows before the start of the scan", true))
@@ -186,33 +196,35 @@ impl WireNetwork {
 /// end.
 fn into_row_stream(
     frames: FrameDecoder<BoxStream<'static, std::result::Result<Bytes, Status>>>,
-    endpoint: String,
+    route: Route<'_>,
     network: Weak<WireNetwork>,
 ) -> RowStream {
+    let source = (route.endpoint.to_owned(), route.relay, network);
     let broken = |endpoint: &str, why: String| -> Error { Error::interrupted_scan(endpoint).with_detail(why) };
-    Box::pin(futures::stream::unfold(Some((frames, endpoint, network)), move |state| async move {
-        let (mut frames, endpoint, network) = state?;
+    Box::pin(futures::stream::unfold(Some((frames, source)), move |state| async move {
+        let (mut frames, source) = state?;
+        let (endpoint, relay, network) = &source;
         let next = async { Ok(frames.next().await) };
         let next = match network.upgrade() {
-            Some(network) => await_while_alive(&*network, &endpoint, next).await,
+            Some(network) => await_while_alive(&*network, &Route { endpoint, relay: relay.clone() }, next).await,
             None => next.await,
         };
         match next {
             Ok(None) => None,
-            Ok(Some(Ok(Frame::Rows(batch)))) => Some((Ok(batch), Some((frames, endpoint, network)))),
+            Ok(Some(Ok(Frame::Rows(batch)))) => Some((Ok(batch), Some((frames, source)))),
             Ok(Some(Ok(Frame::Failed(error)))) => Some((Err(error), None)),
             Ok(Some(Ok(Frame::Started))) => {
-                Some((Err(broken(&endpoint, "received the start of the scan twice".to_owned())), None))
+                Some((Err(broken(endpoint, "received the start of the scan twice".to_owned())), None))
             }
-            Ok(Some(Err(why))) => Some((Err(broken(&endpoint, why)), None)),
-            Err(unreachable) => Some((Err(broken(&endpoint, unreachable.why)), None)),
+            Ok(Some(Err(why))) => Some((Err(broken(endpoint, why)), None)),
+            Err(unreachable) => Some((Err(broken(endpoint, unreachable.why)), None)),
         }
     }))
 }
 
 /// Converts a gRPC failure to [`Unreachable`]. The request counts as not sent if no connection was made, or if the
 /// status shows that the peer rejected it.
-fn status_to_unreachable(endpoint: &str, status: &Status) -> Unreachable {
+pub(super) fn status_to_unreachable(endpoint: &str, status: &Status) -> Unreachable {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status);
     let mut connected = true;
     let mut why = status.message().to_owned();

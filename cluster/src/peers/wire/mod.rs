@@ -3,13 +3,15 @@
 //! [`client`] sends requests and [`server`] handles them. Each request is wrapped in an [`Envelope`], scan results are
 //! streamed as [`frames`], and [`heartbeats`] are batched. Each [`Lane`] to a peer is one HTTP/2 connection, which
 //! provides flow control, keep-alive and multiplexing, and is reopened when it breaks. If certificates are configured,
-//! both sides authenticate with them. Start reading at [`WireNetwork`].
+//! both sides authenticate with them. A third dnode can [`relay`] the requests on a link that fails. Start reading at
+//! [`WireNetwork`].
 
 mod addressee;
 mod client;
 mod frames;
 mod heartbeats;
 pub mod local_user;
+mod relay;
 mod resolver;
 mod server;
 mod workers;
@@ -29,6 +31,7 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder
 use tonic::transport::Channel;
 
 use super::lanes::{Lane, Lanes};
+use super::links::{LinkFaults, Links};
 use super::{Caller, FollowerReadTarget, Heartbeat, Network, Request, Response, Service, TokenDigest, Unreachable};
 use crate::identity::Identity;
 use crate::tls::PeerTls;
@@ -86,6 +89,7 @@ pub struct WireNetwork {
     worker: RwLock<Option<WorkerHandler>>,
     channels: Mutex<HashMap<(String, Lane), Channel>>,
     lanes: Lanes,
+    links: Links,
     /// For each peer, when it last responded and whether it has been logged as unreachable.
     reachability: Mutex<HashMap<String, Reachability>>,
     /// The heartbeats that wait to be sent as a batch, by endpoint.
@@ -106,6 +110,7 @@ impl WireNetwork {
             worker: RwLock::new(None),
             channels: Mutex::new(HashMap::new()),
             lanes: Lanes::default(),
+            links: Links::default(),
             reachability: Mutex::new(HashMap::new()),
             queued_heartbeats: Mutex::new(HashMap::new()),
         })
@@ -202,6 +207,14 @@ impl Network for WireNetwork {
 
     fn cluster_level(&self) -> u32 {
         self.caller.read().cluster_level
+    }
+
+    fn monitor_links(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.links.monitor(self))
+    }
+
+    fn link_faults(&self) -> LinkFaults {
+        self.links.faults()
     }
 }
 

@@ -24,6 +24,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
+use super::relay::RELAY_HEADER;
 use super::{
     BASE_PROTOCOL_VERSION, BytesCodec, CALL_PATH, Envelope, FOLLOWER_SCAN_PATH, MESSAGE_BYTES_MAX, PEER_SERVICE,
     SCAN_PATH, WireNetwork, frames, local_user,
@@ -168,6 +169,9 @@ impl HttpService<http::Request<Body>> for Routes {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let network = Arc::clone(&self.0);
         Box::pin(async move {
+            if request.headers().contains_key(RELAY_HEADER) {
+                return Ok(network.relay(request).await.unwrap_or_else(Status::into_http));
+            }
             if let Err(refusal) = network.check_addressee(request.headers()) {
                 return Ok(refusal.into_http());
             }

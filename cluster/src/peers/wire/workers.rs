@@ -40,22 +40,24 @@ impl WireNetwork {
         is_bulk: bool,
         request: http::Request<Body>,
     ) -> http::Response<Body> {
+        let route = self.links.choose_route(endpoint);
+        let lane = if is_bulk { Lane::Scans } else { Lane::Calls };
         let call = async {
             let failed = |cause: &dyn std::fmt::Display| unreachable_error(endpoint, cause, true);
             let build = build_id().await.map_err(|cause| failed(&cause))?;
             let (mut head, body) = request.into_parts();
             let mut headers = MetadataMap::from_headers(head.headers);
             headers.insert_bin(CALLER_HEADER, BinaryMetadataValue::from_bytes(&encode(&self.envelope(build))));
-            self.name_addressee(endpoint, &mut headers);
+            self.add_route_headers(&route, lane, &mut headers);
             head.headers = headers.into_headers();
-            let mut channel = self.channel(endpoint, if is_bulk { Lane::Scans } else { Lane::Calls })?;
+            let mut channel = self.channel(route.first_hop(), lane)?;
             poll_fn(|task| channel.poll_ready(task)).await.map_err(|cause| failed(&cause))?;
             let response = channel.call(http::Request::from_parts(head, body)).await.map_err(|cause| failed(&cause))?;
             Status::from_header_map(response.headers())
                 .inspect(|status| self.reconnect_if_misdirected(endpoint, status));
             Ok(response)
         };
-        let response = await_while_alive(self, endpoint, call).await;
+        let response = await_while_alive(self, &route, call).await;
         response.unwrap_or_else(|unreachable| Status::unavailable(unreachable.to_string()).into_http())
     }
 

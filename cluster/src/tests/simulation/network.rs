@@ -21,6 +21,7 @@ use super::system;
 use super::trace::Trace;
 use crate::codec::{decode, encode};
 use crate::peers::lanes::{Lane, Lanes, Transport};
+use crate::peers::links::{LinkFaults, Links, Route};
 use crate::peers::recovery::TaskResponse;
 use crate::peers::{Caller, FollowerReadTarget, Network, RaftCall, Request, Response, Service, Unreachable};
 
@@ -65,9 +66,9 @@ struct NetworkState {
     /// The maximum latency of each slow link, in milliseconds.
     slow: BTreeMap<(usize, usize), u64>,
     /// The bandwidth of each link in bytes per millisecond, if it is limited, and the time until which each link is
-    /// busy. Short requests have their own queue.
+    /// busy. Short requests and probes have queues of their own.
     bandwidth: Option<u64>,
-    busy_until: BTreeMap<(usize, usize, bool), u64>,
+    busy_until: BTreeMap<(usize, usize, u8), u64>,
     services: BTreeMap<usize, Weak<dyn Service>>,
 }
 
@@ -94,6 +95,7 @@ impl SimulatedNetwork {
             own,
             caller,
             lanes,
+            links: Links::default(),
             trace: trace.clone(),
             ledger: ledger.clone(),
         })
@@ -211,12 +213,39 @@ impl SimulatedNetwork {
         answered.await.map_err(lost)
     }
 
+    /// Works like [`Self::call`], but lets the relay of `route` make the call, if it has one.
+    async fn call_along<T: Send + 'static>(
+        &self,
+        from: usize,
+        route: &Route<'_>,
+        size: (Lane, usize),
+        work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
+    ) -> Result<T, Unreachable> {
+        let Some(relay) = &route.relay else { return self.call(from, route.endpoint, size, work).await };
+        let (network, relay_number, target) = (self.clone(), dnode_number(relay), route.endpoint.to_owned());
+        let forward = move |_| {
+            async move {
+                let with_size = move |service| work(service).map(|(done, bytes)| ((done, bytes), bytes)).boxed();
+                match network.call(relay_number, &target, size, with_size).await {
+                    Ok((done, bytes)) => (Ok(done), bytes),
+                    Err(unreachable) => (Err(unreachable), 0),
+                }
+            }
+            .boxed()
+        };
+        self.call(from, relay, size, forward).await?
+    }
+
     fn send(&self, from: usize, to: usize, (lane, bytes): (Lane, usize), parcel: Message) {
         let office = &mut *self.0.lock();
         let mut leaves = system::now_ms();
         if let Some(width) = office.bandwidth {
-            let alone = lane == Lane::Calls && !SafetyRule::CallsHaveOwnLane.is_broken();
-            let busy = office.busy_until.entry((from, to, alone)).or_default();
+            let queue = match lane {
+                Lane::Calls if !SafetyRule::CallsHaveOwnLane.is_broken() => 0,
+                Lane::Probes => 1,
+                _ => 2,
+            };
+            let busy = office.busy_until.entry((from, to, queue)).or_default();
             leaves = leaves.max(*busy) + bytes as u64 / width;
             *busy = leaves;
         }
@@ -245,6 +274,7 @@ struct SimulatedInterface {
     own: usize,
     caller: RwLock<Caller>,
     lanes: Lanes,
+    links: Links,
     trace: Trace,
     ledger: Ledger,
 }
@@ -252,7 +282,7 @@ struct SimulatedInterface {
 impl Transport for SimulatedInterface {
     fn send_request<'a>(
         &'a self,
-        endpoint: &'a str,
+        route: &'a Route<'a>,
         lane: Lane,
         request: Request,
     ) -> BoxFuture<'a, Result<Response, Unreachable>> {
@@ -266,7 +296,7 @@ impl Transport for SimulatedInterface {
             let caller = *self.caller.read();
             let request = encode(&request);
             self.trace.add_to_checksum(&request);
-            let answer = self.network.call(self.own, endpoint, (lane, request.len()), move |service| {
+            let answer = self.network.call_along(self.own, route, (lane, request.len()), move |service| {
                 async move {
                     let request = decode(&request).expect("what was encoded can be decoded");
                     let answer = encode(&service.handle_request(&caller, request).await);
@@ -283,6 +313,15 @@ impl Transport for SimulatedInterface {
             }
             Ok(response)
         })
+    }
+
+    fn links(&self) -> &Links {
+        &self.links
+    }
+
+    fn list_peers(&self) -> Vec<String> {
+        let service = self.network.service(self.own).filter(|_| !SafetyRule::BrokenLinksAreAvoided.is_broken());
+        service.map(|service| service.list_peers()).unwrap_or_default()
     }
 }
 
@@ -310,7 +349,8 @@ impl Network for SimulatedInterface {
         Box::pin(async move {
             let caller = *self.caller.read();
             // Scans count as zero bytes, because no scenario reads over a narrow link.
-            let scanned = self.network.call(self.own, endpoint, (Lane::Scans, 0), move |service| {
+            let route = self.links.choose_route(endpoint);
+            let scanned = self.network.call_along(self.own, &route, (Lane::Scans, 0), move |service| {
                 async move {
                     let rows =
                         async { service.scan(&caller, vgroup, reached, request).await?.try_collect::<Vec<_>>().await };
@@ -324,6 +364,7 @@ impl Network for SimulatedInterface {
     }
 
     fn serve(&self, endpoint: &str, service: Weak<dyn Service>) {
+        self.links.forget_all_but(&[]);
         self.network.0.lock().services.insert(dnode_number(endpoint), service);
     }
 
@@ -333,5 +374,13 @@ impl Network for SimulatedInterface {
 
     fn cluster_level(&self) -> u32 {
         self.caller.read().cluster_level
+    }
+
+    fn monitor_links(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.links.monitor(self))
+    }
+
+    fn link_faults(&self) -> LinkFaults {
+        self.links.faults()
     }
 }

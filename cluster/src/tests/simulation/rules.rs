@@ -31,6 +31,8 @@ pub(crate) enum SafetyRule {
     /// A follower that accepts quiescent heartbeats is not considered dead when its leader wakes
     /// (`raft/quiescence.rs`).
     QuiescentFollowersAreAlive,
+    /// Requests are relayed around a broken link, and a leader that nobody reaches is replaced (`peers/links.rs`).
+    BrokenLinksAreAvoided,
     /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// An archiver that finds its segment number taken continues from the existing segment
@@ -58,7 +60,7 @@ pub(crate) enum SafetyRule {
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 19] = [
+    pub(super) const ALL: [(Self, Kind, u64); 20] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
@@ -68,6 +70,7 @@ impl SafetyRule {
         (Self::ReadsEndWithTheLease, Kind::Cluster, 0),
         (Self::LostReplicasAreRebuilt, Kind::Cluster, 3),
         (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
+        (Self::BrokenLinksAreAvoided, Kind::Cluster, 0),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),
         (Self::FirstSegmentWins, Kind::Cluster, 7),
         (Self::BackupsIncludeLog, Kind::Cluster, 7),

@@ -108,6 +108,11 @@ impl Simulation {
         }
     }
 
+    /// Partitions dnode `at` from all others, so that no relay reaches it.
+    pub(super) fn isolate(&mut self, at: usize) {
+        self.partition(at, &(0..DNODES).filter(|other| *other != at).collect::<Vec<_>>());
+    }
+
     /// Drops the messages from dnode `at` to `other`, in that direction only.
     pub(super) fn partition_one_way(&mut self, at: usize, other: usize) {
         self.note(at, format!("cannot reach d{}", other + 1));

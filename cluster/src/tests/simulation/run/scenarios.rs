@@ -52,10 +52,10 @@ impl Simulation {
     /// Lets two replicas get entries that the third lacks. One of them then loses the entries in a power loss, and the
     /// other is partitioned. The remaining two must not elect a leader.
     fn run_unsynced_scenario(&mut self, leader: usize, others: &[usize]) -> SimResult {
-        self.partition(leader, &others[..1]);
+        self.isolate(others[0]);
         self.run_for(1_000)?;
         self.network.heal();
-        self.partition(leader, others);
+        self.isolate(leader);
         self.crash_for(others[1], true, 20);
         self.run_for(4_000)?;
         self.network.heal();
