@@ -30,6 +30,7 @@ use super::network::ConnectionFactory;
 use super::quiescence::Quiescence;
 use super::snapshot_sender::SnapshotTransfers;
 use super::types::{LogId, Member, Types, Vote};
+use super::unreachable_leader::LeaderWatch;
 use super::witness_gate::{GateTimeouts, LeaderView, WitnessGate};
 use crate::Settings;
 use crate::peers::Network;
@@ -78,6 +79,8 @@ pub(crate) struct Group {
     /// The time after a quorum's last response for which this leader serves reads without asking again.
     read_period: Duration,
     pub(super) read_lease: ReadLease,
+    pub(super) leader_watch: LeaderWatch,
+    pub(super) network: Arc<dyn Network>,
     pub(crate) quiescence: Arc<Quiescence>,
     /// In a group with several replicas, no vote is granted before this time, because a previous leader may still hold
     /// its lease.
@@ -187,6 +190,8 @@ impl Group {
             lease,
             read_period: announced_lease(settings) * LEASE_PERCENT / 100,
             read_lease: ReadLease::new(settings),
+            leader_watch: LeaderWatch::default(),
+            network: network.clone(),
             quiescence,
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
             unsynced: suspicion,

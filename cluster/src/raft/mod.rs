@@ -18,6 +18,7 @@ pub(crate) mod recovery_election;
 pub(crate) mod snapshot_inbox;
 pub(crate) mod snapshot_sender;
 pub(crate) mod types;
+mod unreachable_leader;
 mod witness_gate;
 
 pub(crate) use recovery_election::decode_log_end;

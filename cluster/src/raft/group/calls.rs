@@ -28,6 +28,9 @@ impl Group {
         Ok(match call {
             RaftCall::Append(rpc) => {
                 let (request, announcement) = decode_append(&rpc)?;
+                if self.ignores_leader(request.vote) {
+                    return Err(io::Error::other("this replica cannot reach its leader"));
+                }
                 encode(&self.handle_append(request, announcement).await?).into()
             }
             RaftCall::Vote(rpc) => self.handle_vote(&rpc, false).await?.encode(),
@@ -70,7 +73,8 @@ impl Group {
 
     /// Handles the heartbeat of an idle leader whose log ends at `last`. Returns whether this replica has that log.
     pub(crate) fn accept_quiescent_heartbeat(&self, last: Position) -> bool {
-        let is_accepted = !self.is_unsynced() && self.quiescence.accept_heartbeat(last);
+        let is_ignored = self.ignores_leader(Vote::new_committed(last.term, last.node));
+        let is_accepted = !is_ignored && !self.is_unsynced() && self.quiescence.accept_heartbeat(last);
         if is_accepted {
             self.read_lease.extend();
             self.holds.set_first_needed(last.index + 1);
@@ -117,7 +121,8 @@ impl Group {
         let order = self.read_lease.lock_if_expired().await;
         let is_led =
             request.leadership_transfer_from != Some(own) && (order.is_none() || self.quiescence.has_live_leader());
-        if is_led || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
+        let is_ignored = self.ignores_candidate(request.vote.leader_id.node_id);
+        if is_led || is_ignored || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
             return Ok(VoteResponse::new(own, None, false));
         }
         let end = request.last_log_id;

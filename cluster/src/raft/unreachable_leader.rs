@@ -1,0 +1,80 @@
+//! Replaces a leader whose heartbeats arrive although nobody can reach it, as behind a firewall that blocks its port,
+//! or on a network that loses large packets (`docs/decisions/0038-half-broken-links.md`).
+//!
+//! Such a leader may not know of the fault, so its followers act. They ignore its messages, and an ordinary election
+//! follows. To Raft this is a loss of messages, which is always safe.
+
+use std::time::Duration;
+
+use model::catalog::is_witness;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::group::Group;
+use super::types::Vote;
+use crate::peers::links::{LinkFault, LinkFaults};
+
+/// The number of leader leases for which a leader is ignored. If no other replica is elected, the leader then gets
+/// twice that time to bring its followers up to date.
+const IGNORED_LEASES: u32 = 6;
+
+/// What a follower has observed of its leader.
+#[derive(Default)]
+pub(super) struct LeaderWatch(Mutex<Option<WatchedLeader>>);
+
+struct WatchedLeader {
+    vote: Vote,
+    first_heard_at: Instant,
+    unreachable_since: Option<Instant>,
+}
+
+impl Group {
+    /// Returns whether this replica ignores a message from the leader that has this vote.
+    pub(super) fn ignores_leader(&self, vote: Vote) -> bool {
+        let faults = self.network.link_faults();
+        let mut watched = self.leader_watch.0.lock();
+        if watched.as_ref().is_none_or(|leader| leader.vote < vote) {
+            *watched = Some(WatchedLeader { vote, first_heard_at: Instant::now(), unreachable_since: None });
+        }
+
+        // A replaced leader is not ignored, because the response tells it of the new term.
+        let Some(leader) = watched.as_mut().filter(|leader| leader.vote == vote) else { return false };
+        if faults.is_empty() || !self.can_replace(leader, &faults) {
+            leader.unreachable_since = None;
+            return false;
+        }
+        let since = *leader.unreachable_since.get_or_insert_with(|| {
+            tracing::warn!(group = %self.id, "the leader cannot be reached: electing another");
+            Instant::now()
+        });
+
+        // The witness goes first, or the leader could commit entries with it that the only successor lacks.
+        let awaits_witness = !is_witness(self.replica) && self.voters().into_iter().any(is_witness);
+        let delay = if awaits_witness { self.lease } else { Duration::ZERO };
+        let period = self.lease * IGNORED_LEASES;
+        let phase = since.elapsed().as_millis() % (3 * period).as_millis();
+        (delay.as_millis()..period.as_millis()).contains(&phase)
+    }
+
+    /// Returns whether this replica refuses its vote to `candidate`, because it is the leader that it ignores.
+    pub(super) fn ignores_candidate(&self, candidate: u64) -> bool {
+        let leader = self.leader_watch.0.lock().as_ref().map(|leader| leader.vote);
+        leader.is_some_and(|leader| leader.leader_id.node_id == candidate && self.ignores_leader(leader))
+    }
+
+    /// Returns whether the leader is unreachable, and this replica reaches enough voters to elect another. A check from
+    /// before it was elected does not count, because its dnode may have been down then.
+    fn can_replace(&self, leader: &WatchedLeader, faults: &LinkFaults) -> bool {
+        let members = self.members();
+        let find_failed_check = |replica: &u64| match faults.get(&members.get(replica)?.endpoint)? {
+            LinkFault::Unreachable { checked_at, .. } => Some(*checked_at),
+            LinkFault::Relayed(_) => None,
+        };
+        let voters = self.voters();
+        let reachable = voters.iter().filter(|voter| find_failed_check(voter).is_none()).count();
+
+        find_failed_check(&leader.vote.leader_id.node_id) > Some(leader.first_heard_at)
+            && voters.contains(&self.replica)
+            && 2 * reachable > voters.len()
+    }
+}
