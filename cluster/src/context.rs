@@ -17,7 +17,8 @@ use crate::codec::encode;
 use crate::hlc::UidGenerator;
 use crate::identity::Identity;
 use crate::mnode::Proposal;
-use crate::peers::{Caller, Request, Response};
+use crate::peers::links::LinkFault;
+use crate::peers::{Caller, DnodeReport, PeerStatus, Request, Response};
 use crate::raft::group::{Group, ProposeError};
 use crate::raft::types::{ApplyResult, Member};
 use crate::readdress::AddressPlan;
@@ -27,6 +28,33 @@ use crate::{Settings, World, mnode};
 /// The starts of the messages with which a dnode outside the caller's cluster rejects it. Peers compare them.
 pub(crate) const NOT_JOINED: &str = "this dnode has not joined a cluster yet";
 pub(crate) const OTHER_CLUSTER: &str = "this dnode does not belong to cluster";
+
+/// The number of maintenance rounds for which a dnode that was unfit to lead gets no leaders back.
+const GIVE_WAY_ROUNDS: u32 = 30;
+
+/// How well a dnode is suited to take over the leadership of a group, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    Fit,
+    /// It has just been unfit, so it leads only in place of a dnode that must give way.
+    Recovering,
+    /// It has not responded.
+    Unknown,
+    Unfit,
+}
+
+impl Fitness {
+    /// Judges a dnode by its response to [`DnodeContext::fetch_report`].
+    pub(crate) fn assess(response: &Result<(PeerStatus, DnodeReport)>, group: VgroupId) -> Self {
+        match response {
+            Ok((status, report)) if report.is_full || !status.can_lead(group) => Self::Unfit,
+            Ok((_, report)) if report.has_given_way => Self::Recovering,
+            Ok(_) => Self::Fit,
+            Err(error) if error.state() == model::SqlState::CannotConnectNow => Self::Unknown,
+            Err(_) => Self::Unfit,
+        }
+    }
+}
 
 /// A problem to alert on: the affected dnode, the kind of alert and the message.
 pub(crate) type AlertCondition = (DnodeId, AlertKind, String);
@@ -72,6 +100,8 @@ pub(crate) struct DnodeContext {
     /// Set from the stop signal on. Requests are served until `stopping` is set too.
     pub(crate) draining: AtomicBool,
     pub(crate) stalled: AtomicBool,
+    /// The last time at which this dnode was unfit to lead.
+    gave_way_at: Mutex<Option<Instant>>,
     pub(crate) stopping: AtomicBool,
     pub(crate) stop: watch::Sender<bool>,
     /// The fatal error of this dnode, if one has occurred.
@@ -107,6 +137,7 @@ impl DnodeContext {
             uids: RwLock::new(Arc::new(UidGenerator::new(0))),
             draining: AtomicBool::default(),
             stalled: AtomicBool::default(),
+            gave_way_at: Mutex::default(),
             stopping: AtomicBool::default(),
             stop: watch::Sender::new(false),
             failure: watch::Sender::new(None),
@@ -176,6 +207,34 @@ impl DnodeContext {
             Ok(other) => Err(Error::internal(format!("unexpected response from {}: {other:?}", peer.endpoint))),
             Err(unreachable) => Err(error!(CannotConnectNow, "dnode {}: {unreachable}", dnode.0)),
         }
+    }
+
+    /// Asks the dnode at `endpoint` for its status and its problems. Fails with 57P03 if it is unreachable.
+    pub(crate) async fn fetch_report(&self, endpoint: &str) -> Result<(PeerStatus, DnodeReport)> {
+        let has_reports = self.catalog().level >= model::feature_level::RELEASE_1_2;
+        let request = if has_reports { Request::Report } else { Request::Status };
+        match self.world.network.call(endpoint, request).await {
+            Ok(Response::Report(status, mut report)) => {
+                // A short response can arrive over a link that loses large packets.
+                let faults = self.world.network.link_faults();
+                report.has_given_way |= matches!(faults.get(endpoint), Some(LinkFault::Unreachable { .. }));
+                Ok((status, report))
+            }
+            Ok(Response::Status(status)) => Ok((status, DnodeReport::default())),
+            Ok(Response::Failed(refusal)) => Err(refusal.into()),
+            Ok(other) => Err(Error::internal(format!("unexpected response from {endpoint}: {other:?}"))),
+            Err(unreachable) => Err(error!(CannotConnectNow, "{unreachable}")),
+        }
+    }
+
+    /// Records that this dnode is unfit to lead now.
+    pub(crate) fn give_way(&self) {
+        *self.gave_way_at.lock() = Some(Instant::now());
+    }
+
+    /// Returns whether this dnode has recently been unfit to lead.
+    pub(crate) fn has_given_way(&self) -> bool {
+        self.gave_way_at.lock().is_some_and(|time| time.elapsed() < self.job_interval() * GIVE_WAY_ROUNDS)
     }
 
     /// Returns the dnode and endpoint of each replica of a vgroup, by replica id. Includes the replicas that a move in

@@ -1,16 +1,17 @@
-//! Moves all leaders away from a dnode that is about to stop, or whose disk has stalled.
+//! Moves all leaders away from a dnode that is about to stop, or whose disk is full or has stalled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use model::DnodeId;
+use model::{DnodeId, Result, error};
 use tokio::time::timeout;
 
-use crate::context::{DnodeContext, DnodeState};
+use crate::context::{DnodeContext, DnodeState, Fitness};
+use crate::local_storage::LocalStorage;
 use crate::locks::LockService;
-use crate::peers::{PeerStatus, Request, Response};
+use crate::peers::{DnodeReport, PeerStatus};
 use crate::raft::group::Group;
 use crate::raft::types::Member;
 use crate::vnodes::VnodeManager;
@@ -24,18 +25,24 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct LeaderHandoff {
     pub(crate) locks: Arc<LockService>,
     pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) storage: Arc<LocalStorage>,
     pub(crate) context: Arc<DnodeContext>,
 }
 
 /// A dnode that could take over groups.
 struct Successor {
-    status: Option<PeerStatus>,
+    response: Result<(PeerStatus, DnodeReport)>,
     leaders: usize,
 }
 
 impl LeaderHandoff {
     /// Transfers every group that this dnode leads and that has a caught-up voter elsewhere.
     pub(crate) async fn transfer_all(&self) {
+        self.transfer_to_dnodes(Fitness::Unknown).await;
+    }
+
+    /// Transfers every group that has a caught-up voter on a dnode whose fitness is `worst` or better.
+    async fn transfer_to_dnodes(&self, worst: Fitness) {
         let vgroups = self.vnodes.replicas().into_iter().map(|replica| replica.group.clone());
         let groups: Vec<Arc<Group>> = vgroups.chain([self.context.mnode.clone()]).collect();
         let candidates = groups.iter().flat_map(|group| group.list_successors().into_values());
@@ -44,33 +51,34 @@ impl LeaderHandoff {
         let mut successors = join_all(asked).await.into_iter().collect();
         let mut transfers = Vec::new();
         for group in &groups {
-            let chosen = self.choose_successor(group, &mut successors);
+            let chosen = self.choose_successor(group, worst, &mut successors);
             transfers.extend(chosen.map(|replica| timeout(TRANSFER_TIMEOUT, self.transfer(group, replica))));
         }
         join_all(transfers).await;
     }
 
     async fn ask_successor(&self, member: &Member) -> (DnodeId, Successor) {
-        let asked = timeout(STATUS_TIMEOUT, self.context.world.network.call(&member.endpoint, Request::Status));
-        let status = match asked.await {
-            Ok(Ok(Response::Status(status))) => Some(status),
-            // The dnode has stopped, so it has no replica that could lead.
-            Ok(_) => Some(PeerStatus::default()),
-            Err(_) => None,
-        };
-        let leaders = status.iter().flat_map(|status| &status.vnodes).filter(|vnode| vnode.role == "leader").count();
-        (member.dnode, Successor { status, leaders })
+        let response = timeout(STATUS_TIMEOUT, self.context.fetch_report(&member.endpoint)).await;
+        let response = response.unwrap_or_else(|_| Err(error!(CannotConnectNow, "{member} is slow to respond")));
+        let vnodes = response.iter().flat_map(|(status, _)| &status.vnodes);
+        let leaders = vnodes.filter(|vnode| vnode.role == "leader").count();
+        (member.dnode, Successor { response, leaders })
     }
 
     /// Returns the replica on the dnode with the fewest leaders, preferably in the database's leader zone.
-    fn choose_successor(&self, group: &Group, successors: &mut BTreeMap<DnodeId, Successor>) -> Option<u64> {
+    fn choose_successor(
+        &self,
+        group: &Group,
+        worst: Fitness,
+        successors: &mut BTreeMap<DnodeId, Successor>,
+    ) -> Option<u64> {
         let catalog = self.context.catalog();
         let database = catalog.vgroups.get(&group.id).map(|vgroup| vgroup.database);
         let rank = |(replica, Member { dnode, .. })| {
-            let Successor { status, leaders } = successors.get(&dnode)?;
+            let Successor { response, leaders } = successors.get(&dnode)?;
             let is_remote = database.is_some_and(|database| catalog.is_outside_leader_zone(database, dnode));
-            let can_lead = status.as_ref().is_none_or(|status| status.can_lead(group.id));
-            can_lead.then_some((status.is_none(), is_remote, *leaders, dnode, replica))
+            let fitness = Fitness::assess(response, group.id);
+            (fitness <= worst).then_some((fitness, is_remote, *leaders, dnode, replica))
         };
         let (.., dnode, replica) = group.list_successors().into_iter().filter_map(rank).min()?;
         successors.get_mut(&dnode)?.leaders += 1;
@@ -86,11 +94,16 @@ impl LeaderHandoff {
         }
     }
 
-    /// Keeps leaders away from this dnode whenever its disk has stalled, until shutdown.
-    pub(crate) async fn step_down_while_stalled(self: Arc<Self>) {
-        while self.context.sleep_unless_stopping(self.context.job_interval()).await {
+    /// Keeps leaders away from this dnode whenever its disk is full or has stalled, until shutdown.
+    pub(crate) async fn step_down_while_unfit(self: Arc<Self>) {
+        while self.context.sleep_unless_stopping(self.context.job_interval() / 2).await {
             if self.context.state() == DnodeState::Stalled {
+                self.context.give_way();
                 self.transfer_all().await;
+            } else if self.storage.space.is_full() {
+                // A full dnode still serves reads and deletes, so it yields only to one that is known to have space.
+                self.context.give_way();
+                self.transfer_to_dnodes(Fitness::Recovering).await;
             }
         }
     }

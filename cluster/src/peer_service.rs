@@ -147,6 +147,7 @@ impl PeerService {
                 Response::Maintained
             }
             Request::Status => Response::Status(self.status.local_status().into()),
+            Request::Report => Response::Report(self.status.local_status().into(), self.status.local_report()),
             Request::StatusOf(dnode) => self.status.relay_status(dnode).await,
             Request::FreeSeries => Response::Index(self.storage.series.count_free()),
             Request::Probe(padding) => Response::Probe(padding),

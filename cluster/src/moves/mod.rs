@@ -23,8 +23,7 @@ use supervisor::TaskSet;
 
 use crate::catalog::moves::active_moves;
 use crate::changes::ChangeExecutor;
-use crate::context::{DnodeContext, raft_member};
-use crate::peers::{Request, Response};
+use crate::context::{DnodeContext, Fitness, raft_member};
 use crate::raft::group::{Group, Members, MembershipChange};
 use crate::raft::types::Member;
 use crate::routing::Router;
@@ -114,30 +113,30 @@ impl ReplicaMover {
         let settled = transaction.is_none() && !members.joint && members.voters == wanted && members.all == wanted;
         settled
             && changed_endpoints(&catalog, &replica.group).is_empty()
-            && self.preferred_leader(&catalog, replica).is_none()
+            && self.list_preferred_leaders(&catalog, replica).is_empty()
     }
 
-    /// Returns a caught-up replica in the database's preferred leader zone, if this dnode is outside that zone.
-    fn preferred_leader(&self, catalog: &Catalog, replica: &Replica) -> Option<u64> {
-        let vgroup = catalog.vgroups.get(&replica.id())?;
+    /// Returns the caught-up replicas in the database's preferred leader zone, if this dnode is outside that zone.
+    fn list_preferred_leaders(&self, catalog: &Catalog, replica: &Replica) -> BTreeSet<u64> {
+        let Some(vgroup) = catalog.vgroups.get(&replica.id()) else { return BTreeSet::new() };
         let elsewhere = |dnode| catalog.is_outside_leader_zone(vgroup.database, dnode);
         if !elsewhere(self.context.dnode()) {
-            return None;
+            return BTreeSet::new();
         }
         let ready = replica.group.caught_up_replicas(LAG_ENTRIES_MAX);
         let able = |place: &&Place| !elsewhere(place.dnode) && ready.contains(&place.id);
-        vgroup.vnodes().find(able).map(|place| place.id)
+        vgroup.vnodes().filter(able).map(|place| place.id).collect()
     }
 
-    /// Returns whether the dnode of a replica reports it as a follower. A dnode that is shutting down still responds to
-    /// Raft, but could not serve clients as the leader.
-    async fn is_active_follower(&self, catalog: &Catalog, vgroup: VgroupId, replica: u64) -> bool {
-        let place = catalog.vgroups.get(&vgroup).and_then(|own| own.vnodes().find(|place| place.id == replica));
-        let Some(peer) = place.and_then(|place| catalog.dnodes.get(&place.dnode)) else { return false };
-        match self.context.world.network.call(&peer.endpoint, Request::Status).await {
-            Ok(Response::Status(said)) => said.can_lead(vgroup),
-            _ => false,
+    /// Returns the one of `replicas` whose dnode is best suited to lead the group. A dnode that is full or shutting
+    /// down still responds to Raft, but could not serve clients as the leader.
+    async fn choose_leader(&self, group: &Group, replicas: &BTreeSet<u64>) -> Option<(Fitness, u64)> {
+        let mut best = None;
+        for (replica, member) in group.list_successors().into_iter().filter(|(replica, _)| replicas.contains(replica)) {
+            let fitness = Fitness::assess(&self.context.fetch_report(&member.endpoint).await, group.id);
+            best = best.into_iter().chain([(fitness, replica)]).min();
         }
+        best
     }
 
     /// Performs the next step of moving or splitting one vgroup.
@@ -173,13 +172,14 @@ impl ReplicaMover {
             MoveStep::Vote(voters) => group.change_membership(MembershipChange::AddVoters(voters), &members).await,
             MoveStep::Settle(voters) => group.change_membership(MembershipChange::SetVoters(voters), &members).await,
             MoveStep::Forget(gone) => group.change_membership(MembershipChange::RemoveLearners(gone), &members).await,
-            MoveStep::HandOver(heir) => group.transfer_leadership(heir).await,
+            MoveStep::HandOver(heir) => {
+                let best = self.choose_leader(group, &replica_ids(target)).await;
+                group.transfer_leadership(best.map_or(heir, |(_, replica)| replica)).await
+            }
             MoveStep::Done => {
                 let Some(transaction) = transaction else {
-                    return match self.preferred_leader(&catalog, replica) {
-                        Some(heir) if self.is_active_follower(&catalog, replica.id(), heir).await => {
-                            group.transfer_leadership(heir).await
-                        }
+                    return match self.choose_leader(group, &self.list_preferred_leaders(&catalog, replica)).await {
+                        Some((Fitness::Fit, heir)) => group.transfer_leadership(heir).await,
                         _ => Ok(()),
                     };
                 };

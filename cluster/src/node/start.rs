@@ -338,7 +338,7 @@ impl Node {
     fn spawn_services(&self) {
         self.storage.space.set_retry_when_full(true);
         self.context.spawn_to_completion("disk space", self.storage.clone().monitor_space());
-        self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_stalled());
+        self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_unfit());
         self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
         self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());
         let network = Arc::clone(&self.context.world.network);

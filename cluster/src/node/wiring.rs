@@ -165,6 +165,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         handoff: Arc::new(LeaderHandoff {
             locks: plane.locks.clone(),
             vnodes: core.vnodes.clone(),
+            storage: core.storage.clone(),
             context: core.context.clone(),
         }),
         session_cleaner: SessionCleaner::new(&core.context, &core.router, &core.changes, &sessions),
@@ -315,6 +316,7 @@ fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<Rep
         alerts: Alerts::default(),
         health: Default::default(),
         process_alerts: Default::default(),
+        has_expired_certificate: AtomicBool::new(false),
         log_retention: LogRetention::new(&core.context, &core.storage, &core.vnodes),
         storage: core.storage.clone(),
         context: core.context.clone(),

@@ -146,6 +146,7 @@ fn requests() -> Vec<Request> {
         Request::FreeSeries,
         Request::PolicyRuns,
         Request::Probe("..".to_owned()),
+        Request::Report,
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
@@ -210,6 +211,14 @@ fn responses() -> Vec<Response> {
         Response::Locks(None),
         Response::PolicyRuns(vec![Default::default()]),
         Response::Probe("..".to_owned()),
+        Response::Report(
+            PeerStatus::default(),
+            super::DnodeReport {
+                vnode_faults: vec![(VgroupId(5), "why".to_owned())],
+                is_full: true,
+                ..Default::default()
+            },
+        ),
         Response::Status(status),
         Response::Joined(Identity { cluster_id: 1, dnode: DnodeId(2), uuid: 3 }),
         Response::NotLeader(Some("h:1".to_owned())),

@@ -107,6 +107,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Barrier(_)
         | Request::Mark(_)
         | Request::Status
+        | Request::Report
         | Request::KillCompact(_)
         | Request::Moving
         | Request::HandOver { .. }

@@ -165,6 +165,8 @@ pub enum Request {
     PolicyRuns,
     /// Checks a link. The receiver sends the padding back. Needs [`model::feature_level::RELEASE_1_2`].
     Probe(String),
+    /// Requests the status of the receiver together with its [`DnodeReport`]. Needs the same level.
+    Report,
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -357,6 +359,8 @@ pub enum Response {
     PolicyRuns(Vec<model::policy::JobHistory>),
     /// The response to [`Request::Probe`].
     Probe(String),
+    /// The response to [`Request::Report`].
+    Report(PeerStatus, DnodeReport),
 }
 
 /// The version and the clock reading that a dnode reports to its peers.
@@ -422,6 +426,21 @@ pub struct PeerStatus {
     pub reboot_ms: i64,
     /// The COMPACT jobs that are running on the dnode.
     pub compacts: Vec<CompactStatus>,
+}
+
+/// What a dnode reports about its own problems. Versions before 1.2.0 report nothing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DnodeReport {
+    /// Its active alerts.
+    pub alerts: Vec<model::catalog::moves::Alert>,
+    /// Its broken vnodes, each with the reason.
+    pub vnode_faults: Vec<(VgroupId, String)>,
+    /// Whether its disk is full.
+    pub is_full: bool,
+    /// Whether it has recently been unfit to lead.
+    pub has_given_way: bool,
+    /// Whether its certificate for other dnodes has expired, so that they cannot connect to it anew.
+    pub has_expired_certificate: bool,
 }
 
 impl PeerStatus {

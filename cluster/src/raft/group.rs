@@ -321,6 +321,10 @@ impl Group {
     /// Waits until this replica has applied everything that was committed before the call, and returns that read index.
     /// Fails unless this replica is the leader.
     pub(crate) async fn read_barrier(&self) -> Result<u64, ProposeError> {
+        // A follower does not ask openraft, which may be waiting for a full disk.
+        if !self.is_leader() && self.is_running() {
+            return Err(ProposeError::NotLeader(self.leader()));
+        }
         self.quiescence.wake_leader();
         let period = self.read_period;
         #[cfg(test)]

@@ -9,6 +9,7 @@ mod quorum;
 mod security;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
 use model::plane::{DnodeStatus, MnodeStatus, Status, VnodeStatus};
@@ -19,7 +20,7 @@ use crate::context::DnodeContext;
 use crate::local_storage::LocalStorage;
 use crate::moves::ReplicaMover;
 use crate::peer_status::PeerMonitor;
-use crate::peers::{Request, Response};
+use crate::peers::{DnodeReport, Request, Response};
 use crate::replication::ReplicationService;
 use crate::replication::sink::ReplicationSink;
 use crate::restore::RestoreService;
@@ -37,6 +38,8 @@ pub(crate) struct StatusReporter {
     pub(crate) health: health::HealthMonitor,
     /// The messages of the alerts that other parts of the process have raised.
     pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<AlertKind, Option<String>>>,
+    /// Whether the certificate with which this dnode accepts other dnodes has expired.
+    pub(crate) has_expired_certificate: AtomicBool,
     pub(crate) log_retention: Arc<LogRetention>,
     pub(crate) mover: Arc<ReplicaMover>,
     pub(crate) restores: Arc<RestoreService>,
@@ -91,6 +94,18 @@ impl StatusReporter {
             }],
             compacts: self.vnodes.compactions.status(dnode),
             moves: self.mover.move_statuses(),
+        }
+    }
+
+    /// Returns the problems that this dnode reports to the others.
+    pub(crate) fn local_report(&self) -> DnodeReport {
+        let faults = self.vnodes.vnode_faults().into_iter();
+        DnodeReport {
+            alerts: self.alerts(),
+            vnode_faults: faults.map(|(log, fault)| (vgroup_of_log(log), fault)).collect(),
+            is_full: self.storage.space.is_full(),
+            has_given_way: self.context.has_given_way(),
+            has_expired_certificate: self.has_expired_certificate.load(Ordering::Relaxed),
         }
     }
 
