@@ -115,6 +115,7 @@ impl PeerService {
 
     async fn dispatch_request(&self, caller: &Caller, request: Request) -> Response {
         if let Err(error) = self.admit(caller, &request) {
+            self.peers.record_foreign_call(caller);
             return Response::Failed(error.into());
         }
         match request {

@@ -28,6 +28,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// version.
 const MISSED_POLLS_MAX: u32 = 3;
 
+/// The time for which a call from another cluster is reported.
+const FOREIGN_CALL_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// Joins the release of the time zone rules to the version in a [`Hello`], whose fields cannot change.
 const TZDATA_SEPARATOR: &str = "+tzdata.";
 
@@ -76,12 +79,19 @@ pub(crate) struct PeerMonitor {
     reports: Mutex<BTreeMap<DnodeId, PeerInfo>>,
     /// The number of consecutive polls that each dnode has missed.
     missed_polls: Mutex<BTreeMap<DnodeId, u32>>,
+    /// The last other cluster that has called this dnode as its member, and when.
+    foreign_call: Mutex<Option<(u64, Instant)>>,
     context: Arc<DnodeContext>,
 }
 
 impl PeerMonitor {
     pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
-        Arc::new(Self { reports: Mutex::default(), missed_polls: Mutex::default(), context: Arc::clone(context) })
+        Arc::new(Self {
+            reports: Mutex::default(),
+            missed_polls: Mutex::default(),
+            foreign_call: Mutex::default(),
+            context: Arc::clone(context),
+        })
     }
 
     /// Returns the interval at which the other dnodes are asked for their version and clock.
@@ -233,6 +243,23 @@ impl PeerMonitor {
             (own != other).then_some((peer.id, AlertKind::Tzdata, message))
         };
         joined_peers(catalog, self.context.dnode()).filter_map(compare).collect()
+    }
+
+    /// Notes it if `caller` belongs to another cluster, and has the `join_token` of this one.
+    pub(crate) fn record_foreign_call(&self, caller: &Caller) {
+        let (theirs, ours) = (caller.identity.cluster_id, self.context.identity().cluster_id);
+        if ![0, ours].contains(&theirs) && ours != 0 && caller.token == Some(self.context.settings.token_digest()) {
+            *self.foreign_call.lock() = Some((theirs, Instant::now()));
+        }
+    }
+
+    /// Returns a message while another cluster takes this dnode for its member.
+    pub(crate) fn describe_foreign_calls(&self) -> Option<String> {
+        let (cluster, _) = self.foreign_call.lock().filter(|(_, time)| time.elapsed() < FOREIGN_CALL_AGE_MAX)?;
+        Some(format!(
+            "cluster {cluster:016x} has a dnode at this endpoint. If this dnode has lost its data, it has founded a \
+             second cluster: stop it, and let it join the first with first_ep"
+        ))
     }
 
     /// Returns the versions of this dnode and of all dnodes that have responded recently.

@@ -100,7 +100,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::ChangeCounter { suid, column, change } => serial::change(next, (*suid, *column), change)?,
         CatalogChange::Redistribute { vgroup, dnodes } => moves::redistribute(next, *vgroup, dnodes, stamp_ms)?,
         CatalogChange::Balance => moves::balance(next, stamp_ms),
-        CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(next, *vgroup, *transaction),
+        CatalogChange::MoveDone { vgroup, transaction } => moves::finish_move(next, *vgroup, *transaction, stamp_ms),
         CatalogChange::KillTransaction(id) => moves::kill_transaction(next, *id)?,
         CatalogChange::DropDnode { dnode, force, automatic } => {
             dnodes::begin_drop(next, *dnode, *force, *automatic, stamp_ms)?

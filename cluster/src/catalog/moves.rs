@@ -6,7 +6,7 @@
 
 use model::catalog::moves::{ALERTS_MAX, Alert, Move, Transaction, TransactionKind};
 use model::catalog::{CatalogOutcome, Replica};
-use model::{AlertKind, Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail};
+use model::{AlertKind, Catalog, DatabaseId, DnodeId, Error, Result, VgroupId, error, fail, feature_level};
 
 use super::{placement, vgroup};
 
@@ -168,8 +168,14 @@ pub(super) fn set_replica_count(
 /// Applies BALANCE VGROUP: creates missing replicas where there is capacity, moves witnesses to an arbitrator, and
 /// spreads replicas evenly.
 pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> CatalogOutcome {
-    let transaction = begin_transaction(catalog, TransactionKind::Balance, stamp_ms);
     catalog.work.new_dnodes.clear();
+    begin_balance_round(catalog, stamp_ms);
+    CatalogOutcome::Done
+}
+
+/// Plans one round of a rebalance. Evening out the numbers moves at most one replica of each vgroup in a round.
+fn begin_balance_round(catalog: &mut Catalog, stamp_ms: i64) {
+    let transaction = begin_transaction(catalog, TransactionKind::Balance, stamp_ms);
     let resting: Vec<VgroupId> =
         catalog.vgroups.keys().filter(|id| !catalog.work.moves.contains_key(id)).copied().collect();
     for id in resting {
@@ -196,11 +202,10 @@ pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> CatalogOutcome {
         set_target_replicas(catalog, transaction, id, &dnodes);
     }
     end_transaction_if_done(catalog, transaction);
-    CatalogOutcome::Done
 }
 
 /// Completes a move after the vgroup's Raft membership has reached the target replicas.
-pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> CatalogOutcome {
+pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64, stamp_ms: i64) -> CatalogOutcome {
     if catalog.work.moves.get(&id).is_none_or(|own| own.transaction != transaction) {
         return CatalogOutcome::Existed;
     }
@@ -211,7 +216,17 @@ pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64)
     if let (Some(vgroup), Some(own)) = (catalog.vgroups.get_mut(&id), own) {
         vgroup.replicas = own.target;
     }
+
+    let is_rebalance = |running: &Transaction| running.purpose == TransactionKind::Balance && !running.killed;
+    let was_rebalance = catalog.work.transactions.get(&transaction).is_some_and(is_rebalance);
     end_transaction_if_done(catalog, transaction);
+    // The next round has another id, so that a repeated report of this move cannot complete a later one.
+    if was_rebalance
+        && catalog.level >= feature_level::RELEASE_1_2
+        && !catalog.work.transactions.values().any(is_rebalance)
+    {
+        begin_balance_round(catalog, stamp_ms);
+    }
     CatalogOutcome::Done
 }
 

@@ -69,6 +69,8 @@ struct MembershipState {
     /// The time at which the dnodes' disk usage was last compared.
     usage_checked_at: Option<Instant>,
     initial_database: InitialDatabase,
+    /// Whether a dnode has joined since the leaders were last balanced, or `None` before the first check.
+    has_join: Option<bool>,
 }
 
 /// Adds and removes dnodes, detects unreachable ones, and balances replicas and leaders.
@@ -177,7 +179,24 @@ impl MembershipService {
                 }
             }
         }
-        self.reconcile_voters(&self.context.catalog(), &ready, watch).await
+        self.reconcile_voters(&self.context.catalog(), &ready, watch).await?;
+        self.balance_leaders_after_join(&catalog, watch).await
+    }
+
+    /// Balances the leaders once, when the replicas have moved to a new dnode.
+    async fn balance_leaders_after_join(&self, catalog: &Catalog, watch: &mut MembershipState) -> Result<()> {
+        let work = &catalog.work;
+        let is_rebalancing = work.transactions.values().any(|running| running.purpose == TransactionKind::Balance);
+        // A rebalance that the previous leader of the mnodes has begun may be that of a join.
+        let has_join = watch.has_join.get_or_insert(is_rebalancing);
+        if !work.new_dnodes.is_empty() {
+            *has_join = self.context.settings.balance;
+        } else if *has_join && work.moves.is_empty() {
+            let balanced = self.balance_leaders(None).await;
+            *has_join = false;
+            balanced?;
+        }
+        Ok(())
     }
 
     /// Records in the catalog which dnodes have become unreachable or reachable again. This is separate from membership

@@ -315,6 +315,7 @@ fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<Rep
     Arc::new(StatusReporter {
         alerts: Alerts::default(),
         health: Default::default(),
+        progress: Default::default(),
         process_alerts: Default::default(),
         has_expired_certificate: AtomicBool::new(false),
         log_retention: LogRetention::new(&core.context, &core.storage, &core.vnodes),

@@ -162,7 +162,6 @@ impl DataPlane for Plane {
                 Command::Versions => Ok(Reply::Versions(self.peers.versions())),
                 Command::LocalStores => self.status.list_local_stores().await.map(Reply::LocalStores),
                 Command::Redundancy => Ok(Reply::Redundancy(self.status.redundancy().await)),
-                Command::Alerts => Ok(Reply::Alerts(self.status.alerts())),
                 Command::Recovery(order) => self.jobs.execute_backup_command(order).await,
                 Command::Replication(order) => {
                     Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)

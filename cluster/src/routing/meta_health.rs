@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Error, VgroupId};
+use model::{Error, VgroupId, error};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -47,27 +47,36 @@ impl Router {
 
     async fn check_mnode(&self) {
         let contact = &self.meta_health;
-        if matches!(tokio::time::timeout(RESPONSE_TIMEOUT, self.mnode_has_leader()).await, Ok(true)) {
+        let index = tokio::time::timeout(RESPONSE_TIMEOUT, self.fetch_mnode_index()).await.ok().flatten();
+        // A leader is of no use to a dnode that can ask it, but does not receive its log.
+        if let Some(index) = index
+            && self.context.mnode.wait_applied(index, RESPONSE_TIMEOUT).await
+        {
             *contact.last_success.lock() = Instant::now();
             if contact.error.lock().take().is_some() {
                 tracing::info!("the mnode group has a leader again");
             }
         } else if contact.last_success.lock().elapsed() > GRACE_PERIOD {
-            let why = self.no_leader_error(VgroupId::MNODE).await;
+            let why = match index {
+                Some(_) => error!(CannotConnectNow, "this dnode does not receive the changes of the metadata")
+                    .with_hint("Connect to another dnode. Check this one's disk, and that the others can reach it"),
+                None => self.no_leader_error(VgroupId::MNODE).await,
+            };
             if contact.error.lock().replace(why.clone()).is_none() {
                 tracing::error!(%why, "the mnode group has no leader: DDL fails and only superusers can log in");
             }
         }
     }
 
-    async fn mnode_has_leader(&self) -> bool {
+    /// Returns the index of the newest catalog, if a leader confirms it.
+    async fn fetch_mnode_index(&self) -> Option<u64> {
         match self.context.mnode.read_barrier().await {
-            Ok(_) => true,
+            Ok(index) => Some(index),
             Err(ProposeError::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
                 let asked = self.context.world.network.call(&leader.endpoint, Request::Barrier(VgroupId::MNODE)).await;
-                matches!(asked, Ok(Response::Index(_)))
+                if let Ok(Response::Index(index)) = asked { Some(index) } else { None }
             }
-            Err(_) => false,
+            Err(_) => None,
         }
     }
 

@@ -103,6 +103,17 @@ impl StatusReporter {
         Some((self.context.dnode(), AlertKind::Index, message))
     }
 
+    /// Returns the alerts for whatever keeps the cluster from restoring its replicas.
+    fn healing_alerts(&self) -> Vec<AlertCondition> {
+        let messages = [
+            (AlertKind::Copy, self.describe_failed_copies()),
+            (AlertKind::Stuck, self.describe_stuck_operations()),
+            (AlertKind::Log, self.log_retention.describe_released(|vgroup| self.health.lacks_replicas(vgroup))),
+            (AlertKind::Foreign, self.peers.describe_foreign_calls()),
+        ];
+        messages.into_iter().filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))).collect()
+    }
+
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
     pub(crate) async fn update_alerts(self: Arc<Self>) {
         loop {
@@ -120,6 +131,7 @@ impl StatusReporter {
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), AlertKind::Quorum, message)));
             problems.extend(self.health.alerts(self.context.dnode()));
             problems.extend(self.lock_alert());
+            problems.extend(self.healing_alerts());
             problems.extend(
                 self.storage.describe_low_space().map(|message| (self.context.dnode(), AlertKind::Disk, message)),
             );

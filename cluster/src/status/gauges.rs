@@ -18,12 +18,14 @@ pub struct Gauges {
     pub dnodes: usize,
     /// The reason why the mnode group has no leader, if that has lasted several seconds.
     pub leaderless: Option<String>,
-    /// A message if a cut link separates this dnode from the leader of a vgroup.
+    /// A message if this dnode cannot serve a vgroup that other dnodes can.
     pub partition: Option<String>,
     /// The state of all dnodes and Raft groups, a few seconds ago.
     pub redundancy: Redundancy,
     /// The names of the active alerts, with the dnodes that they concern.
     pub alerts: Vec<(String, u32)>,
+    /// The same for the alerts of all dnodes, a few seconds ago.
+    pub cluster_alerts: Vec<(String, u32)>,
     /// The number of scans by this dnode's sessions that were served as follower reads (`max_staleness`).
     pub follower_scans: u64,
     /// The open vnodes of this dnode, ordered by vgroup.
@@ -90,9 +92,10 @@ impl StatusReporter {
             dnode: self.context.dnode().0,
             dnodes: self.context.catalog().dnodes.len(),
             leaderless: self.router.mnode_leader_error().map(|why| why.to_string()),
-            partition: self.health.describe_partition(),
+            partition: self.describe_partition(),
             redundancy: self.health.redundancy(),
             alerts: self.alerts().into_iter().map(|alert| (alert.name, alert.dnode.0)).collect(),
+            cluster_alerts: self.health.cluster_alerts().into_iter().map(|alert| (alert.name, alert.dnode.0)).collect(),
             follower_scans: self.read_indexes.follower_scans(),
             vnodes: self.vnodes.replicas().iter().map(|replica| self.vnode_gauges(replica)).collect(),
             broken: self

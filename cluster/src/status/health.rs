@@ -4,16 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
+use model::catalog::moves::Alert;
 use model::catalog::{Catalog, Replica, Vgroup};
 use model::plane::Status;
-use model::redundancy::{GroupRedundancy, Redundancy, Voter};
+use model::redundancy::{GroupRedundancy, Redundancy, Voter, name_groups};
 use model::{AlertKind, DnodeId, VgroupId, feature_level};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::StatusReporter;
 use super::quorum::list_voting_mnodes;
+use super::survey::Survey;
 use crate::context::{AlertCondition, DnodeContext};
+use crate::peers::links::LinkFault;
 use crate::peers::{Request, Response};
 
 /// The number of maintenance rounds between two polls.
@@ -32,8 +35,37 @@ pub(crate) struct HealthMonitor {
 #[derive(Default)]
 struct Poll {
     redundancy: Redundancy,
-    /// The dnodes that others can reach but this one cannot, each with whether it leads a vgroup.
-    cut_links: BTreeMap<DnodeId, bool>,
+    /// The dnodes that run, but that this one cannot reach directly.
+    cut_links: BTreeMap<DnodeId, CutLink>,
+    /// The dnodes at whose endpoint another cluster responds.
+    foreign_dnodes: Vec<DnodeId>,
+    /// The active alerts of all dnodes.
+    alerts: Vec<Alert>,
+}
+
+/// The consequence of a faulty link to a running dnode.
+#[derive(Clone, Copy)]
+enum CutLink {
+    /// Requests go through this dnode.
+    Relayed(DnodeId),
+    /// Requests fail. That matters to clients if the dnode leads a vgroup.
+    Unusable { leads: bool },
+}
+
+impl CutLink {
+    fn describe(self, dnode: DnodeId) -> String {
+        match self {
+            Self::Relayed(relay) => format!(
+                "this dnode reaches dnode {} only through dnode {}. Check the network between the two",
+                dnode.0, relay.0
+            ),
+            Self::Unusable { .. } => format!(
+                "this dnode cannot reach dnode {}, although it is running. Check the network between the two, and \
+                 its MTU",
+                dnode.0
+            ),
+        }
+    }
 }
 
 impl HealthMonitor {
@@ -42,24 +74,39 @@ impl HealthMonitor {
         self.polls.lock()[1].redundancy.clone()
     }
 
-    /// Returns a message if a cut link separates this dnode from the leader of a vgroup.
-    pub(super) fn describe_partition(&self) -> Option<String> {
-        self.cut_links().into_iter().find(|(_, leads)| *leads).map(|(dnode, _)| describe_cut_link(dnode))
+    /// Returns the alerts of all dnodes at the last poll.
+    pub(super) fn cluster_alerts(&self) -> Vec<Alert> {
+        self.polls.lock()[1].alerts.clone()
     }
 
-    fn cut_links(&self) -> Vec<(DnodeId, bool)> {
+    /// Returns whether either of the last two polls has found a replica of a vgroup missing or behind.
+    pub(super) fn lacks_replicas(&self, vgroup: VgroupId) -> bool {
+        let polls = self.polls.lock();
+        let mut groups = polls.iter().flat_map(|poll| &poll.redundancy.groups).filter(|group| group.id == vgroup);
+        groups.any(|group| group.missing_voters() > 0 || !group.changing.is_empty())
+    }
+
+    fn cut_links(&self) -> Vec<(DnodeId, CutLink)> {
         let [older, newer] = &*self.polls.lock();
         newer.cut_links.clone().into_iter().filter(|(dnode, _)| older.cut_links.contains_key(dnode)).collect()
     }
 
-    /// Returns the alerts for cut links, stalled disks and lost redundancy.
+    /// Returns the alerts for cut links, wiped dnodes, stalled disks and lost redundancy.
     pub(super) fn alerts(&self, own: DnodeId) -> Vec<AlertCondition> {
-        let links = self.cut_links().into_iter().map(|(dnode, _)| (dnode, AlertKind::Link, describe_cut_link(dnode)));
+        let links = self.cut_links().into_iter().map(|(dnode, link)| (dnode, AlertKind::Link, link.describe(dnode)));
         let mut alerts: Vec<AlertCondition> = links.collect();
         let [older, newer] = &*self.polls.lock();
         for (dnode, _) in newer.redundancy.dnodes.iter().filter(|(_, status)| *status == "stalled") {
             let message = format!("the disk of dnode {} does not complete writes. Check or replace it", dnode.0);
             alerts.push((*dnode, AlertKind::Stalled, message));
+        }
+        for dnode in &newer.foreign_dnodes {
+            let message = format!(
+                "another cluster responds at the endpoint of dnode {0}, which has probably lost its data. Stop it, and \
+                 run DROP DNODE {0} FORCE",
+                dnode.0
+            );
+            alerts.push((*dnode, AlertKind::Foreign, message));
         }
         let degraded = older.redundancy.groups.iter().filter(|group| group.missing_voters() > 0);
         let degraded: BTreeSet<VgroupId> = degraded.map(|group| group.id).collect();
@@ -70,25 +117,41 @@ impl HealthMonitor {
     }
 }
 
-fn describe_cut_link(dnode: DnodeId) -> String {
-    format!("this dnode cannot reach dnode {}, although others can. Check the network between the two", dnode.0)
-}
-
 impl StatusReporter {
     /// Asks all dnodes now how many failures each group survives.
     pub(crate) async fn redundancy(&self) -> Redundancy {
-        assess_redundancy(&self.context, &self.cluster_status().await)
+        assess_redundancy(&self.context, &self.survey().await)
+    }
+
+    /// Returns a message if this dnode cannot serve a vgroup that other dnodes can.
+    pub(super) fn describe_partition(&self) -> Option<String> {
+        let mut links = self.health.cut_links().into_iter();
+        let to_leader = links.find(|(_, link)| matches!(link, CutLink::Unusable { leads: true }));
+        let is_alone = self.context.catalog().dnodes.len() == 1;
+        to_leader
+            .map(|(dnode, link)| link.describe(dnode))
+            .or_else(|| describe_minority(&self.context))
+            .or_else(|| self.peers.describe_foreign_calls().filter(|_| is_alone))
     }
 
     /// Updates the [`HealthMonitor`] until shutdown.
     pub(crate) async fn monitor_health(self: Arc<Self>) {
         loop {
-            let redundancy = self.redundancy().await;
+            let survey = self.survey().await;
+            let redundancy = assess_redundancy(&self.context, &survey);
             self.storage.series.set_free_on_peers(ask_for_free_series(&self.context, &redundancy).await);
-            let newest = Poll { cut_links: find_cut_links(&self.context, &redundancy).await, redundancy };
+            self.record_progress(&survey.status).await;
+
+            let mut cut_links = find_cut_links(&self.context, &redundancy).await;
+            cut_links.extend(list_faulty_links(&self.context, &survey.status));
+            let foreign_dnodes = survey.list_foreign_dnodes();
+            let newest = Poll { redundancy, cut_links, foreign_dnodes, alerts: survey.status.alerts };
             {
                 let [older, newer] = &mut *self.health.polls.lock();
                 *older = std::mem::replace(newer, newest);
+            }
+            if self.describe_partition().is_some() {
+                self.context.give_way();
             }
             self.health.polled.notify_one();
             tokio::time::sleep(self.context.job_interval() * POLL_ROUNDS).await;
@@ -115,8 +178,50 @@ async fn ask_for_free_series(context: &DnodeContext, seen: &Redundancy) -> BTree
     join_all(requests).await.into_iter().flatten().collect()
 }
 
+/// Returns a message if most dnodes are silent, and have the quorum of a vgroup among them. They may well be serving it
+/// beyond a partition. Dnodes that refuse connections do not count, because their processes have ended.
+fn describe_minority(context: &DnodeContext) -> Option<String> {
+    let catalog = context.catalog();
+    let faults = context.world.network.link_faults();
+    let is_silent = |dnode: &DnodeId| {
+        let fault = catalog.dnodes.get(dnode).and_then(|peer| faults.get(&peer.endpoint));
+        matches!(fault, Some(LinkFault::Unreachable { is_confirmed: true, is_silent: true, .. }))
+    };
+    let silent = catalog.dnodes.keys().filter(|dnode| is_silent(dnode)).count();
+    if 2 * silent <= catalog.dnodes.len() {
+        return None;
+    }
+
+    let has_silent_quorum = |vgroup: &&Vgroup| {
+        2 * vgroup.replicas.iter().filter(|replica| is_silent(&replica.dnode)).count() > vgroup.replicas.len()
+    };
+    let vgroups = name_groups(catalog.vgroups.values().filter(has_silent_quorum).map(|vgroup| vgroup.id))?;
+    Some(format!(
+        "this dnode is cut off from {silent} of {} dnodes, which may be serving {vgroups}",
+        catalog.dnodes.len()
+    ))
+}
+
+/// Returns the links that have failed their checks, although their dnodes have reported their status.
+fn list_faulty_links(context: &DnodeContext, status: &Status) -> BTreeMap<DnodeId, CutLink> {
+    let catalog = context.catalog();
+    let find_dnode =
+        |endpoint: &str| catalog.dnodes.values().find(|dnode| dnode.endpoint == endpoint).map(|dnode| dnode.id);
+    let to_link = |(endpoint, fault): (String, LinkFault)| {
+        let dnode = find_dnode(&endpoint)?;
+        let link = match fault {
+            LinkFault::Relayed(relay) => CutLink::Relayed(find_dnode(&relay)?),
+            LinkFault::Unreachable { .. } => CutLink::Unusable {
+                leads: status.vnodes.iter().any(|vnode| vnode.dnode == dnode && vnode.role == "leader"),
+            },
+        };
+        status.dnodes.iter().any(|peer| peer.dnode == dnode && peer.status != "offline").then_some((dnode, link))
+    };
+    context.world.network.link_faults().into_iter().filter_map(to_link).collect()
+}
+
 /// Asks other dnodes for the status of those that have not responded.
-async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<DnodeId, bool> {
+async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<DnodeId, CutLink> {
     let catalog = context.catalog();
     if catalog.level < feature_level::STATUS_RELAY {
         return BTreeMap::new();
@@ -129,7 +234,8 @@ async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<D
             requests.push(async move {
                 let response = context.world.network.call(&relay.endpoint, Request::StatusOf(peer.id)).await;
                 let Ok(Response::Status(status)) = response else { return None };
-                Some((peer.id, status.vnodes.iter().any(|vnode| vnode.role == "leader")))
+                let leads = status.vnodes.iter().any(|vnode| vnode.role == "leader");
+                Some((peer.id, CutLink::Unusable { leads }))
             });
         }
     }
@@ -137,7 +243,8 @@ async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<D
 }
 
 /// Compares the reported status with the replicas that the catalog prescribes.
-fn assess_redundancy(context: &DnodeContext, status: &Status) -> Redundancy {
+fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
+    let status = &survey.status;
     let catalog = context.catalog();
     let joined = status.dnodes.iter().filter(|dnode| catalog.has_joined(dnode.dnode));
     let dnodes: BTreeMap<DnodeId, String> = joined.map(|dnode| (dnode.dnode, dnode.status.clone())).collect();
@@ -174,7 +281,11 @@ fn assess_redundancy(context: &DnodeContext, status: &Status) -> Redundancy {
             changing: list_changing_dnodes(&catalog, vgroup),
         }
     });
-    Redundancy { groups: std::iter::once(mnodes).chain(vgroups).collect(), dnodes }
+    Redundancy {
+        groups: std::iter::once(mnodes).chain(vgroups).collect(),
+        dnodes,
+        restart_obstacles: survey.list_restart_obstacles(),
+    }
 }
 
 fn list_changing_dnodes(catalog: &Catalog, vgroup: &Vgroup) -> Vec<DnodeId> {

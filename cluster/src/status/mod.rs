@@ -7,13 +7,14 @@ mod health;
 mod protection;
 mod quorum;
 mod security;
+mod stuck;
+pub(crate) mod survey;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::join_all;
+use model::AlertKind;
 use model::plane::{DnodeStatus, MnodeStatus, Status, VnodeStatus};
-use model::{AlertKind, VgroupId};
 
 use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
@@ -36,6 +37,7 @@ use alerts::Alerts;
 pub(crate) struct StatusReporter {
     pub(crate) alerts: Alerts,
     pub(crate) health: health::HealthMonitor,
+    pub(crate) progress: stuck::ProgressWatch,
     /// The messages of the alerts that other parts of the process have raised.
     pub(crate) process_alerts: parking_lot::Mutex<std::collections::BTreeMap<AlertKind, Option<String>>>,
     /// Whether the certificate with which this dnode accepts other dnodes has expired.
@@ -94,6 +96,7 @@ impl StatusReporter {
             }],
             compacts: self.vnodes.compactions.status(dnode),
             moves: self.mover.move_statuses(),
+            alerts: Vec::new(),
         }
     }
 
@@ -138,55 +141,5 @@ impl StatusReporter {
             return response;
         }
         Response::Failed(model::error!(CannotConnectNow, "dnode {} is unreachable", dnode.0).into())
-    }
-
-    /// Collects the status of all dnodes. A dnode that does not respond is reported as offline.
-    pub(crate) async fn cluster_status(&self) -> Status {
-        let mut status = self.local_status();
-        let catalog = self.context.catalog();
-        let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
-        let asked = others
-            .map(|peer| async move { (peer, self.context.world.network.call(&peer.endpoint, Request::Status).await) });
-        for (peer, answer) in join_all(asked.collect::<Vec<_>>()).await {
-            let Ok(Response::Status(said)) = answer else {
-                let note = "status not received".to_owned();
-                status.dnodes.push(DnodeStatus { dnode: peer.id, status: "offline".to_owned(), reboot_ms: 0, note });
-                continue;
-            };
-            status.dnodes.push(DnodeStatus {
-                dnode: peer.id,
-                status: said.state().to_owned(),
-                reboot_ms: said.reboot_ms,
-                note: String::new(),
-            });
-            if let Some((role, state, role_ms)) = said.mnode {
-                status.mnodes.push(MnodeStatus { dnode: peer.id, role, status: state, role_ms });
-            }
-            status.compacts.extend(said.compacts);
-            status.vnodes.extend(said.vnodes.into_iter().map(|vnode| VnodeStatus { dnode: peer.id, ..vnode.into() }));
-        }
-        mark_unsynced(&mut status.vnodes);
-        quorum::mark_leaders_without_quorum(&mut status, &self.context);
-        if !catalog.work.moves.is_empty() {
-            let others = catalog.dnodes.values().filter(|peer| peer.id != self.context.dnode());
-            let asked = others.map(|peer| self.context.world.network.call(&peer.endpoint, Request::Moving));
-            for answer in join_all(asked.collect::<Vec<_>>()).await {
-                if let Ok(Response::Moving(said)) = answer {
-                    status.moves.extend(said);
-                }
-            }
-        }
-        status
-    }
-}
-
-/// Changes a follower's displayed role to `unsynced` if it is behind the log of its vgroup's witness. The witness would
-/// not vote for that follower, so it cannot become the leader yet.
-fn mark_unsynced(vnodes: &mut [VnodeStatus]) {
-    let heard: Vec<(VgroupId, u64)> =
-        vnodes.iter().filter(|of| of.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();
-    for (vgroup, heard) in heard {
-        let lacks = |of: &&mut VnodeStatus| of.vgroup == vgroup && of.role == "follower" && of.applied < heard;
-        vnodes.iter_mut().filter(lacks).for_each(|of| "unsynced".clone_into(&mut of.role));
     }
 }

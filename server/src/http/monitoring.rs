@@ -176,7 +176,9 @@ const FAILURES_TOLERATED: (&str, &str) = (
     "Further dnode failures that a vgroup survives, or -1 if it cannot serve. Vgroup 0 stands for the mnodes.",
 );
 const ALERT: (&str, &str) =
-    ("marigraph_alert", "1 for each active alert of SHOW ALERTS, with the labels name and dnode.");
+    ("marigraph_alert", "1 for each active alert that this dnode raises, with the labels name and dnode.");
+const CLUSTER_ALERT: (&str, &str) =
+    ("marigraph_cluster_alert", "1 for each active alert of any dnode or arbitrator, with the labels name and dnode.");
 
 /// Returns the name and the description of each gauge in this module, for the manual.
 #[cfg(test)]
@@ -186,7 +188,7 @@ pub(crate) fn gauge_descriptions() -> impl Iterator<Item = (&'static str, &'stat
         .map(|(name, what, _)| (name, what))
         .chain([RESTORES_STALLED, SCHEDULES_FAILING])
         .chain([VNODES, VNODES_BROKEN, CLOCK_SKEW, BACKUP_AGE, ARCHIVE_LAG, REPLICATION_LAG, VNODE_ROLE])
-        .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK, RETAINED_LOG])
+        .chain([ARCHIVE_FAILING, UNARCHIVED, STANDBY_LAG, STANDBY_STUCK, RETAINED_LOG, CLUSTER_ALERT])
         .chain([DISK_FREE, DISK_SIZE, HEALTHY, DNODES_OFFLINE, REPLICAS_MISSING, FAILURES_TOLERATED, ALERT])
 }
 
@@ -219,7 +221,9 @@ fn render_health(text: &mut String, own: &Gauges, is_healthy: bool) {
     write_gauge(text, RETAINED_LOG, [(String::new(), own.retained_log_bytes)]);
     let tolerated = groups.iter().map(|group| (format!("vgroup=\"{}\"", group.id.0), group.failures_tolerated()));
     write_gauge(text, FAILURES_TOLERATED, tolerated);
-    write_gauge(text, ALERT, own.alerts.iter().map(|(name, dnode)| (format!("name=\"{name}\",dnode=\"{dnode}\""), 1)));
+    for (gauge, alerts) in [(ALERT, &own.alerts), (CLUSTER_ALERT, &own.cluster_alerts)] {
+        write_gauge(text, gauge, alerts.iter().map(|(name, dnode)| (format!("name=\"{name}\",dnode=\"{dnode}\""), 1)));
+    }
 }
 
 /// Appends the gauges of this dnode and its vnodes to `text`, in Prometheus format. They are not stored in the global

@@ -195,9 +195,6 @@ pub enum Command {
     LocalStores,
     /// Reports how many failures each Raft group survives.
     Redundancy,
-    /// Returns alerts for the problems that this dnode sees right now. They supplement the past alerts stored in the
-    /// catalog.
-    Alerts,
     /// Returns the client sessions of all dnodes.
     Connections,
     /// KILL QUERY or KILL CONNECTION: cancels a session's statement, or terminates the session.
@@ -250,8 +247,6 @@ pub enum Reply {
     Redundancy(crate::redundancy::Redundancy),
     /// The reply to [`crate::cold::ColdCommand::Status`].
     Cold(Vec<crate::cold::ColdStatus>),
-    /// The reply to [`Command::Alerts`]: the problems that the queried dnode sees.
-    Alerts(Vec<Alert>),
     /// The reply to [`Command::Connections`], for the reachable dnodes.
     Connections(Vec<Connection>),
     /// The reply to [`BackupCommand::List`], oldest first.
@@ -291,6 +286,8 @@ pub struct Status {
     pub compacts: Vec<CompactStatus>,
     /// Every vgroup whose replicas are being changed, as its leader sees it.
     pub moves: Vec<MoveStatus>,
+    /// The active alerts of all dnodes. The catalog has the past events.
+    pub alerts: Vec<Alert>,
 }
 
 /// The progress of a vgroup's replica move.

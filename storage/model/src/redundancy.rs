@@ -14,6 +14,8 @@ pub struct Redundancy {
     pub dnodes: BTreeMap<DnodeId, String>,
     /// The mnode group and the vgroups.
     pub groups: Vec<GroupRedundancy>,
+    /// The dnodes that could not start again, each with the reason.
+    pub restart_obstacles: BTreeMap<DnodeId, String>,
 }
 
 /// The voters of one Raft group.
@@ -78,7 +80,8 @@ impl GroupRedundancy {
 }
 
 impl Redundancy {
-    /// Returns the reason why stopping a dnode now could interrupt reads or writes, or `None` if it is safe.
+    /// Returns the reason why stopping a dnode now could interrupt reads or writes, or why it could not start
+    /// again. Returns `None` if it is safe.
     #[must_use]
     pub fn explain_unsafe_stop(&self, dnode: DnodeId) -> Option<String> {
         let needs = |group: &GroupRedundancy| group.has_voter_on(dnode) && !group.survives(&[dnode]);
@@ -87,8 +90,14 @@ impl Redundancy {
             ("too few other replicas are ready in", self.name_groups(|group| needs(group) && group.voters.len() > 1)),
             ("it takes part in a move or split of", self.name_groups(|group| group.changing.contains(&dnode))),
         ];
-        let reasons: Vec<String> =
+        let mut reasons: Vec<String> =
             reasons.into_iter().filter_map(|(why, names)| Some(format!("{why} {}", names?))).collect();
+        reasons.extend(self.restart_obstacles.get(&dnode).cloned());
+
+        let is_running = self.dnodes.get(&dnode).is_some_and(|status| status != "offline");
+        if is_running && self.groups.iter().any(|group| group.id == VgroupId::MNODE && !group.survives(&[])) {
+            reasons.push("no dnode can start while the mnodes have no quorum".to_owned());
+        }
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 

@@ -51,7 +51,7 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_transactions" | "perf_trans" => {
             monitoring::transactions(context, rows, &fetch_status(context.plane.as_ref()).await?).await?
         }
-        "ins_alerts" => monitoring::alerts(context, rows, &fetch_status(context.plane.as_ref()).await?).await?,
+        "ins_alerts" => monitoring::alerts(context, rows, &fetch_status(context.plane.as_ref()).await?),
         "ins_replicas" => replicas::add_link_rows(context, rows),
         "ins_replica_vgroups" => replicas::add_vgroup_rows(context, rows).await?,
         "ins_versions" => monitoring::versions(context, rows).await?,

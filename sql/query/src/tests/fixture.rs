@@ -221,14 +221,7 @@ impl DataPlane for FixturePlane {
             };
             let dnode = DnodeStatus { dnode: DnodeId(1), status: "ready".into(), reboot_ms: 0, note: String::new() };
             let vnodes = vec![vnode(2), vnode(3)];
-            Ok(Reply::Status(Status {
-                dnode: DnodeId(1),
-                vnodes,
-                mnodes: Vec::new(),
-                dnodes: vec![dnode],
-                compacts: Vec::new(),
-                moves: Vec::new(),
-            }))
+            Ok(Reply::Status(Status { dnode: DnodeId(1), vnodes, dnodes: vec![dnode], ..Status::default() }))
         })
     }
 }

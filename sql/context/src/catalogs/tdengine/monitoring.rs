@@ -106,12 +106,9 @@ fn describe_transaction(own: &Transaction, stages: &[String]) -> String {
 
 /// Adds one row for each alert, oldest first. These are the past alerts in the catalog and the currently active ones.
 /// Then adds one row for each vnode that is faulty or offline.
-pub(crate) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
-    let mut alerts = context.catalog.work.alerts.clone();
-    if let Reply::Alerts(now) = context.plane.admin(Command::Alerts).await? {
-        alerts.extend(now);
-        alerts.sort_by_key(|alert| alert.time_ms);
-    }
+pub(crate) fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) {
+    let mut alerts = [&context.catalog.work.alerts[..], &status.alerts].concat();
+    alerts.sort_by_key(|alert| alert.time_ms);
     for alert in &alerts {
         rows.add([
             ("time", timestamp_cell(alert.time_ms)),
@@ -135,7 +132,6 @@ pub(crate) async fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, sta
             ("message", format!("the replica of vgroup {} on dnode {}: {what}", vnode.vgroup.0, vnode.dnode.0).into()),
         ]);
     }
-    Ok(())
 }
 
 /// Adds one row to `ins_versions` for each dnode, with its software version and the feature level that it supports.
