@@ -483,6 +483,13 @@ pub(crate) struct ConfigLayers {
     pub(crate) flags: Vec<(String, String, String)>,
 }
 
+impl ConfigLayers {
+    /// Returns the configuration file that a flag or the environment names.
+    pub(crate) fn find_file(&self) -> Option<PathBuf> {
+        self.file.clone().or_else(|| self.environment.get(CONFIG_VARIABLE).map(PathBuf::from))
+    }
+}
+
 /// Returns the effective configuration, and warnings about ignored input.
 ///
 /// # Errors
@@ -507,8 +514,7 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
             None => problems.push(format!("{from}: unknown setting {key:?}{}", suggest_setting(&key))),
         }
     };
-    let named = layers.file.clone().or_else(|| layers.environment.get(CONFIG_VARIABLE).map(PathBuf::from));
-    if let Some(path) = named {
+    if let Some(path) = layers.find_file() {
         for (key, text) in read_file(&path, &mut problems, &mut warnings) {
             set(&path.display().to_string(), &key, &text, &mut problems);
         }

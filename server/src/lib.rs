@@ -27,6 +27,7 @@ mod prometheus;
 mod proxy;
 #[cfg(test)]
 mod reference;
+mod restart_check;
 mod shell;
 mod signals;
 mod size;
@@ -90,7 +91,8 @@ fn load_config(options: ConfigArgs) -> Result<Config, ExitCode> {
 }
 
 fn load_layers(layers: Result<config::ConfigLayers, String>) -> Result<Config, ExitCode> {
-    let loaded = layers.map_err(|problem| vec![problem]).and_then(|layers| config::load(&layers));
+    let layers = layers.map(|layers| restart_check::CONFIG_LAYERS.get_or_init(|| layers));
+    let loaded = layers.map_err(|problem| vec![problem]).and_then(config::load);
     match loaded {
         Ok((config, warnings)) => {
             warnings.iter().for_each(|what| stdio::print_error(format_args!("warning: {what}")));

@@ -29,7 +29,7 @@ use crate::signals::Signals;
 use crate::size::percent_of;
 use crate::wire::registry::SessionRegistry;
 use crate::wire::{self, Encryption, EngineBackend, ServerPhase, WireState};
-use crate::{background, http, prometheus, stdio, workers};
+use crate::{background, http, prometheus, restart_check, stdio, workers};
 use syntax::pgvalue::tzdata;
 
 /// The signals that stop a server.
@@ -147,9 +147,10 @@ pub(crate) async fn run_with_task(
     let metrics = prometheus::install_recorder().map_err(|fault| other(fault.to_string()))?;
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
     let settings = dnode_settings(&config, &budget, &ports.rpc);
-    let (certificates, encryption) = (load_peer_tls(&config, &settings.endpoint)?, load_client_tls(&config)?);
+    let endpoint = settings.endpoint.clone();
+    let (certificates, encryption) = (load_peer_tls(&config, &endpoint)?, load_client_tls(&config)?);
     // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
-    let network = WireNetwork::new(&settings.endpoint, certificates);
+    let network = WireNetwork::new(&endpoint, certificates);
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), ports.rpc, required_peer_uid(&config)));
     let pg_address = ports.pg.local_addr().unwrap_or(config.pg_listen);
     let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
@@ -176,7 +177,8 @@ pub(crate) async fn run_with_task(
         return Err(other(why));
     }
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
-    let tasks = background::spawn_tasks(&engine, &shared.registry, &node, &budget);
+    let mut tasks = background::spawn_tasks(&engine, &shared.registry, &node, &budget);
+    tasks.spawn(restart_check::watch_files(Arc::clone(&node), config.clone(), endpoint));
     site.set_running(http::ServerComponents {
         node: Arc::clone(&node),
         engine: Arc::clone(&engine),
@@ -230,7 +232,7 @@ fn engine_settings(config: &Config, data_mode: Option<u32>, registry: &Arc<Sessi
 }
 
 /// Loads the certificates for mutual TLS between dnodes, if `rpc_tls_dir` is set.
-fn load_peer_tls(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>, StartError> {
+pub(crate) fn load_peer_tls(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>, StartError> {
     if config.rpc_tls_dir.is_empty() {
         return Ok(None);
     }
@@ -239,7 +241,7 @@ fn load_peer_tls(config: &Config, endpoint: &str) -> Result<Option<Arc<PeerTls>>
 }
 
 /// Loads the TLS configuration for PostgreSQL clients, if `pg_tls_cert` is set.
-fn load_client_tls(config: &Config) -> Result<Option<Encryption>, StartError> {
+pub(crate) fn load_client_tls(config: &Config) -> Result<Option<Encryption>, StartError> {
     if config.pg_tls_cert.is_empty() {
         return Ok(None);
     }
@@ -275,7 +277,9 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     };
     stdio::print_status(format_args!("the arbitrator belongs to cluster {:016x}", node.plane().catalog().cluster_id));
     let ended = tokio::select! {
+        why = node.wait_until_removed() => Err(other(why)),
         why = node.wait_until_failed() => Err(other(why)),
+        () = restart_check::watch_files(Arc::clone(&node), config, endpoint) => Ok(()),
         () = signals.receive() => Ok(()),
     };
     let stopped = node.shutdown(SHUTDOWN_TIMEOUT).await;

@@ -120,7 +120,11 @@ const COUNTERS: [(&str, &str); 38] = [
 ];
 
 /// The names and descriptions of the gauges.
-const GAUGES: [(&str, &str); 19] = [
+const GAUGES: [(&str, &str); 20] = [
+    (
+        "marigraph_certificate_expiry_timestamp_seconds",
+        "The Unix time at which the certificate in the label file expires.",
+    ),
     ("marigraph_cold_cache_bytes", "Disk space used by cached pages of cold storage."),
     ("marigraph_pg_connections", "Open connections of PostgreSQL clients."),
     ("marigraph_streams_unhealthy", "Streams and consumer groups of this dnode that need attention."),

@@ -280,6 +280,11 @@ impl Node {
         self.status.process_alerts.lock().insert(kind, message);
     }
 
+    /// Records whether the certificate with which this dnode accepts other dnodes has expired.
+    pub fn set_certificate_expired(&self, has_expired: bool) {
+        self.status.has_expired_certificate.store(has_expired, Ordering::Relaxed);
+    }
+
     /// Registers the client sessions of this process, so that every dnode can list and cancel them.
     pub fn register_sessions(&self, sessions: Arc<dyn Connections>) {
         self.sessions.register(sessions);

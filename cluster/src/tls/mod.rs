@@ -40,11 +40,6 @@ pub const KEY: &str = "tls.key";
 
 /// The timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A dnode starts to warn this long before its certificate expires.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The date 9999-12-31, as time since the epoch. Verifying a certificate at this date fails with an error that reveals
-/// its real expiry time.
-const END_OF_TIME: Duration = Duration::from_secs(253_402_300_799);
 
 /// The TLS configuration for connections between dnodes: TLS 1.3, in which both sides present a certificate from the
 /// cluster's CA.
@@ -56,8 +51,6 @@ pub struct PeerTls {
 struct PeerTlsState {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// The expiry time of this dnode's certificate.
-    expires_at: UnixTime,
 }
 
 impl PeerTls {
@@ -71,9 +64,7 @@ impl PeerTls {
         let files = [CA_CERTIFICATE, CERTIFICATE, KEY].map(|name| folder.join(name)).to_vec();
         let own = endpoint_server_name(endpoint)?;
         let parts = Reloadable::open(files, move |files, contents| build_peer_state(files, contents, &own))?;
-        let tls = Self { state: parts };
-        tls.warn_if_expiring();
-        Ok(Arc::new(tls))
+        Ok(Arc::new(Self { state: parts }))
     }
 
     /// Performs the server side of a handshake. Fails unless the peer presents a certificate from a trusted CA.
@@ -85,15 +76,6 @@ impl PeerTls {
     pub(crate) async fn connect(&self, endpoint: &str, stream: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
         let name = endpoint_server_name(endpoint)?;
         with_timeout(HANDSHAKE_TIMEOUT, self.state.current().connector.connect(name, stream)).await
-    }
-
-    /// Logs a warning if this dnode's certificate expires soon. Other dnodes reject an expired certificate.
-    pub(crate) fn warn_if_expiring(&self) {
-        let left = self.state.current().expires_at.as_secs().saturating_sub(UnixTime::now().as_secs());
-        if left < EXPIRY_WARNING_PERIOD.as_secs() {
-            let days = left / (24 * 3600);
-            tracing::warn!(days, "this dnode's peer certificate expires soon: renew it with `marigraph cert dnode`");
-        }
     }
 }
 
@@ -167,12 +149,6 @@ fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'s
     let refused = |fault| invalid_file_error(&files[1], describe_failure(&io::Error::other(fault)));
     called.verify_server_cert(&chain[0], &chain[1..], own, &[], UnixTime::now()).map_err(refused)?;
     callers.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(refused)?;
-    // The verifier reports the expiry time only in its error for an expired certificate.
-    let at_last = UnixTime::since_unix_epoch(END_OF_TIME);
-    let ends = match called.verify_server_cert(&chain[0], &chain[1..], own, &[], at_last) {
-        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after,
-        _ => at_last,
-    };
 
     // Session resumption is disabled, so that every connection checks the current certificates.
     let accept = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
@@ -186,7 +162,7 @@ fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'s
     let mut connect = connect.map_err(|fault| invalid_file_error(&files[2], fault))?;
     connect.resumption = Resumption::disabled();
     connect.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(PeerTlsState { acceptor: Arc::new(accept).into(), connector: Arc::new(connect).into(), expires_at: ends })
+    Ok(PeerTlsState { acceptor: Arc::new(accept).into(), connector: Arc::new(connect).into() })
 }
 
 #[expect(deprecated, reason = "ring has no post-quantum algorithms, but the other provider adds a large C build")]

@@ -77,11 +77,16 @@ impl HttpState {
     }
 }
 
-/// Starts a task that serves HTTP until it is aborted. Fails if the TLS certificate cannot be loaded.
-pub(crate) fn spawn(socket: TcpListener, config: &Config) -> Result<(HttpState, JoinHandle<()>), String> {
+/// Loads the TLS configuration for HTTP, if `http_tls_cert` is set.
+pub(crate) fn load_tls(config: &Config) -> Result<Option<ServerTls>, String> {
     let open_tls = || ServerTls::open((&config.http_tls_cert).into(), (&config.http_tls_key).into(), "http/1.1");
     let tls = (!config.http_tls_cert.is_empty()).then(open_tls).transpose();
-    let tls = tls.map_err(|fault| format!("http_tls_cert, http_tls_key: {fault}"))?;
+    tls.map_err(|fault| format!("http_tls_cert, http_tls_key: {fault}"))
+}
+
+/// Starts a task that serves HTTP until it is aborted. Fails if the TLS certificate cannot be loaded.
+pub(crate) fn spawn(socket: TcpListener, config: &Config) -> Result<(HttpState, JoinHandle<()>), String> {
+    let tls = load_tls(config)?;
     let state = HttpState {
         components: Arc::default(),
         startup: StartupStatus::default(),

@@ -49,8 +49,6 @@ const HANDSHAKES_MAX: usize = 256;
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of refused connections that are remembered in order to suppress repeated log messages.
 const REJECTIONS_MAX: usize = 256;
-/// The interval between checks of the expiry date of this dnode's certificate.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Serves other dnodes on `listener` until `stop` completes. Requests that arrive before the dnode has started are
 /// rejected. Without certificates, `only_user` restricts connections to the processes of one operating-system user.
@@ -75,22 +73,11 @@ pub async fn serve(
         let incoming = filter_connections(incoming, move |stream| check_user(stream, only_user));
         return server.serve_with_incoming_shutdown(Routes(network), incoming, stop).await.map_err(io::Error::other);
     };
-    let acceptor = Arc::clone(&tls);
     let incoming = filter_connections(incoming, move |stream| {
-        let tls = Arc::clone(&acceptor);
+        let tls = Arc::clone(&tls);
         async move { tls.accept(stream).await }
     });
-    let serving = server.serve_with_incoming_shutdown(Routes(network), incoming, stop);
-    let looking = async {
-        loop {
-            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
-            tls.warn_if_expiring();
-        }
-    };
-    tokio::select! {
-        served = serving => served.map_err(io::Error::other),
-        () = looking => Ok(()),
-    }
+    server.serve_with_incoming_shutdown(Routes(network), incoming, stop).await.map_err(io::Error::other)
 }
 
 /// Returns the connections that pass `check`. The others are logged and closed before any request is read.
