@@ -154,7 +154,7 @@ impl Node {
                 return why;
             }
             // A dnode that was unreachable when it was dropped receives no more catalog updates, so it must ask.
-            if self.context.mnode.leader().is_none()
+            if (self.context.mnode.leader().is_none() || self.router.mnode_leader_error().is_some())
                 && let Some(why) = self.poll_removal_reason().await
             {
                 return why;
