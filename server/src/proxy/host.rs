@@ -30,6 +30,8 @@ pub(super) struct Health {
     pub(super) failing_since: Option<Instant>,
     /// The time when a probe or login last failed on this server. If none has, the time when the proxy started.
     pub(super) last_failure: Instant,
+    /// The time at which the server last failed a statement because it could not reach a leader.
+    pub(super) cut_off_at: Option<Instant>,
     /// Whether the server answered the last liveness probe.
     pub(super) responsive: bool,
     /// Whether the last liveness probe timed out, which suggests a hung server or a broken network.
@@ -54,6 +56,11 @@ impl Host {
         self.update(
             |health| if available { health.failing_since = None } else { health.record_failure(Instant::now()) },
         );
+    }
+
+    /// Records that the server could not reach a leader, so that other servers are preferred from now on.
+    pub(super) fn record_cut_off(&self) {
+        self.update(|health| health.cut_off_at = Some(Instant::now()));
     }
 
     /// Probes the server periodically and updates its health. Never returns.
@@ -123,7 +130,7 @@ impl Host {
 
 impl Health {
     fn new(last_failure: Instant) -> Self {
-        Self { failing_since: None, last_failure, responsive: true, timed_out: false, stopped: false }
+        Self { failing_since: None, last_failure, cut_off_at: None, responsive: true, timed_out: false, stopped: false }
     }
 
     fn record_failure(&mut self, since: Instant) {

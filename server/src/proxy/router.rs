@@ -169,7 +169,7 @@ impl Router {
         reasons: &mut Vec<String>,
     ) -> Result<Option<ServerConnection>> {
         let (mut hosts, mut refusal) = (self.hosts_of(site).collect::<Vec<_>>(), None);
-        hosts.sort_by_cached_key(|host| host.health().failing_since.is_some());
+        hosts.sort_by_cached_key(|host| (host.health().failing_since.is_some(), host.health().cut_off_at));
         for host in hosts {
             let (available, reason) = match ServerConnection::connect(host, login, state).await {
                 Ok(server) => {

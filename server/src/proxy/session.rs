@@ -363,6 +363,7 @@ impl Session {
             }
             let state = (message.kind() == reply::ERROR).then(|| message.error().state());
             if matches!(state, Some(SqlState::CannotConnectNow | SqlState::StatementCompletionUnknown)) {
+                server.host().record_cut_off();
                 self.maybe_partitioned = self.proxy.router.hosts().len() > 1;
                 if self.maybe_partitioned && self.retries == 0 && self.batch.is_retryable() && self.state.is_movable() {
                     self.handle_server_loss(&message.error().to_string());
