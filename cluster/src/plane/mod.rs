@@ -82,6 +82,10 @@ impl DataPlane for Plane {
         Box::pin(self.router.refresh())
     }
 
+    fn is_catalog_unavailable(&self) -> bool {
+        self.router.mnode_leader_error().is_some()
+    }
+
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
         Box::pin(self.links.define(change))
     }

@@ -154,11 +154,23 @@ pub(crate) async fn tables(
     let mut resolved: Vec<Option<ResolvedObject>> = vec![None; names.len()];
     match look_up(plane, scope, names, need, &mut resolved).await {
         Ok(()) if resolved.iter().all(Option::is_some) => return Ok(resolved),
+        // Child tables are created in their vgroups, which go on without the mnodes.
+        Ok(()) if plane.is_catalog_unavailable() && may_create_children(need, &resolved) => return Ok(resolved),
         Err(error) if error.state() != SqlState::InsufficientPrivilege => return Err(error),
         _ => plane.refresh().await?,
     };
     look_up(plane, scope, names, need, &mut resolved).await?;
     Ok(resolved)
+}
+
+/// Returns whether the names are those of an INSERT that has a super table, which may create the unknown ones.
+fn may_create_children(need: Need, resolved: &[Option<ResolvedObject>]) -> bool {
+    let is_insert = matches!(need, Need::Any(wanted) if wanted == model::access::Privileges::INSERT);
+    let is_super_table = |found: &ResolvedObject| match &found.object {
+        TableOrView::Table(Table::Relation(table)) => table.kind == model::schema::RelationKind::Super,
+        _ => false,
+    };
+    is_insert && resolved.iter().flatten().any(is_super_table)
 }
 
 async fn look_up(

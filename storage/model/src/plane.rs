@@ -63,6 +63,11 @@ pub trait DataPlane: Send + Sync {
         require(self.inner()).refresh()
     }
 
+    /// Returns whether the mnode group has been without a leader for several seconds, so that a refresh would fail.
+    fn is_catalog_unavailable(&self) -> bool {
+        self.inner().is_some_and(DataPlane::is_catalog_unavailable)
+    }
+
     /// Replicates one catalog change, and returns once this dnode's own catalog has applied it.
     ///
     /// # Errors
