@@ -98,6 +98,11 @@ impl HoldState {
     /// Returns the first entry that stays if the log is kept for `members`.
     fn plan_purge(&mut self, metrics: &RaftMetrics<Types>, members: KeepFor) -> u64 {
         self.update(metrics);
+        #[cfg(test)]
+        let members = match crate::tests::simulation::rules::SafetyRule::LogIsKeptForMembers.is_broken() {
+            true => KeepFor::Nobody,
+            false => members,
+        };
         let is_advancing = |member: &MemberNeed| member.advanced_at.is_some_and(|time| time.elapsed() < ABSENT_AFTER);
         let needed = match members {
             KeepFor::AllMembers => Some(self.first_needed).filter(|next| *next >= self.first_kept),

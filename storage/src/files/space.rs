@@ -96,6 +96,11 @@ impl DiskSpace {
         self.full.load(Ordering::Acquire)
     }
 
+    /// Makes a disk with unlimited space count as full, or no longer. Simulations use this.
+    pub fn simulate_full(&self, is_full: bool) {
+        self.full.store(is_full, Ordering::Release);
+    }
+
     /// Returns the free bytes on the disk, or `None` if space is unlimited or unknown.
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {

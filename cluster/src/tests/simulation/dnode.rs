@@ -308,6 +308,11 @@ impl Dnode {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
+    /// Makes a running dnode take its disk for full, or no longer. A restart frees it.
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        self.node().inspect(|node| node.storage.space.simulate_full(is_full));
+    }
+
     /// Lets the writes to the WAL hang for `duration_ms`.
     pub(super) fn hang_disk(&self, duration_ms: u64) {
         self.disk.hangs_until_ms.store(super::system::now_ms() + duration_ms, Ordering::Relaxed);

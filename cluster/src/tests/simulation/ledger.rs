@@ -90,6 +90,8 @@ struct LedgerState {
     /// The number of started writes and of acknowledged writes, by dnode.
     started: BTreeMap<usize, i64>,
     acknowledged: BTreeMap<usize, u64>,
+    /// The number of writes in a row that were acknowledged, by dnode.
+    streaks: BTreeMap<usize, i64>,
     /// The rows of the write in progress, by dnode.
     in_flight: BTreeMap<usize, Vec<(String, i64)>>,
     closed: bool,
@@ -125,6 +127,17 @@ impl Ledger {
     /// Returns the number of acknowledged writes, by the dnode that received them.
     pub(super) fn acknowledged(&self) -> BTreeMap<usize, u64> {
         self.0.lock().acknowledged.clone()
+    }
+
+    /// Starts counting the writes for [`Self::has_written_all_tables`].
+    pub(super) fn reset_streaks(&self) {
+        self.0.lock().streaks.clear();
+    }
+
+    /// Returns whether the latest writes through a dnode, one for each table, have all begun since the reset and
+    /// succeeded.
+    pub(super) fn has_written_all_tables(&self, through: usize) -> bool {
+        self.0.lock().streaks.get(&through) > Some(&TABLES)
     }
 
     /// Stops the sessions from starting new writes. Returns whether all writes in progress have ended.
@@ -237,6 +250,9 @@ impl Ledger {
         }
         if fate == WriteStatus::Acknowledged {
             *book.acknowledged.entry(through).or_default() += 1;
+            *book.streaks.entry(through).or_default() += 1;
+        } else {
+            book.streaks.remove(&through);
         }
     }
 

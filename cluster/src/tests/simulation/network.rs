@@ -31,6 +31,9 @@ const NORMAL_LATENCY_MS: u64 = 12;
 /// The maximum time until a lost message is noticed, in milliseconds.
 const LOSS_DETECTION_MS: u64 = 2_000;
 
+/// The largest message that passes a link with a wrong MTU. Heartbeats and votes are smaller, and writes are larger.
+const SMALL_MESSAGE_BYTES: usize = 100;
+
 /// The work that a dnode does when it receives a request.
 type RequestHandler = Box<dyn FnOnce(Arc<dyn Service>) -> BoxFuture<'static, ()> + Send>;
 
@@ -63,6 +66,10 @@ struct NetworkState {
     partitioned: BTreeSet<(usize, usize)>,
     /// The links on which a firewall refuses connections, as (from, to).
     refused: BTreeSet<(usize, usize)>,
+    /// The dnodes whose links lose large messages.
+    small_mtu: BTreeSet<usize>,
+    /// The time that the transfer of a snapshot takes in addition, in milliseconds.
+    snapshot_delay_ms: u64,
     /// The maximum latency of each slow link, in milliseconds.
     slow: BTreeMap<(usize, usize), u64>,
     /// The bandwidth of each link in bytes per millisecond, if it is limited, and the time until which each link is
@@ -80,6 +87,8 @@ impl SimulatedNetwork {
             sent: 0,
             partitioned: BTreeSet::new(),
             refused: BTreeSet::new(),
+            small_mtu: BTreeSet::new(),
+            snapshot_delay_ms: 0,
             slow: BTreeMap::new(),
             bandwidth: None,
             busy_until: BTreeMap::new(),
@@ -111,6 +120,16 @@ impl SimulatedNetwork {
         self.0.lock().refused.insert((from, to));
     }
 
+    /// Drops all later messages from and to a dnode that are larger than a heartbeat.
+    pub(super) fn lose_large_messages(&self, number: usize) {
+        self.0.lock().small_mtu.insert(number);
+    }
+
+    /// Makes each later copy of a vnode take `ms` longer.
+    pub(super) fn delay_snapshots(&self, ms: u64) {
+        self.0.lock().snapshot_delay_ms = ms;
+    }
+
     /// Returns whether a request is refused, by a firewall or because the receiver is down.
     fn is_refused(&self, from: usize, to: usize) -> bool {
         let (is_down, state) = (self.service(to).is_none(), self.0.lock());
@@ -133,6 +152,8 @@ impl SimulatedNetwork {
         office.partitioned.clear();
         office.refused.clear();
         office.slow.clear();
+        office.small_mtu.clear();
+        office.snapshot_delay_ms = 0;
         office.bandwidth = None;
         office.busy_until.clear();
     }
@@ -250,7 +271,8 @@ impl SimulatedNetwork {
             *busy = leaves;
         }
         let most = office.slow.get(&(from, to)).copied().unwrap_or(NORMAL_LATENCY_MS);
-        let lost = office.partitioned.contains(&(from, to));
+        let is_too_large = bytes > SMALL_MESSAGE_BYTES && [from, to].iter().any(|end| office.small_mtu.contains(end));
+        let lost = is_too_large || office.partitioned.contains(&(from, to));
         let takes = office.rng.random_range(1..=if lost { LOSS_DETECTION_MS } else { most });
         office.sent += 1;
         office.in_flight.insert((leaves + takes, office.sent), InFlightMessage { message: parcel, lost });
@@ -292,6 +314,12 @@ impl Transport for SimulatedInterface {
                 && !is_witness(*replica)
             {
                 self.ledger.check_log_matching(*group, message);
+            }
+            let delay_ms = self.network.0.lock().snapshot_delay_ms;
+            if delay_ms > 0
+                && matches!(request, Request::Raft { call: RaftCall::SnapshotInstall { parts: 1.., .. }, .. })
+            {
+                tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
             }
             let caller = *self.caller.read();
             let request = encode(&request);

@@ -33,6 +33,8 @@ pub(crate) enum SafetyRule {
     QuiescentFollowersAreAlive,
     /// Requests are relayed around a broken link, and a leader that nobody reaches is replaced (`peers/links.rs`).
     BrokenLinksAreAvoided,
+    /// The log that follows a snapshot in transit is kept (`raft/log_holds.rs`).
+    LogIsKeptForMembers,
     /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// An archiver that finds its segment number taken continues from the existing segment
@@ -60,7 +62,7 @@ pub(crate) enum SafetyRule {
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 20] = [
+    pub(super) const ALL: [(Self, Kind, u64); 21] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
@@ -71,6 +73,7 @@ impl SafetyRule {
         (Self::LostReplicasAreRebuilt, Kind::Cluster, 3),
         (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
         (Self::BrokenLinksAreAvoided, Kind::Cluster, 0),
+        (Self::LogIsKeptForMembers, Kind::Cluster, 2),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),
         (Self::FirstSegmentWins, Kind::Cluster, 7),
         (Self::BackupsIncludeLog, Kind::Cluster, 7),

@@ -5,9 +5,9 @@ mod clocks;
 mod corruption;
 mod failover;
 mod faults;
+mod half_broken;
 mod idle;
 mod invariants;
-mod links;
 mod low_bandwidth;
 mod recovery;
 mod scenarios;
@@ -144,10 +144,11 @@ impl Simulation {
 
     fn run_phases(&mut self, seed: u64) -> SimResult {
         self.create_cluster(seed)?;
-        if seed % 8 == 3 {
-            self.test_cut_link()?;
-        }
+        self.test_lasting_fault()?;
         self.test_fast_failover()?;
+        if seed % 4 == 2 {
+            self.test_slow_copy()?;
+        }
         self.test_quiescent_vgroup()?;
         self.start_archive_and_standby()?;
         self.inject_faults()?;
@@ -236,7 +237,7 @@ impl Simulation {
     /// Ends all faults, and waits until all dnodes are back, moves have ended and writes succeed.
     fn heal_and_wait(&mut self, splits: bool) -> SimResult {
         self.trace.note("network", "is left in peace");
-        self.network.heal();
+        self.heal();
         self.dnodes.iter().for_each(|dnode| dnode.set_clock_skew(0));
         self.run_until("all dnodes are back", |own| own.restarts.is_empty())?;
         let before = self.ledger.acknowledged();

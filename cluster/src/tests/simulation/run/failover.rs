@@ -48,12 +48,7 @@ impl Simulation {
     /// Puts a living leader behind a firewall, after a false alarm of one follower.
     pub(super) fn test_fast_failover(&mut self) -> SimResult {
         let (vgroup, places) = self.vgroups().pop_first().expect("a database has vgroups");
-        // A new witness gets the members' addresses with its first entries, which the leader holds back for a second.
-        self.run_until("all replicas and the witness know their leader", |own| {
-            let witnesses = own.dnodes.iter().filter_map(|dnode| dnode.node()?.vnodes.witness(vgroup));
-            let mut groups = own.groups().into_iter().flatten().chain(witnesses.map(|witness| witness.group.clone()));
-            groups.all(|group| group.is_leader() || group.leader_id().is_some())
-        })?;
+        self.await_known_leaders()?;
         let (leaders, followers): (Vec<_>, Vec<_>) = places.into_iter().partition(|at| self.is_leader(*at, vgroup));
         let leader = *leaders.first().ok_or("a new vgroup has no leader")?;
         if self.rng.random() && followers.len() > 1 {
@@ -73,6 +68,18 @@ impl Simulation {
         self.run_for(FAILOVER_MS)?;
         self.network.heal();
         if took > FAILOVER_MS { Err(format!("the failover of {vgroup} took {took} ms")) } else { Ok(()) }
+    }
+
+    /// Runs until all replicas and witnesses know their leaders. A new witness gets the members' addresses with its
+    /// first entries, which the leader holds back for a second.
+    pub(super) fn await_known_leaders(&mut self) -> SimResult {
+        self.run_until("all replicas and witnesses know their leaders", |own| {
+            let nodes: Vec<_> = own.dnodes.iter().filter_map(|dnode| dnode.node()).collect();
+            let find_witnesses = |vgroup| nodes.iter().filter_map(move |node| node.vnodes.witness(vgroup));
+            let witnesses = own.vgroups().into_keys().flat_map(find_witnesses).map(|witness| witness.group.clone());
+            let mut groups = own.groups().into_iter().flatten().chain(witnesses);
+            groups.all(|group| group.is_leader() || group.leader_id().is_some())
+        })
     }
 
     /// Refuses the connections between dnode `at` and `others`.

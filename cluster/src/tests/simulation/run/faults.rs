@@ -58,7 +58,11 @@ impl Simulation {
             0..35 if self.may_lose_power(at) => self.crash(at, true),
             0..45 => self.crash(at, false),
             45..52 => self.partition_one_way(at, other),
-            52..55 => self.refuse(at, &[other]),
+            52..54 => self.refuse(at, &[other]),
+            54 => {
+                self.note(at, format!("refuses d{}, but can call it", other + 1));
+                self.network.refuse(other + 1, at + 1);
+            }
             55..65 => {
                 let others: Vec<usize> = (0..DNODES).filter(|other| *other != at).collect();
                 if self.rng.random() { self.partition(at, &others) } else { self.refuse(at, &others) }
@@ -80,17 +84,20 @@ impl Simulation {
             84..88 => self.begin_split(at),
             88..91 if (0..DNODES).all(|at| self.may_lose_power(at)) => self.black_out(),
             91..95 if self.can_corrupt(at) => self.corrupt_vnode(at),
-            _ if self.network.has_faults() => {
-                self.trace.note("network", "is healed");
-                self.network.heal();
+            95..97 => {
+                self.note(at, "has a full disk");
+                self.dnodes[at].set_disk_full(true);
             }
-            _ => {}
+            _ => {
+                self.trace.note("network", "is healed");
+                self.heal();
+            }
         }
     }
 
     /// Heals the network and forces power losses, if chance has not produced the minimum of writes and power losses.
     fn ensure_minimum_events(&mut self) {
-        self.network.heal();
+        self.heal();
         let at = self.rng.random_range(0..DNODES);
         if self.counts.power_losses < POWER_LOSSES_MIN && self.may_lose_power(at) {
             self.crash(at, true);
