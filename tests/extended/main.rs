@@ -17,6 +17,7 @@ mod durability;
 mod fencing;
 mod final_segments;
 mod follower_reads;
+mod healing;
 mod health;
 mod hypertables;
 mod import_http;

@@ -55,7 +55,7 @@ fn create(catalog: &mut Catalog, replica: u8) {
 /// Simulates the rebalancing that the leaders do after a dnode has joined.
 fn simulate_rebalance(catalog: &mut Catalog) {
     apply_change(catalog, CatalogChange::Balance);
-    for (vgroup, own) in catalog.work.moves.clone() {
+    while let Some((vgroup, own)) = catalog.work.moves.clone().pop_first() {
         apply_change(catalog, CatalogChange::MoveDone { vgroup, transaction: own.transaction });
     }
     while let Some((from, to)) = mnodes::find_mnode_move(catalog, DnodeId(1), |_| true) {
@@ -259,4 +259,24 @@ async fn the_mnodes_and_the_first_database_leave_the_zone_that_joined_first() {
     let meters = super::dnode::create(&*plane, database, "s", model::schema::RelationKind::Super).await;
     write(&*plane, database, rows(&meters, &["a"], 0, 10)).await.expect("two of three are there");
     cluster.shutdown().await;
+}
+
+#[test]
+fn rebalance_goes_on_until_its_plan_is_empty() {
+    let mut catalog = Catalog::default();
+    apply_change(&mut catalog, CatalogChange::Found { cluster_id: 1, endpoint: "d1:1".into(), support_vnodes: 99 });
+    apply_change(
+        &mut catalog,
+        CatalogChange::RaiseLevel { level: model::feature_level::NEWEST, known_by: [DnodeId(1)].into() },
+    );
+    for number in 2..=15 {
+        let endpoint = format!("d{number}:1");
+        apply_change(&mut catalog, CatalogChange::Join { endpoint, support_vnodes: 99, uuid: number });
+        if number == 3 {
+            (0..30).for_each(|_| create(&mut catalog, 3));
+        }
+    }
+    simulate_rebalance(&mut catalog);
+    let replicas = || catalog.vgroups.values().flat_map(|vgroup| &vgroup.replicas);
+    assert!(catalog.dnodes.keys().all(|dnode| replicas().filter(|replica| replica.dnode == *dnode).count() == 12));
 }
