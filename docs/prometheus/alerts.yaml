@@ -21,7 +21,7 @@ groups:
         expr: marigraph_vnodes_broken > 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "{{ $labels.instance }} has vnodes that are not open. Run SHOW ALERTS there." }
+        annotations: { summary: "{{ $labels.instance }} has vnodes that are not open. Run SHOW ALERTS." }
       - alert: MarigraphRecoveryAtRisk
         expr: marigraph_archive_failing > 0 or marigraph_backup_schedules_failing > 0 or marigraph_standby_stuck > 0
         for: 5m
@@ -36,4 +36,4 @@ groups:
         expr: marigraph_alert{name!~"quorum|redundancy"} > 0
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "{{ $labels.instance }} has the alert {{ $labels.name }}. Run SHOW ALERTS there." }
+        annotations: { summary: "{{ $labels.instance }} has the alert {{ $labels.name }}. Run SHOW ALERTS." }
