@@ -27,7 +27,7 @@ NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
 
 .PHONY: help demo serve run cluster test test-extended test-long test-all lint verify fix slt system unit quick random \
-	simulate chaos soak faults replicas drill test-clients test-kafka test-upgrade profile bench bench-build bench-cold \
+	simulate chaos soak faults replicas drill partitions test-clients test-kafka test-upgrade profile bench bench-build bench-cold \
 	bench-page bench-peers manual console-vendor console-images package test-packages licenses setup setup-test setup-peers
 
 # A line that starts with `##@` heads a group, and `##` describes a target.
@@ -136,12 +136,17 @@ soak: profile         ## Runs three dnodes under an everyday load for MINUTES (3
 
 faults:               ## Crashes, hangs and restarts three dnodes under load, and reports lost or duplicated rows, the longest waits and unnecessary elections.
 replicas:             ## Measures the cost of three replicas compared with one, and the cost of 200 idle vgroups.
-drill:                ## Runs a recovery drill of docs/recovery.md: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal or all.
+drill:                ## Runs a recovery drill of docs/recovery.md: NAME=backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal, healing or all.
 
 faults replicas drill:
 	@scripts/setup test
 	@$(CARGO) build --release -p marigraph
 	@target/venv/bin/python3 scripts/$(if $(filter faults,$@),failover.py $(ARGS),$@) $(if $(filter drill,$@),$(NAME) $(ARGS))
+
+partitions:           ## Cuts links, closes a port and fills a disk of dnodes in network namespaces, and reports the longest waits; needs root.
+	@scripts/setup test
+	@$(CARGO) build --release -p marigraph
+	@target/venv/bin/python3 scripts/partitions.py $(ARGS)
 
 test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
 	@scripts/setup clients

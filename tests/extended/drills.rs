@@ -32,7 +32,22 @@ macro_rules! drills {
     };
 }
 
-drills!(backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal);
+drills!(backup, faults, time, drop, standby, active, remote, regions, stateless, kafka, rehearsal, healing);
+
+/// `make test-long` runs the full size, which needs an optimized server.
+fn choose_size() -> &'static [&'static str] {
+    if std::env::var_os("SERVER_BINARY").is_some() && tests::scaled(100) == 100 { &[] } else { &["--small"] }
+}
+
+#[test]
+fn large_vnodes() {
+    run_script("scripts/drill", &[&["healing"], choose_size()].concat());
+}
+
+#[test]
+fn half_broken_networks() {
+    run_script("scripts/partitions.py", choose_size());
+}
 
 #[test]
 fn failover() {
