@@ -194,6 +194,10 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             )
             .into());
         }
+        if self.heartbeats_only {
+            let faults = self.shared.network.link_faults();
+            self.shared.gate.set_link_fault(self.replica, faults.get(&self.member.endpoint));
+        }
         let append = encode_append(&rpc, self.shared.read_lease, self.shared.holds.first_needed());
         let is_urgent =
             !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.shared.waking.load(Ordering::Acquire);

@@ -35,6 +35,7 @@ use tokio::time::Instant;
 
 use super::quiescence::Quiescence;
 use super::types::Types;
+use crate::peers::links::LinkFault;
 
 /// The interval between checks of whether entries may be sent to a witness.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,6 +50,9 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 /// A data replica that fell behind counts as healthy again once it lags by at most this many entries. Commits then wait
 /// for it instead of relying on the witness, so this bounds how long writes pause.
 const LAG_ENTRIES_MAX: u64 = 1024;
+
+/// The time from the start of a failed link check until the link to the witness has been checked too.
+const WITNESS_CHECK_TIME: Duration = Duration::from_millis(2_200);
 
 /// The leader's view of the replication progress of its group.
 #[derive(Clone, Debug, Default)]
@@ -108,6 +112,8 @@ pub(super) struct WitnessGate {
     tracker: Mutex<Option<ProgressWatch>>,
     /// The replicas that have refused the last append. The leader does not wait for their timeouts.
     stopped: Mutex<BTreeSet<u64>>,
+    /// The members whose links fail their checks, although heartbeats may pass.
+    unreachable: Mutex<BTreeSet<u64>>,
     /// If set, entries are sent to the witness without waiting for the data replicas, so that tests can show that this
     /// is unsafe.
     #[cfg(test)]
@@ -150,6 +156,7 @@ impl WitnessGate {
             view_source: std::sync::OnceLock::new(),
             tracker: Mutex::new(None),
             stopped: Mutex::default(),
+            unreachable: Mutex::default(),
             #[cfg(test)]
             disabled: std::sync::atomic::AtomicBool::new(false),
         }
@@ -169,6 +176,18 @@ impl WitnessGate {
             stopped.insert(replica);
         } else {
             stopped.remove(&replica);
+        }
+    }
+
+    /// Records the state of the link to a member.
+    pub(super) fn set_link_fault(&self, member: u64, fault: Option<&LinkFault>) {
+        let is_unreachable = matches!(fault, Some(LinkFault::Unreachable { checked_at, is_confirmed, .. })
+            if is_witness(member) || *is_confirmed || checked_at.elapsed() > WITNESS_CHECK_TIME);
+        let mut unreachable = self.unreachable.lock();
+        if is_unreachable {
+            unreachable.insert(member);
+        } else {
+            unreachable.remove(&member);
         }
     }
 
@@ -211,7 +230,12 @@ impl WitnessGate {
             Some(watch) if watch.term == view.term => watch,
             other => other.insert(ProgressWatch { term: view.term, since: now, replicas: BTreeMap::new() }),
         };
-        watch.compute_limit(view, self.own_replica, &self.stopped.lock(), self.timeouts, now)
+        // If the witness is unreachable too, the fault is probably the leader's. Its successor needs every entry then.
+        let (mut absent, unreachable) = (self.stopped.lock().clone(), self.unreachable.lock());
+        if !unreachable.iter().any(|member| is_witness(*member) && view.matched.contains_key(member)) {
+            absent.extend(unreachable.iter());
+        }
+        watch.compute_limit(view, self.own_replica, &absent, self.timeouts, now)
     }
 }
 
@@ -237,10 +261,9 @@ impl ProgressWatch {
             if matched >= known.target_index {
                 (known.target_index, known.since) = (view.last, now);
             }
-            let keeps_up = match known.keeps_up {
-                true => heard && now.duration_since(known.since) < patience.no_progress,
-                false => heard && matched + LAG_ENTRIES_MAX >= view.last,
-            };
+            // A replica that has stalled must advance before commits wait for it again.
+            let advances = heard && now.duration_since(known.since) < patience.no_progress;
+            let keeps_up = advances && (known.keeps_up || matched + LAG_ENTRIES_MAX >= view.last);
             if keeps_up && !known.keeps_up {
                 (known.target_index, known.since) = (view.last, now);
             }
@@ -300,6 +323,7 @@ mod tests {
         // The follower responds but makes no progress.
         assert_eq!(at(6_100, &view(7_001, &[(2, 6_500, 5)])), SendLimit::UpTo(6_500));
         assert_eq!(at(6_300, &view(7_001, &[(2, 6_500, 5)])), SendLimit::Unlimited);
+        assert_eq!(at(6_350, &view(7_001, &[(2, 6_500, 5)])), SendLimit::Unlimited);
         // An idle group does not count as stalled.
         assert_eq!(at(6_400, &view(7_001, &[(2, 7_001, 5)])), SendLimit::UpTo(7_001));
         assert_eq!(at(900_000, &view(7_002, &[(2, 7_001, 5)])), SendLimit::UpTo(7_001));
@@ -327,6 +351,16 @@ mod tests {
         for (is_stopped, limit) in [(true, SendLimit::Unlimited), (false, SendLimit::UpTo(9))] {
             gate.set_stopped(2, is_stopped);
             assert_eq!(gate.compute_limit(&view(10, &[(2, 9, 5)]), Instant::now()), limit);
+        }
+    }
+
+    #[test]
+    fn witness_stands_in_for_an_unreachable_replica_unless_it_is_unreachable_too() {
+        let (gate, view) = (WitnessGate::new(1, TIMEOUTS), view(10, &[(2, 8, 5), (W, 8, 5)]));
+        let fault = LinkFault::Unreachable { checked_at: Instant::now(), is_confirmed: true, is_silent: true };
+        for (member, expected) in [(2, SendLimit::Unlimited), (W, SendLimit::UpTo(8))] {
+            gate.set_link_fault(member, Some(&fault));
+            assert_eq!(gate.compute_limit(&view, Instant::now()), expected);
         }
     }
 
