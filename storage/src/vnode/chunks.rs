@@ -321,12 +321,17 @@ impl BucketMap {
         })
     }
 
+    /// Returns all keys of the bucket that holds `key`, or once held it.
+    pub(crate) fn find_keys(&self, key: i64) -> TimeRange {
+        match self {
+            Self::TimeSeries { duration_ticks } => bucket_range(bucket_of(key, *duration_ticks), *duration_ticks),
+            Self::Plain { .. } => chunk_ids(chunk_of(key)),
+        }
+    }
+
     /// Returns the buckets in which some memtable batches have rows.
     pub(crate) fn list(&self, batches: &[Arc<MemChunk>]) -> BTreeMap<i32, TimeRange> {
-        let find_first_key = |key: i64| match self {
-            Self::TimeSeries { duration_ticks } => bucket_range(bucket_of(key, *duration_ticks), *duration_ticks).min,
-            Self::Plain { .. } => chunk_ids(chunk_of(key)).min,
-        };
+        let find_first_key = |key: i64| self.find_keys(key).min;
         batches.iter().flat_map(|rows| classify_keys(rows, find_first_key)).filter_map(|key| self.find(key)).collect()
     }
 }

@@ -17,6 +17,7 @@ use crate::vnode::meta::{self, Identity};
 use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::runs::run::Run;
 use crate::vnode::state::State;
+use crate::vnode::tombstones::Tombstone;
 
 /// The size of RocksDB's block cache, and of the header cache, during an inspection.
 const CACHE_BYTES: usize = 16 << 20;
@@ -56,7 +57,7 @@ fn open(path: &Path) -> io::Result<Arc<dyn BlockStore>> {
 /// Runs [`inspect`] on an open store.
 pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) -> io::Result<bool> {
     let mut damaged = false;
-    let precision = match meta::read(store, "the vnode") {
+    let precision = match read_metadata(store) {
         Ok((identity, state)) => {
             print_state(identity.as_ref(), &state, out)?;
             identity.map_or(Precision::Milli, |identity| identity.precision)
@@ -79,6 +80,10 @@ pub(crate) fn inspect_store(store: &Arc<dyn BlockStore>, out: &mut dyn Write) ->
         writeln!(out, "  {}", format_run(run, precision))?;
     }
     Ok(damaged)
+}
+
+fn read_metadata(store: &Arc<dyn BlockStore>) -> Result<(Option<Identity>, State), Halt> {
+    meta::read(store, &Arc::new(HeaderCache::new(CACHE_BYTES)), "the vnode")
 }
 
 fn open_runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
@@ -129,12 +134,17 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
     for (suid, next) in &state.row_ids {
         writeln!(out, "plain table {suid}: next row id {next}")?;
     }
-    let mut tombstones: Vec<_> = state.all_tombstones().collect();
-    tombstones.sort_unstable_by_key(|(suid, _)| *suid);
-    writeln!(out, "tombstones {}", tombstones.iter().map(|(_, of)| of.len()).sum::<usize>())?;
-    for (suid, of) in tombstones {
-        for (whose, range, version, second_key) in of.list() {
-            let mut whose = whose.map_or("every series".to_owned(), |sid| format!("s{sid}"));
+    print_tombstones(state, out)
+}
+
+fn print_tombstones(state: &State, out: &mut dyn Write) -> io::Result<()> {
+    let mut relations: Vec<_> = state.tombstones.iter().collect();
+    relations.sort_unstable_by_key(|(suid, _)| *suid);
+    writeln!(out, "tombstones {}", relations.iter().map(|(_, tombstones)| tombstones.len()).sum::<usize>())?;
+    for (suid, tombstones) in relations {
+        for tombstone in tombstones.list_from(None, 0) {
+            let Tombstone { sid, range, version, second_key } = tombstone.map_err(io::Error::other)?;
+            let mut whose = sid.map_or("every series".to_owned(), |sid| format!("s{sid}"));
             if second_key != model::second_key::SecondKey::Absent {
                 whose += &format!(" {second_key:?}");
             }
@@ -181,7 +191,7 @@ pub(crate) fn inspect_store_runs(
     number: Option<u32>,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    let identity = meta::read(store, "the vnode").ok().and_then(|(identity, _)| identity);
+    let identity = read_metadata(store).ok().and_then(|(identity, _)| identity);
     let precision = identity.map_or(Precision::Milli, |identity| identity.precision);
     let mut found = open_runs(store).map_err(io::Error::other)?;
     found.retain(|run| bucket.is_none_or(|of| of == run.bucket) && number.is_none_or(|of| of == run.number));

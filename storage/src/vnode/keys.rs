@@ -9,7 +9,7 @@
 //!   T tombstones (suid)   R outcome (writer, seq)   W low watermark of a writer (writer)
 //!   V history of a table (name)   Y active-active replication state
 //!   B open upload to cold storage   C cold run (id)   U tombstones of composite keys (suid)
-//!   O buckets used by chunks   Q chunks of a hypertable (suid)
+//!   O buckets used by chunks   Q chunks of a hypertable (suid)   M list of tombstones (id)
 //! ```
 //!
 //! Signed numbers have their sign bit flipped. A block is keyed by its last row, so that one seek finds the first block

@@ -15,18 +15,21 @@ use crate::vnode::aliases::Aliases;
 use crate::vnode::chunks::TableChunks;
 use crate::vnode::keys;
 use crate::vnode::pair::histories::History;
+use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::series::Series;
 use crate::vnode::series::changes::{SeriesChanges, WrittenPage};
 use crate::vnode::series::page::PageInfo;
 use crate::vnode::state::State;
-use crate::vnode::tombstones::Tombstones;
+use crate::vnode::tombstones::{ListInfo, PageStore, TombstoneChanges, WrittenTombstones};
 use crate::vnode::watchers::Watchers;
 use crate::vnode::write::retry::{LowWatermark, Outcome, RetryChanges};
 use crate::vnode::{Bookmarks, IdRemap, ReplicationState, VnodeOptions};
 use crate::wal::Position;
 
-/// The newest format version of vnode metadata, for vnodes with chunks (record types `O` and `Q`).
-const FORMAT: u32 = 9;
+/// The newest format version of vnode metadata, for vnodes with lists of tombstones (record type `M`).
+const FORMAT: u32 = 10;
+/// The metadata format version of vnodes with chunks (record types `O` and `Q`).
+const FORMAT_CHUNKED: u32 = 9;
 /// The metadata format version of vnodes with tombstones of composite keys (record type `U`).
 const FORMAT_COMPOSITE: u32 = 8;
 /// The metadata format version of vnodes with cold runs (record types `B` and `C`).
@@ -108,7 +111,7 @@ fn decode<T: DeserializeOwned>(place: &str, key: &[u8], bytes: &[u8]) -> Result<
 /// [`Changes::encode`] does the expensive work later.
 pub(crate) struct Changes {
     series: SeriesChanges,
-    tombstones: Vec<(Suid, Option<Arc<Tombstones>>)>,
+    tombstones: TombstoneChanges,
     row_ids: Vec<(Suid, Option<i64>)>,
     chunks: Vec<(Suid, Option<Arc<TableChunks>>)>,
     chunk_buckets: u32,
@@ -122,18 +125,22 @@ pub(crate) struct Changes {
     /// The watchers, if they have changed.
     watchers: Option<Watchers>,
     cold: Option<super::cold::ColdChanges>,
-    /// The format version to write if an optional record has changed.
+    /// The format version to write if an optional record has changed, unless the tombstones need a higher one.
     format: u32,
     counters: Counters,
 }
 
 /// Collects for a flush the metadata that changed since the previous call, and clears its dirty flags. The caller must
 /// write the flush's rows to disk before these changes, so that the metadata is never ahead of the data.
-pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -> Changes {
+pub(crate) fn take_changes(
+    state: &mut State,
+    paging_threshold: Option<usize>,
+    tombstones: TombstoneChanges,
+) -> Changes {
     let dirty = std::mem::take(&mut state.dirty);
     Changes {
         series: state.series.take_changes(paging_threshold),
-        tombstones: dirty.tombstones.into_iter().map(|suid| (suid, state.tombstones(suid))).collect(),
+        tombstones,
         row_ids: dirty.row_ids.into_iter().map(|suid| (suid, state.row_ids.get(&suid).copied())).collect(),
         chunks: dirty.chunks.into_iter().map(|suid| (suid, state.chunks.get(&suid).cloned())).collect(),
         chunk_buckets: state.chunk_buckets,
@@ -150,8 +157,7 @@ pub(crate) fn take_changes(state: &mut State, paging_threshold: Option<usize>) -
             (!state.watchers.is_empty(), FORMAT_WATCHED),
             (state.series.is_paged, FORMAT_PAGED),
             (!state.cold.is_empty(), FORMAT_COLD),
-            (state.all_tombstones().any(|(_, tombstones)| !tombstones.composite_keys.is_empty()), FORMAT_COMPOSITE),
-            (state.chunk_buckets > 0 || !state.chunks.is_empty(), FORMAT),
+            (state.chunk_buckets > 0 || !state.chunks.is_empty(), FORMAT_CHUNKED),
         ]),
         counters: counters(state),
     }
@@ -163,21 +169,22 @@ impl Changes {
     pub(crate) fn encode(
         self,
         options: &VnodeOptions,
-        store: &Arc<dyn BlockStore>,
+        store: &PageStore,
         runs: &[(i32, u32)],
-    ) -> Result<(MetaBatch, Vec<WrittenPage>), Halt> {
+    ) -> Result<(MetaBatch, Vec<WrittenPage>, WrittenTombstones), Halt> {
         let mut batch = MetaBatch::default();
-        let pages = self.series.encode(store, &mut batch)?;
+        let pages = self.series.encode(&store.store, &mut batch)?;
+        let tombstones = self.tombstones.encode(store, &mut batch)?;
+        let format = choose_format([
+            (true, self.format),
+            (tombstones.has_composite_records, FORMAT_COMPOSITE),
+            (tombstones.has_pages, FORMAT),
+        ]);
         for suid in self.dropped {
             batch.put(keys::meta(b'D', &suid.0.to_be_bytes()), Vec::new());
         }
         for suid in self.gaps {
             batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
-        }
-        for (suid, tombstones) in self.tombstones {
-            put_or_delete(&mut batch, b'T', &suid.0.to_be_bytes(), tombstones.as_deref());
-            let composite = tombstones.as_ref().map(|all| &all.composite_keys).filter(|keys| !keys.is_empty());
-            put_or_delete(&mut batch, b'U', &suid.0.to_be_bytes(), composite);
         }
         for (suid, next) in self.row_ids {
             put_or_delete(&mut batch, b'P', &suid.0.to_be_bytes(), next.as_ref());
@@ -191,13 +198,13 @@ impl Changes {
             cold.encode(&mut batch);
         }
         if changed
-            || self.format >= FORMAT_COMPOSITE
+            || format >= FORMAT_COMPOSITE
             || self.cold.is_some()
             || self.bookmarks.is_some()
             || self.watchers.is_some()
             || !pages.is_empty()
         {
-            put_identity(&mut batch, options, self.format);
+            put_identity(&mut batch, options, format);
         }
         if let Some(watchers) = &self.watchers {
             put_or_delete(&mut batch, b'X', &[], Some(watchers).filter(|all| !all.is_empty()));
@@ -213,7 +220,7 @@ impl Changes {
         }
         // The runs follow the counters, so that older releases can still read the counters.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
-        Ok((batch, pages))
+        Ok((batch, pages, tombstones))
     }
 }
 
@@ -229,22 +236,23 @@ pub(super) fn put_chunks(batch: &mut MetaBatch, suid: Suid, chunks: Option<&Tabl
 }
 
 /// Returns the lowest format version that holds bookmarks and the features that are in use.
-fn choose_format(features: [(bool, u32); 6]) -> u32 {
+fn choose_format(features: impl IntoIterator<Item = (bool, u32)>) -> u32 {
     features.into_iter().filter_map(|(is_used, format)| is_used.then_some(format)).fold(FORMAT_BOOKMARKED, u32::max)
 }
 
 /// Returns the lowest format version that holds bookmarks and the records in `store`.
 pub(crate) fn find_format(store: &dyn BlockStore) -> Result<u32, Halt> {
     let has = |key: &[u8]| store.get_meta(key).map(|value| value.is_some());
-    let is_composite =
-        store.get_meta(b"F")?.is_some_and(|identity| identity.starts_with(&FORMAT_COMPOSITE.to_le_bytes()));
+    let identity = store.get_meta(b"F")?;
+    let has_format = |format: u32| identity.as_ref().is_some_and(|record| record.starts_with(&format.to_le_bytes()));
     Ok(choose_format([
         (has(b"Y")?, FORMAT_PAIRED),
         (has(b"X")?, FORMAT_WATCHED),
         (has(b"H")?, FORMAT_PAGED),
         (has(b"B")?, FORMAT_COLD),
-        (is_composite, FORMAT_COMPOSITE),
-        (has(b"O")?, FORMAT),
+        (has_format(FORMAT_COMPOSITE), FORMAT_COMPOSITE),
+        (has(b"O")?, FORMAT_CHUNKED),
+        (has_format(FORMAT), FORMAT),
     ]))
 }
 
@@ -297,7 +305,12 @@ fn counters(state: &State) -> Counters {
 
 /// Loads a vnode's fixed properties ([`Identity`], `None` for a new store) and its other metadata from `store`. `place`
 /// names the vnode in error messages.
-pub(crate) fn read(store: &Arc<dyn BlockStore>, place: &str) -> Result<(Option<Identity>, State), Halt> {
+pub(crate) fn read(
+    store: &Arc<dyn BlockStore>,
+    cache: &Arc<HeaderCache>,
+    place: &str,
+) -> Result<(Option<Identity>, State), Halt> {
+    let pages = PageStore::new(store, cache);
     let mut state = State::default();
     let mut identity = None;
     store.visit_meta(&mut |key, value| {
@@ -313,6 +326,10 @@ pub(crate) fn read(store: &Arc<dyn BlockStore>, place: &str) -> Result<(Option<I
                 )?;
             }
             Some(b'J') => {}
+            Some(b'M') => {
+                let id = u64::from_be_bytes(fixed_bytes(place, &key[1..])?);
+                state.tombstones.load_list(id, decode(place, key, value)?, &pages);
+            }
             Some(b'Z') => return Ok(false),
             Some(_) => load_record(&mut state, place, key, value)?,
             None => return Err(Halt::corrupt(format!("{place}: empty metadata key"))),
@@ -386,7 +403,8 @@ pub(crate) fn split_batch(
                 format = format.max(FORMAT_BOOKMARKED);
             }
             Some(b'B') => format = FORMAT_COLD,
-            Some(b'O') => format = FORMAT,
+            Some(b'M') => format = FORMAT,
+            Some(b'O') => format = format.max(FORMAT_CHUNKED),
             Some(b'U') => format = format.max(FORMAT_COMPOSITE),
             Some(b'H') => format = format.max(FORMAT_PAGED),
             Some(b'I') => {
@@ -469,6 +487,11 @@ fn remap_suids(
                 let run: model::cold::ColdRun = decode(place, key, value)?;
                 let stored_suids = Some(super::aliases::compose(run.stored_suids.as_ref(), suids));
                 put_or_delete(batch, b'C', id, Some(&model::cold::ColdRun { stored_suids, ..run }));
+            }
+            Some((b'M', id)) => {
+                let mut info: ListInfo = decode(place, key, value)?;
+                info.suid = info.suid.and_then(|suid| suids.get(&suid).copied());
+                put_or_delete(batch, b'M', id, Some(&info));
             }
             Some((b'X', _)) => {
                 let watchers: Watchers = decode(place, key, value)?;
@@ -556,11 +579,8 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         }
         b'O' => state.chunk_buckets = decode(place, key, value)?,
         b'Q' => _ = state.chunks.insert(suid()?, decode(place, key, value)?),
-        b'T' => state.load_tombstones(suid()?, decode(place, key, value)?),
-        b'U' => {
-            let keys = decode(place, key, value)?;
-            state.change_tombstones(suid()?, |tombstones| tombstones.composite_keys = keys);
-        }
+        b'T' => state.tombstones.load_resident(suid()?, decode(place, key, value)?),
+        b'U' => state.tombstones.load_composite(suid()?, decode(place, key, value)?),
         b'R' => {
             let rest: [u8; 24] = fixed_bytes(place, rest)?;
             let (writer, seq) = rest.split_at(16);

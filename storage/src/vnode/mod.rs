@@ -64,6 +64,7 @@ pub use crate::vnode::series::expiry::TableExpiry;
 pub use crate::vnode::series::memory::SeriesMemory;
 use crate::vnode::series::memory::SeriesUsage;
 use crate::vnode::state::State;
+use crate::vnode::tombstones::TombstoneUsers;
 use crate::vnode::write::apply::{self, EntryDecision};
 use crate::vnode::write::budget::BudgetUsage;
 pub use crate::vnode::write::budget::MemtableBudget;
@@ -294,6 +295,8 @@ impl Vnode {
                 let bytes_before = inner.state.series.resident_bytes;
                 inner.state.series.make_resident(changed_tables);
                 let outcome = inner.execute_plan(plan, &self.options);
+                let tombstone_bytes = inner.state.tombstones.take_added_bytes();
+                inner.active.add_tombstones(tombstone_bytes);
                 self.series_usage.update(&inner.state.series);
                 // Tables that the next flush moves to pages count as part of the memtable.
                 if self.env.series().paging_threshold(&inner.state.series, &self.options).is_some() {
@@ -404,8 +407,8 @@ impl Vnode {
     pub fn has_unflushed_deletes(&self) -> bool {
         let inner = self.inner.read();
         let dirty = &inner.state.dirty;
-        let deletes = !(dirty.dropped_tables.is_empty() && dirty.dropped.is_empty() && dirty.tombstones.is_empty());
-        deletes && inner.state.applied != self.durable()
+        let has_drops = !(dirty.dropped_tables.is_empty() && dirty.dropped.is_empty());
+        (has_drops || inner.state.tombstones.has_changes()) && inner.state.applied != self.durable()
     }
 
     /// Returns operations that delete the time buckets ending before `floor`, the oldest timestamp that retention
@@ -627,36 +630,28 @@ impl Inner {
         VersionGaps::above(horizon).with_ranges(others.map(|run| (run.header.version_min, run.header.version_max)))
     }
 
+    /// Returns what needs the tombstones of a relation once everything up to the version `horizon` is flushed.
+    fn find_tombstone_users(&self, suid: Suid, horizon: u64) -> TombstoneUsers {
+        let runs = self.all_runs().chain(&self.retired).filter(|run| run.has_relation(suid));
+        TombstoneUsers {
+            horizon: horizon.min(self.state.cold.upload.map_or(u64::MAX, |upload| upload.horizon)),
+            runs: runs.map(|run| (run.header.key_range, run.unaffected_up_to())).collect(),
+        }
+    }
+
     /// Drops the tombstones that no longer affect any run and that neither replication nor an upload needs.
     fn drop_obsolete_tombstones(&mut self) {
-        let horizon = self.durable_horizon.min(self.state.cold.upload.map_or(u64::MAX, |upload| upload.horizon));
-        let spent: Vec<(Suid, tombstones::Tombstones)> = self
-            .state
-            .all_tombstones()
-            .filter_map(|(suid, tombstones)| {
-                let runs: Vec<&Arc<Run>> =
-                    self.all_runs().chain(&self.retired).filter(|run| run.has_relation(suid)).collect();
-                let mut rest = (**tombstones).clone();
-                rest.retain(|_, range, at| at > horizon || runs.iter().any(|run| run.needs_tombstone(range, at)));
-                (rest.len() < tombstones.len()).then_some((suid, rest))
-            })
-            .collect();
-        for (suid, rest) in spent {
-            self.state.change_tombstones(suid, |tombstones| *tombstones = rest);
+        for suid in self.state.tombstones.iter().map(|(suid, _)| suid).collect::<Vec<_>>() {
+            let users = self.find_tombstone_users(suid, self.durable_horizon);
+            self.state.tombstones.drop_obsolete(suid, &users);
         }
     }
 
     /// Returns whether a run may hold rows that are deleted or belong to dropped tables.
     fn has_dead_rows(&self, run: &Run) -> bool {
         let deleted = || {
-            let mut tombstones = self.state.all_tombstones().filter(|(suid, _)| run.has_relation(*suid));
-            tombstones.any(|(_, tombstones)| {
-                tombstones.may_hide_any(
-                    (0, u32::MAX),
-                    run.header.key_range,
-                    run.header.version_min.max(run.header.deletes_applied),
-                )
-            })
+            let mut tombstones = run.header.relations.iter().filter_map(|(suid, ..)| self.state.tombstones.get(*suid));
+            tombstones.any(|tombstones| tombstones.may_hide_any_of_run(run.header.key_range, run.unaffected_up_to()))
         };
         let gaps = || run.header.relations.iter().any(|(suid, ..)| self.state.has_dropped_tables(*suid));
         run.header.deletes_applied < self.durable_clock && (gaps() || deleted())

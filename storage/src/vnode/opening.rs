@@ -36,7 +36,7 @@ struct StoreContents {
 
 impl StoreContents {
     fn read(store: &Arc<dyn BlockStore>, env: &StorageEnv, place: &str) -> Result<Self, Halt> {
-        let (identity, state) = meta::read(store, place)?;
+        let (identity, state) = meta::read(store, env.headers(), place)?;
         let runs = Run::open_all(store, env.headers(), (state.inherited, &state.aliases), place)?;
         Ok(Self { identity, state, runs })
     }

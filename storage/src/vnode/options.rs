@@ -100,6 +100,10 @@ impl ColumnOptions {
         self.feature_level.load(Ordering::Relaxed) >= model::feature_level::SERIES_PAGES
     }
 
+    pub(crate) fn allows_tombstone_pages(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_1_2
+    }
+
     /// Returns the current options.
     pub(crate) fn current(&self) -> Columns {
         Arc::clone(&self.columns.read())

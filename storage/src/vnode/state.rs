@@ -12,7 +12,7 @@ use crate::vnode::pair::ReplicationState;
 use crate::vnode::pair::gaps::SkippedPositions;
 use crate::vnode::pair::histories::Histories;
 use crate::vnode::series::{Series, SeriesId, SeriesList, SeriesRegistry};
-use crate::vnode::tombstones::Tombstones;
+use crate::vnode::tombstones::TombstoneRegistry;
 use crate::vnode::write::retry::RetryTable;
 use crate::wal::Position;
 
@@ -57,7 +57,7 @@ pub(crate) struct State {
     /// The parts of the state that changed since the last flush began, and so must be written by the next one.
     pub(crate) dirty: DirtyState,
     pub(crate) series: SeriesRegistry,
-    tombstones: HashMap<Suid, Arc<Tombstones>>,
+    pub(crate) tombstones: TombstoneRegistry,
     /// The relations from which at least one table was dropped. Their stored rows may belong to tables that no longer
     /// exist, and must be filtered by series id.
     gaps: BTreeSet<Suid>,
@@ -65,14 +65,13 @@ pub(crate) struct State {
     deletes: HashMap<Suid, u64>,
 }
 
-/// Tracks the parts of the state that the next flush must write. The tables, their histories and the retry table track
-/// their own changes.
+/// Tracks the parts of the state that the next flush must write. The tables, their histories, the tombstones and the
+/// retry table track their own changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DirtyState {
     /// The sids of each relation's tables that were dropped since the last flush began.
     pub(crate) dropped_tables: BTreeMap<Suid, Vec<u32>>,
     pub(crate) dropped: BTreeSet<Suid>,
-    pub(crate) tombstones: BTreeSet<Suid>,
     pub(crate) row_ids: BTreeSet<Suid>,
     pub(crate) chunks: BTreeSet<Suid>,
     pub(crate) gaps: BTreeSet<Suid>,
@@ -180,35 +179,8 @@ impl State {
         if self.chunks.remove(&suid).is_some() {
             self.dirty.chunks.insert(suid);
         }
-        if self.tombstones.remove(&suid).is_some() {
-            self.dirty.tombstones.insert(suid);
-        }
+        self.tombstones.drop_relation(suid);
         sids.len() as u64
-    }
-
-    /// Returns the tombstones of a relation, if it has any.
-    pub(crate) fn tombstones(&self, suid: Suid) -> Option<Arc<Tombstones>> {
-        self.tombstones.get(&suid).cloned()
-    }
-
-    /// Returns the tombstones of every relation that has any, in no particular order.
-    pub(crate) fn all_tombstones(&self) -> impl Iterator<Item = (Suid, &Arc<Tombstones>)> {
-        self.tombstones.iter().map(|(suid, tombstones)| (*suid, tombstones))
-    }
-
-    /// Modifies the tombstones of a relation, and marks them for the next flush.
-    pub(crate) fn change_tombstones(&mut self, suid: Suid, change: impl FnOnce(&mut Tombstones)) {
-        let tombstones = Arc::make_mut(self.tombstones.entry(suid).or_default());
-        change(tombstones);
-        if tombstones.is_empty() {
-            self.tombstones.remove(&suid);
-        }
-        self.dirty.tombstones.insert(suid);
-    }
-
-    /// Restores the tombstones of a relation from stored metadata.
-    pub(crate) fn load_tombstones(&mut self, suid: Suid, tombstones: Tombstones) {
-        self.tombstones.insert(suid, Arc::new(tombstones));
     }
 
     /// Adds a tombstone for `range` in the given series, or in all series of the relation for `None`.
@@ -216,6 +188,6 @@ impl State {
         // A delete that is not replicated must not replace tombstones that the partner cluster has yet to receive.
         let replaces =
             self.pairing.as_ref().filter(|_| !self.must_replicate(version)).map_or(version, |pairing| pairing.horizon);
-        self.change_tombstones(suid, |tombstones| tombstones.delete_range(sids, range, version, replaces));
+        self.tombstones.delete_range(suid, sids, range, (version, replaces));
     }
 }

@@ -83,7 +83,7 @@ impl Vnode {
         }
         let rows = LiveRows {
             series: SeriesFilter::Set(Arc::clone(sids)),
-            tombstones: inner.state.tombstones(suid).into_iter().collect(),
+            tombstones: inner.state.tombstones.get(suid).into_iter().cloned().collect(),
             chunks,
         };
         for (bucket, range) in buckets {

@@ -172,7 +172,7 @@ impl Vnode {
             let ColdLocation { url, is_encrypted } = &describe(run).location;
             *url != policy.location.url
                 || (policy.location.is_encrypted && !is_encrypted)
-                || inner.is_quarter_dead(run)
+                || inner.is_worth_rewriting(run)
                 || inner.retains_many_tombstones(run)
                 || (is_compacted && (cold.len() > 1 || inner.has_dead_rows(run)))
         };

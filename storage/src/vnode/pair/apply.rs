@@ -19,6 +19,7 @@ use crate::vnode::pair::ReplicationState;
 use crate::vnode::pair::histories::{History, MARGIN};
 use crate::vnode::series::Series;
 use crate::vnode::state::State;
+use crate::vnode::tombstones::DeletedRow;
 use crate::vnode::write::memtable::{MemChunk, as_type};
 use crate::vnode::{Inner, VnodeOptions};
 
@@ -197,12 +198,13 @@ impl State {
         };
         self.count_delete(suid);
         self.watchers.record_range(suid, sids.as_deref(), range);
-        self.change_tombstones(suid, |tombstones| match sids.as_deref() {
+        match sids.as_deref() {
             Some([sid]) if range.min == range.max => {
-                tombstones.delete_key(*sid, range.min, delete.second_key.clone(), version)
+                let row = DeletedRow::new(*sid, range.min, delete.second_key.clone(), version);
+                self.tombstones.delete_rows(suid, vec![row]);
             }
-            sids => tombstones.delete_range(sids, range, version, version),
-        });
+            sids => self.tombstones.delete_range(suid, sids, range, (version, version)),
+        }
     }
 }
 

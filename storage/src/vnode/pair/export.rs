@@ -5,6 +5,7 @@
 //! can continue from a [`Cursor`], because changes made meanwhile have versions beyond the end of the round. Start
 //! reading at [`Vnode::export_changes`].
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::UInt64Array;
@@ -28,6 +29,7 @@ use crate::vnode::runs::headers::BlockStream;
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::series::Series;
 use crate::vnode::state::State;
+use crate::vnode::tombstones::{Tombstone, Tombstones};
 use crate::vnode::write::memtable::if_any_set;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
 
@@ -470,21 +472,25 @@ impl PageBuilder<'_> {
     /// have an older version of it, and so still needs the delete.
     fn export_deletes(&mut self, done: Option<(TombstoneKey, SecondKey<&str>)>) -> Result<RoundPhase, Halt> {
         let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
-        let all: Vec<_> = {
+        let relations: BTreeMap<Suid, Arc<Tombstones>> = {
             let state = &vnode.inner.read().state;
             let any = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > sieve.after);
-            state.all_tombstones().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
+            state.tombstones.iter().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
         };
-        let listed = all.iter().flat_map(|(suid, tombstones)| {
-            tombstones
-                .list()
-                .into_iter()
-                .map(|(sid, range, version, key)| ((*suid, sid, range.min, range.max, version), key))
+        let (first_suid, first_place) =
+            done.map_or((Suid(0), None), |((suid, sid, key, ..), _)| (suid, sid.zip(Some(key))));
+        let listed = relations.range(first_suid..).flat_map(|(suid, tombstones)| {
+            let start = first_place.filter(|_| *suid == first_suid);
+            tombstones.list_from(start, sieve.after).map(|tombstone| (*suid, tombstone))
         });
-        let mut places: Vec<_> = listed.filter(|place| sieve.passes(place.0.4) && Some(*place) > done).collect();
-        places.sort_unstable();
-        let state = &vnode.inner.read().state;
-        for (place @ (suid, sid, min, max, version), second_key) in places {
+        for (suid, tombstone) in listed {
+            let Tombstone { sid, range, version, second_key } = tombstone?;
+            let (place, second_key) = ((suid, sid, range.min, range.max, version), second_key.borrowed());
+            if !sieve.passes(version) || Some((place, second_key)) <= done {
+                continue;
+            }
+
+            let state = &vnode.inner.read().state;
             let series = sid.map_or(Ok(None), |sid| self.read_table(state, sid))?;
             if sid.is_none() || series.is_some() {
                 if let Some(series) = series.as_ref().filter(|series| self.sids.last() != Some(&series.sid)) {
@@ -493,13 +499,7 @@ impl PageBuilder<'_> {
                 let table = series.map(|series| series.name.to_string());
                 let second_key = second_key.into_owned();
                 self.bytes += 8 + second_key.bytes() + table.as_ref().map_or(0, String::len);
-                self.output.page.deletes.push(Delete {
-                    suid,
-                    table,
-                    range: TimeRange { min, max },
-                    second_key,
-                    version,
-                });
+                self.output.page.deletes.push(Delete { suid, table, range, second_key, version });
             }
             if !self.has_capacity() {
                 return Ok(match second_key {
@@ -515,7 +515,7 @@ impl PageBuilder<'_> {
 impl Vnode {
     /// Returns the ids of the relations that may have rows to replicate, starting at id `from`. A memtable chunk or run
     /// file is considered only if `matters` returns true for its newest row version.
-    fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> std::collections::BTreeSet<Suid> {
+    fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> BTreeSet<Suid> {
         let inner = self.inner.read();
         let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);
         let held =

@@ -249,17 +249,20 @@ impl Vnode {
         state.pairing.as_ref().is_some_and(is_ahead) || state.skipped_positions.contains(mark.version)
     }
 
-    /// Returns whether more than `limit` deletes and drops are kept in memory only because the partner cluster has not
-    /// caught up.
+    /// Returns whether more than `limit` deletes and drops are kept only because the partner cluster has not caught up.
     #[must_use]
     pub fn backlog_exceeds(&self, limit: usize) -> bool {
-        let state = &self.inner.read().state;
+        let inner = self.inner.read();
+        let state = &inner.state;
         let Some(horizon) = state.pairing.as_ref().map(|pairing| pairing.horizon) else { return false };
-        let tombstones = || state.all_tombstones().map(|(_, tombstones)| tombstones);
-        // The first sum is a cheap upper bound, and is nearly always enough to decide.
-        tombstones().map(|of| of.len()).sum::<usize>() + state.histories.len() > limit
-            && tombstones().map(|of| of.count_above(horizon)).sum::<usize>() + state.histories.drops_above(horizon)
-                > limit
+        let tombstones: Vec<_> = state.tombstones.iter().map(|(_, tombstones)| tombstones.clone()).collect();
+        // This sum is a cheap upper bound, and is nearly always enough to decide.
+        if tombstones.iter().map(|relation| relation.len()).sum::<usize>() + state.histories.len() <= limit {
+            return false;
+        }
+        let drops = state.histories.drops_above(horizon);
+        drop(inner);
+        tombstones.iter().map(|relation| relation.count_above(horizon)).sum::<usize>() + drops > limit
     }
 }
 

@@ -227,7 +227,7 @@ impl KeySearch<'_> {
         if use_index {
             let index = self.chunk_index(chunk);
             self.search_index(&index);
-        } else if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
+        } else if let Some(segment) = Segment::from_chunk_with_deleted(chunk, &self.spec) {
             self.search_segment(&segment);
         }
     }
@@ -239,7 +239,7 @@ impl KeySearch<'_> {
             return Arc::clone(index);
         }
         let mut index = KeyIndex::new(Arc::clone(&self.index_columns), chunk.rows());
-        if let Some(segment) = Segment::from_chunk(chunk, &self.spec) {
+        if let Some(segment) = Segment::from_chunk_with_deleted(chunk, &self.spec) {
             self.hash_segment(&segment, |row_id, hash| index.add(row_id, hash));
         }
         let index = index.finish();

@@ -13,7 +13,7 @@ use model::write::{Change, Keys, Overlay, RowBatch, Tables, UNCOMMITTED_ROW_ID};
 
 use crate::vnode::read::view::View;
 use crate::vnode::series::{Series, SeriesId};
-use crate::vnode::tombstones::Tombstones;
+use crate::vnode::tombstones::{DeletedRow, Tombstones};
 use crate::vnode::write::memtable::MemChunk;
 
 /// A transaction's uncommitted changes, converted to memtable chunks and tombstones so that its own scans can merge
@@ -104,17 +104,12 @@ impl<'a> Builder<'a> {
                 self.out.tombstones.delete_range(sids.as_deref(), *range, version, version);
             }
             Change::DeleteKeys { suid: of, ordinals, names, keys, second_keys } if *of == suid => {
-                for (row, key) in keys.iter().enumerate() {
-                    let name = names.get(ordinals.get(row).map_or(0, |ordinal| *ordinal as usize));
-                    if let Some(sid) = name.and_then(|name| self.sids.get(name.as_str())) {
-                        self.out.tombstones.delete_key(
-                            *sid,
-                            *key,
-                            second_keys.get(row).cloned().unwrap_or_default(),
-                            version,
-                        );
-                    }
-                }
+                let delete_row = |(row, key): (usize, &i64)| {
+                    let name = names.get(ordinals.get(row).map_or(0, |ordinal| *ordinal as usize))?;
+                    let second_key = second_keys.get(row).cloned().unwrap_or_default();
+                    Some(DeletedRow::new(*self.sids.get(name.as_str())?, *key, second_key, version))
+                };
+                self.out.tombstones.delete_rows(keys.iter().enumerate().filter_map(delete_row).collect());
             }
             _ => {}
         }

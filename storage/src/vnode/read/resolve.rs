@@ -278,10 +278,9 @@ impl View {
         // A row exists if any version of it is newer than its deletes.
         for chunk in self.chunks.iter().filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             let (sids, keys) = (chunk.sid_range, chunk.key_range);
-            for at in index_range(places, (sids.0, keys.min), (sids.1, keys.max)) {
-                let (sid, key) = places[at];
-                let lives = |row: usize| !wanted.hides(sid, key, chunk.second_keys.get(row), chunk.versions.get(row));
-                found[at] = found[at] || chunk.rows_at(places[at]).any(lives);
+            let inside = index_range(places, (sids.0, keys.min), (sids.1, keys.max));
+            for row in wanted.select_live_rows(chunk, places[inside].iter().flat_map(|place| chunk.rows_at(*place)))? {
+                found[places.partition_point(|place| *place < row.place())] = true;
             }
         }
         self.visit_steps(&wanted, |step| self.find_in_runs(places, step, &mut found))?;

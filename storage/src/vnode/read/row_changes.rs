@@ -45,6 +45,6 @@ impl Vnode {
         let view = self.view(suid);
         view.chunks.iter().any(|chunk| chunk.version_max > clock)
             || view.runs.iter().any(|run| run.header.version_max > clock)
-            || view.tombstones.iter().any(|tombstones| tombstones.count_above(clock) > 0)
+            || view.tombstones.iter().any(|tombstones| tombstones.has_any_above(clock))
     }
 }

@@ -8,7 +8,7 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType as Arrow;
 use model::scan::column_bytes;
-use model::second_key::{SecondKey, SecondKeys};
+use model::second_key::SecondKeys;
 use model::write::WriteColumn;
 use model::{ColumnId, DataType, Precision, TimeRange};
 
@@ -17,7 +17,7 @@ use crate::halt::Halt;
 use crate::kv::StoredValue;
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::runs::version_dictionary;
-use crate::vnode::tombstones::Tombstones;
+use crate::vnode::tombstones::{StoredRow, Tombstones};
 use crate::vnode::write::memtable::{MemChunk, Versions, as_type, if_any_set};
 
 /// For at most this many series, searching for each is always the fastest way.
@@ -141,9 +141,29 @@ impl ScanSpec {
         self.range.overlaps(keys) && self.series.overlaps(sids.0, sids.1)
     }
 
-    /// Returns whether a tombstone hides this version of a row.
-    pub(crate) fn hides(&self, sid: u32, key: i64, second_key: SecondKey<&str>, version: u64) -> bool {
-        self.tombstones.iter().any(|tombstones| tombstones.hides(sid, key, second_key, version))
+    /// Removes the rows that a tombstone hides, as [`Tombstones::mark_hidden_rows`] finds them.
+    pub(crate) fn remove_hidden_rows(
+        &self,
+        rows: &mut Vec<StoredRow>,
+        second_keys: &SecondKeys,
+        applied: u64,
+    ) -> Result<(), Halt> {
+        self.tombstones.iter().try_for_each(|tombstones| tombstones.mark_hidden_rows(rows, second_keys, applied))?;
+        rows.retain(|row| !row.is_hidden);
+        Ok(())
+    }
+
+    /// Returns those rows of a memtable chunk that no tombstone hides. They must be ordered by sid and key.
+    pub(crate) fn select_live_rows(
+        &self,
+        chunk: &MemChunk,
+        rows: impl Iterator<Item = usize>,
+    ) -> Result<Vec<StoredRow>, Halt> {
+        let describe_row =
+            |row: usize| StoredRow::new(row, (chunk.sids[row], chunk.keys[row]), chunk.versions.get(row));
+        let mut rows = rows.map(describe_row).collect();
+        self.remove_hidden_rows(&mut rows, &chunk.second_keys, 0)?;
+        Ok(rows)
     }
 
     /// Returns whether one tombstone deletes all rows of a block, given the block's series id range, time range and
@@ -224,11 +244,21 @@ impl Segment {
     }
 
     /// Builds a segment from the requested rows of a memtable chunk. Returns `None` if there are none.
-    pub(crate) fn from_chunk(chunk: &MemChunk, wanted: &ScanSpec) -> Option<Self> {
-        if !wanted.overlaps(chunk.sid_range, chunk.key_range) {
-            return None;
+    pub(crate) fn from_chunk(chunk: &MemChunk, wanted: &ScanSpec) -> Result<Option<Self>, Halt> {
+        let mut rows = chunk_rows(chunk, wanted);
+        if !rows.is_empty() && wanted.may_hide_any(chunk.sid_range, chunk.key_range, 0) {
+            let live = wanted.select_live_rows(chunk, rows.iter().map(|row| *row as usize))?;
+            rows = live.iter().map(|row| row.index).collect();
         }
-        let rows = chunk_rows(chunk, wanted);
+        Ok(Self::from_chunk_rows(chunk, rows, wanted))
+    }
+
+    /// Does the same, but ignores tombstones.
+    pub(crate) fn from_chunk_with_deleted(chunk: &MemChunk, wanted: &ScanSpec) -> Option<Self> {
+        Self::from_chunk_rows(chunk, chunk_rows(chunk, wanted), wanted)
+    }
+
+    fn from_chunk_rows(chunk: &MemChunk, rows: Vec<u32>, wanted: &ScanSpec) -> Option<Self> {
         if rows.is_empty() {
             return None;
         }
@@ -323,13 +353,16 @@ impl Segment {
             second_keys = SecondKeys::new(&header.decode_column(column, chunk, span.clone()).map_err(corrupt)?.0);
         }
         let decoded = span.clone();
-        if wanted.may_hide_any(bounds, key_range, header.version_min) {
+        let applied = run.header.deletes_applied;
+        if wanted.may_hide_any(bounds, key_range, header.version_min.max(applied)) {
             let sids = header.sids(span.clone());
-            let alive = |row: &usize| {
+            let describe_row = |row: usize| {
                 let at = row - span.start;
-                !wanted.hides(sids[at], keys.at(*row), second_keys.get(at), versions[at])
+                StoredRow::new(at, (sids[at], keys.at(row)), versions[at])
             };
-            ranges = consecutive_ranges(ranges.into_iter().flatten().filter(alive));
+            let mut rows = ranges.into_iter().flatten().map(describe_row).collect();
+            wanted.remove_hidden_rows(&mut rows, &second_keys, applied)?;
+            ranges = consecutive_ranges(rows.iter().map(|row| span.start + row.index as usize));
             let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
             let narrow = first.start..last.end;
             versions = versions[narrow.start - span.start..narrow.end - span.start].to_vec();
@@ -398,16 +431,14 @@ impl<'a> ChunkCache<'a> {
 
 /// Returns the indices of the requested rows of a memtable chunk, sorted by (sid, key).
 fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
+    if !wanted.overlaps(chunk.sid_range, chunk.key_range) {
+        return Vec::new();
+    }
     let order = chunk.order();
     let row_at = |at: usize| order.map_or(at as u32, |order| order[at]);
     let place = |at: usize| {
         let row = row_at(at) as usize;
         (chunk.sids[row], chunk.keys[row])
-    };
-    let touched = wanted.may_hide_any(chunk.sid_range, chunk.key_range, 0);
-    let alive = |row: &u32| {
-        let at = *row as usize;
-        !touched || !wanted.hides(chunk.sids[at], chunk.keys[at], chunk.second_keys.get(at), chunk.versions.get(at))
     };
     // Each search starts where the last one ended, with doubling steps.
     let mut position = 0;
@@ -424,11 +455,10 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
         position
     };
     let examined = metrics::counter!("storage_memtable_examined_rows_total");
-    let inside = |row: &u32| {
+    let is_wanted = |row: &u32| {
         let at = *row as usize;
         wanted.range.contains(chunk.keys[at]) && wanted.series.contains(chunk.sids[at])
     };
-    let is_wanted = |row: &u32| inside(row) && alive(row);
     if wanted.series.few().is_none()
         && let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range)
     {
@@ -441,9 +471,8 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
         if sids.len() <= chunk.rows() {
             let ranges =
                 sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
-            let mut rows: Vec<u32> = ranges.flatten().map(row_at).collect();
+            let rows: Vec<u32> = ranges.flatten().map(row_at).collect();
             examined.increment(rows.len() as u64);
-            rows.retain(alive);
             return rows;
         }
     }

@@ -233,7 +233,7 @@ mod tests {
                     range: TimeRange::ALL,
                     tombstones: Vec::new(),
                 };
-                let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted).map(Arc::new)));
+                let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted)?.map(Arc::new)));
                 LazySegment { key_bound: due, first_sid: sid, source: 0, load }
             };
             let mut merge = TimeMerge::new((1..=100).map(piece).collect(), descending);

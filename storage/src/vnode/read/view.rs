@@ -73,7 +73,7 @@ impl Inner {
         View {
             suid,
             list: self.state.relation(suid),
-            tombstones: self.state.tombstones(suid).into_iter().collect(),
+            tombstones: self.state.tombstones.get(suid).into_iter().cloned().collect(),
             chunks: self.unflushed_chunks(suid),
             runs: self.run_index(suid),
             headers: Arc::default(),
@@ -157,7 +157,7 @@ impl View {
             let [run] = self.runs.runs_of(slice) else { return false };
             !run.header.layered
                 && slice.keys.intersect(wanted.range) == slice.keys
-                && !wanted.may_hide_any((0, u32::MAX), slice.keys, run.header.version_min)
+                && !wanted.may_hide_any((0, u32::MAX), slice.keys, run.unaffected_up_to())
                 && !self
                     .chunks
                     .iter()
@@ -270,7 +270,7 @@ impl View {
             wanted.check_chunk_types(chunk)?;
             let (chunk, wanted) = (Arc::clone(chunk), Arc::clone(wanted));
             let (due, first_sid) = (due(chunk.key_range), chunk.sid_range.0);
-            let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted).map(Arc::new)));
+            let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted)?.map(Arc::new)));
             pieces.push(LazySegment { key_bound: due, first_sid, source, load });
         }
         Ok(pieces)
@@ -326,7 +326,8 @@ impl View {
             for (at, (run, blocks)) in all.iter().enumerate() {
                 let mut kept = Vec::with_capacity(blocks.len());
                 for block in blocks {
-                    let is_touched = wanted.may_hide_any(block.sids(), block.keys(), block.header.version_min);
+                    let version = block.header.version_min.max(run.header.deletes_applied);
+                    let is_touched = wanted.may_hide_any(block.sids(), block.keys(), version);
                     let is_disjoint = !is_touched && neighbours.is_disjoint(at, block)?;
                     if is_disjoint
                         || !self.conditions.iter().any(|condition| neighbours.excludes(run, block, condition))

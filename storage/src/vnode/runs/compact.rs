@@ -5,7 +5,7 @@
 //! `scheduler` provides the threads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -23,12 +23,11 @@ use crate::vnode::runs::rate_limit::Load;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
 use crate::vnode::runs::version_dictionary::{VersionEncoder, list_versions};
-use crate::vnode::tombstones::Tombstones;
 use crate::vnode::{Inner, Vnode, VnodeOptions};
 
 /// The maximum number of tombstones that a relation keeps in memory. Beyond that, the runs that they apply to are
 /// compacted.
-const TOMBSTONES_MAX: usize = 1024;
+const TOMBSTONES_MAX: usize = if cfg!(test) { 16 } else { 16_384 };
 /// The interval at which a rate-limited compaction checks whether it should stop or speed up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -408,7 +407,7 @@ impl Inner {
     }
 
     /// Chooses the next compaction. In order of priority: a run with many deleted rows, a bucket with many runs, a
-    /// bucket that keeps many tombstones in memory, and a cold bucket.
+    /// run that keeps many tombstones in memory, and a cold bucket.
     fn pick_due(&self, options: &VnodeOptions) -> Option<CompactionChoice> {
         // Rows that are being uploaded would stay on disk if they were merged with newer ones.
         let is_free =
@@ -423,38 +422,48 @@ impl Inner {
     /// writes at most three times the bytes that it frees. The run that needs the least disk space goes first, which
     /// frees space for the others.
     fn pick_by_deleted_bytes(&self) -> Option<CompactionChoice> {
-        if self.state.dropped.is_empty() && self.state.all_tombstones().next().is_none() {
+        if self.state.dropped.is_empty() && self.state.tombstones.iter().next().is_none() {
             return None;
         }
         let runs =
             self.runs.iter().flat_map(|(bucket, runs)| runs.iter().enumerate().map(|(at, run)| (*bucket, at, run)));
-        let (bucket, at, run) = runs
-            .filter(|(.., run)| self.is_quarter_dead(run) || self.has_many_deleted_ids(run))
-            .min_by_key(|(.., run)| self.live_bytes(run))?;
+        let (bucket, at, run) =
+            runs.filter(|(.., run)| self.is_worth_rewriting(run)).min_by_key(|(.., run)| self.live_bytes(run))?;
         Some(CompactionChoice { bucket, range: at..at + 1, tier: run.header.level, is_final: run.header.is_final })
     }
 
-    /// Returns whether flushed range deletes may cover a quarter of the rows in a run of plain tables.
-    fn has_many_deleted_ids(&self, run: &Run) -> bool {
-        let RunHeader { key_range, version_min, deletes_applied, rows, .. } = run.header;
-        let versions = version_min.max(deletes_applied).saturating_add(1)..=self.durable_horizon;
-        let count = |(suid, own_rows, _): &(Suid, u64, u64)| {
-            Some(self.state.tombstones(*suid)?.count_deleted_keys(key_range, versions.clone()).min(*own_rows))
+    /// Returns whether about a quarter of a run is deleted or dropped.
+    pub(in crate::vnode) fn is_worth_rewriting(&self, run: &Run) -> bool {
+        (run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3)
+            || self.estimate_deleted_rows(run) * 4 > run.header.rows
+    }
+
+    /// Returns the versions of the deletes that a rewrite of `run` would settle. The partner cluster has yet to confirm
+    /// newer ones, so counting them would rewrite the run again and again.
+    fn find_settled_versions(&self, run: &Run) -> RangeInclusive<u64> {
+        run.unaffected_up_to().saturating_add(1)..=self.durable_horizon
+    }
+
+    /// Estimates the number of deleted rows in a run from the summaries of tombstones.
+    fn estimate_deleted_rows(&self, run: &Run) -> u64 {
+        let (keys, versions) = (run.header.key_range, self.find_settled_versions(run));
+        let estimate_relation = |(suid, rows, _): &(Suid, u64, u64)| {
+            let tombstones = self.state.tombstones.get(*suid).filter(|_| !versions.is_empty())?;
+            // Only row ids are dense enough to tell the number of rows from the length of a range.
+            let ids = if is_plain_bucket(run.bucket) { tombstones.count_deleted_keys(keys, &versions) } else { 0 };
+            let others = tombstones.estimate_deleted_rows(keys, &versions, (*rows, self.state.relation(*suid).len()));
+            Some(ids.saturating_add(others).min(*rows))
         };
-        is_plain_bucket(run.bucket) && run.header.relations.iter().filter_map(count).sum::<u64>() * 4 > rows
+        run.header.relations.iter().filter_map(estimate_relation).sum()
     }
 
-    pub(in crate::vnode) fn is_quarter_dead(&self, run: &Run) -> bool {
-        run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3
-    }
-
-    /// Returns whether `run` keeps tombstones of a relation in memory that has more than [`TOMBSTONES_MAX`].
+    /// Returns whether `run` keeps tombstones of a relation in memory that has more than [`TOMBSTONES_MAX`] there.
     pub(in crate::vnode) fn retains_many_tombstones(&self, run: &Run) -> bool {
-        let RunHeader { key_range, version_min, deletes_applied, .. } = run.header;
-        let mut crowded =
-            self.state.all_tombstones().filter(|(suid, all)| run.has_relation(*suid) && all.len() > TOMBSTONES_MAX);
-        deletes_applied < self.durable_horizon
-            && crowded.any(|(_, all)| all.may_hide_any((0, u32::MAX), key_range, version_min.max(deletes_applied)))
+        let versions = self.find_settled_versions(run);
+        let mut relations = run.header.relations.iter().filter_map(|(suid, ..)| self.state.tombstones.get(*suid));
+        !versions.is_empty()
+            && relations
+                .any(|all| all.count_resident() > TOMBSTONES_MAX && all.has_resident(run.header.key_range, &versions))
     }
 
     /// Estimates how many bytes of `run` would survive a compaction. It leaves out each relation that was dropped, or
@@ -473,8 +482,8 @@ impl Inner {
     /// Returns whether a single tombstone with a version of at most `until` covers all rows of a relation in a run.
     pub(in crate::vnode) fn is_fully_deleted(&self, run: &Run, suid: Suid, until: u64) -> bool {
         let header = &run.header;
-        let covers = |of: Arc<Tombstones>| of.hides_all((0, u32::MAX), header.key_range, header.version_max, until);
-        self.state.tombstones(suid).is_some_and(covers)
+        let tombstones = self.state.tombstones.get(suid);
+        tombstones.is_some_and(|all| all.hides_all((0, u32::MAX), header.key_range, header.version_max, until))
     }
 
     /// Chooses adjacent, similarly sized run files to compact. If several time buckets have enough of them, it takes
@@ -494,12 +503,18 @@ impl Inner {
         self.pick_by_tier(options).filter(|choice| self.runs[&choice.bucket].len() >= most)
     }
 
-    /// Chooses a time bucket to compact in order to free tombstones. The bucket must hold rows of a relation that has
-    /// more than [`TOMBSTONES_MAX`] tombstones in memory.
+    /// Chooses a run to rewrite in order to free the memory of tombstones.
     fn pick_by_tombstones(&self) -> Option<CompactionChoice> {
-        self.state.all_tombstones().find(|(_, tombstones)| tombstones.len() > TOMBSTONES_MAX)?;
-        let bucket = self.runs.values().flatten().find(|run| self.retains_many_tombstones(run))?.bucket;
-        Some(CompactionChoice { is_final: false, ..self.pick_whole_bucket(bucket) })
+        self.state.tombstones.iter().find(|(_, tombstones)| tombstones.count_resident() > TOMBSTONES_MAX)?;
+        self.runs.iter().find_map(|(bucket, runs)| {
+            let at = runs.iter().position(|run| self.retains_many_tombstones(run))?;
+            Some(CompactionChoice {
+                bucket: *bucket,
+                range: at..at + 1,
+                tier: runs[at].header.level,
+                is_final: runs[at].header.is_final,
+            })
+        })
     }
 
     /// Chooses a bucket that has received no rows for a long time, if its final compaction is worthwhile.

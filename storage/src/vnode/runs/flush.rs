@@ -23,9 +23,9 @@ use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
 use crate::vnode::runs::version_dictionary::{VersionEncoder, VersionSource};
-use crate::vnode::tombstones::Tombstones;
+use crate::vnode::tombstones::{FlushContext, PageStore, TombstoneChanges, Tombstones};
 use crate::vnode::write::memtable::{MemChunk, Memtable};
-use crate::vnode::{Vnode, meta};
+use crate::vnode::{Inner, Vnode, VnodeOptions, meta};
 use crate::wal::Position;
 
 /// A memtable that is being flushed, together with the vnode's state at the time it was frozen.
@@ -100,11 +100,15 @@ impl Vnode {
         fail::fail_point!("flush.ingested", |_| std::process::abort());
         self.halt_on_error(runs.iter().try_for_each(|run| preload_headers(run)))?;
         let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
-        let (batch, pages) = self.halt_on_error(frozen.changes.encode(&self.options, &self.store, &written))?;
+        let (batch, pages, tombstones) = self.halt_on_error(frozen.changes.encode(
+            &self.options,
+            &PageStore::new(&self.store, self.env.headers()),
+            &written,
+        ))?;
         self.halt_on_error(self.store.write_meta(batch))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
-        let memory = frozen.memtable.bytes as u64;
+        let memory = (frozen.memtable.bytes - frozen.memtable.tombstone_bytes) as u64;
         self.metrics.record_flush(memory, frozen.memtable.rows as u64, bytes, started.elapsed().as_secs_f64());
         {
             let mut inner = self.inner.write();
@@ -112,6 +116,7 @@ impl Vnode {
             inner.frozen_drops.clear();
             inner.state.cold.finish_flush();
             pages.iter().for_each(|page| inner.state.series.install_page(page));
+            inner.state.tombstones.install(tombstones);
             self.series_usage.update(&inner.state.series);
             (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
             inner.durable_membership = frozen.membership;
@@ -141,19 +146,20 @@ impl Vnode {
         inner.frozen_drops = std::mem::take(&mut inner.state.dirty.dropped_tables);
         let number = inner.next_run;
         inner.next_run += 1;
+        let tombstones = inner.take_tombstone_changes(&self.options);
         let state = &mut inner.state;
         let relation = |suid: &Suid| {
             let sids = || state.relation(*suid).sids();
             let relation = FrozenRelation {
                 buckets: state.bucket_map(*suid, self.options.duration_ticks),
                 series: if state.has_dropped_tables(*suid) { SeriesFilter::Set(sids()) } else { SeriesFilter::All },
-                tombstones: state.tombstones(*suid).into_iter().collect(),
+                tombstones: state.tombstones.get(*suid).into_iter().cloned().collect(),
             };
             (*suid, relation)
         };
         let relations = memtable.relations.keys().map(relation).collect();
         let paging_threshold = self.env.series().paging_threshold(&state.series, &self.options);
-        let changes = meta::take_changes(state, paging_threshold);
+        let changes = meta::take_changes(state, paging_threshold, tombstones);
         let (position, membership, clock) = (state.applied, state.membership.clone(), state.clock);
         Some(FrozenMemtable {
             memtable,
@@ -173,7 +179,8 @@ impl Vnode {
         files: &mut Vec<FinishedFile>,
         runs: &mut Vec<Arc<Run>>,
     ) -> Result<(), Halt> {
-        self.env.check_flush_space(frozen.memtable.bytes as u64)?;
+        // Deletes free space, so their small tombstones may use the reserve of a full disk.
+        self.env.check_flush_space((frozen.memtable.bytes - frozen.memtable.tombstone_bytes) as u64)?;
         let mut buckets: BTreeMap<i32, (TimeRange, Vec<Suid>)> = BTreeMap::new();
         for (suid, relation) in &frozen.relations {
             for (bucket, keys) in relation.buckets.list(frozen.memtable.chunks(*suid)) {
@@ -229,6 +236,19 @@ impl Vnode {
     }
 }
 
+impl Inner {
+    fn take_tombstone_changes(&mut self, options: &VnodeOptions) -> TombstoneChanges {
+        let allows_pages = options.columns.allows_tombstone_pages();
+        let describe_relation = |suid: Suid| {
+            let buckets = self.state.bucket_map(suid, options.duration_ticks);
+            (suid, FlushContext { buckets, users: self.find_tombstone_users(suid, self.state.horizon()) })
+        };
+        let relations = self.state.tombstones.list_relations_to_write(allows_pages);
+        let contexts = relations.into_iter().map(describe_relation).collect();
+        self.state.tombstones.take_changes(contexts, allows_pages)
+    }
+}
+
 impl RunHeader {
     /// Creates the header of a run file that has no rows yet. The run will reflect all deletes up to version `folded`.
     /// `replaces` lists the numbers of the runs that the new run supersedes.
@@ -261,12 +281,11 @@ fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<Scan
 
 /// Returns a merge source for each chunk that has requested rows, oldest first.
 pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &ScanSpec) -> Vec<Box<dyn Source>> {
-    let source = |chunk: &Arc<MemChunk>| {
-        if let Err(outdated) = wanted.check_chunk_types(chunk) {
-            return Some(Box::new(FailingSource(outdated)) as Box<dyn Source>);
-        }
-        let segment = Segment::from_chunk(chunk, wanted)?;
-        Some(Box::new(SingleSegment(Some(Arc::new(segment)))) as Box<dyn Source>)
-    };
+    let source =
+        |chunk: &Arc<MemChunk>| match wanted.check_chunk_types(chunk).and_then(|()| Segment::from_chunk(chunk, wanted))
+        {
+            Ok(segment) => Some(Box::new(SingleSegment(Some(Arc::new(segment?)))) as Box<dyn Source>),
+            Err(halt) => Some(Box::new(FailingSource(halt)) as Box<dyn Source>),
+        };
     chunks.iter().filter_map(source).collect()
 }

@@ -1,8 +1,8 @@
 //! The dnode's cache of decoded block headers, organised in pages of adjacent blocks.
 //!
 //! A page holds all blocks in a range of block ids. Pages have no fixed boundaries, so a lookup of one device loads
-//! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs and their
-//! dictionaries of versions share the budget.
+//! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs, their
+//! dictionaries of versions and the pages of tombstones share the budget.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::vnode::keys::BlockId;
 use crate::vnode::runs::key_index::{IndexId, IndexSlot, KeyIndexCache};
 use crate::vnode::runs::run::Block;
+use crate::vnode::tombstones::DeletedRow;
 
 /// The bytes charged to the cache for each entry (a page of block headers) in addition to the headers themselves, for
 /// its struct and its slot in the map.
@@ -56,6 +57,7 @@ struct Contents {
     reserved_bytes: usize,
     key_indexes: KeyIndexCache,
     versions: VersionPages,
+    tombstones: TombstonePages,
     /// The clock hand, which points to the page that was evicted last.
     hand: Option<PageKey>,
 }
@@ -66,6 +68,20 @@ struct VersionPages(lru::LruCache<(CacheId, u64), Arc<[u64]>>);
 impl Default for VersionPages {
     fn default() -> Self {
         Self(lru::LruCache::unbounded())
+    }
+}
+
+/// The decoded pages of tombstones with their sizes, by list and page number.
+struct TombstonePages {
+    pages: lru::LruCache<(CacheId, usize), SizedTombstones>,
+    bytes: usize,
+}
+
+type SizedTombstones = (Arc<[DeletedRow]>, usize);
+
+impl Default for TombstonePages {
+    fn default() -> Self {
+        Self { pages: lru::LruCache::unbounded(), bytes: 0 }
     }
 }
 
@@ -130,6 +146,41 @@ impl HeaderCache {
         Ok(page)
     }
 
+    /// Returns a page of a list of tombstones, which `load` reads on a cache miss. They get a tenth of the budget.
+    pub(crate) fn find_tombstone_page<E>(
+        &self,
+        list: CacheId,
+        number: usize,
+        load: impl FnOnce() -> Result<Vec<DeletedRow>, E>,
+    ) -> Result<Arc<[DeletedRow]>, E> {
+        if let Some((page, _)) = self.contents.lock().tombstones.pages.get(&(list, number)) {
+            return Ok(Arc::clone(page));
+        }
+        let page: Arc<[DeletedRow]> = load()?.into();
+        let bytes = page.iter().map(DeletedRow::bytes).sum::<usize>() + PAGE_OVERHEAD;
+
+        let mut contents = self.contents.lock();
+        let cached = &mut contents.tombstones;
+        if cached.pages.put((list, number), (Arc::clone(&page), bytes)).is_none() {
+            cached.bytes += bytes;
+        }
+        while cached.bytes > self.capacity / 10
+            && let Some((_, (_, freed))) = cached.pages.pop_lru()
+        {
+            cached.bytes -= freed;
+        }
+        contents.evict(self.capacity);
+        Ok(page)
+    }
+
+    /// Removes the pages of a list of tombstones, which has `count` of them.
+    pub(crate) fn remove_tombstone_pages(&self, list: CacheId, count: usize) {
+        let cached = &mut self.contents.lock().tombstones;
+        for number in 0..count {
+            cached.bytes -= cached.pages.pop(&(list, number)).map_or(0, |(_, bytes)| bytes);
+        }
+    }
+
     /// Returns the bytes that all key indexes together may use.
     pub(crate) const fn key_index_capacity(&self) -> usize {
         self.capacity / 100 * KEY_INDEX_PERCENT
@@ -190,7 +241,8 @@ impl HeaderCache {
 
 impl Contents {
     fn bytes(&self) -> usize {
-        self.page_bytes + self.reserved_bytes + self.key_indexes.bytes() + self.versions.0.len() * VERSION_PAGE_BYTES
+        let decoded = self.versions.0.len() * VERSION_PAGE_BYTES + self.tombstones.bytes;
+        self.page_bytes + self.reserved_bytes + self.key_indexes.bytes() + decoded
     }
 
     fn remove(&mut self, key: PageKey) {

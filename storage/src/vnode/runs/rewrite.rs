@@ -47,7 +47,8 @@ impl Inner {
             } else {
                 SeriesFilter::All
             };
-            let tombstones = self.state.tombstones(suid).map(|all| Arc::new(all.up_to_version(self.durable_clock)));
+            let tombstones =
+                self.state.tombstones.get(suid).map(|all| Arc::new(all.select_flushed(self.durable_clock)));
             (suid, LiveRows { series, tombstones: tombstones.into_iter().collect(), chunks: Vec::new() })
         };
         MergeInput { runs, range: TimeRange::ALL, relations: suids.into_iter().map(relation).collect() }

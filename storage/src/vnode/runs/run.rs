@@ -309,9 +309,9 @@ impl Run {
         self.stored_suids = Some(Arc::clone(stored));
     }
 
-    /// Returns whether the run may hold rows in `range` that a tombstone of version `at` hides.
-    pub(crate) fn needs_tombstone(&self, range: TimeRange, at: u64) -> bool {
-        self.header.version_min < at && self.header.deletes_applied < at && self.header.key_range.overlaps(range)
+    /// Returns the version up to which tombstones hide no row of the run.
+    pub(crate) fn unaffected_up_to(&self) -> u64 {
+        self.header.version_min.max(self.header.deletes_applied)
     }
 
     /// Returns a range that covers the values of a plain table's column, which must pass [`RowBounds::supports`].

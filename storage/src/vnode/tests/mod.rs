@@ -9,6 +9,7 @@ mod compaction;
 mod concurrency;
 #[cfg(feature = "failpoints")]
 mod crash;
+mod deletes;
 mod history;
 mod keyed;
 mod pages;

@@ -32,7 +32,7 @@ fn request_tags(suid: u32) -> ScanRequest {
     })
 }
 
-fn list_keys(vnode: &Vnode, letters: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn list_keys(vnode: &Vnode, letters: &[u8]) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     let mut add = |key: &[u8], _: &[u8]| {
         keys.extend(letters.contains(&key[0]).then(|| key.to_vec()));
@@ -80,9 +80,11 @@ fn tables_survive_changes_during_flushes_and_restarts() {
         for _ in 0..30 {
             change_tables(&mut bench, &mut tables, &mut random);
             let threshold = *[None, Some(2), Some(40)].choose(&mut random).unwrap();
-            let changes = meta::take_changes(&mut bench.vnode().inner.write().state, threshold);
+            let tombstones = bench.vnode().inner.write().state.tombstones.take_changes(Default::default(), true);
+            let changes = meta::take_changes(&mut bench.vnode().inner.write().state, threshold, tombstones);
             change_tables(&mut bench, &mut tables, &mut random);
-            let (batch, pages) = changes.encode(&options(), &bench.vnode().store, &[]).unwrap();
+            let store = crate::vnode::tombstones::PageStore::new(&bench.vnode().store, bench.env.headers());
+            let (batch, pages, _) = changes.encode(&options(), &store, &[]).unwrap();
             bench.vnode().store.write_meta(batch).unwrap();
             pages.into_iter().for_each(|page| bench.vnode().inner.write().state.series.install_page(&page));
             if random.random_bool(0.3) {

@@ -416,7 +416,7 @@ fn rows_are_sent_once_and_internal_changes_stay_local() {
     }
     for side in &mut two.sides {
         side.bench.vnode().compact().expect("compact");
-        assert_eq!(side.bench.vnode().inner.read().state.all_tombstones().count(), 0);
+        assert_eq!(side.bench.vnode().inner.read().state.tombstones.iter().count(), 0);
         side.bench.reopen();
         assert_eq!(side.bench.vnode().pairing(), None);
     }

@@ -12,7 +12,7 @@ use crate::vnode::tests::splitting::{SUID, all_of, rows};
 use crate::vnode::{EnvOptions, IdRemap, StorageEnv, Vnode};
 
 /// Returns a restored copy that keeps only one relation, under a new suid.
-fn restore_copy(vnode: &Vnode, dir: &Path, (old, new): (u32, u32), env: &Arc<StorageEnv>) -> Arc<Vnode> {
+pub(super) fn restore_copy(vnode: &Vnode, dir: &Path, (old, new): (u32, u32), env: &Arc<StorageEnv>) -> Arc<Vnode> {
     std::fs::create_dir(dir).expect("made");
     let export = vnode.export(dir).expect("exported");
     vnode.compact().expect("what is exported stays");

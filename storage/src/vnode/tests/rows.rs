@@ -11,7 +11,6 @@ use model::{ColumnId, Name, Suid, TimeRange};
 use crate::vnode::StorageEnv;
 use crate::vnode::read::overlay;
 use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, relation};
-use crate::vnode::tombstones::Tombstones;
 
 const SUID: u32 = 5;
 
@@ -112,7 +111,7 @@ fn uncommitted_deletes_are_indexed_by_row() {
     let vnode = bench.vnode();
     let table = vnode.inner.read().state.by_name("t").cloned();
     let overlaid = overlay::build(&vnode.view(suid), &held.into_iter().collect(), &[table], &|_| true);
-    let mut rows = Tombstones::default();
-    [1, 3, 7].into_iter().for_each(|key| rows.delete_key(0, key, Default::default(), u64::MAX - 1));
-    assert_eq!(overlaid.tombstones, rows);
+    let deleted = overlaid.tombstones.list_from(None, 0).map(|tombstone| tombstone.unwrap().range);
+    assert_eq!(deleted.collect::<Vec<_>>(), [1, 3, 7].map(|key| TimeRange { min: key, max: key }));
+    assert_eq!(overlaid.tombstones.count_resident(), 0, "they are not kept as ranges");
 }

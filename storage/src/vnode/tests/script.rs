@@ -311,7 +311,7 @@ impl Runner {
         if !inner.retired.is_empty() {
             writeln!(out, "retired {}", inner.retired.len())?;
         }
-        for (suid, tombstones) in inner.state.all_tombstones() {
+        for (suid, tombstones) in inner.state.tombstones.iter() {
             writeln!(out, "{suid} tombstones {}", tombstones.len())?;
         }
         Ok(out)

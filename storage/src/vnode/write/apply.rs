@@ -17,6 +17,7 @@ use crate::vnode::pair::apply::{self, IncomingPage};
 use crate::vnode::pair::histories::TableEvent;
 use crate::vnode::series::Series;
 use crate::vnode::state::State;
+use crate::vnode::tombstones::DeletedRow;
 use crate::vnode::write::memtable::{MemChunk, Memtable};
 use crate::vnode::write::retry::RetryLookup;
 use crate::vnode::{Inner, VnodeOptions};
@@ -429,11 +430,10 @@ impl Inner {
                 let mut second_keys = second_keys.into_iter();
                 state.count_delete(suid);
                 state.watchers.record_deleted_keys(suid, &sids, &keys);
-                state.change_tombstones(suid, |tombstones| {
-                    for (sid, key) in sids.iter().zip(&keys) {
-                        tombstones.delete_key(*sid, *key, second_keys.next().unwrap_or_default(), version);
-                    }
-                });
+                let rows = sids.into_iter().zip(keys);
+                let rows =
+                    rows.map(|(sid, key)| DeletedRow::new(sid, key, second_keys.next().unwrap_or_default(), version));
+                state.tombstones.delete_rows(suid, rows.collect());
             }
         }
     }

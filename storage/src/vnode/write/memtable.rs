@@ -438,10 +438,19 @@ fn widen_integers(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Opt
 pub(crate) struct Memtable {
     pub(crate) relations: BTreeMap<Suid, Vec<Arc<MemChunk>>>,
     pub(crate) rows: usize,
+    /// The memory that the next flush frees.
     pub(crate) bytes: usize,
+    /// The part of `bytes` that the tombstones of deleted rows take.
+    pub(crate) tombstone_bytes: usize,
 }
 
 impl Memtable {
+    /// Counts new tombstones. They are kept elsewhere, but bring the next flush closer like rows.
+    pub(crate) fn add_tombstones(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.tombstone_bytes += bytes;
+    }
+
     /// Adds a chunk to a relation, and concatenates small chunks once enough of them have accumulated.
     /// Unless the vnode `is_paired`, that drops overwritten rows. They still count, so that flushes keep the log short.
     pub(crate) fn push(&mut self, suid: Suid, chunk: MemChunk, precision: Precision, is_paired: bool) {
