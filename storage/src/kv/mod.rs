@@ -69,7 +69,7 @@ pub trait BlockStore: Send + Sync {
     /// The same as for [`BlockStore::get`].
     fn get_meta(&self, key: &[u8]) -> Result<Option<StoredValue<'_>>, Halt>;
 
-    /// Calls `visit` for all metadata keys in ascending order, until it returns false.
+    /// Calls `visit` for all metadata keys in ascending order, until it returns false. It sees no later changes.
     ///
     /// # Errors
     ///

@@ -66,7 +66,7 @@ impl Vnode {
     pub fn export(&self, dir: &Path) -> Result<Export, Halt> {
         self.flush()?;
         // Only a flush writes metadata. A compaction may continue, because it removes no run that is still referenced.
-        let _paused = self.flushing.lock();
+        let paused = self.flushing.lock();
         self.check_running()?;
         let named = |run: &Arc<Run>| ((run.bucket, run.number), Arc::clone(run));
         let held: BTreeMap<_, _> = self.inner.read().runs.values().flatten().map(named).collect();
@@ -86,11 +86,14 @@ impl Vnode {
                 runs.len()
             )));
         }
-        let meta = dir.join("meta");
-        write_meta(&*self.store, &meta)?;
         let pinned = self.inner.read().cold.needed().cloned().collect();
         let cold = meta::read_cold_runs(&*self.store, &self.display_name())?;
-        Ok(Export { position: self.durable(), meta, runs, cold, _pinned: pinned })
+        let (position, meta) = (self.durable(), dir.join("meta"));
+
+        // The metadata grows with the vnode. Once its first record is read, a flush no longer changes what follows.
+        let mut paused = Some(paused);
+        write_meta(&*self.store, &meta, || drop(paused.take()))?;
+        Ok(Export { position, meta, runs, cold, _pinned: pinned })
     }
 
     /// Creates a vnode in the new directory `dir` from exported files. The run files are moved, not copied. Blocks.
@@ -130,11 +133,13 @@ impl Vnode {
     }
 }
 
-/// Writes all metadata to the file `path` as keys and values, each preceded by its four-byte length.
-pub(super) fn write_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
+/// Writes all metadata to the file `path` as keys and values, each preceded by its four-byte length. Calls
+/// `on_record` before each.
+pub(super) fn write_meta(store: &dyn BlockStore, path: &Path, mut on_record: impl FnMut()) -> Result<(), Halt> {
     let disk = || Halt::disk_at(format!("write {}", path.display()));
     let mut file = BufWriter::new(File::create(path).map_err(disk())?);
     store.visit_meta(&mut |key, value| {
+        on_record();
         for bytes in [key, value] {
             let length =
                 u32::try_from(bytes.len()).map_err(|_| Halt::corrupt("a metadata value is larger than 4 GiB"))?;

@@ -35,7 +35,6 @@ mod tests;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
@@ -56,8 +55,10 @@ pub use crate::vnode::read::snapshots::{ReadPoint, ReadSnapshots};
 pub use crate::vnode::runs::compaction::{Compaction, Progress};
 use crate::vnode::runs::flush::FrozenMemtable;
 use crate::vnode::runs::index::RunIndex;
+use crate::vnode::runs::reservations::Reservations;
 use crate::vnode::runs::run::Run;
 use crate::vnode::runs::scheduler::BackgroundWork;
+use crate::vnode::runs::throttle::Requester;
 use crate::vnode::runs::write_stats::WriteMetrics;
 pub use crate::vnode::runs::write_stats::WriteStats;
 pub use crate::vnode::series::expiry::TableExpiry;
@@ -66,6 +67,8 @@ use crate::vnode::series::memory::SeriesUsage;
 use crate::vnode::state::State;
 use crate::vnode::tombstones::TombstoneUsers;
 use crate::vnode::write::apply::{self, EntryDecision};
+use crate::vnode::write::backpressure::Backpressure;
+pub use crate::vnode::write::backpressure::Slowdown;
 use crate::vnode::write::budget::BudgetUsage;
 pub use crate::vnode::write::budget::MemtableBudget;
 use crate::vnode::write::memtable::Memtable;
@@ -129,12 +132,9 @@ pub struct Vnode {
     series_usage: SeriesUsage,
     /// Serializes flushes and checkpoints. If a flush finds the disk full, its memtable is kept here for the next try.
     flushing: Mutex<Option<FrozenMemtable>>,
-    /// Serializes compactions.
-    compacting: Mutex<()>,
-    /// The number of flushes that are waiting for a compaction.
-    waiting_flushes: AtomicUsize,
-    /// The number of run files in the fullest time bucket, as a percentage of the limit at which flushes wait.
-    run_limit_percent: AtomicUsize,
+    /// Held shared by all but flushes while they add or remove runs, so that [`Vnode::close`] can wait for them.
+    changing_runs: RwLock<()>,
+    backpressure: Backpressure,
     metrics: WriteMetrics,
     /// Wakes an apply that is stalled because the memtable is full.
     memtable_freed: Condvar,
@@ -163,8 +163,7 @@ struct Inner {
     /// The runs that a compaction replaced, but that a scan may still be reading.
     retired: Vec<Arc<Run>>,
     next_run: u32,
-    /// The bucket whose runs are being compacted.
-    compacting: Option<i32>,
+    reservations: Reservations,
     /// Counts the calls of [`Vnode::schedule_compactions`]. It is the clock that measures how long a time bucket has
     /// received no rows.
     rounds: u64,
@@ -281,6 +280,7 @@ impl Vnode {
             return Ok(ApplyOutcome::Done(model::write::Effect::default()));
         };
         let version = apply::next_version(&inner.state, entry);
+        let memtable_bytes = inner.active.bytes;
         let (applied, remember) = match verdict {
             EntryDecision::Duplicate(applied) => (applied, false),
             // Record nothing but the position. A split uses a new epoch to freeze the vnode's state, so that each
@@ -311,6 +311,7 @@ impl Vnode {
         }
         inner.state.clock = inner.state.clock.max(version);
         inner.state.applied = Some(position);
+        self.backpressure.record_write(inner.active.bytes.saturating_sub(memtable_bytes), std::time::Instant::now());
         let full = self.needs_flush(&inner.active);
         self.budget_usage.set(inner.memtable_size().1);
         drop(inner);
@@ -365,7 +366,7 @@ impl Vnode {
     ///
     /// If the disk fails or a run is damaged.
     pub fn run_due_compactions(&self) -> Result<usize, Halt> {
-        self.run_compactions(false)
+        self.compact_until_settled()
     }
 
     /// Flushes, then compacts every bucket into one run, which frees the space of deleted rows. Blocks.
@@ -375,7 +376,7 @@ impl Vnode {
     /// The same as for [`Vnode::run_due_compactions`].
     pub fn compact(&self) -> Result<(), Halt> {
         self.flush_memtable()?;
-        self.run_compactions(true).map(drop)
+        self.compact_buckets(model::TimeRange::ALL, &Requester::Caller)
     }
 
     /// Compacts the time buckets that overlap the range of `compaction`. That handle also reports progress and allows
@@ -484,7 +485,7 @@ impl Vnode {
     /// from the log.
     pub fn close(&self) {
         self.begin_close();
-        drop((self.flushing.lock(), self.compacting.lock()));
+        drop((self.flushing.lock(), self.changing_runs.write()));
     }
 
     /// Stops the vnode like [`Vnode::close`], but does not wait. A running compaction is aborted, and a running flush
@@ -553,8 +554,10 @@ impl BackgroundWork for Vnode {
         let _ = full.then(|| self.flush_memtable());
     }
 
-    fn compact_due(&self) {
-        let _ = self.compact_in_background();
+    fn compact_due(&self, requester: &Requester, bytes_max: u64) -> Option<u64> {
+        let bytes = self.compact_due_runs(requester, bytes_max).ok().flatten()?;
+        self.env.scheduler().request_compaction(self.work_handle());
+        Some(bytes)
     }
 }
 
@@ -573,7 +576,7 @@ impl Inner {
             run_indexes: Mutex::default(),
             retired: Vec::new(),
             next_run,
-            compacting: None,
+            reservations: Reservations::default(),
             rounds: 0,
             touched: BTreeMap::new(),
         }

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::watch;
@@ -23,6 +22,7 @@ use crate::vnode::runs::run::Run;
 use crate::vnode::runs::write_stats;
 use crate::vnode::series::memory::SeriesUsage;
 use crate::vnode::state::State;
+use crate::vnode::write::backpressure::Backpressure;
 use crate::vnode::write::budget::BudgetUsage;
 use crate::vnode::{Inner, StorageEnv, Vnode, VnodeOptions, meta, options, snapshot};
 use crate::wal::{GroupState, Position};
@@ -118,6 +118,7 @@ impl Vnode {
         let vnode = Arc::new_cyclic(|me| Self {
             dir: dir.to_path_buf(),
             metrics: write_stats::WriteMetrics::new(options.vgroup),
+            backpressure: Backpressure::new(options.merge_trigger),
             options,
             budget_usage: share,
             windows: VnodeWindows::new(&env.windows),
@@ -127,9 +128,7 @@ impl Vnode {
             store,
             inner: RwLock::new(Inner::new(state, next_run)),
             flushing: Mutex::new(None),
-            compacting: Mutex::new(()),
-            waiting_flushes: AtomicUsize::new(0),
-            run_limit_percent: AtomicUsize::new(0),
+            changing_runs: RwLock::new(()),
             memtable_freed: Condvar::new(),
             halted: Mutex::new(None),
             durable: watch::Sender::new(watermark),

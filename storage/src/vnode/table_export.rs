@@ -70,7 +70,7 @@ impl Vnode {
             }
         }
         let meta = dir.join("meta");
-        export::write_meta(&*scratch, &meta)?;
+        export::write_meta(&*scratch, &meta, || ())?;
         Ok(TableExport { meta, buckets, scratch, vnode: self })
     }
 

@@ -213,10 +213,12 @@ impl Vnode {
         Ok(ApplyOutcome::Done(model::write::Effect::default()))
     }
 
-    /// Retires the local runs that a durable cold run covers. The caller holds the lock on compactions.
+    /// Retires the local runs that a durable cold run covers, unless they are being compacted.
     pub(in crate::vnode) fn retire_covered_runs(&self) {
         let inner = &mut *self.inner.write();
-        let is_covered = |run: &&Arc<Run>| inner.find_covering(run).any(|id| inner.state.cold.is_flushed(id));
+        let is_covered = |run: &&Arc<Run>| {
+            inner.find_covering(run).any(|id| inner.state.cold.is_flushed(id)) && !inner.reservations.is_reserved(run)
+        };
         for run in inner.runs.values().flatten().filter(is_covered).cloned().collect::<Vec<_>>() {
             inner.retire_runs(run.bucket, &[run]);
             self.update_run_counts(inner);
@@ -239,10 +241,7 @@ impl Vnode {
         };
         if has_unflushed || has_covered {
             self.flush()?;
-            let _compacting = self.compacting.lock();
-            self.check_running()?;
-            self.retire_covered_runs();
-            self.halt_on_error(self.remove_retired_runs())?;
+            self.remove_needless_runs()?;
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::runs::rewrite::MergeInput;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
+use crate::vnode::runs::throttle::Requester;
 
 impl Vnode {
     /// Uploads a bucket as the run `id`, whose [`ColdOp::Begin`] is applied. Returns the entry that publishes it.
@@ -41,7 +42,8 @@ impl Vnode {
         let Some((_, header)) = writer.finish()? else {
             // Otherwise the deleted local rows would be due again and again.
             drop(input);
-            self.compact_bucket(bucket)?;
+            self.compact_bucket(bucket, &Requester::Caller)?;
+            self.remove_needless_runs()?;
             return Ok(ColdOp::Publish { id, run: None, replaces });
         };
         // The keys of a chunk are not times.
@@ -91,7 +93,7 @@ impl Vnode {
         let mut writer = self.create_writer((cold.bucket, number), horizon, VersionGaps::above(0));
         self.transfer_rows(&input, &mut writer)?;
         let copy = writer.finish()?;
-        let (id, _compacting) = (describe(&cold).objects.id, self.compacting.lock());
+        let (id, _open) = (describe(&cold).objects.id, self.changing_runs.read_recursive());
         self.check_running()?;
         // While the cold run exists, so do the tombstones that its copy needs. The lock keeps it until the copy is in.
         let mut inner = self.inner.write();

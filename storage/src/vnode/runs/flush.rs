@@ -70,7 +70,6 @@ impl Vnode {
 
     fn flush_locked(&self, stalled: &mut Option<FrozenMemtable>) -> Result<Option<Position>, Halt> {
         let _flushing = self.env.scheduler().track_flush();
-        self.enforce_run_limit()?;
         if let Some(late) = stalled.take() {
             self.write_frozen(late, stalled)?;
         }

@@ -5,7 +5,7 @@
 //! the same tier, they are merged, together with any smaller runs between them, into a run of the next tier. A row is
 //! therefore rewritten at most once per tier, and the number of tiers grows logarithmically with the ingested data,
 //! which bounds write amplification. If a bucket still approaches [`runs_max`] runs, fewer adjacent runs trigger a
-//! compaction, so that reads never face more runs than that.
+//! compaction, so that reads rarely face more runs than that.
 
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ pub(crate) fn tier_of(bytes: u64, trigger: usize) -> u8 {
     tier
 }
 
-/// Returns the maximum number of runs in a bucket. A flush first compacts any bucket that has this many.
+/// Returns the number of runs in a bucket from which writes are slowed down.
 pub(crate) fn runs_max(trigger: usize) -> usize {
     (8 * trigger).clamp(32, 128)
 }

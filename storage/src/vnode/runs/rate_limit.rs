@@ -9,6 +9,10 @@ use parking_lot::Mutex;
 /// permitted rate.
 const BURST: Duration = Duration::from_millis(50);
 
+/// The percentage of the limit of runs from which the rate is unlimited. It is high enough to spare writers, and low
+/// enough that the rate limit never causes them to be slowed down.
+pub(crate) const URGENT_PERCENT: usize = 75;
+
 /// The current activity of the dnode, which determines the compaction rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
@@ -16,9 +20,9 @@ pub(crate) struct Load {
     pub(crate) flushing: bool,
     /// No memtable was flushed for a while.
     pub(crate) idle: bool,
-    /// A flush is waiting for this compaction.
-    pub(crate) flush_waiting: bool,
-    /// The number of run files in the vnode's fullest time bucket, as a percentage of the limit at which flushes wait.
+    /// Some vnode of the dnode is close to slowing its writers.
+    pub(crate) is_urgent: bool,
+    /// The number of run files in the vnode's fullest time bucket, as a percentage of the limit that slows writes.
     /// Compaction speeds up as it rises.
     pub(crate) run_limit_percent: usize,
 }
@@ -39,9 +43,7 @@ impl RateLimiter {
 
     /// Returns the permitted bytes per second under `load`, or `None` if there is no limit.
     fn rate(&self, load: Load) -> Option<u64> {
-        // The threshold is high enough to spare writers, and low enough that a flush should never wait for a
-        // compaction.
-        if self.bytes_per_second == 0 || load.flush_waiting || load.run_limit_percent >= 75 {
+        if self.bytes_per_second == 0 || load.is_urgent || load.run_limit_percent >= URGENT_PERCENT {
             return None;
         }
         let rate = match load {
@@ -92,7 +94,7 @@ mod tests {
         assert!(near(of(Load { idle: true, ..Load::default() }), 2.5));
         assert!(near(of(Load { flushing: true, run_limit_percent: 50, ..Load::default() }), 10.0));
         assert!(near(of(Load { flushing: true, run_limit_percent: 75, ..Load::default() }), 0.0));
-        assert!(near(of(Load { flushing: true, flush_waiting: true, ..Load::default() }), 0.0));
+        assert!(near(of(Load { flushing: true, is_urgent: true, ..Load::default() }), 0.0));
         assert!(near(seconds(&RateLimiter::new(0), Load::default()), 0.0));
     }
 

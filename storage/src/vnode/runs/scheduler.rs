@@ -3,21 +3,28 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use crate::vnode::runs::rate_limit::Load;
+use crate::vnode::runs::throttle::{POLL_INTERVAL, Requester};
+
 /// The dnode counts as idle after this long without a flush.
 const IDLE: Duration = Duration::from_secs(5);
+
+/// The time for which a call of [`Scheduler::hurry`] has an effect.
+const HURRY: Duration = Duration::from_secs(2);
 
 /// The background work of a vnode, as the scheduler sees it.
 pub(crate) trait BackgroundWork: Send + Sync {
     /// Flushes if that is due. The implementation reports its own failures.
     fn flush_due(&self);
 
-    /// Runs all compactions that are due. The implementation reports its own failures.
-    fn compact_due(&self);
+    /// Runs one compaction that is due and reads at most `bytes_max`, and returns its size. The caller has a permit.
+    /// The implementation reports its own failures, and asks again if there may be more to do.
+    fn compact_due(&self, requester: &Requester, bytes_max: u64) -> Option<u64>;
 }
 
 /// Runs the background work of all vnodes on a bounded number of threads. Each vnode is in each queue at most once.
@@ -39,16 +46,26 @@ struct SchedulerState {
 #[derive(Default)]
 struct Queue {
     flushes: VecDeque<Weak<dyn BackgroundWork>>,
-    merges: VecDeque<Weak<dyn BackgroundWork>>,
+    merges: VecDeque<CompactionRequest>,
     /// The number of running flushes.
     flushing: usize,
     flushed: Option<Instant>,
-    /// The number of running compactions, on any thread.
+    hurried: Option<Instant>,
+    /// The threads that wait for a permit, in the order in which they get one.
+    waiting: VecDeque<ThreadId>,
+    /// The number of permits in use, on any thread.
     merging: usize,
     /// The maximum number of concurrent compactions.
     merging_max: usize,
     active: bool,
     stopped: bool,
+}
+
+/// A vnode that may have compactions that are due.
+struct CompactionRequest {
+    work: Weak<dyn BackgroundWork>,
+    /// None of them is known to be this small, so a lender need not ask again.
+    refused_bytes: u64,
 }
 
 /// A permit to run one compaction. Dropping it releases the permit.
@@ -57,7 +74,28 @@ pub(crate) struct CompactionPermit<'a>(&'a SchedulerState);
 impl Drop for CompactionPermit<'_> {
     fn drop(&mut self) {
         self.0.queue.lock().merging -= 1;
-        self.0.slot.notify_one();
+        self.0.slot.notify_all();
+    }
+}
+
+impl SchedulerState {
+    fn acquire_permit(&self, gives_up: impl Fn() -> bool) -> Option<CompactionPermit<'_>> {
+        let thread = std::thread::current().id();
+        self.queue.lock().waiting.push_back(thread);
+        // Call `gives_up` without the lock, because it may need the lock itself.
+        let mut permit = None;
+        while permit.is_none() && !gives_up() {
+            let mut queue = self.queue.lock();
+            if queue.merging < queue.merging_max && queue.waiting.front() == Some(&thread) {
+                queue.merging += 1;
+                permit = Some(CompactionPermit(self));
+            } else {
+                self.slot.wait_for(&mut queue, POLL_INTERVAL);
+            }
+        }
+        self.queue.lock().waiting.retain(|other| *other != thread);
+        self.slot.notify_all();
+        permit
     }
 }
 
@@ -102,23 +140,41 @@ impl Scheduler {
     /// Waits for a compaction permit, since only a limited number may run at once. Returns `None` if `gives_up` returns
     /// true first.
     pub(crate) fn acquire_permit(&self, gives_up: impl Fn() -> bool) -> Option<CompactionPermit<'_>> {
-        // Call `gives_up` without the lock, because it may need the lock itself.
-        while !gives_up() {
-            let mut queue = self.shared.queue.lock();
-            if queue.merging < queue.merging_max {
-                queue.merging += 1;
-                return Some(CompactionPermit(&self.shared));
-            }
-            self.shared.slot.wait_for(&mut queue, Duration::from_millis(20));
-        }
-        None
+        self.shared.acquire_permit(gives_up)
     }
 
-    /// Returns whether a flush is running or queued, and whether the dnode has been without a flush for a while.
-    pub(crate) fn load(&self) -> (bool, bool) {
+    /// Runs one requested compaction of at most `bytes_max` on this thread, with the permit of `lender`. Returns its
+    /// size, or `None` if there is no such compaction.
+    pub(crate) fn lend_permit(&self, lender: &Requester, bytes_max: u64) -> Option<u64> {
+        loop {
+            // The request moves to the end, so that all vnodes get a turn.
+            let work = {
+                let merges = &mut self.shared.queue.lock().merges;
+                let request = merges.remove(merges.iter().position(|request| request.refused_bytes < bytes_max)?)?;
+                merges.push_back(CompactionRequest { work: Weak::clone(&request.work), refused_bytes: bytes_max });
+                request.work
+            };
+            if let Some(bytes) = work.upgrade().and_then(|work| work.compact_due(lender, bytes_max)) {
+                return Some(bytes);
+            }
+        }
+    }
+
+    /// Lifts the rate limit of all compactions for a moment.
+    pub(crate) fn hurry(&self) {
+        self.shared.queue.lock().hurried = Some(Instant::now());
+    }
+
+    /// Returns the activity of the dnode as a whole.
+    pub(crate) fn load(&self) -> Load {
         let queue = self.shared.queue.lock();
         let flushing = queue.flushing > 0 || !queue.flushes.is_empty();
-        (flushing, !flushing && queue.flushed.is_none_or(|flushed| flushed.elapsed() > IDLE))
+        Load {
+            flushing,
+            idle: !flushing && queue.flushed.is_none_or(|flushed| flushed.elapsed() > IDLE),
+            is_urgent: queue.hurried.is_some_and(|hurried| hurried.elapsed() < HURRY),
+            run_limit_percent: 0,
+        }
     }
 
     /// Registers a running flush, in the background or not, until the returned guard is dropped.
@@ -139,8 +195,10 @@ impl Scheduler {
     /// Queues background compaction, unless it is already queued for this vnode.
     pub(crate) fn request_compaction(&self, work: Weak<dyn BackgroundWork>) {
         let mut queue = self.shared.queue.lock();
-        if queue.active && !queue.stopped && !queue.merges.iter().any(|other| other.ptr_eq(&work)) {
-            queue.merges.push_back(work);
+        if let Some(request) = queue.merges.iter_mut().find(|request| request.work.ptr_eq(&work)) {
+            request.refused_bytes = 0;
+        } else if queue.active && !queue.stopped {
+            queue.merges.push_back(CompactionRequest { work, refused_bytes: 0 });
             self.shared.merge.notify_one();
         }
     }
@@ -192,19 +250,18 @@ fn run_flush_worker(shared: &SchedulerState) {
 
 fn run_compaction_worker(shared: &SchedulerState) {
     priority::lower();
-    while let Some(work) = next_work(shared, &shared.merge, |queue| queue.merges.pop_front()) {
-        if let Some(work) = work.upgrade() {
-            work.compact_due();
+    while next_work(shared, &shared.merge, |queue| queue.merges.front().map(|_| ())).is_some() {
+        // The request stays queued until there is a permit, so that the holder of that permit can serve it.
+        let Some(_permit) = shared.acquire_permit(|| shared.queue.lock().stopped) else { return };
+        let request = shared.queue.lock().merges.pop_front();
+        if let Some(work) = request.and_then(|request| request.work.upgrade()) {
+            work.compact_due(&Requester::Scheduler, u64::MAX);
         }
     }
 }
 
 /// Waits for the next queued work. Returns `None` once the scheduler is stopped.
-fn next_work(
-    shared: &SchedulerState,
-    wake: &Condvar,
-    take: impl Fn(&mut Queue) -> Option<Weak<dyn BackgroundWork>>,
-) -> Option<Weak<dyn BackgroundWork>> {
+fn next_work<T>(shared: &SchedulerState, wake: &Condvar, take: impl Fn(&mut Queue) -> Option<T>) -> Option<T> {
     let mut queue = shared.queue.lock();
     loop {
         if queue.stopped {

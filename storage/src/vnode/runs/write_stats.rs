@@ -21,7 +21,7 @@ pub struct WriteStats {
     pub merged_rows: u64,
     /// The number of completed compactions.
     pub merges: u64,
-    /// The number of running compactions: 0 or 1.
+    /// The number of running compactions, including those that have lent their permit.
     pub merging: u64,
 }
 

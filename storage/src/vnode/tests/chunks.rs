@@ -77,7 +77,7 @@ fn a_deleted_chunk_frees_its_runs_but_not_its_number() {
     assert!(vnode.vnode().assigns_row_ids(SUID), "although chunk 0 is empty");
     vnode.apply(vec![Operation::DeleteRange { suid: SUID, sids: None, range: chunk_ids(1), counted: 0 }]);
     vnode.vnode().flush().unwrap();
-    vnode.vnode().run_compactions(false).unwrap();
+    vnode.vnode().run_due_compactions().unwrap();
     assert_eq!(vnode.vnode().view(SUID).runs.iter().count(), 0);
     insert(&mut vnode, [1, 2]);
     insert(&mut vnode, [3]);

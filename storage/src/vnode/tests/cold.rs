@@ -111,12 +111,14 @@ impl Group {
             _ => self.write(table, (min..=max).collect()),
         }
         let replica = &mut self.replicas[self.rng.random_range(0..3)];
-        match self.rng.random_range(0..7) {
+        match self.rng.random_range(0..11) {
             0 => replica.reopen(),
-            1 => replica.vnode().compact().unwrap(),
+            1 => replica.compact().unwrap(),
             2 => drop(replica.vnode().run_due_compactions().unwrap()),
             3 => replica.vnode().delete_offloaded_runs().unwrap(),
             4 => drop(replica.vnode().download_cold_run().unwrap()),
+            5 | 6 => drop(replica.begin_compaction()),
+            7 => replica.end_compaction(self.rng.random_range(0..9)).unwrap(),
             _ => drop(replica.vnode().flush().unwrap()),
         }
     }
@@ -138,6 +140,7 @@ impl Group {
             Some(ColdStep::Upload(plan)) => {
                 let id = ColdRunId { root: 1, number: self.rng.random() };
                 self.apply(&Operation::Cold(ColdOp::Begin(id, plan.bucket)));
+                self.replicas[leader].end_compactions().unwrap();
                 self.replicas[leader].vnode().upload_cold_run(plan, id, policy.location).unwrap()
             }
         };
@@ -147,6 +150,7 @@ impl Group {
     }
 
     fn offload_all(&mut self) {
+        self.replicas.iter_mut().for_each(|replica| replica.end_compactions().unwrap());
         self.replicas[0].vnode().flush().unwrap();
         while self.offload(0, 0) {}
         self.replicas.iter().for_each(|replica| replica.vnode().delete_offloaded_runs().unwrap());
@@ -164,6 +168,32 @@ impl Group {
         assert_eq!(found, wanted);
         access.requests()
     }
+}
+
+#[test]
+fn runs_are_merged_during_an_upload_and_outlast_it_while_they_are_reserved() {
+    let mut group = Group::new(0, 0);
+    let write_runs = |group: &mut Group| {
+        for key in 0..3 {
+            group.write(0, vec![key]);
+            group.replicas.iter().for_each(|replica| _ = replica.vnode().flush().unwrap());
+        }
+    };
+    let count_runs = |replica: &TestVnode| replica.vnode().inner.read().runs.values().flatten().count();
+    write_runs(&mut group);
+    assert!(group.replicas[1].begin_compaction());
+    group.offload(0, 0);
+    group.replicas[1].vnode().delete_offloaded_runs().unwrap();
+    assert_eq!(count_runs(&group.replicas[1]), 3);
+    group.offload_all();
+    assert_eq!(count_runs(&group.replicas[1]), 0);
+
+    write_runs(&mut group);
+    group.apply(&Operation::Cold(ColdOp::Begin(ColdRunId { root: 1, number: 1 }, 0)));
+    assert_eq!(group.replicas[1].vnode().run_due_compactions().unwrap(), 0);
+    write_runs(&mut group);
+    assert_eq!((group.replicas[1].vnode().run_due_compactions().unwrap(), count_runs(&group.replicas[1])), (1, 4));
+    group.check(1, Order::Any);
 }
 
 #[test]

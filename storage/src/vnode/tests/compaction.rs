@@ -66,7 +66,7 @@ impl CompactionFixture {
 }
 
 /// Runs 300 flushes of 100 rows each over ten buckets. `late` percent of the rows have a random key in the past.
-fn ingest(late: i64, by_hand: bool) -> WriteStats {
+fn ingest(late: i64) -> WriteStats {
     let options = VnodeOptions { duration_ticks: 1000, merge_trigger: 4, ..options() };
     let mut bench = CompactionFixture::open(&StorageEnv::in_memory(), Path::new("/memory/vnode"), options);
     for flush in 0..300_i64 {
@@ -78,9 +78,7 @@ fn ingest(late: i64, by_hand: bool) -> WriteStats {
         bench.write(SUID, 4, &keys);
         bench.flush();
         assert!(bench.max_runs_per_bucket() <= policy::runs_max(4), "{} runs", bench.max_runs_per_bucket());
-        if by_hand {
-            bench.vnode.run_due_compactions().expect("merge");
-        }
+        bench.vnode.run_due_compactions().expect("merge");
     }
     bench.vnode.write_stats()
 }
@@ -88,7 +86,7 @@ fn ingest(late: i64, by_hand: bool) -> WriteStats {
 #[test]
 fn write_amplification_is_bounded() {
     for late in [0, 30] {
-        let written = ingest(late, true);
+        let written = ingest(late);
         let rewrites = written.merged_rows as f64 / written.ingested_rows as f64;
         // The bound is the number of tiers. A bucket gets 300 / 10 flushes if rows arrive in order, and all 300 if rows
         // are late.
@@ -100,15 +98,6 @@ fn write_amplification_is_bounded() {
         assert!((written.amplification() - bytes / written.ingested_bytes as f64).abs() < 1e-9);
         assert!(written.rewrites() < 1.0 + bound + 1.0, "{written:?}");
     }
-}
-
-/// Without background compaction, flushes compact full buckets themselves.
-#[test]
-fn runs_never_pile_up() {
-    let written = ingest(30, false);
-    assert!(written.merges > 0);
-    let rewrites = written.merged_rows as f64 / written.ingested_rows as f64;
-    assert!(rewrites <= 6.0, "rows were rewritten {rewrites:.2} times");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::restoring::restore_copy;
 use super::splitting::{SUID, all_of};
 use super::*;
 use crate::vnode::IdRemap;
+use crate::vnode::runs::throttle::Requester;
 
 /// Writes the keys to the table `t`, and flushes them.
 fn write_run(bench: &mut TestVnode, keys: std::ops::Range<i64>) {
@@ -146,7 +147,7 @@ fn a_compaction_applies_no_unflushed_delete() {
     let mut bench = start();
     write_run(&mut bench, 0..1);
     delete(&mut bench, 0..50);
-    bench.vnode().compact_bucket(0).unwrap();
+    bench.vnode().compact_bucket(0, &Requester::Caller).unwrap();
     bench.log.pop();
     bench.reopen();
     assert_eq!(count_rows(bench.vnode()), 100);

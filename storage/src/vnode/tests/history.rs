@@ -10,6 +10,7 @@ use model::scan::{Order, RowsRequest, ScanRequest, Series};
 use model::schema::RelationKind;
 use model::{ColumnId, Suid, TimeRange};
 
+use crate::vnode::runs::throttle::Requester;
 use crate::vnode::tests::{Cell, TestVnode, chunk, creation, relation, request};
 use crate::vnode::{EnvOptions, StorageEnv};
 
@@ -107,7 +108,7 @@ fn an_unfinished_scan_holds_no_run_outside_its_range() {
     let row = [[Cell::Int(1), Cell::Null, Cell::Null]];
     bench.apply(vec![chunk(SUID, vec![Target::Create(creation("a", 0).into())], Vec::new(), vec![1901], &row)]);
     bench.vnode().flush().expect("flush");
-    bench.vnode().run_compactions(true).expect("merge");
+    bench.vnode().compact_buckets(TimeRange::ALL, &Requester::Caller).expect("merge");
     assert_eq!(newest.strong_count(), 0, "the merged run is freed");
     assert_eq!(first + scan.sum::<usize>(), 10);
 }
@@ -127,7 +128,7 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
             (bench.scan(request.clone()), bench.vnode().divide_scan(&request, &Default::default(), 2).expect("parts"));
         write(&mut bench, part_rows + 1);
         bench.vnode().flush().expect("flush");
-        bench.vnode().run_compactions(true).expect("merge");
+        bench.vnode().compact_buckets(TimeRange::ALL, &Requester::Caller).expect("merge");
         let parts: Vec<_> = std::iter::from_fn(|| parts.next_part(part_rows).expect("a part")).collect();
         assert!(parts.len() > 3, "{} parts of {part_rows} rows", parts.len());
         let rows: Vec<_> = parts.into_iter().flatten().flat_map(|batch| super::lines(&batch.expect("rows"))).collect();

@@ -12,6 +12,8 @@ mod crash;
 mod deletes;
 mod history;
 mod keyed;
+#[cfg(feature = "failpoints")]
+mod long_compactions;
 mod pages;
 mod pairs;
 mod random;
@@ -36,6 +38,8 @@ use model::types::Value;
 use model::write::{Keys, WriteColumn};
 use model::{ColumnId, DataType, DatabaseId, Precision, Suid, TimeRange, VgroupId};
 
+use crate::vnode::runs::compact::CompactionJob;
+use crate::vnode::runs::throttle::Requester;
 use crate::vnode::{StorageEnv, Vnode, VnodeOptions};
 use crate::wal::Position;
 
@@ -142,12 +146,14 @@ struct TestVnode {
     vnode: Option<Arc<Vnode>>,
     log: Vec<(Position, Entry)>,
     copies: usize,
+    /// The compactions that have reserved their runs, but have not run yet.
+    jobs: Vec<CompactionJob>,
 }
 
 impl TestVnode {
     fn new(env: Arc<StorageEnv>, dir: &Path) -> Self {
         let vnode = Vnode::open(dir, options(), Arc::clone(&env)).expect("open");
-        Self { env, dir: dir.to_path_buf(), vnode: Some(vnode), log: Vec::new(), copies: 0 }
+        Self { env, dir: dir.to_path_buf(), vnode: Some(vnode), log: Vec::new(), copies: 0, jobs: Vec::new() }
     }
 
     fn vnode(&self) -> &Arc<Vnode> {
@@ -174,8 +180,31 @@ impl TestVnode {
         applied
     }
 
+    /// Begins a compaction if one is due, and returns whether there was one.
+    fn begin_compaction(&mut self) -> bool {
+        let job = self.vnode().reserve_due_runs(u64::MAX);
+        job.map(|job| self.jobs.push(job)).is_some()
+    }
+
+    /// Completes one of the compactions that have begun.
+    fn end_compaction(&mut self, choice: usize) -> Result<(), crate::Halt> {
+        let Some(index) = choice.checked_rem(self.jobs.len()) else { return Ok(()) };
+        let job = self.jobs.remove(index);
+        self.vnode().run_job(job, &Requester::Caller)
+    }
+
+    fn end_compactions(&mut self) -> Result<(), crate::Halt> {
+        (0..self.jobs.len()).rev().try_for_each(|index| self.end_compaction(index))
+    }
+
+    fn compact(&mut self) -> Result<(), crate::Halt> {
+        self.end_compactions()?;
+        self.vnode().compact()
+    }
+
     /// Reopens the vnode and replays the entries that were not flushed.
     fn reopen(&mut self) {
+        self.jobs.clear();
         self.vnode = None;
         let vnode = Vnode::open(&self.dir, options(), Arc::clone(&self.env)).expect("open");
         let from = vnode.applied().map_or(0, |position| position.index);

@@ -292,8 +292,9 @@ impl TestPair {
         let (side, what) = (&mut self.sides[at], self.random.random_range(0..10));
         match what {
             0..5 => drop(side.bench.vnode().flush().expect("flush")),
-            5 | 6 => drop(side.bench.vnode().run_due_compactions().expect("merge")),
-            7 => side.bench.vnode().compact().expect("compact"),
+            5 => while side.bench.begin_compaction() {},
+            6 => side.bench.end_compaction(self.random.random_range(0..9)).expect("merge"),
+            7 => side.bench.compact().expect("compact"),
             8 => side.bench.move_to_snapshot(),
             _ => random::crash(&mut side.bench, self.random.random_range(0..6)),
         }
@@ -342,7 +343,7 @@ impl TestPair {
         };
         assert_eq!(tables(&self.sides[0]), tables(&self.sides[1]), "their tables");
         for side in &mut self.sides {
-            side.bench.vnode().compact().expect("compact");
+            side.bench.compact().expect("compact");
             side.bench.reopen();
             assert_eq!(check_replica(&side.bench), one, "after COMPACT");
             let inner = side.bench.vnode().inner.read();
@@ -420,6 +421,26 @@ fn rows_are_sent_once_and_internal_changes_stay_local() {
         side.bench.reopen();
         assert_eq!(side.bench.vnode().pairing(), None);
     }
+}
+
+#[test]
+fn stored_deletes_wait_for_the_partner_and_rewrite_no_run_meanwhile() {
+    let mut two = TestPair::new(1);
+    two.start_link(0);
+    two.start_link(1);
+    let rows = vec![[Cell::Int(1), Cell::Null, Cell::Absent]; 50];
+    two.apply(0, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), (0..50).collect(), &rows));
+    two.converge();
+
+    let (suid, sids, keys) = (Suid(SUID), vec![model::Sid(0); 40], (0..40).collect());
+    two.apply(0, 7, Operation::DeleteKeys { suid, sids, keys, counted: 0, second_keys: Vec::new() });
+    let bench = &mut two.sides[0].bench;
+    bench.vnode().flush().expect("flush");
+    bench.reopen();
+    assert!(bench.vnode().backlog_exceeds(39) && !bench.vnode().backlog_exceeds(40));
+    assert!(!bench.begin_compaction());
+    bench.compact().expect("compact");
+    assert_eq!(two.converge().len(), 10);
 }
 
 /// Writes one row of `t0`.

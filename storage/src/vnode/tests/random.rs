@@ -42,6 +42,10 @@ enum Step {
     SetTag(usize, i64),
     Flush,
     Merge,
+    /// Flushes each batch of rows, and begins the compactions that are due. Later steps run beside them.
+    BeginMerges(Vec<Vec<Row>>),
+    /// Completes one of these compactions.
+    EndMerge(usize),
     Compact,
     Reopen,
     Snapshot,
@@ -162,6 +166,8 @@ fn step() -> impl Strategy<Value = Step> {
         1 => prop::collection::vec((0..2usize, 0..3i64, cells()), 20..70).prop_map(Step::Overwrite),
         5 => Just(Step::Flush),
         2 => Just(Step::Merge),
+        4 => prop::collection::vec(rows(), 0..5).prop_map(Step::BeginMerges),
+        3 => (0..9usize).prop_map(Step::EndMerge),
         1 => Just(Step::Compact),
         2 => Just(Step::Reopen),
         1 => Just(Step::Snapshot),
@@ -251,11 +257,21 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
         }
         Step::Flush => drop(bench.vnode().flush().expect("flush")),
         Step::Merge => drop(bench.vnode().run_due_compactions().expect("merge")),
-        Step::Compact => bench.vnode().compact().expect("compact"),
+        Step::BeginMerges(batches) => begin_merges(bench, model, batches),
+        Step::EndMerge(choice) => bench.end_compaction(*choice).expect("merge"),
+        Step::Compact => bench.compact().expect("compact"),
         Step::Reopen => bench.reopen(),
         Step::Snapshot => bench.move_to_snapshot(),
         Step::Crash(changes) => crash(bench, *changes),
     }
+}
+
+fn begin_merges(bench: &mut TestVnode, model: &mut Model, batches: &[Vec<Row>]) {
+    for rows in batches {
+        run(bench, model, &Step::Write(rows.clone()));
+        bench.vnode().flush().expect("flush");
+    }
+    while bench.begin_compaction() {}
 }
 
 fn delete_keys(bench: &mut TestVnode, model: &mut Model, rows: &[(usize, i64)]) {
@@ -281,9 +297,8 @@ pub(super) fn crash(bench: &mut TestVnode, changes: u32) {
     let env = Arc::clone(&bench.env);
     let Some(stores) = env.memory_stores() else { return bench.reopen() };
     stores.fail_after(changes);
-    let vnode = bench.vnode();
-    let failed = vnode.flush().is_err() || vnode.compact().is_err();
-    assert_eq!(failed, vnode.apply_blank(crate::wal::Position { term: 1, node: 1, index: 0 }).is_err());
+    let failed = bench.vnode().flush().is_err() || bench.compact().is_err();
+    assert_eq!(failed, bench.vnode().apply_blank(crate::wal::Position { term: 1, node: 1, index: 0 }).is_err());
     stores.heal();
     bench.reopen();
 }

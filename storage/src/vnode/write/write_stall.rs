@@ -1,10 +1,11 @@
 //! Write stalls: decides when a vnode's memtable must be flushed, and when even committed entries must wait for that
 //! flush.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
+use crate::vnode::write::backpressure::Slowdown;
 use crate::vnode::write::memtable::Memtable;
 
 /// While it waits for a flush, a memtable may grow to this multiple of the size that triggers one. Beyond that, the
@@ -26,7 +27,7 @@ impl Vnode {
     /// not block should poll this first.
     ///
     /// `apply` waits while this vnode's memtable, or all memtables of the dnode together, are far over their limit. It
-    /// waits only if background flushes are enabled.
+    /// also pauses briefly while compaction is behind. It waits only if background flushes are enabled.
     ///
     /// # Errors
     ///
@@ -40,14 +41,23 @@ impl Vnode {
             inner.active.rows >= MEMTABLE_EXCESS.saturating_mul(self.options.flush_rows_max)
                 || inner.active.bytes >= MEMTABLE_EXCESS.saturating_mul(self.options.flush_bytes_max)
         };
-        if !crowded || !self.env.scheduler().is_active() {
-            return Ok(true);
+        let now = Instant::now();
+        let must_wait = (crowded || self.backpressure.is_paused(now)) && self.env.scheduler().is_active();
+        self.backpressure.set_stalled(must_wait && crowded, now);
+        if !must_wait || !crowded {
+            return Ok(!must_wait);
         }
         if overfull {
             self.budget_usage.budget().flush_largest();
         }
         self.env.scheduler().request_flush(self.work_handle());
         Ok(false)
+    }
+
+    /// Returns why the vnode slows its writers, if it does.
+    #[must_use]
+    pub fn find_slowdown(&self) -> Option<Slowdown> {
+        self.backpressure.find_slowdown(Instant::now()).filter(|_| self.env.scheduler().is_active())
     }
 
     /// Blocks until the memtables have space for another entry.
