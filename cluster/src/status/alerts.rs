@@ -8,6 +8,7 @@ use std::time::Duration;
 use model::catalog::moves::Alert;
 use model::{AlertKind, Catalog, DnodeId};
 use parking_lot::Mutex;
+use storage::vnode::Slowdown;
 
 use super::StatusReporter;
 use crate::context::AlertCondition;
@@ -103,6 +104,19 @@ impl StatusReporter {
         Some((self.context.dnode(), AlertKind::Index, message))
     }
 
+    /// Names the vnodes that slow their writers, and the cause.
+    fn backpressure_alert(&self) -> Option<AlertCondition> {
+        let describe_slowdown = |replica: &Arc<crate::vgroup::Replica>| {
+            let cause = match replica.shard.vnode().ok()?.find_slowdown()? {
+                Slowdown::Compaction => "compaction is behind",
+                Slowdown::Flush => "its memtable is full and waits for a flush",
+            };
+            Some(format!("vgroup {} slows its writers, because {cause}", replica.id().0))
+        };
+        let messages: Vec<String> = self.vnodes.replicas().iter().filter_map(describe_slowdown).collect();
+        (!messages.is_empty()).then(|| (self.context.dnode(), AlertKind::Backpressure, messages.join("; ")))
+    }
+
     /// Returns the alerts for whatever keeps the cluster from restoring its replicas.
     fn healing_alerts(&self) -> Vec<AlertCondition> {
         let messages = [
@@ -132,6 +146,7 @@ impl StatusReporter {
             problems.extend(self.health.alerts(self.context.dnode()));
             problems.extend(self.lock_alert());
             problems.extend(self.healing_alerts());
+            problems.extend(self.backpressure_alert());
             problems.extend(
                 self.storage.describe_low_space().map(|message| (self.context.dnode(), AlertKind::Disk, message)),
             );

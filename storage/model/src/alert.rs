@@ -41,6 +41,9 @@ alert_kinds! {
     Audit "audit":
         "The audit log is losing records.",
         "Free its disk, or correct its path.";
+    Backpressure "backpressure":
+        "A vnode slows its writers, because compaction is behind or a flush takes long.",
+        "Write less, give the dnode more processors or a faster disk, or [use more vgroups](sizing.md#large-vnodes).";
     Backup "backup":
         "A database has had no backup for `backup_age_max` seconds.",
         "Run BACKUP, or repair its [schedule](backups.md).";
