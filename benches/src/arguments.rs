@@ -22,6 +22,7 @@ pub(crate) enum Mode {
     Scan,
     Points,
     Latency,
+    Large,
     Dnodes,
     Idle,
     Split,
@@ -40,7 +41,7 @@ pub(crate) enum Mode {
     Streams,
 }
 
-const MODES: [(&str, Mode); 30] = [
+const MODES: [(&str, Mode); 31] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -55,6 +56,7 @@ const MODES: [(&str, Mode); 30] = [
     ("scan", Mode::Scan),
     ("points", Mode::Points),
     ("latency", Mode::Latency),
+    ("large", Mode::Large),
     ("dnodes", Mode::Dnodes),
     ("idle", Mode::Idle),
     ("split", Mode::Split),
@@ -93,6 +95,8 @@ bench [MODE] [OPTIONS]
   points        single-host queries per second and per CPU second, with each protocol, and their planning time
   latency       latency of 1000-row batches during compaction, without and with COMPACT DATABASE, and write
                 amplification
+  large         the longest write while a vnode grows to 10 GiB and during COMPACT, and the cost of deleting millions of
+                rows
   idle          CPU of --vgroups idle vgroups with one and three replicas; a write and a failover after a pause of
                 --seconds
   split         the longest write and read while a vgroup with three replicas and --series tables is split
@@ -125,7 +129,8 @@ bench [MODE] [OPTIONS]
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
   --rows N         rows per run, in the modes whose data has no shape (4000000)
-  --scale F        tpch: the scale factor (0.5)
+  --scale F        tpch: the scale factor (0.5); large: a factor for the sizes of the vnodes (1)
+  --replicas N,…   large: the replicas of the vgroup, each on its own dnode (1,3)
   --zone NAME      dashboards: the time zone; the data has a clock change in Europe/Berlin (UTC)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      history and latest: days (1,12,168)
@@ -162,6 +167,7 @@ pub(crate) struct Arguments {
     pub(crate) instances: usize,
     pub(crate) seconds: usize,
     pub(crate) scale: f64,
+    pub(crate) replicas: Vec<usize>,
     pub(crate) zone: String,
     pub(crate) against: Option<PathBuf>,
     pub(crate) peer: bool,
@@ -209,7 +215,8 @@ impl Arguments {
             steps: vec![1, 12, 168],
             instances: 10,
             seconds: 2,
-            scale: 0.5,
+            scale: if mode == Mode::Large { 1.0 } else { 0.5 },
+            replicas: vec![1, 3],
             zone: "UTC".to_owned(),
             against: None,
             peer: true,
@@ -256,6 +263,7 @@ impl Arguments {
             "--options" => self.options = value()?,
             "--set" => self.settings.push(value()?),
             "--series" => self.series = parse_list(&value()?, parse_positive)?,
+            "--replicas" => self.replicas = parse_list(&value()?, parse_positive)?,
             "--rows" => self.rows = parse_positive(&value()?)?,
             "--late" => self.late = parse_list(&value()?, parse_percent)?,
             "--steps" => self.steps = parse_list(&value()?, |days| Ok(parse_positive(days)? as i64))?,

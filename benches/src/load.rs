@@ -178,7 +178,7 @@ pub(crate) async fn send_batch(client: &Client, form: IngestForm, statement: &st
     }
 }
 
-async fn copy(client: &Client, sql: &str, pieces: Vec<Bytes>) -> u64 {
+pub(crate) async fn copy(client: &Client, sql: &str, pieces: Vec<Bytes>) -> u64 {
     let sink = client.copy_in(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let mut sink = Box::pin(sink);
     for piece in pieces {

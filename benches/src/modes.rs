@@ -13,6 +13,7 @@ pub(crate) mod hypertables;
 pub(crate) mod idle;
 pub(crate) mod ingest;
 pub(crate) mod keys;
+pub(crate) mod large;
 pub(crate) mod latency;
 pub(crate) mod latest;
 pub(crate) mod live;
