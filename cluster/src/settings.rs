@@ -101,7 +101,7 @@ pub struct Settings {
     pub recover_without_kafka: bool,
     /// The maximum amount of log that is retained for lagging WAL archives and absent replicas, in bytes.
     pub archive_log_bytes: u64,
-    /// The maximum number of deletes and drops that one vgroup keeps in memory for a stalled replication link.
+    /// The maximum number of deletes and drops that one vgroup keeps for a stalled replication link.
     pub replica_deletes_max: u64,
     /// A remote WAL gets a new base backup once its newest write is this many seconds newer than its last base backup.
     /// This limits how much log a recovery must replay.

@@ -301,8 +301,8 @@ settings! {
     /// The maximum bytes of WAL that a dnode retains for an unreachable WAL archive, or for an absent replica. Above
     /// the limit the archive gets a gap, which point-in-time recovery cannot cover, and the replica a full copy.
     archive_log_bytes: u64 = Settings::default().archive_log_bytes;
-    /// The maximum number of deletes and drops that a vgroup keeps in memory for replication to another cluster. Above
-    /// the limit, a replication link that makes no progress for a minute is abandoned.
+    /// The maximum number of deletes and drops that a vgroup keeps for replication to another cluster. Above the
+    /// limit, a replication link that makes no progress for a minute is abandoned.
     replica_deletes_max: u64 = Settings::default().replica_deletes_max;
     /// The number of seconds of writes after which a remote WAL gets a new base backup. `recover_from` replays the log
     /// written since the last one, so this affects the recovery time.

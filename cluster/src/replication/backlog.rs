@@ -1,4 +1,4 @@
-//! Bounds the deletes and drops that a vgroup keeps in memory for the partner cluster.
+//! Bounds the deletes and drops that a vgroup keeps for the partner cluster.
 //!
 //! A replication link needs them to make both sides equal. A link that retains too many and makes no progress is
 //! therefore abandoned, as PostgreSQL invalidates a replication slot, and both clusters report that. A large delete on
