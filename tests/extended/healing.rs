@@ -192,3 +192,16 @@ async fn proxy_leaves_a_server_that_cannot_reach_a_leader() {
     cluster.servers[1].kill();
     assert_eq!(column(&client, "SELECT count(*) FROM m").await, ["7"]);
 }
+
+#[tokio::test]
+async fn held_compaction_raises_an_alert_and_stops_no_write() {
+    let folder = tempfile::tempdir().unwrap();
+    let environment = vec![("FAILPOINTS".to_owned(), "merge.block=pause".to_owned())];
+    let server = Server::start(folder.path(), &Options { environment, ..Options::default() }).await;
+    let client = create_database(&server, 1).await;
+    for _ in 0..70 {
+        insert(&client, 1).await;
+        run(&client, "FLUSH DATABASE d").await;
+    }
+    wait_for_alert(&client, "backpressure", "slows its writers, because compaction is behind").await;
+}

@@ -77,6 +77,43 @@ fn pages_are_written_only_when_needed_and_allowed() {
 }
 
 #[test]
+fn records_in_memory_have_the_encoding_of_earlier_releases() {
+    use std::collections::BTreeMap;
+
+    use model::second_key::SecondKey::Integer;
+
+    let mut bench = start();
+    bench.vnode().options.columns.set_feature_level(feature_level::RELEASE_1_1);
+    let (suid, range) = (Suid(SUID), TimeRange { min: 10, max: 19 });
+    bench.apply(vec![
+        Operation::DeleteRange { suid, sids: None, range, counted: 0 },
+        Operation::DeleteRange { suid, sids: Some(vec![Sid(0)]), range, counted: 0 },
+        Operation::DeleteKeys { suid, sids: vec![Sid(0); 2], keys: vec![2, 1], counted: 0, second_keys: Vec::new() },
+        Operation::DeleteKeys {
+            suid,
+            sids: vec![Sid(0); 2],
+            keys: vec![3, 3],
+            counted: 0,
+            second_keys: vec![Integer(8), Integer(7)],
+        },
+    ]);
+    bench.vnode().flush().unwrap();
+
+    let version = bench.vnode().clock();
+    let ranges = vec![(range, version)];
+    let simple =
+        (&ranges, BTreeMap::from([(0_u32, &ranges)]), BTreeMap::from([((0_u32, 1_i64), version), ((0, 2), version)]));
+    let composite =
+        BTreeMap::from([((0_u32, 3_i64), BTreeMap::from([(Integer::<String>(7), version), (Integer(8), version)]))]);
+    let read_record = |key: &[u8]| bench.vnode().store.get_meta(key).unwrap().unwrap().to_vec();
+    let records: Vec<_> = list_keys(bench.vnode(), b"TU").iter().map(|key| read_record(key)).collect();
+    assert_eq!(records, [crate::vnode::meta::encode(&simple), crate::vnode::meta::encode(&composite)]);
+    assert_eq!(read_format(bench.vnode()), 8);
+    bench.reopen();
+    assert_eq!((count_rows(bench.vnode()), count_resident(bench.vnode())), (88, 6));
+}
+
+#[test]
 fn a_flush_merges_small_lists_and_leaves_large_ones_alone() {
     let mut bench = start();
     delete_and_flush(&mut bench, 0..60);
