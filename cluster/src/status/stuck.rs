@@ -43,9 +43,13 @@ impl StatusReporter {
         let catalog = self.context.catalog();
         let mut progress = measure_moves(&catalog, status);
 
-        for compaction in status.compacts.iter().filter(|compaction| compaction.started) {
+        // A compaction that has lent its permit, or waits for one, is not stuck while another makes progress.
+        let own_dnode = self.context.dnode();
+        for compaction in
+            status.compacts.iter().filter(|compaction| compaction.started && compaction.dnode == own_dnode)
+        {
             let name = format!("the compaction of vgroup {} on dnode {}", compaction.vgroup.0, compaction.dnode.0);
-            progress.insert(name, compaction.done + compaction.finished);
+            progress.insert(name, self.storage.env.compacted_bytes() + compaction.finished);
         }
         for replica in self.vnodes.replicas() {
             for (receiver, (_, delivered)) in replica.group.transfers.in_progress() {

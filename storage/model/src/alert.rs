@@ -175,7 +175,7 @@ alert_kinds! {
         "A stream or consumer group fails or is far behind.",
         "Read `SHOW STREAMS` and `SHOW SUBSCRIPTIONS`.";
     Stuck "stuck":
-        "A move, split, copy, backup, restore or compaction has made no progress for 30 seconds.",
+        "A move, split, copy, backup or compaction has made no progress for 30 seconds.",
         "Start the dnode that it waits for, free its disk, or kill the operation.";
     Subscriber "subscriber":
         "A cluster that replicates from this one lags, is absent or is too old.",

@@ -362,6 +362,12 @@ impl StorageEnv {
         &self.rate_limiter
     }
 
+    /// Returns the bytes that all compactions have read so far.
+    #[must_use]
+    pub fn compacted_bytes(&self) -> u64 {
+        self.rate_limiter.granted_bytes()
+    }
+
     /// Returns the block header cache.
     pub(crate) fn headers(&self) -> &Arc<HeaderCache> {
         &self.headers

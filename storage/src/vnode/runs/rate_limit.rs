@@ -1,6 +1,7 @@
 //! The compaction rate limit, in bytes per second for all vnodes of a dnode. The rate is lower during flushes, and
 //! higher while nothing is ingested or runs pile up.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -33,12 +34,18 @@ pub(crate) struct RateLimiter {
     bytes_per_second: u64,
     /// The time at which all bytes granted so far will have been processed at the permitted rate.
     busy_until: Mutex<Option<Instant>>,
+    granted_bytes: AtomicU64,
 }
 
 impl RateLimiter {
     /// Creates a rate limiter. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, busy_until: Mutex::new(None) }
+        Self { bytes_per_second, busy_until: Mutex::new(None), granted_bytes: AtomicU64::new(0) }
+    }
+
+    /// Returns all bytes granted so far.
+    pub(crate) fn granted_bytes(&self) -> u64 {
+        self.granted_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the permitted bytes per second under `load`, or `None` if there is no limit.
@@ -57,6 +64,7 @@ impl RateLimiter {
 
     /// Grants `bytes`, and returns how long the caller must wait before compacting them.
     pub(crate) fn reserve(&self, bytes: u64, load: Load, now: Instant) -> Duration {
+        self.granted_bytes.fetch_add(bytes, Ordering::Relaxed);
         let mut paid = self.busy_until.lock();
         let Some(rate) = self.rate(load) else {
             *paid = None;
@@ -105,6 +113,7 @@ mod tests {
         let first = pace.reserve(10 * MIB, Load::default(), start);
         let second = pace.reserve(10 * MIB, Load::default(), start);
         assert!(second >= first + Duration::from_millis(990), "{first:?}, {second:?}");
+        assert_eq!(pace.granted_bytes(), 20 * MIB);
         // After a long pause, a small request does not wait.
         assert_eq!(pace.reserve(MIB / 4, Load::default(), start + Duration::from_secs(60)), Duration::ZERO);
     }
