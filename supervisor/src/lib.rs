@@ -1,4 +1,4 @@
-//! Makes sure that no background task ends unnoticed in a panic.
+//! Makes sure that no work ends unnoticed: no background task in a panic, and no statement between its changes.
 //!
 //! | kind of task | runs in | after a panic |
 //! |---|---|---|
@@ -6,11 +6,15 @@
 //! | It can be cancelled at any point. | [`keep_running`], [`TaskSet`] | It starts again, with an alert. |
 //!
 //! Each task has a name, which identifies it in the log, in the alert and in the failpoint `task.panic`.
+//!
+//! A [`ChangeTracker`] decides when an interrupted statement may be dropped.
 
+mod changes;
 mod critical;
 mod restart;
 mod task_set;
 
+pub use changes::{ChangeOutcome, ChangeTracker, PendingChange, Remains, complete_step, record_change, untracked};
 pub use critical::{CriticalSection, abort_on_critical_panics, run_critical};
 pub use restart::{describe_recent_panics, keep_running};
 pub use task_set::TaskSet;

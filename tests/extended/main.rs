@@ -23,6 +23,7 @@ mod hypertables;
 mod import_http;
 mod import_losses;
 mod import_variants;
+mod interruptions;
 mod join_order;
 mod key_lookups;
 mod large_scans;

@@ -12,11 +12,13 @@ use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::notification::NotificationBus;
 use model::plane::{Command, Reply};
+use model::recovery::backup::BackupCommand;
 use model::scan::{RowStream, ScanRequest};
 use model::schema::Table;
 use model::snapshot::SnapshotId;
 use model::write::{Outcome, WriteBatch};
 use model::{DataPlane, DatabaseId, DnodeId, Error, Result, VgroupId};
+use supervisor::untracked;
 
 use crate::changes::ChangeExecutor;
 use crate::clock::ClusterClock;
@@ -87,7 +89,11 @@ impl DataPlane for Plane {
     }
 
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
-        Box::pin(self.links.define(change))
+        if is_definition(&change) {
+            Box::pin(self.links.define(change))
+        } else {
+            Box::pin(untracked(self.links.define(change)))
+        }
     }
 
     fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
@@ -95,7 +101,7 @@ impl DataPlane for Plane {
             if matches!(batch.changes.last(), Some(model::write::Change::Watch(_))) {
                 // Lost progress is only done again, so it need not wait for a remote WAL or for the other site.
                 self.changes.writable_catalog()?;
-                return Box::pin(self.router.execute_write(batch)).await;
+                return untracked(Box::pin(self.router.execute_write(batch))).await;
             }
             self.links.write(batch).await
         })
@@ -146,7 +152,8 @@ impl DataPlane for Plane {
     }
 
     fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        Box::pin(async move {
+        let is_tracked = changes_definitions(&command);
+        let running = Box::pin(async move {
             self.context.check_running()?;
             match command {
                 Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
@@ -192,6 +199,33 @@ impl DataPlane for Plane {
                     self.sessions.stop_session(dnode, backend, what).await.map(|()| Reply::Done)
                 }
             }
-        })
+        });
+        if is_tracked { running } else { Box::pin(untracked(running)) }
     }
+}
+
+/// Returns whether a change is a statement's result. The others reserve numbers or prepare a schema change.
+fn is_definition(change: &CatalogChange) -> bool {
+    !matches!(
+        change,
+        CatalogChange::TakeSerials { .. } | CatalogChange::ChangeCounter { .. } | CatalogChange::Integrity(_)
+    )
+}
+
+/// Returns whether a command is DDL. The others only read, or are jobs that a client can stop waiting for at any time.
+fn changes_definitions(command: &Command) -> bool {
+    use BackupCommand::{Archive, ArchiveCluster, Claim, Promote, Remote, Rename, Schedule};
+    matches!(
+        command,
+        Command::Replication(_)
+            | Command::Recovery(
+                Rename(_)
+                    | Schedule(_)
+                    | Archive { .. }
+                    | ArchiveCluster { .. }
+                    | Claim(_)
+                    | Promote { .. }
+                    | Remote { .. }
+            )
+    )
 }

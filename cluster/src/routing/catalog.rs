@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
-use model::{Error, Result, VgroupId, error};
+use model::{Error, Result, SqlState, VgroupId, error};
+use supervisor::{ChangeOutcome, PendingChange, record_change};
 use tokio::time::Instant;
 
 use super::{RETRY_DELAY, Router};
@@ -18,42 +19,15 @@ impl Router {
         crate::catalog::relation_edit::check_feature_level(&self.context.catalog(), &change)?;
         let deadline = self.context.deadline();
         loop {
-            let lost = match self.context.propose_change(change.clone()).await {
-                Ok((defined, _)) => return defined,
-                Err(lost) => lost,
-            };
-            match lost {
-                ProposeError::Unknown(why) => return Err(outcome_unknown(&why)),
-                ProposeError::Stopped(why) => {
-                    self.context.check_running()?;
-                    return Err(self.no_leader_error(VgroupId::MNODE).await.with_detail(why));
-                }
-                ProposeError::NotLeader(Some(leader)) if leader.dnode != self.context.dnode() => {
-                    let request = Request::Define(change.clone());
-                    match self.context.world.network.call(&leader.endpoint, request).await {
-                        Ok(Response::Defined(Ok((defined, index)))) => {
-                            let left = deadline.saturating_duration_since(Instant::now());
-                            if !self.context.mnode().wait_applied(index, left).await {
-                                return Err(outcome_unknown("This dnode timed out waiting for the updated catalog"));
-                            }
-                            return Ok(defined);
-                        }
-                        Ok(Response::Defined(Err(refusal))) => return Err(refusal.into()),
-                        Ok(Response::Failed(refusal))
-                            if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {}
-                        Ok(Response::Failed(refusal)) => return Err(refusal.into()),
-                        Ok(Response::NotLeader(_)) => {}
-                        Ok(other) => {
-                            return Err(outcome_unknown(&format!(
-                                "unexpected response from {}: {other:?}",
-                                leader.endpoint
-                            )));
-                        }
-                        Err(unreachable) if unreachable.sent => return Err(outcome_unknown(&unreachable.to_string())),
-                        Err(_) => {}
+            if let Some(outcome) = self.attempt_change(&change, deadline).await {
+                match &outcome {
+                    Ok(_) => record_change(ChangeOutcome::Applied(0)),
+                    Err(error) if error.state() == SqlState::StatementCompletionUnknown => {
+                        record_change(ChangeOutcome::Unknown);
                     }
+                    Err(_) => {}
                 }
-                ProposeError::NotLeader(_) => {}
+                return outcome;
             }
             self.context.check_running()?;
             if Instant::now() > deadline {
@@ -61,6 +35,39 @@ impl Router {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Makes one attempt to commit a catalog change. Returns `None` if it has reached no leader.
+    async fn attempt_change(&self, change: &CatalogChange, deadline: Instant) -> Option<Result<CatalogOutcome>> {
+        let _change = PendingChange::begin();
+        let leader = match self.context.propose_change(change.clone()).await {
+            Ok((defined, _)) => return Some(defined),
+            Err(ProposeError::NotLeader(leader)) => leader.filter(|leader| leader.dnode != self.context.dnode())?,
+            Err(ProposeError::Unknown(why)) => return Some(Err(outcome_unknown(&why))),
+            Err(ProposeError::Stopped(why)) => {
+                self.context.check_running().ok()?;
+                return Some(Err(self.no_leader_error(VgroupId::MNODE).await.with_detail(why)));
+            }
+        };
+
+        let error = match self.context.world.network.call(&leader.endpoint, Request::Define(change.clone())).await {
+            Ok(Response::Defined(Ok((defined, index)))) => {
+                let left = deadline.saturating_duration_since(Instant::now());
+                if self.context.mnode().wait_applied(index, left).await {
+                    return Some(Ok(defined));
+                }
+                outcome_unknown("This dnode timed out waiting for the updated catalog")
+            }
+            Ok(Response::Failed(refusal)) if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {
+                return None;
+            }
+            Ok(Response::Defined(Err(refusal)) | Response::Failed(refusal)) => refusal.into(),
+            Ok(Response::NotLeader(_)) => return None,
+            Ok(other) => outcome_unknown(&format!("unexpected response from {}: {other:?}", leader.endpoint)),
+            Err(unreachable) if unreachable.sent => outcome_unknown(&unreachable.to_string()),
+            Err(_) => return None,
+        };
+        Some(Err(error))
     }
 
     /// Returns an up-to-date catalog, after a read barrier in the mnode group.

@@ -12,6 +12,7 @@ use model::command::{ApplyOutcome, Operation, Rejection, Stamp};
 use model::lock::{LeaseId, WriteGuard};
 use model::write::{Effect, Outcome, RefusedPart, ShardOutcome, WriteBatch};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, VgroupId, error};
+use supervisor::{ChangeOutcome, PendingChange, record_change};
 use tokio::time::Instant;
 
 use super::sharding::{add_layouts, batch_to_changes, reroute_batch, split_by_vgroup};
@@ -30,8 +31,11 @@ const STALE_RETRIES_MAX: usize = 8;
 /// The maximum time that a write waits for a vgroup split to finish.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The result of proposing an entry batch to a local replica.
-type LocalProposal = Result<(Arc<Replica>, PendingProposal), ReplicaError>;
+/// An entry batch that was proposed to a local replica.
+struct LocalProposal {
+    result: Result<(Arc<Replica>, PendingProposal), ReplicaError>,
+    _change: PendingChange,
+}
 
 /// A guard that a write holds while it waits for a vgroup split to finish. Meanwhile, new writes to the same database
 /// wait too, without reserving memory.
@@ -59,6 +63,19 @@ enum Attempt {
     NoLeader,
     /// This attempt may or may not have been applied.
     Unknown(String),
+}
+
+impl Attempt {
+    /// Tells the running statement what this attempt has changed.
+    fn record(&self) {
+        match self {
+            Self::Applied(ApplyOutcome::Done(effect)) => record_change(ChangeOutcome::Applied(effect.written)),
+            Self::Applied(ApplyOutcome::Rejected(Rejection::Forgotten)) | Self::Unknown(_) => {
+                record_change(ChangeOutcome::Unknown);
+            }
+            Self::Applied(ApplyOutcome::Rejected(_)) | Self::Rejected(_) | Self::NoLeader => {}
+        }
+    }
 }
 
 impl Router {
@@ -196,22 +213,37 @@ impl Router {
             let first = self.propose_locally(vgroup, &part).await;
             proposed.push((part, first));
         }
-        for (done, (part, first)) in proposed.into_iter().enumerate() {
+        let mut proposed = proposed.into_iter();
+        let mut done = 0;
+        let mut error = loop {
+            let Some((part, first)) = proposed.next() else { return Ok(total) };
             match self.write_with_retry(own, part, first).await {
                 Ok(effect) => total += effect,
-                Err(error) if done == 0 && of == 1 => return Err(error),
-                Err(error) => {
-                    let message = format!(
-                        "The write was larger than one log entry: {done} of {of} parts were applied ({} rows) \
-                         before this error",
-                        total.written
-                    );
-                    let error = if done > 0 { error.after_partial_write() } else { error };
-                    return Err(error.add_detail(&message));
+                Err(error) if of == 1 => return Err(error),
+                Err(error) => break error,
+            }
+            done += 1;
+        };
+
+        // The later entries may be in the log already, so the count must include them.
+        let deadline = self.context.deadline();
+        for proposal in proposed.filter_map(|(_, first)| first) {
+            let attempt = await_proposal(proposal, deadline).await;
+            attempt.record();
+            match attempt {
+                Attempt::Applied(ApplyOutcome::Done(effect)) => {
+                    total += effect;
+                    done += 1;
                 }
+                Attempt::Unknown(why) => error = outcome_unknown(vgroup, &why),
+                Attempt::Applied(_) | Attempt::Rejected(_) | Attempt::NoLeader => {}
             }
         }
-        Ok(total)
+        let message = format!(
+            "The write was larger than one log entry: {done} of {of} parts were applied ({} rows) before this error",
+            total.written
+        );
+        Err(if done > 0 { error.after_partial_write() } else { error }.add_detail(&message))
     }
 
     /// Returns the unique id of a new write, by which retries are recognized: this process's writer id and its next
@@ -224,14 +256,13 @@ impl Router {
     /// Proposes an entry batch to the local replica, if there is one and it is the leader.
     async fn propose_locally(&self, vgroup: VgroupId, part: &EntryBatch) -> Option<LocalProposal> {
         let replica = self.vnodes.replica(vgroup)?;
-        if let Some(error) = replica.sole_voter_error() {
-            return Some(Err(ReplicaError::Rejected(error)));
-        }
-        if !replica.group.is_leader() {
-            return None;
-        }
-        let proposed = replica.propose(part, self.write_rules(part)).await;
-        Some(proposed.map(|pending| (replica, pending)))
+        let change = PendingChange::begin();
+        let result = match replica.sole_voter_error() {
+            Some(error) => Err(ReplicaError::Rejected(error)),
+            None if !replica.group.is_leader() => return None,
+            None => replica.propose(part, self.write_rules(part)).await.map(|pending| (replica, pending)),
+        };
+        Some(LocalProposal { result, _change: change })
     }
 
     /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
@@ -252,6 +283,7 @@ impl Router {
                 Some(proposed) => await_proposal(proposed, deadline).await,
                 None => self.attempt_write(vgroup, &part, tried, deadline).await,
             };
+            attempt.record();
             match attempt {
                 Attempt::Applied(ApplyOutcome::Done(effect)) => return Ok(effect),
                 Attempt::Applied(ApplyOutcome::Rejected(Rejection::Stale)) if stale < STALE_RETRIES_MAX => {
@@ -354,6 +386,7 @@ impl Router {
             Some(lease) => Request::GuardedWrite { vgroup, share: part.encode(), lease },
             None => Request::Write { vgroup, share: part.encode() },
         };
+        let _change = PendingChange::begin();
         let asked = self.context.world.network.call(&member.endpoint, request);
         match self.await_while_leader(vgroup, &member, asked).await {
             Ok(Response::Written(WriteOutcome::Applied(applied))) => Attempt::Applied(applied),
@@ -392,7 +425,7 @@ impl Router {
 
 /// Waits for the outcome of a proposal to a local replica.
 async fn await_proposal(proposed: LocalProposal, deadline: Instant) -> Attempt {
-    match proposed {
+    match proposed.result {
         Ok((replica, pending)) => match replica.group.await_proposal(pending, deadline).await {
             Ok((_, answer)) => into_applied(answer).map_or_else(Attempt::Rejected, Attempt::Applied),
             Err(ProposeError::NotLeader(_)) => Attempt::NoLeader,

@@ -1,6 +1,5 @@
 //! Accepts HTTP connections, with or without TLS, and limits their number and their idle time.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
 use crate::wire::ACCEPT_PAUSE;
@@ -42,10 +41,16 @@ pub(super) struct Peer {
     pub(super) is_encrypted: bool,
     server_address: Option<SocketAddr>,
     account: Arc<tokio::sync::OnceCell<LocalAccount>>,
-    _busy: watch::Receiver<()>,
+    /// Never has a new value. Its sender is dropped when the connection ends.
+    busy: watch::Receiver<()>,
 }
 
 impl Peer {
+    /// Waits until the connection has ended.
+    pub(super) async fn until_disconnected(&mut self) {
+        let _ = self.busy.changed().await;
+    }
+
     /// Returns the account of a client on this machine. It is looked up once for each connection.
     pub(super) async fn find_account(&self) -> LocalAccount {
         *self.account.get_or_init(|| LocalAccount::find(self.address, self.server_address)).await
@@ -115,17 +120,18 @@ impl HttpConnection {
                 server_address: self.server_address,
                 account: Arc::clone(&account),
                 is_encrypted,
-                _busy: busy.subscribe(),
+                busy: busy.subscribe(),
             };
             started.notify_one();
             request.extensions_mut().insert(peer.clone());
-            let handling = router.call(request);
+            // A disconnect drops this future, but must not stop a write halfway. The request's guard decides that.
+            let handling = tokio::spawn(router.call(request));
             async move {
-                let response = handling.await?;
+                let Ok(response) = handling.await?;
                 drop(peer);
                 metrics::counter!("marigraph_http_requests_total", "status" => response.status().as_str().to_owned())
                     .increment(1);
-                Ok::<_, Infallible>(response)
+                Ok::<_, JoinError>(response)
             }
         });
         let until_idle = async {
@@ -142,6 +148,7 @@ impl HttpConnection {
             _ = builder.serve_connection(TokioIo::new(&mut stream), service) => {}
             () = until_idle => return,
         }
+        drop(busy);
         let linger = async {
             let _ = stream.shutdown().await;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await

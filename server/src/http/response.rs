@@ -44,7 +44,7 @@ pub(super) struct ResponseWriter {
     pub(super) sent_bytes: usize,
 }
 
-/// Responds with the output of `produce`, which is cancelled if the client leaves.
+/// Responds with the output of `produce`. If the client leaves, its statement is interrupted and its output fails.
 pub(super) fn respond_streaming<F>(
     client: Client,
     content_type: &'static str,
@@ -54,15 +54,9 @@ where
     F: Future<Output = Result<()>> + Send + 'static,
 {
     let (chunks, mut receiver) = mpsc::channel(1);
-    let producing =
-        Box::pin(produce(ResponseWriter { client, chunks: chunks.clone(), buffer: Vec::new(), sent_bytes: 0 }));
+    let producing = Box::pin(produce(ResponseWriter { client, chunks, buffer: Vec::new(), sent_bytes: 0 }));
     // A task of its own notices timeouts and KILL even while the client does not read.
-    tokio::spawn(async move {
-        tokio::select! {
-            _ = producing => {}
-            () = chunks.closed() => {}
-        }
-    });
+    tokio::spawn(producing);
     let body = futures::stream::poll_fn(move |context| {
         receiver
             .poll_recv(context)

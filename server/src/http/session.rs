@@ -9,11 +9,11 @@ use sql::session::summary::StatementClass;
 use sql::statement::Login;
 use sql::values::{Notice, Outcome, TransactionStatus};
 use syntax::statement::ParsedStatement;
-use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use super::ServerComponents;
 use super::error::HttpResult;
+use super::listener::Peer;
 use super::login::Client;
 use crate::audit::SessionAuditor;
 use crate::statistics::{StatementText, StatementTimer};
@@ -37,15 +37,20 @@ pub(super) struct HttpSession {
     timer: Option<StatementTimer>,
 }
 
-/// Interrupts the work of a request on KILL, `statement_timeout`, a shutdown or a panic.
-pub(super) struct RequestGuard(StatementGuard, Span);
+/// Interrupts the work of a request on KILL, `statement_timeout`, a disconnect, a shutdown or a panic.
+pub(super) struct RequestGuard {
+    statements: StatementGuard,
+    peer: Peer,
+    span: Span,
+}
 
 impl RequestGuard {
     pub(super) async fn run<T, E: From<model::Error>>(
         &mut self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        match self.0.run_with_io(async { Ok(Box::pin(work).await) }).instrument(self.1.clone()).await {
+        let work = async { Ok(Box::pin(work).await) };
+        match self.statements.run_until(self.peer.until_disconnected(), work).instrument(self.span.clone()).await {
             Ok(result) => result,
             Err(WireError::Statement(error) | WireError::Fatal(error)) => Err(error.into()),
             Err(WireError::Disconnected) => Err(error!(ConnectionFailure, "the client has disconnected").into()),
@@ -85,8 +90,11 @@ impl Client {
         sql.context.assume_database(database);
         let auditor = server.wire.backend.audit_log().map(|log| SessionAuditor::new(log, self.peer.address, "http"));
         auditor.iter().for_each(|auditor| auditor.record_login(&sql));
-        let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase: server.phase.clone(), deadline: None };
-        let guard = RequestGuard(guard, seat.activity.connection_span());
+        let guard = RequestGuard {
+            statements: StatementGuard::new(Arc::clone(&seat.cancel), server.phase.clone()),
+            peer: self.peer.clone(),
+            span: seat.activity.connection_span(),
+        };
         Ok(HttpSession { sql, guard, auditor, server, seat, timer: None })
     }
 }
@@ -133,7 +141,7 @@ impl HttpSession {
     fn start_timers(&mut self, shown: &str, text: Arc<StatementText>) {
         self.seat.activity.set_active(shown);
         self.timer = Some(StatementTimer::start(text));
-        self.guard.0.deadline = self.sql.context.settings().statement_timeout().map(|limit| Instant::now() + limit);
+        self.guard.statements.begin_statement(self.sql.context.settings().statement_timeout());
     }
 
     /// Ends the current statement with its row count or error, and returns its notices.
@@ -152,7 +160,7 @@ impl HttpSession {
         if self.sql.context.status() == TransactionStatus::Idle {
             self.auditor.iter_mut().for_each(SessionAuditor::end_transaction);
         }
-        self.guard.0.deadline = None;
+        self.guard.statements.begin_statement(None);
         self.seat.activity.set_idle(self.sql.context.status(), self.sql.context.database());
         let mut notices = self.sql.context.take_notices();
         if let Some(delivery) = self.sql.context.notifier().take_delivery() {

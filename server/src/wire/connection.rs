@@ -370,7 +370,7 @@ where
         self.flush().await?;
         // From here on, a cancel request applies to the client's next statement, or to nothing.
         self.guard.cancel.clear();
-        self.guard.deadline = None;
+        self.guard.begin_statement(None);
         self.session.run_deferred().await;
         self.start_idle_timeout();
         Ok(())
@@ -385,7 +385,7 @@ where
 
     /// Starts the `statement_timeout`.
     pub(super) fn start_statement_timeout(&mut self) {
-        self.guard.deadline = self.session.statement_timeout().map(|timeout| Instant::now() + timeout);
+        self.guard.begin_statement(self.session.statement_timeout());
     }
 
     /// Handles a Query message. Its statements run in order, and the rows of each are sent before the next one runs.

@@ -121,7 +121,6 @@ where
         } else if self.session.stored_statement(&name).is_some() {
             return Err(error!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists").into());
         }
-        self.guard.deadline = self.session.statement_timeout().map(|timeout| tokio::time::Instant::now() + timeout);
         let mut statement = self.prepare(&parse.query, &parse.type_oids).await?;
         if !name.is_empty() {
             statement.number = self.session.store_statement(

@@ -1,14 +1,18 @@
 //! Interrupts running statements on a cancel request, `statement_timeout`, a client disconnect, a shutdown or a panic.
-//! A statement is stopped by dropping its future.
+//!
+//! A statement is stopped by dropping its future. Once it has proposed a change, it is allowed to finish instead, so
+//! that an error never hides a write. [`ChangeTracker`] knows that point.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures::FutureExt;
 use model::{Error, error};
+use supervisor::{ChangeTracker, Remains};
 use tokio::io::AsyncRead;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -55,9 +59,20 @@ impl From<Disconnected> for WireError {
 /// Watches the statements of one connection, and interrupts them on a cancel request, a timeout or a shutdown.
 pub(crate) struct StatementGuard {
     pub(crate) cancel: Arc<CancelSignal>,
-    pub(crate) phase: watch::Receiver<ServerPhase>,
+    phase: watch::Receiver<ServerPhase>,
     /// The time at which the running statement times out.
     pub(crate) deadline: Option<Instant>,
+    changes: ChangeTracker,
+}
+
+/// The reason why a statement should stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Interruption {
+    Cancel,
+    Timeout,
+    Disconnect,
+    /// The connection is terminated, or the process stops.
+    Termination,
 }
 
 /// Returns the error that a client gets when the server shuts down.
@@ -66,6 +81,16 @@ pub(crate) fn shutting_down() -> Error {
 }
 
 impl StatementGuard {
+    pub(crate) fn new(cancel: Arc<CancelSignal>, phase: watch::Receiver<ServerPhase>) -> Self {
+        Self { cancel, phase, deadline: None, changes: ChangeTracker::default() }
+    }
+
+    /// Prepares for a new statement, which may run for `timeout` and has changed nothing yet.
+    pub(crate) fn begin_statement(&mut self, timeout: Option<Duration>) {
+        self.deadline = timeout.map(|timeout| Instant::now() + timeout);
+        self.changes.reset();
+    }
+
     /// Waits until the shutdown has reached `phase`.
     pub(crate) async fn until_phase(&mut self, phase: ServerPhase) {
         // An error means that the sender was dropped, in which case the process is ending too.
@@ -107,14 +132,7 @@ impl StatementGuard {
         input: &mut Input<R>,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, WireError> {
-        let work = async {
-            tokio::select! {
-                biased;
-                done = work => done.map_err(Into::into),
-                _ = input.until_disconnected() => Err(WireError::Disconnected),
-            }
-        };
-        self.run_with_io(work).await
+        self.run_until(input.until_disconnected(), async { work.await.map_err(Into::into) }).await
     }
 
     /// Runs `work`, which does its own I/O with the client, until it finishes or is interrupted.
@@ -122,37 +140,93 @@ impl StatementGuard {
         &mut self,
         work: impl Future<Output = Result<T, WireError>>,
     ) -> Result<T, WireError> {
-        let mut work = pin!(AssertUnwindSafe(work).catch_unwind());
-        let told = |done: std::thread::Result<Result<T, WireError>>| {
-            done.unwrap_or_else(|panic| Err(WireError::Statement(panic_to_error(&*panic))))
-        };
+        self.run_until(std::future::pending::<()>(), work).await
+    }
+
+    /// Runs `work` until it finishes or is interrupted. `disconnect` completes when the client has left.
+    pub(crate) async fn run_until<T>(
+        &mut self,
+        disconnect: impl Future,
+        work: impl Future<Output = Result<T, WireError>>,
+    ) -> Result<T, WireError> {
+        let changes = self.changes.clone();
+        let mut work = pin!(AssertUnwindSafe(changes.track(work)).catch_unwind());
+
         // Most work completes at the first poll, and needs no timer or watchers.
         if self.is_uninterrupted()
             && let Poll::Ready(done) = futures::poll!(&mut work)
         {
-            return told(done);
+            return flatten_panic(done);
         }
-        let deadline = self.deadline;
+        let mut interruption = tokio::select! {
+            biased;
+            interruption = self.until_interrupted() => interruption,
+            done = &mut work => return flatten_panic(done),
+            _ = disconnect => Interruption::Disconnect,
+        };
+
+        // A request that is put off here stays pending for the rest of the message. A shutdown has waited long enough.
+        tokio::select! {
+            biased;
+            () = self.until_phase(ServerPhase::Stopping) => interruption = Interruption::Termination,
+            finished = changes.finish(&mut work) => {
+                if let Some(done) = finished {
+                    return flatten_panic(done);
+                }
+            }
+        }
+        Err(self.report(interruption, changes.remains()))
+    }
+
+    async fn until_interrupted(&mut self) -> Interruption {
+        let (deadline, cancel) = (self.deadline, Arc::clone(&self.cancel));
         let timeout = async move {
             match deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,
                 None => std::future::pending().await,
             }
         };
-        let cancel = Arc::clone(&self.cancel);
         tokio::select! {
             biased;
-            () = cancel.until_requested() => {
-                cancel.clear();
-                Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to user request")))
-            }
-            () = timeout => Err(WireError::Statement(error!(QueryCanceled, "canceling statement due to statement \
-                timeout"))),
-            () = self.until_phase_or_terminated(ServerPhase::Stopping) =>
-                Err(WireError::Fatal(cancel.termination_error())),
-            done = work => told(done),
+            () = cancel.until_requested() => Interruption::Cancel,
+            () = timeout => Interruption::Timeout,
+            () = self.until_phase_or_terminated(ServerPhase::Stopping) => Interruption::Termination,
         }
     }
+
+    /// Returns the error of a statement that is dropped now.
+    fn report(&self, interruption: Interruption, remains: Remains) -> WireError {
+        let error = match interruption {
+            Interruption::Cancel => {
+                self.cancel.clear();
+                error!(QueryCanceled, "canceling statement due to user request")
+            }
+            Interruption::Timeout => error!(QueryCanceled, "canceling statement due to statement timeout"),
+            Interruption::Termination => self.cancel.termination_error(),
+            Interruption::Disconnect => return WireError::Disconnected,
+        };
+        let error = match remains {
+            Remains::Nothing => error,
+            Remains::EarlierSteps(rows) => {
+                error.add_detail(&format!("The changes that had taken effect stay applied, including {rows} rows"))
+            }
+            // A terminated connection ends after this error, when it waits for the next message.
+            Remains::Unknown(rows) => return WireError::Statement(outcome_unknown(&error, rows)),
+        };
+        if interruption == Interruption::Termination { WireError::Fatal(error) } else { WireError::Statement(error) }
+    }
+}
+
+/// Returns the error of a statement that `cause` has stopped after its point of no return.
+fn outcome_unknown(cause: &Error, written_rows: u64) -> Error {
+    let cause = &cause.fields().message;
+    error!(StatementCompletionUnknown, "the statement was interrupted, and it is not known whether it took effect")
+        .with_detail(format!("At least {written_rows} rows were written. The interruption was: {cause}"))
+        .with_hint("Check what the statement has changed before you retry it.")
+}
+
+fn flatten_panic<T>(done: std::thread::Result<Result<T, WireError>>) -> Result<T, WireError> {
+    done.unwrap_or_else(|panic| Err(WireError::Statement(panic_to_error(&*panic))))
 }
 
 /// Logs a panic and converts it to an internal error for the client. The session continues.

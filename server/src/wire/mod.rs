@@ -235,7 +235,7 @@ async fn serve_connection<B: Backend>(
             if let Some(memory) = session.sql_session().map(|session| session.context.planner.memory().clone()) {
                 input = input.with_reserve(Arc::new(move |bytes| memory.reserve_message(bytes)));
             }
-            let guard = StatementGuard { cancel: Arc::clone(&seat.cancel), phase, deadline: None };
+            let guard = StatementGuard::new(Arc::clone(&seat.cancel), phase);
             let span = seat.activity.connection_span();
             Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span).await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");

@@ -87,6 +87,8 @@ impl BlockRunner<'_> {
             tokio::task::yield_now().await;
             for step in steps {
                 self.run_step(step).await?;
+                // DDL that took effect at once must not keep the rest of the block from being canceled.
+                supervisor::complete_step();
             }
             Ok(())
         })
@@ -149,7 +151,7 @@ impl BlockRunner<'_> {
             if !prepared.parameters.is_empty() {
                 fail!(UndefinedParameter, "a DO block has no parameters");
             }
-            let outcome = self.session.run_with_timeout(&prepared, Vec::new(), true).await?;
+            let outcome = self.session.run_prepared(&prepared, Vec::new(), true).await?;
             flush_pending_rows(&mut self.session.context).await.map(|()| outcome)
         })
     }

@@ -1,7 +1,7 @@
 //! Dispatches a prepared statement to the code that runs it. Start reading at [`Session::execute`].
 
 use futures::future::BoxFuture;
-use model::{Result, SqlState, error, fail};
+use model::{Result, SqlState, fail};
 
 use super::cursor::CursorOptions;
 use super::tick_parameters::convert_tick_parameters;
@@ -66,7 +66,7 @@ impl Session {
         let repeating = self.context.plans.take_text_to_cache();
         let prepared = prepared?;
         prepared.plan.set_text_to_cache(repeating);
-        let outcome = self.run_with_timeout(&prepared, Vec::new(), true).await?;
+        let outcome = self.run_prepared(&prepared, Vec::new(), true).await?;
         if self.has_pending_tags() {
             self.check_pending_tags().await?;
         }
@@ -89,7 +89,7 @@ impl Session {
             self.context.check_role(&prepared.parsed.statement)?;
             self.reject_if_aborted(&prepared.parsed.statement)?;
             self.begin_statement(&prepared.parsed);
-            self.run_with_timeout(prepared, parameters, false).await
+            self.run_prepared(prepared, parameters, false).await
         })
     }
 
@@ -107,9 +107,9 @@ impl Session {
         Some(inserted.map_err(|error| shift_position(error, prepared.parsed.offset)))
     }
 
-    /// Runs a statement under the statement timeout. `described` is true if the statement was prepared immediately
-    /// before this call, so that its plan is still current.
-    pub(super) async fn run_with_timeout(
+    /// Runs a statement and the work that follows its commit. `described` is true if the statement was prepared
+    /// immediately before this call, so that its plan is still current.
+    pub(super) async fn run_prepared(
         &mut self,
         prepared: &PreparedStatement,
         parameters: Vec<Parameter>,
@@ -124,15 +124,7 @@ impl Session {
             );
         }
         self.context.begin_data_access(&prepared.parsed.statement)?;
-        let timeout = self.context.settings.snapshot().statement_timeout();
-        let running = self.run_and_finish(prepared, parameters, described);
-        let outcome = match timeout {
-            Some(timeout) => match tokio::time::timeout(timeout, running).await {
-                Ok(outcome) => outcome,
-                Err(_) => Err(error!(QueryCanceled, "canceling statement due to statement timeout")),
-            },
-            None => running.await,
-        };
+        let outcome = self.run_and_finish(prepared, parameters, described).await;
         if outcome.is_ok() {
             after_commit(&mut self.context).await?;
         }

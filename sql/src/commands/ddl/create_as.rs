@@ -84,7 +84,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         let mut spilled = whole.read_spilled();
         while let Some(batches) = group {
             for batch in group_by_database(batches) {
-                context.write_under_locks(batch, false).await?;
+                supervisor::untracked(context.write_under_locks(batch, false)).await?;
             }
             group = spilled.next().await?;
         }

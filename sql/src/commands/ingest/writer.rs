@@ -144,6 +144,8 @@ impl PointWriter {
                     }
                     self.report.add_round(report);
                     self.position = end;
+                    // A client can send points forever, so it must be possible to stop between two rounds.
+                    supervisor::complete_step();
                     return Ok(is_full);
                 }
                 Err(error) if let Some(reason) = model::cardinality::find_refusal_reason(&error) => {

@@ -72,7 +72,7 @@ pub(crate) async fn run(
     let consumer = Consumer::open(context, consume, &group).await?;
     let invalid = || error!(InvalidParameterValue, "AFTER needs a value of the column _batch");
     let after = (!after.is_empty()).then(|| BatchId::parse(&after).ok_or_else(invalid)).transpose()?;
-    consumer.join(context, &group, consume, after.is_some()).await?;
+    supervisor::untracked(consumer.join(context, &group, consume, after.is_some())).await?;
     if let Some(batch) = after
         && !consumer.try_send(batch, WatchAction::Confirm(batch.round)).await?
     {

@@ -219,6 +219,8 @@ pub(crate) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Resu
             && stream.definition.trigger != Trigger::Manual
             && stream.source(&catalog).is_ok()
     };
+    // Nothing is lost if the client stops waiting.
+    supervisor::complete_step();
     let upstream: Vec<Stream> = stream.chain(&catalog).skip(1).take_while(is_running).collect();
     for mut stream in upstream.into_iter().rev().chain([stream.clone()]) {
         // The runner itself alters a stream when it settles its definition.

@@ -109,7 +109,8 @@ async fn move_batch(context: &StatementContext, table: &PlainTable, range: TimeR
         range: TimeRange { max, ..range },
     };
     let changes = vec![delete, Change::Rows(table.rows_to_write(&rows, None).rows)];
-    context.write_under_locks(WriteBatch { database: table.database.id, changes }, false).await.map(|_| max)
+    let batch = WriteBatch { database: table.database.id, changes };
+    supervisor::untracked(context.write_under_locks(batch, false)).await.map(|_| max)
 }
 
 async fn scan(plane: &dyn DataPlane, table: &PlainTable, request: RowsRequest) -> Result<RowStream> {

@@ -162,7 +162,7 @@ impl SchemaOverlay {
         hidden.properties.extend([Property::Hidden, Property::Owner(self.owner)]);
         let edit = RelationEdit { relations: vec![hidden], ..RelationEdit::default() };
         let change = CatalogChange::PutRelations { database, edit }.with_creator(creator, &self.plane.catalog());
-        let CatalogOutcome::Relation(suid) = self.plane.change_catalog(change).await? else {
+        let CatalogOutcome::Relation(suid) = supervisor::untracked(self.plane.change_catalog(change)).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
         self.state.lock().hidden.insert(suid, database);

@@ -156,7 +156,8 @@ impl StatementContext {
 
 /// Writes a batch that creates child tables at once, also in a transaction. Returns how many of them are new.
 pub(crate) async fn create_children(context: &mut StatementContext, batch: WriteBatch) -> Result<u64> {
-    let effect = context.engine.plane.write(batch).await.and_then(|outcome| outcome.total());
+    // The tables stay after any error of the statement, so they may also stay if it is canceled.
+    let effect = supervisor::untracked(context.engine.plane.write(batch)).await.and_then(|outcome| outcome.total());
     let created = effect.map_err(explain_unwritten_rows)?.created;
     if created > 0 && context.transaction.is_block() {
         context.notice(

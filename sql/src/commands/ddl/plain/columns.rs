@@ -66,11 +66,8 @@ impl TableEditor<'_> {
         stored.properties.extend(column.map(hide).map(Property::HiddenColumn));
         stored.next_column = self.table.next_column;
         let edit = RelationEdit { relations: vec![stored], ..RelationEdit::default() };
-        self.context
-            .engine
-            .plane
-            .change_catalog(CatalogChange::PutRelations { database: self.database.id, edit })
-            .await?;
+        let change = CatalogChange::PutRelations { database: self.database.id, edit };
+        supervisor::untracked(self.context.engine.plane.change_catalog(change)).await?;
         self.table.version += 1;
         self.context.pending_ddl.iter().for_each(|pending| pending.0.follow_stored(&self.table));
         Ok(())

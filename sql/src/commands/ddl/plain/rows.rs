@@ -263,7 +263,7 @@ impl TableEditor<'_> {
             };
             let batch = WriteBatch { database: self.database.id, changes: vec![Change::Rows(rows)] };
             if stored {
-                self.context.write_under_locks(batch, false).await?;
+                supervisor::untracked(self.context.write_under_locks(batch, false)).await?;
             } else {
                 self.context.transaction.buffer_write(batch)?;
             }
