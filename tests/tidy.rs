@@ -69,6 +69,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 6] = [
             "raft",
             "mnode",
             "vgroup",
+            "definitions",
             "context",
             "local_storage",
             "peer_status",

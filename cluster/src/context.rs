@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::codec::encode;
+use crate::definitions::DefinitionNews;
 use crate::hlc::UidGenerator;
 use crate::identity::Identity;
 use crate::mnode::Proposal;
@@ -89,6 +90,7 @@ pub(crate) struct DnodeContext {
     pub(crate) identity: RwLock<Identity>,
     pub(crate) mnode: Arc<Group>,
     pub(crate) catalog: mnode::CatalogMachine,
+    pub(crate) definitions: DefinitionNews,
     pub(crate) addresses: AddressPlan,
     /// The log index of the catalog when this process first caught up with the mnode leader, or `u64::MAX` until then.
     pub(crate) startup_index: AtomicU64,
@@ -130,6 +132,7 @@ impl DnodeContext {
             identity: RwLock::new(identity),
             mnode,
             catalog,
+            definitions: DefinitionNews::default(),
             addresses,
             startup_index: AtomicU64::new(u64::MAX),
             writer: AtomicU64::default(),
@@ -215,6 +218,7 @@ impl DnodeContext {
         let request = if has_reports { Request::Report } else { Request::Status };
         match self.world.network.call(endpoint, request).await {
             Ok(Response::Report(status, mut report)) => {
+                self.definitions.announce(report.definitions_index);
                 // A short response can arrive over a link that loses large packets.
                 let faults = self.world.network.link_faults();
                 report.has_given_way |= matches!(faults.get(endpoint), Some(LinkFault::Unreachable { .. }));

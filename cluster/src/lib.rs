@@ -12,6 +12,7 @@ mod clock;
 mod codec;
 mod cold;
 mod context;
+mod definitions;
 mod handoff;
 mod hlc;
 pub mod identity;

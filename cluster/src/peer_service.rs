@@ -149,6 +149,7 @@ impl PeerService {
             }
             Request::Status => Response::Status(self.status.local_status().into()),
             Request::Report => Response::Report(self.status.local_status().into(), self.status.local_report()),
+            Request::Announce(index) => self.router.receive_announcement(index).await,
             Request::StatusOf(dnode) => self.status.relay_status(dnode).await,
             Request::FreeSeries => Response::Index(self.storage.series.count_free()),
             Request::Probe(padding) => Response::Probe(padding),

@@ -2,6 +2,7 @@
 //! majority-agreed time, not the local clock.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::Lifetime;
@@ -19,6 +20,9 @@ use crate::raft::group::ProposeError;
 use crate::replication::schema::SchemaSync;
 use crate::routing::Router;
 use crate::vgroup::Replica;
+
+/// The longest that a round of retention waits for the newest catalog. Flushes wait meanwhile.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the database if this cluster enforces its retention. A standby does not, because it receives deletes and
 /// drops from its source.
@@ -64,6 +68,12 @@ impl RetentionService {
             clock: Arc::clone(clock),
             context: Arc::clone(context),
         })
+    }
+
+    /// Refreshes the catalog, and returns whether that has worked. An old KEEP or TTL must not delete anything.
+    pub(crate) async fn confirm_catalog(&self) -> bool {
+        self.router.mnode_leader_error().is_none()
+            && matches!(tokio::time::timeout(REFRESH_TIMEOUT, self.router.refresh()).await, Ok(Ok(_)))
     }
 
     /// Deletes the rows that have expired at `now_ms`, if the replica leads its vgroup.
@@ -140,6 +150,7 @@ impl RetentionService {
         let now_ms = self.clock.agreed_time().await?;
         // Retention considers only flushed rows.
         replica.flush().await?;
+        self.router.refresh().await?;
         self.delete_expired_rows(replica, now_ms).await?;
         self.drop_expired_children(replica, now_ms).await?;
         match replica.group.leading_term() == Some(term) {

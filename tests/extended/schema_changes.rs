@@ -216,3 +216,14 @@ async fn concurrent_statements_wait_for_schema_changes() {
         }
     }
 }
+
+#[tokio::test]
+async fn acknowledged_ddl_holds_on_another_dnode() {
+    let cluster = tests::fixtures::cluster::Cluster::start(3).await;
+    let writer = cluster.servers[0].connect("postgres").await;
+    let reader = cluster.servers[2].connect("postgres").await;
+    for number in 0..tests::scaled(1000) {
+        writer.batch_execute(&format!("CREATE OR REPLACE VIEW w AS SELECT {number} AS n")).await.unwrap();
+        assert_eq!(tests::column(&reader, "SELECT n FROM w").await, [number.to_string()]);
+    }
+}

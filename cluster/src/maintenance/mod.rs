@@ -98,6 +98,7 @@ impl MaintenanceService {
             rounds += 1;
             if rounds >= RETENTION_ROUNDS
                 && let Some(now_ms) = self.clock.stable_time_ms()
+                && self.retention.confirm_catalog().await
             {
                 rounds = 0;
                 self.enforce_retention(&replicas, now_ms, &mut dropping).await;

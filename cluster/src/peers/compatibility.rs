@@ -147,6 +147,7 @@ fn requests() -> Vec<Request> {
         Request::PolicyRuns,
         Request::Probe("..".to_owned()),
         Request::Report,
+        Request::Announce(300),
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,

@@ -108,6 +108,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Mark(_)
         | Request::Status
         | Request::Report
+        | Request::Announce(_)
         | Request::KillCompact(_)
         | Request::Moving
         | Request::HandOver { .. }

@@ -27,6 +27,8 @@ struct NetworkState {
     hanging: BTreeSet<String>,
     /// Endpoints whose vnodes receive heartbeats but no log entries.
     starved: BTreeSet<String>,
+    /// Endpoints whose mnode receives heartbeats but no log entries.
+    outdated: BTreeSet<String>,
 }
 
 impl LocalNetwork {
@@ -59,11 +61,12 @@ impl LocalNetwork {
         self.partition(endpoint);
     }
 
-    /// Undoes [`LocalNetwork::partition`] and [`LocalNetwork::hang`].
+    /// Undoes [`LocalNetwork::partition`], [`LocalNetwork::hang`] and [`LocalNetwork::withhold_catalog`].
     pub fn heal(&self, endpoint: &str) {
         let mut links = self.0.write();
         links.partitioned.remove(endpoint);
         links.hanging.remove(endpoint);
+        links.outdated.remove(endpoint);
     }
 
     /// Drops the log entries sent to a dnode's vnodes, while the dnode still responds. Pass `false` to undo this.
@@ -75,12 +78,25 @@ impl LocalNetwork {
             links.starved.remove(endpoint);
         }
     }
+
+    /// Undoes only [`LocalNetwork::partition`].
+    pub fn reconnect(&self, endpoint: &str) {
+        self.0.write().partitioned.remove(endpoint);
+    }
+
+    /// Drops the changes of the catalog that are sent to a dnode, until it is healed.
+    pub fn withhold_catalog(&self, endpoint: &str) {
+        self.0.write().outdated.insert(endpoint.to_owned());
+    }
 }
 
-/// Returns whether a request contains log entries of a vgroup.
-fn contains_entries(request: &Request) -> bool {
-    let Request::Raft { group, call: RaftCall::Append(append), .. } = request else { return false };
-    *group != VgroupId::MNODE && append_has_entries(append)
+impl NetworkState {
+    /// Returns whether a request has log entries that must not reach `endpoint`.
+    fn drops_entries(&self, endpoint: &str, request: &Request) -> bool {
+        let Request::Raft { group, call: RaftCall::Append(append), .. } = request else { return false };
+        let endpoints = if *group == VgroupId::MNODE { &self.outdated } else { &self.starved };
+        endpoints.contains(endpoint) && append_has_entries(append)
+    }
 }
 
 /// One dnode's interface to a [`LocalNetwork`].
@@ -121,7 +137,7 @@ impl Network for LocalInterface {
                 |why: std::io::Error| Unreachable { endpoint: endpoint.to_owned(), why: why.to_string(), sent: true };
             self.wait_while_hanging(endpoint).await;
             let service = self.find_service(endpoint)?;
-            if self.network.0.read().starved.contains(endpoint) && contains_entries(&request) {
+            if self.network.0.read().drops_entries(endpoint, &request) {
                 return Err(failed(std::io::ErrorKind::TimedOut.into()));
             }
             let request: Request = decode(&encode(&request)).map_err(failed)?;

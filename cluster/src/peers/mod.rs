@@ -167,6 +167,9 @@ pub enum Request {
     Probe(String),
     /// Requests the status of the receiver together with its [`DnodeReport`]. Needs the same level.
     Report,
+    /// Announces DDL at this index of the mnode group's log. The receiver answers [`Response::Maintained`] when it has
+    /// applied it, or has waited in vain. Needs the same level.
+    Announce(u64),
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -441,6 +444,8 @@ pub struct DnodeReport {
     pub has_given_way: bool,
     /// Whether its certificate for other dnodes has expired, so that they cannot connect to it anew.
     pub has_expired_certificate: bool,
+    /// The highest index that it has heard of through [`Request::Announce`], or from another report.
+    pub definitions_index: u64,
 }
 
 impl PeerStatus {

@@ -62,6 +62,15 @@ pub(crate) struct Plane {
     pub(crate) context: Arc<DnodeContext>,
 }
 
+impl Plane {
+    /// Runs DDL, and returns its result once it holds on every dnode that is in touch.
+    async fn define_everywhere<T>(&self, ddl: impl Future<Output = Result<T>>) -> Result<T> {
+        let result = ddl.await?;
+        self.router.announce_definitions(&self.peers.unreachable_dnodes()).await;
+        Ok(result)
+    }
+}
+
 #[deny(clippy::missing_trait_methods)]
 impl DataPlane for Plane {
     fn inner(&self) -> Option<&dyn DataPlane> {
@@ -88,9 +97,13 @@ impl DataPlane for Plane {
         self.router.mnode_leader_error().is_some()
     }
 
+    fn is_catalog_behind(&self) -> bool {
+        self.context.definitions.is_newer_than(self.context.catalog().index)
+    }
+
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
         if is_definition(&change) {
-            Box::pin(self.links.define(change))
+            Box::pin(self.define_everywhere(self.links.define(change)))
         } else {
             Box::pin(untracked(self.links.define(change)))
         }
@@ -152,7 +165,7 @@ impl DataPlane for Plane {
     }
 
     fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
-        let is_tracked = changes_definitions(&command);
+        let is_ddl = changes_definitions(&command);
         let running = Box::pin(async move {
             self.context.check_running()?;
             match command {
@@ -200,7 +213,7 @@ impl DataPlane for Plane {
                 }
             }
         });
-        if is_tracked { running } else { Box::pin(untracked(running)) }
+        if is_ddl { Box::pin(self.define_everywhere(running)) } else { Box::pin(untracked(running)) }
     }
 }
 

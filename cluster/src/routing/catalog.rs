@@ -1,16 +1,25 @@
 //! Changes the catalog and reads its latest state through the leader of the mnode group.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
-use model::{Error, Result, SqlState, VgroupId, error};
+use model::{DnodeId, Error, Result, SqlState, VgroupId, error, feature_level};
 use supervisor::{ChangeOutcome, PendingChange, record_change};
 use tokio::time::Instant;
 
 use super::{RETRY_DELAY, Router};
+use crate::peer_status::joined_peers;
 use crate::peers::{Request, Response};
 use crate::raft::group::ProposeError;
+
+/// The longest that DDL waits for the other dnodes to apply it.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest that a dnode delays its answer to an announcement, so that the answer arrives in time.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Router {
     /// Commits one catalog change through the mnode leader, and waits until the local catalog has it.
@@ -119,7 +128,30 @@ impl Router {
     /// Returns a catalog that includes every change acknowledged so far. Fails if the dnode is shutting down.
     pub(crate) async fn refresh(&self) -> Result<Arc<Catalog>> {
         self.context.check_running()?;
-        self.sync_catalog().await
+        let announced = self.context.definitions.announced_index();
+        self.sync_catalog().await.inspect(|_| self.context.definitions.settle(announced))
+    }
+
+    /// Tells the other dnodes about DDL that the local catalog has, and waits until they have applied it too. Those
+    /// that are `offline` or do not answer hear of it with the next report that they fetch.
+    pub(crate) async fn announce_definitions(&self, offline: &BTreeSet<DnodeId>) {
+        let catalog = self.context.catalog();
+        if catalog.level < feature_level::RELEASE_1_2 {
+            return;
+        }
+        self.context.definitions.announce(catalog.index);
+        let peers = joined_peers(&catalog, self.context.dnode()).filter(|peer| !offline.contains(&peer.id));
+        let calls: Vec<_> = peers
+            .map(|peer| self.context.world.network.call(&peer.endpoint, Request::Announce(catalog.index)))
+            .collect();
+        let _ = tokio::time::timeout(ANNOUNCEMENT_TIMEOUT, join_all(calls)).await;
+    }
+
+    /// Handles [`Request::Announce`]. From now on, statements wait until the catalog has reached `index`.
+    pub(crate) async fn receive_announcement(&self, index: u64) -> Response {
+        self.context.definitions.announce(index);
+        self.context.mnode().wait_applied(index, APPLY_TIMEOUT).await;
+        Response::Maintained
     }
 }
 

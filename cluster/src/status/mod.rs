@@ -109,6 +109,7 @@ impl StatusReporter {
             is_full: self.storage.space.is_full(),
             has_given_way: self.context.has_given_way(),
             has_expired_certificate: self.has_expired_certificate.load(Ordering::Relaxed),
+            definitions_index: self.context.definitions.announced_index(),
         }
     }
 

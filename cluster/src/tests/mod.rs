@@ -5,6 +5,7 @@ mod backups;
 mod clocks;
 mod cluster;
 mod corruption;
+mod definitions;
 mod dnode;
 mod dnode_loss;
 mod drops;

@@ -223,6 +223,14 @@ fn list_used_tables(kind: JobKind, table: &PlainTable) -> BTreeSet<Suid> {
 
 async fn run_job(engine: &Arc<Engine>, table: &PlainTable, job: &PolicyJob, time_ms: i64) -> Result<()> {
     let PlainTable { database, relation } = table;
+    if job.kind == JobKind::Retention {
+        // The policy may have been removed or extended through another dnode, or while the job was queued.
+        let catalog = engine.plane.refresh().await?;
+        let is_same = |newest: PolicyJob| newest.kind == job.kind && newest.policy.offsets == job.policy.offsets;
+        if !catalog.relation(relation.suid).is_some_and(|(_, newest)| newest.jobs().any(is_same)) {
+            return Ok(());
+        }
+    }
     let settings = vec![("lock_timeout".to_owned(), "10s".to_owned())];
     let mut context =
         open_owner_session(engine, database, relation, &model::stream::SourceQuery { settings, ..Default::default() })

@@ -26,6 +26,7 @@ use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
 use crate::statement::scan_retry::{ScanRetries, await_first_rows};
 use crate::statement::txn::isolation::choose_snapshot;
+use crate::statement::txn::read_only::await_definitions;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
 use crate::values::Rows;
 use crate::values::{BoundParameters, Outcome, Parameter};
@@ -86,6 +87,7 @@ impl Session {
     ) -> BoxFuture<'a, Result<Outcome>> {
         Box::pin(async move {
             self.context.plans.start_timer();
+            await_definitions(&*self.context.engine.plane, &prepared.parsed.statement).await?;
             self.context.check_role(&prepared.parsed.statement)?;
             self.reject_if_aborted(&prepared.parsed.statement)?;
             self.begin_statement(&prepared.parsed);

@@ -21,6 +21,7 @@ use crate::commands::streams;
 use crate::statement::LONG_MESSAGE_BYTES;
 use crate::statement::plan_cache::reuse::{PlanCell, PreparedStatement};
 use crate::statement::plan_cache::statements::StatementKey;
+use crate::statement::txn::read_only::await_definitions;
 use crate::values::{Description, TransactionStatus, declared_or_text};
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
@@ -148,6 +149,7 @@ impl Session {
         const CIDR_OID: u32 = 650;
         let types: &[u32] =
             &Vec::from_iter(types.iter().map(|&oid| if oid == CIDR_OID { PgType::INET.oid } else { oid }));
+        await_definitions(&*self.context.engine.plane, &parsed.statement).await?;
         self.context.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);

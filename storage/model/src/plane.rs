@@ -68,7 +68,13 @@ pub trait DataPlane: Send + Sync {
         self.inner().is_some_and(DataPlane::is_catalog_unavailable)
     }
 
-    /// Replicates one catalog change, and returns once this dnode's own catalog has applied it.
+    /// Returns whether this dnode has heard of DDL that its catalog lacks. A statement must then refresh it first.
+    fn is_catalog_behind(&self) -> bool {
+        self.inner().is_some_and(DataPlane::is_catalog_behind)
+    }
+
+    /// Replicates one catalog change, and returns once this dnode's own catalog has applied it. For DDL, the other
+    /// dnodes get two seconds to do the same.
     ///
     /// # Errors
     ///

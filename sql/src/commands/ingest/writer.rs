@@ -9,6 +9,7 @@ use super::convert::Converter;
 use super::stage::{PointStage, Refusals, Round, StageContext};
 use super::{IngestOptions, IngestPermit, IngestReport, schema};
 use crate::statement::ingest::series_cache::CachedSeries;
+use crate::statement::txn::read_only::await_definitions;
 use crate::statement::{Engine, LONG_MESSAGE_BYTES, StatementContext, resolve, wall_clock_us};
 use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
@@ -97,6 +98,7 @@ impl PointWriter {
 
     /// Writes one round, and returns whether the source has more points.
     async fn write_round(&mut self, context: &StatementContext, source: &Arc<dyn PointSource>) -> Result<bool> {
+        await_definitions(context.plane(), &Statement::InsertValues).await?;
         context.check_role(&Statement::InsertValues)?;
         let shared = &context.engine.ingest;
         let bytes_max =

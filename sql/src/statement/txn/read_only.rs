@@ -148,6 +148,15 @@ pub(crate) const fn replication_tag(order: &ReplicationCommand) -> &'static str 
     }
 }
 
+/// Waits for DDL that this dnode has heard of but not applied, unless the statement does not depend on it. SHOW is
+/// exempt, because it must be able to explain what is wrong with this dnode.
+pub(crate) async fn await_definitions(plane: &dyn DataPlane, statement: &Statement) -> Result<()> {
+    if plane.is_catalog_behind() && accesses_data(statement) && !matches!(statement, Statement::Show(_)) {
+        plane.refresh().await?;
+    }
+    Ok(())
+}
+
 /// Returns whether a statement counts as accessing data. After such a statement, the transaction's isolation level can
 /// no longer be changed.
 pub(super) fn accesses_data(statement: &Statement) -> bool {
