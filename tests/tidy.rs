@@ -70,6 +70,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 6] = [
             "mnode",
             "vgroup",
             "definitions",
+            "process_clocks",
             "context",
             "local_storage",
             "peer_status",

@@ -20,6 +20,7 @@ use crate::identity::Identity;
 use crate::mnode::Proposal;
 use crate::peers::links::LinkFault;
 use crate::peers::{Caller, DnodeReport, PeerStatus, Request, Response};
+use crate::process_clocks::ProcessClocks;
 use crate::raft::group::{Group, ProposeError};
 use crate::raft::types::{ApplyResult, Member};
 use crate::readdress::AddressPlan;
@@ -84,6 +85,7 @@ impl DnodeState {
 /// The state that every service of a dnode needs: its settings, identity, catalog and shutdown signal.
 pub(crate) struct DnodeContext {
     pub(crate) start_ms: i64,
+    pub(crate) process_clocks: ProcessClocks,
     pub(crate) settings: Settings,
     pub(crate) world: World,
     dnode: DnodeId,
@@ -124,8 +126,10 @@ impl DnodeContext {
         addresses: AddressPlan,
         lock: std::fs::File,
     ) -> Arc<Self> {
+        let start_ms = world.clock.now_ms();
         Arc::new(Self {
-            start_ms: world.clock.now_ms(),
+            start_ms,
+            process_clocks: ProcessClocks::new(start_ms),
             settings,
             world,
             dnode: identity.dnode,
@@ -219,6 +223,7 @@ impl DnodeContext {
         match self.world.network.call(endpoint, request).await {
             Ok(Response::Report(status, mut report)) => {
                 self.definitions.announce(report.definitions_index);
+                self.process_clocks.record_reading(endpoint, report.time);
                 // A short response can arrive over a link that loses large packets.
                 let faults = self.world.network.link_faults();
                 report.has_given_way |= matches!(faults.get(endpoint), Some(LinkFault::Unreachable { .. }));

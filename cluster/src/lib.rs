@@ -30,6 +30,7 @@ mod peer_service;
 mod peer_status;
 pub mod peers;
 mod plane;
+mod process_clocks;
 mod raft;
 mod readdress;
 mod replication;

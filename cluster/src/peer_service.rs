@@ -9,6 +9,7 @@ use model::catalog::{CatalogChange, CatalogOutcome};
 use model::lock::LeaseId;
 use model::scan::{RowStream, ScanRequest};
 use model::{Error, Result, VgroupId, error};
+use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::context::DnodeContext;
@@ -28,7 +29,7 @@ use crate::routing::Router;
 use crate::sessions::SessionRegistry;
 use crate::status::StatusReporter;
 use crate::vgroup::entry_batch::EntryBatch;
-use crate::vgroup::replica::{ReplicaError, into_applied};
+use crate::vgroup::replica::{ReplicaError, WriteRules, into_applied};
 use crate::vnodes::VnodeManager;
 use crate::wal_archive::drop_database::DropCoordinator;
 
@@ -134,8 +135,13 @@ impl PeerService {
             }
             Request::Lookup { vgroup, names } => self.answer_lookup(vgroup, None, &names).await,
             Request::LookupNear { vgroup, reached, names } => self.answer_lookup(vgroup, Some(reached), &names).await,
-            Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share, None).await,
-            Request::GuardedWrite { vgroup, share, lease } => self.write_forwarded(vgroup, &share, Some(lease)).await,
+            Request::Write { vgroup, share } => self.write_forwarded(vgroup, &share, None, None).await,
+            Request::GuardedWrite { vgroup, share, lease } => {
+                self.write_forwarded(vgroup, &share, Some(lease), None).await
+            }
+            Request::ExpiringWrite { vgroup, share, lease, expiry } => {
+                self.write_forwarded(vgroup, &share, lease, self.context.process_clocks.to_instant(expiry)).await
+            }
             Request::Lock(vgroup, request) => self.answer_lock_request(caller, vgroup, &request).await,
             Request::TakeLocks(vgroup, term) => {
                 Response::Locks(self.vnodes.replica(vgroup).and_then(|replica| replica.hand_over_locks(term)))
@@ -257,7 +263,13 @@ impl PeerService {
         }
     }
 
-    async fn write_forwarded(&self, vgroup: VgroupId, share: &[u8], lease: Option<LeaseId>) -> Response {
+    async fn write_forwarded(
+        &self,
+        vgroup: VgroupId,
+        share: &[u8],
+        lease: Option<LeaseId>,
+        expiry: Option<Instant>,
+    ) -> Response {
         let Some(replica) = self.vnodes.replica(vgroup) else { return Response::NotLeader(None) };
         let part = match EntryBatch::decode(share) {
             Ok(part) => EntryBatch { lease, ..part },
@@ -271,11 +283,14 @@ impl PeerService {
             Ok(room) => room,
             Err(error) => return Response::Written(WriteOutcome::Refused(error.into())),
         };
-        let proposed = match replica.propose(&part, self.router.write_rules(&part)).await {
+        let proposed = match replica.propose(&part, WriteRules { expiry, ..self.router.write_rules(&part) }).await {
             Ok(proposed) => proposed,
             Err(ReplicaError::Rejected(error)) => return Response::Written(WriteOutcome::Refused(error.into())),
             Err(ReplicaError::Unavailable(ProposeError::Unknown(why))) => {
                 return Response::Written(WriteOutcome::Unknown(why));
+            }
+            Err(ReplicaError::Unavailable(_)) if expiry.is_some_and(|expiry| Instant::now() >= expiry) => {
+                return Response::Written(WriteOutcome::Expired);
             }
             Err(ReplicaError::Unavailable(lost)) => return self.propose_error_response(lost),
         };
@@ -322,7 +337,9 @@ fn request_span(caller: &Caller, request: &Request) -> Span {
             return Span::none();
         }
         Request::Raft { group, .. } => ("raft", Some(group)),
-        Request::Write { vgroup, .. } | Request::GuardedWrite { vgroup, .. } => ("write", Some(vgroup)),
+        Request::Write { vgroup, .. }
+        | Request::GuardedWrite { vgroup, .. }
+        | Request::ExpiringWrite { vgroup, .. } => ("write", Some(vgroup)),
         Request::Lookup { vgroup, .. } | Request::LookupNear { vgroup, .. } => ("lookup", Some(vgroup)),
         Request::Lock(vgroup, _) | Request::TakeLocks(vgroup, _) => ("lock", Some(vgroup)),
         Request::Maintain { vgroup, .. } | Request::Compact { vgroup, .. } => ("maintenance", Some(vgroup)),

@@ -148,6 +148,7 @@ fn requests() -> Vec<Request> {
         Request::Probe("..".to_owned()),
         Request::Report,
         Request::Announce(300),
+        Request::ExpiringWrite { vgroup, share: bytes(), lease: Some(LeaseId(300)), expiry: Default::default() },
         Request::QuietHeartbeats(vec![super::QuiescentHeartbeat {
             group: vgroup,
             replica: 9,
@@ -282,7 +283,11 @@ fn samples() -> BTreeMap<String, Sample> {
     let calls = calls().into_iter().map(|of| (message_name("RaftCall", &of), encode(&of), reencode::<RaftCall> as _));
     let responses =
         responses().into_iter().map(|of| (message_name("Response", &of), encode(&of), reencode::<Response> as _));
-    let written = [WriteOutcome::Refused(error!(DiskFull, "full").into()), WriteOutcome::Unknown("why".to_owned())];
+    let written = [
+        WriteOutcome::Refused(error!(DiskFull, "full").into()),
+        WriteOutcome::Unknown("why".to_owned()),
+        WriteOutcome::Expired,
+    ];
     let written =
         written.into_iter().map(|of| (message_name("Written", &of), encode(&of), reencode::<WriteOutcome> as _));
     let applied = ApplyOutcome::Rejected(Rejection::NoTable("t".to_owned()));

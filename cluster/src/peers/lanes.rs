@@ -92,6 +92,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         Request::Raft { call: RaftCall::SnapshotPart(_) | RaftCall::SnapshotOffer { .. }, .. }
         | Request::Write { .. }
         | Request::GuardedWrite { .. }
+        | Request::ExpiringWrite { .. }
         | Request::Lock(_, LockRequest { action: LockAction::Acquire { .. } | LockAction::Reclaim(_), .. })
         | Request::TakeLocks(..)
         | Request::Notify(_)

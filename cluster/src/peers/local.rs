@@ -29,6 +29,8 @@ struct NetworkState {
     starved: BTreeSet<String>,
     /// Endpoints whose mnode receives heartbeats but no log entries.
     outdated: BTreeSet<String>,
+    /// The writes that are stuck on their way, each with its receiver and caller. `None` while writes pass.
+    held_writes: Option<Vec<(String, Caller, Request)>>,
 }
 
 impl LocalNetwork {
@@ -77,6 +79,21 @@ impl LocalNetwork {
         } else {
             links.starved.remove(endpoint);
         }
+    }
+
+    /// Holds back all forwarded writes, whose senders get a timeout.
+    pub fn hold_writes(&self) {
+        self.0.write().held_writes = Some(Vec::new());
+    }
+
+    /// Delivers the writes that were held back, and lets later ones pass. Returns their number.
+    pub async fn release_writes(&self) -> usize {
+        let writes = self.0.write().held_writes.take().unwrap_or_default();
+        for (endpoint, caller, request) in &writes {
+            let service = self.0.read().services[endpoint].upgrade().expect("the dnode runs");
+            service.handle_request(caller, request.clone()).await;
+        }
+        writes.len()
     }
 
     /// Undoes only [`LocalNetwork::partition`].
@@ -142,6 +159,12 @@ impl Network for LocalInterface {
             }
             let request: Request = decode(&encode(&request)).map_err(failed)?;
             let caller = *self.caller.read();
+            if matches!(request, Request::Write { .. } | Request::ExpiringWrite { .. })
+                && let Some(held) = &mut self.network.0.write().held_writes
+            {
+                held.push((endpoint.to_owned(), caller, request));
+                return Err(failed(std::io::ErrorKind::TimedOut.into()));
+            }
             let response = service.handle_request(&caller, request).await;
             // A partition may have started while the peer was handling the request.
             self.find_service(endpoint).map_err(|lost| Unreachable { sent: true, ..lost })?;

@@ -170,6 +170,18 @@ pub enum Request {
     /// Announces DDL at this index of the mnode group's log. The receiver answers [`Response::Maintained`] when it has
     /// applied it, or has waited in vain. Needs the same level.
     Announce(u64),
+    /// Writes like [`Request::Write`] or [`Request::GuardedWrite`], unless the sender may have given up. Needs the same
+    /// level.
+    ExpiringWrite {
+        /// The vgroup to write to.
+        vgroup: VgroupId,
+        /// The encoded changes to write.
+        share: Vec<u8>,
+        /// The lease of the writer's locks, if it has any.
+        lease: Option<model::lock::LeaseId>,
+        /// The time on the receiver's clock from which it must not propose the write.
+        expiry: ProcessTime,
+    },
 }
 
 /// Consecutive notifications from one dnode to another.
@@ -403,6 +415,8 @@ pub enum WriteOutcome {
     Refused(RemoteError),
     /// The batch was proposed, but the dnode does not know whether it was committed.
     Unknown(String),
+    /// The batch was not proposed, because it was a [`Request::ExpiringWrite`] that came too late.
+    Expired,
 }
 
 /// A table that a lookup found in its vgroup.
@@ -446,6 +460,17 @@ pub struct DnodeReport {
     pub has_expired_certificate: bool,
     /// The highest index that it has heard of through [`Request::Announce`], or from another report.
     pub definitions_index: u64,
+    /// The time at which it made this report.
+    pub time: ProcessTime,
+}
+
+/// A reading of the monotonic clock of one process.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct ProcessTime {
+    /// The wall clock time at which the process started, which tells it from its predecessors.
+    pub start_ms: i64,
+    /// The time since then.
+    pub elapsed: std::time::Duration,
 }
 
 impl PeerStatus {

@@ -31,6 +31,21 @@ const STALE_RETRIES_MAX: usize = 8;
 /// The maximum time that a write waits for a vgroup split to finish.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A forwarded write gets `leader_wait_ms` to reach the log, and the time that its bytes take at this rate per second.
+const SLOW_LINK_BYTES: u32 = 1 << 20;
+/// How often that time is doubled for a write that keeps arriving too late.
+const EXPIRATIONS_MAX: u32 = 6;
+
+/// The time limits of the attempts to write one entry batch.
+struct WriteLimits {
+    /// No attempt begins after this time.
+    deadline: Instant,
+    /// The number of attempts that have expired on their way. Each doubles the lifetime of the next.
+    expirations: u32,
+    /// The time until which an attempt that got no answer may still reach the log.
+    last_expiry: Option<Instant>,
+}
+
 /// An entry batch that was proposed to a local replica.
 struct LocalProposal {
     result: Result<(Arc<Replica>, PendingProposal), ReplicaError>,
@@ -267,21 +282,31 @@ impl Router {
 
     /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
     /// proposed.
-    async fn write_with_retry(
+    async fn write_with_retry(&self, own: &Vgroup, part: EntryBatch, first: Option<LocalProposal>) -> Result<Effect> {
+        let mut limits = WriteLimits { deadline: self.context.deadline(), expirations: 0, last_expiry: None };
+        let result = self.retry_write(own, part, first, &mut limits).await;
+        // After an error the client may write the same rows again, and a lost attempt must not overtake that.
+        if let (Err(_), Some(expiry)) = (&result, limits.last_expiry) {
+            self.context.sleep_unless_stopping(expiry.saturating_duration_since(Instant::now())).await;
+        }
+        result
+    }
+
+    async fn retry_write(
         &self,
         own: &Vgroup,
         mut part: EntryBatch,
         first: Option<LocalProposal>,
+        limits: &mut WriteLimits,
     ) -> Result<Effect> {
         let vgroup = own.id;
-        let deadline = self.context.deadline();
         let mut first = Some(first);
         let mut doubt: Option<String> = None;
         let mut stale = 0;
         for tried in 0.. {
             let attempt = match first.take().flatten() {
-                Some(proposed) => await_proposal(proposed, deadline).await,
-                None => self.attempt_write(vgroup, &part, tried, deadline).await,
+                Some(proposed) => await_proposal(proposed, limits.deadline).await,
+                None => self.attempt_write(vgroup, &part, tried, limits).await,
             };
             attempt.record();
             match attempt {
@@ -311,7 +336,7 @@ impl Router {
                     why => self.resolve_after_split(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
                 };
             }
-            if Instant::now() > deadline || self.context.check_running().is_err() {
+            if Instant::now() > limits.deadline || self.context.check_running().is_err() {
                 break;
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -375,23 +400,47 @@ impl Router {
     }
 
     /// Makes one attempt to write an entry batch, on the local replica or on a remote leader.
-    async fn attempt_write(&self, vgroup: VgroupId, part: &EntryBatch, tried: usize, deadline: Instant) -> Attempt {
+    async fn attempt_write(
+        &self,
+        vgroup: VgroupId,
+        part: &EntryBatch,
+        tried: usize,
+        limits: &mut WriteLimits,
+    ) -> Attempt {
         if let Some(proposed) = self.propose_locally(vgroup, part).await {
-            return await_proposal(proposed, deadline).await;
+            return await_proposal(proposed, limits.deadline).await;
         }
         let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) else {
             return Attempt::NoLeader;
         };
-        let request = match part.lease {
-            Some(lease) => Request::GuardedWrite { vgroup, share: part.encode(), lease },
-            None => Request::Write { vgroup, share: part.encode() },
+
+        // A leader of an earlier version reports no clock, and gets writes that do not expire.
+        let share = part.encode();
+        let transfer = Duration::from_secs(share.len() as u64) / SLOW_LINK_BYTES;
+        let lifetime =
+            (Duration::from_millis(self.context.settings.leader_wait_ms) + transfer) * (1 << limits.expirations);
+        let expiry = self.context.process_clocks.predict(&member.endpoint, lifetime);
+        let expires_at = expiry.map(|_| Instant::now() + lifetime);
+        let request = match (expiry, part.lease) {
+            (Some(expiry), lease) => Request::ExpiringWrite { vgroup, share, lease, expiry },
+            (None, Some(lease)) => Request::GuardedWrite { vgroup, share, lease },
+            (None, None) => Request::Write { vgroup, share },
         };
+
         let _change = PendingChange::begin();
         let asked = self.context.world.network.call(&member.endpoint, request);
         match self.await_while_leader(vgroup, &member, asked).await {
             Ok(Response::Written(WriteOutcome::Applied(applied))) => Attempt::Applied(applied),
             Ok(Response::Written(WriteOutcome::Refused(refusal))) => Attempt::Rejected(refusal.into()),
             Ok(Response::Written(WriteOutcome::Unknown(why))) => Attempt::Unknown(why),
+            Ok(Response::Written(WriteOutcome::Expired)) => {
+                // The leader is there, but it or the link is slow. That is no reason to give up.
+                if limits.expirations < EXPIRATIONS_MAX {
+                    limits.expirations += 1;
+                    limits.deadline = self.context.deadline();
+                }
+                Attempt::NoLeader
+            }
             Ok(Response::NotLeader(_)) => Attempt::NoLeader,
             // The dnode is shutting down or still starting, so another one will become the leader.
             Ok(Response::Failed(refusal)) if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {
@@ -399,7 +448,10 @@ impl Router {
             }
             Ok(Response::Failed(refusal)) => Attempt::Rejected(refusal.into()),
             Ok(other) => Attempt::Unknown(format!("unexpected response from {}: {other:?}", member.endpoint)),
-            Err(unreachable) if unreachable.sent => Attempt::Unknown(unreachable.to_string()),
+            Err(unreachable) if unreachable.sent => {
+                limits.last_expiry = limits.last_expiry.max(expires_at);
+                Attempt::Unknown(unreachable.to_string())
+            }
             Err(_) => Attempt::NoLeader,
         }
     }
@@ -419,7 +471,11 @@ impl Router {
                 )
             })
         });
-        WriteRules { keep_floors: floors.collect(), limits: Some((&self.storage.series, self.context.catalog())) }
+        WriteRules {
+            keep_floors: floors.collect(),
+            limits: Some((&self.storage.series, self.context.catalog())),
+            expiry: None,
+        }
     }
 }
 

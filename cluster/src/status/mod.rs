@@ -110,6 +110,7 @@ impl StatusReporter {
             has_given_way: self.context.has_given_way(),
             has_expired_certificate: self.has_expired_certificate.load(Ordering::Relaxed),
             definitions_index: self.context.definitions.announced_index(),
+            time: self.context.process_clocks.now(),
         }
     }
 

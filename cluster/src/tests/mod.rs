@@ -11,6 +11,7 @@ mod dnode_loss;
 mod drops;
 mod feature_levels;
 mod integrity;
+mod late_writes;
 mod moves;
 mod pair_clocks;
 mod quiescence;

@@ -72,6 +72,8 @@ pub(crate) struct WriteRules<'a> {
     /// The oldest timestamp that KEEP retains for each relation. A DELETE leaves older rows out of its count.
     pub(crate) keep_floors: BTreeMap<Suid, i64>,
     pub(crate) limits: Option<(&'a SeriesLimits, Arc<Catalog>)>,
+    /// The time from which the sender may report an unknown outcome, and its client may write the same rows again.
+    pub(crate) expiry: Option<Instant>,
 }
 
 /// The reason why a replica did not propose a write or serve a read.
@@ -456,6 +458,9 @@ impl Replica {
         let reader = updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
         let mut resolved = self.resolve(&vnode, part, updates || deletes, rules.keep_floors).await?;
         let mut hlc = self.hlc.lock().await;
+        if rules.expiry.is_some_and(|expiry| Instant::now() >= expiry) {
+            return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
+        }
         let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..part.stamp };
         if let Some(reader) = &reader {
             if self.group.leading_term() != Some(reader.term()) {
