@@ -176,7 +176,8 @@ impl JobRunner {
                 }));
                 jobs.extend(catalog.backup_schedules.values().map(|schedule| RecoveryJob::Schedule(schedule.id)));
             }
-            jobs.extend((!catalog.list_configured_stores().is_empty()).then_some(RecoveryJob::WatchStores));
+            let has_stores = !catalog.list_configured_stores().is_empty() || !catalog.stores.marked.is_empty();
+            jobs.extend(has_stores.then_some(RecoveryJob::WatchStores));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Archive));
             jobs.extend(catalog.recovery.archives.keys().copied().map(RecoveryJob::Audit));
             jobs.extend(catalog.is_standby().then_some(RecoveryJob::Standby));

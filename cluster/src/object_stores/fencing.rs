@@ -12,7 +12,7 @@ use model::{Result, feature_level};
 use tokio::time::{Instant, timeout};
 
 use super::ownership::RENEWAL_INTERVAL;
-use super::{ObjectStores, stores_in_use};
+use super::{ObjectStores, list_recent_stores};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest that an unreachable store delays a start or a promotion.
@@ -22,7 +22,7 @@ impl ObjectStores {
     /// Looks for a successor and renews the token, before the dnode admits clients.
     pub(crate) async fn check_stores_at_startup(&self) {
         let _ = timeout(STORE_WAIT, self.check_successors(true)).await;
-        self.renew_tokens(super::list_recent_stores(&self.context.catalog())).await;
+        self.renew_tokens(list_recent_stores(&self.context.catalog())).await;
     }
 
     /// Looks for a successor and renews the token periodically, until the job is cancelled.
@@ -33,7 +33,7 @@ impl ObjectStores {
             self.check_successors(false).await;
             if renewed_at.elapsed() >= RENEWAL_INTERVAL {
                 renewed_at = Instant::now();
-                self.renew_tokens(stores_in_use(&self.context.catalog())).await;
+                self.renew_tokens(list_recent_stores(&self.context.catalog())).await;
             }
         }
     }

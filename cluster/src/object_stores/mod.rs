@@ -289,8 +289,9 @@ pub(crate) fn stores_in_use(catalog: &Catalog) -> BTreeSet<&str> {
     catalog.list_configured_stores().into_iter().filter(|url| catalog.stores.get(url).is_some()).collect()
 }
 
-/// Returns the stores in use, and the last few others, such as those of manual backups.
-fn list_recent_stores(catalog: &Catalog) -> BTreeSet<&str> {
+/// Returns the stores in use, and the last few others, such as those of manual backups. A start takes these stores, so
+/// a running cluster must defend the same ones against its copies.
+pub(crate) fn list_recent_stores(catalog: &Catalog) -> BTreeSet<&str> {
     const OTHERS_MAX: usize = 8;
     let others = catalog.stores.marked.iter().rev().take(OTHERS_MAX).map(|store| store.url.as_str());
     others.chain(stores_in_use(catalog)).collect()

@@ -38,8 +38,9 @@ pub(crate) struct OwnershipGuard {
 
 /// Returns the messages of the alert `owner`.
 pub(crate) fn list_ownership_problems(catalog: &Catalog) -> Vec<String> {
-    let errors =
-        catalog.list_configured_stores().into_iter().filter_map(|url| catalog.store_ownership.check(url).err());
+    let mut urls = catalog.list_configured_stores();
+    urls.extend(super::list_recent_stores(catalog));
+    let errors = urls.into_iter().filter_map(|url| catalog.store_ownership.check(url).err());
     // A fenced cluster has an alert of its own, and cannot claim a store.
     errors.filter(|_| catalog.successors.is_empty()).map(|error| format_with_hint(&error)).collect()
 }

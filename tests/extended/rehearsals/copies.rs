@@ -63,6 +63,23 @@ async fn copy_of_a_running_server_defers_to_it() {
 }
 
 #[tokio::test]
+async fn running_server_keeps_the_store_of_its_manual_backups() {
+    let site = Site::new();
+    let production = Host::production(&site, BACKUP).await;
+    production.server.signal("STOP");
+    copy_folder(&site, "production", "copy");
+    let read_marker = || std::fs::read(&list_files(&site.path("store/cluster"))[0]).unwrap_or_default();
+    let copied_marker = read_marker();
+    production.server.signal("CONT");
+    wait_until("production has renewed its token", async || read_marker() != copied_marker).await;
+
+    let copy = Host::start(&site, "copy", &[]).await;
+    copy.await_alert(CLAIM).await;
+    assert_eq!(copy.fail(BACKUP).await, "55006");
+    production.run(BACKUP).await;
+}
+
+#[tokio::test]
 async fn production_claims_its_store_from_a_copy_that_started_first() {
     let site = Site::new();
     Host::production(&site, ARCHIVE).await.stop().await;
