@@ -490,16 +490,26 @@ impl StandbyStep<'_> {
         }
         let mut options = self.standby.options.clone();
         // A copy that does not depend on the source's store must stay independent of it.
-        options.downloads_cold |= crate::cold::attaches_store(&route, &options)
-            && self.standby.databases.contains_key(base.name())
-            && self
-                .catalog
-                .database(base.name())
-                .is_some_and(|own| self.catalog.cold.databases.get(&own.id).is_none_or(|cold| cold.url != options.url));
+        options.downloads_cold |= crate::cold::attaches_store(&route, &options) && self.has_independent_copy(base);
         self.sync_users(route.users(), &route.presets(), &route.access().cluster, route.catalog_version()).await?;
         let id = self.service.router.begin_transaction(restore_change(&route, base.name(), &options, true)?).await?;
         self.restores.insert(base.name().to_owned(), (id, Instant::now()));
         Ok(false)
+    }
+
+    /// Returns whether the standby has a copy of this database that reads no cold rows from the source's store. After a
+    /// rename, that copy still has the old name.
+    fn has_independent_copy(&self, base: &DatabaseBackup) -> bool {
+        let is_copy = |name: &str, followed: &ReplayState| {
+            let timelines = followed.link.zip(base.link);
+            name == base.name()
+                || timelines.is_some_and(|(replayed, saved)| replayed.timeline == saved.timeline)
+                || followed.sources.iter().any(|vgroup| base.slice.database.vgroups.contains(vgroup))
+        };
+        let names = self.standby.databases.iter().filter(|(name, followed)| is_copy(name, followed));
+        names.filter_map(|(name, _)| self.catalog.database(name)).any(|copy| {
+            self.catalog.cold.databases.get(&copy.id).is_none_or(|cold| cold.url != self.standby.options.url)
+        })
     }
 
     /// Drops the standby's databases that the source has dropped or renamed. A database counts as dropped if a newer

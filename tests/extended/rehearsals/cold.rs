@@ -32,6 +32,21 @@ async fn whole_standby_stays_whole_after_a_split() {
 }
 
 #[tokio::test]
+async fn whole_standby_stays_whole_after_a_rename() {
+    let site = Site::new();
+    let production = Host::production(&site, ARCHIVE).await;
+    let standby = Host::standby(&site, "standby", &[]).await;
+    production
+        .run("ALTER DATABASE d COLD_STORAGE '$/store' COLD_AFTER 0; OFFLOAD DATABASE d; ALTER DATABASE d RENAME TO e")
+        .await;
+    wait_until("the standby has the new name", async || {
+        standby.client.batch_execute("SELECT v FROM e.t").await.is_ok()
+    })
+    .await;
+    assert_eq!(query_lines(&standby.client, STATUS).await, [""; 0]);
+}
+
+#[tokio::test]
 async fn lost_object_stops_neither_writes_nor_backups() {
     let site = Site::new();
     let host = start_offloaded(&site, &[]).await;
