@@ -227,3 +227,24 @@ async fn preparations_do_not_keep_a_statement_from_stopping() {
     }
     assert_eq!(column(&client, "SELECT count(*) FROM t").await, ["1"]);
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn vanished_clients_lose_their_locks_and_idle_ones_keep_them() {
+    let (server, observer) = tests::start_connected().await;
+    run_each(&observer, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0)")
+        .await;
+    let [mut idle, quiet, mut busy] = [1, 2, 3].map(|id| {
+        let mut client = RawClient::connect(server.port, "postgres");
+        query_value(&mut client, &format!("BEGIN; UPDATE t SET n = 1 WHERE id = {id}"));
+        client
+    });
+    quiet.vanish();
+    // This one never acknowledges its response.
+    busy.vanish();
+    busy.send(&raw::query("SELECT 1"));
+
+    run_each(&observer, "SET lock_timeout = '90s'; UPDATE t SET n = 2 WHERE id > 1").await;
+    query_value(&mut idle, "COMMIT");
+    assert_eq!(column(&observer, "SELECT n FROM t ORDER BY id").await, ["1", "2", "2"]);
+}

@@ -121,6 +121,18 @@ impl RawClient {
         self.stream.write_all(bytes).expect("the server reads");
     }
 
+    /// Makes the kernel drop all packets for this client, as if its machine had vanished.
+    ///
+    /// # Panics
+    ///
+    /// If the kernel has no socket filters.
+    #[cfg(target_os = "linux")]
+    pub fn vanish(&self) {
+        const RETURN: u16 = 0x06;
+        let accept_no_bytes = socket2::SockFilter::new(RETURN, 0, 0, 0);
+        socket2::SockRef::from(&self.stream).attach_filter(&[accept_no_bytes]).expect("a filter can be attached");
+    }
+
     /// Sends bytes and returns the responses up to ReadyForQuery, or up to the end of the connection.
     pub fn exchange(&mut self, bytes: &[u8]) -> Vec<String> {
         self.send(bytes);

@@ -69,7 +69,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
     let server_address = stream.local_addr().ok();
     let (reader, writer) = stream.into_split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));
-    let caller = PendingClient { address, server_address, pending: guest, server_chain: None };
+    let caller =
+        PendingClient { address, server_address, pending: guest, server_chain: None, keep_alive: Default::default() };
     let admitted = timeout(STARTUP_TIMEOUT, authenticate_client(&proxy, &caller, &mut input, &mut output)).await;
     // Release the pre-authentication slot, so that waiting for a server does not block clients that have yet to log in.
     drop(caller);

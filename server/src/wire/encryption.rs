@@ -8,6 +8,7 @@ use cluster::tls::{ServerTls, TlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::keepalive::KeepAlive;
 use super::pre_auth::PendingConnection;
 
 pub(super) const SSL_REQUEST: u32 = 80_877_103;
@@ -36,6 +37,7 @@ pub(crate) struct PendingClient {
     pub(crate) pending: PendingConnection,
     /// The certificate chain (PEM) that the server presented, if the connection is encrypted.
     pub(crate) server_chain: Option<Arc<[u8]>>,
+    pub(crate) keep_alive: KeepAlive,
 }
 
 /// A client connection after encryption has been negotiated.

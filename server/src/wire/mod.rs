@@ -18,6 +18,7 @@ mod engine;
 mod extended;
 pub(crate) mod frame;
 pub(crate) mod guard;
+pub(crate) mod keepalive;
 pub(crate) mod local_account;
 mod not_ready;
 pub(crate) mod output;
@@ -139,6 +140,7 @@ pub(crate) async fn serve<B: Backend>(
             address: peer,
             server_address: stream.local_addr().ok(),
             server_chain: None,
+            keep_alive: keepalive::KeepAlive::new(&stream),
             pending: guest,
         };
         connections.spawn(async move { negotiate_and_serve(&shared, stream, caller, phase).await });
@@ -213,7 +215,7 @@ async fn reject_client<W: AsyncWrite + Unpin>(caller: &PendingClient, output: &m
 /// compiled a second time for TLS.
 async fn serve_connection<B: Backend>(
     shared: &Arc<WireState<B>>,
-    caller: PendingClient,
+    mut caller: PendingClient,
     mut input: Input<Box<dyn AsyncRead + Unpin + Send>>,
     writer: Box<dyn AsyncWrite + Unpin + Send>,
     phase: watch::Receiver<ServerPhase>,
@@ -230,6 +232,7 @@ async fn serve_connection<B: Backend>(
     };
     match opened {
         Ok(StartupOutcome::Session(session, seat)) => {
+            let keep_alive = std::mem::take(&mut caller.keep_alive);
             drop(caller);
             tracing::debug!(%peer, pid = seat.pid, "connected");
             if let Some(memory) = session.sql_session().map(|session| session.context.planner.memory().clone()) {
@@ -237,7 +240,7 @@ async fn serve_connection<B: Backend>(
             }
             let guard = StatementGuard::new(Arc::clone(&seat.cancel), phase);
             let span = seat.activity.connection_span();
-            Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span).await;
+            Connection::new(*session, input, output, keep_alive, guard, &seat, auditor).run().instrument(span).await;
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
         Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}

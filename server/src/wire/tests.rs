@@ -249,6 +249,7 @@ impl Backend for MockBackend {
 async fn caller(shared: &WireState<MockBackend>, address: &str) -> PendingClient {
     let guest = shared.pre_auth.acquire(&std::io::stdin()).await;
     PendingClient {
+        keep_alive: Default::default(),
         address: format!("{address}:1").parse().unwrap(),
         server_chain: None,
         server_address: None,

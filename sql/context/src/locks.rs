@@ -228,6 +228,11 @@ impl SessionLocks {
         self.transaction.lock().holder.is_some()
     }
 
+    /// Returns whether the transaction has asked for a lock, or the session has an advisory one.
+    pub fn holds_any(&self) -> bool {
+        self.is_in_use() || !self.advisory.lock().numbers.is_empty()
+    }
+
     /// Returns whether the transaction has taken a lock that ordinary writers may have to wait for.
     pub fn excludes_writers(&self) -> bool {
         self.transaction.lock().excludes_writers

@@ -63,7 +63,8 @@ pub struct StatementContext {
     pub(crate) database: String,
     pub(crate) settings: SharedSettings,
     pub(crate) transaction: txn::transaction::Transaction,
-    pub(crate) locks: Arc<SessionLocks>,
+    /// The locks of the session and of its transaction.
+    pub locks: Arc<SessionLocks>,
     /// The snapshot of a REPEATABLE READ transaction, from its first statement on.
     pub(crate) snapshot: Option<Arc<sql_query::plan::TransactionSnapshot>>,
     /// The transaction's changes to unique and foreign keys.
