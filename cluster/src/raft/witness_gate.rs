@@ -230,11 +230,15 @@ impl WitnessGate {
             Some(watch) if watch.term == view.term => watch,
             other => other.insert(ProgressWatch { term: view.term, since: now, replicas: BTreeMap::new() }),
         };
-        // If the witness is unreachable too, the fault is probably the leader's. Its successor needs every entry then.
-        let (mut absent, unreachable) = (self.stopped.lock().clone(), self.unreachable.lock());
-        if !unreachable.iter().any(|member| is_witness(*member) && view.matched.contains_key(member)) {
-            absent.extend(unreachable.iter());
+        // If the witness fails its check, the fault is probably the leader's. Entries without contents might still pass
+        // a wrong MTU, but then no successor would have them, and the leader could never be replaced.
+        let unreachable = self.unreachable.lock();
+        if unreachable.iter().any(|member| is_witness(*member) && view.matched.contains_key(member)) {
+            let replicas = view.configs.iter().flatten().filter(|id| **id != self.own_replica && !is_witness(**id));
+            let slowest = replicas.map(|replica| view.matched.get(replica).copied().unwrap_or(0)).min();
+            return SendLimit::UpTo(slowest.unwrap_or(view.last));
         }
+        let absent = self.stopped.lock().union(&unreachable).copied().collect();
         watch.compute_limit(view, self.own_replica, &absent, self.timeouts, now)
     }
 }
@@ -362,6 +366,8 @@ mod tests {
             gate.set_link_fault(member, Some(&fault));
             assert_eq!(gate.compute_limit(&view, Instant::now()), expected);
         }
+        gate.set_stopped(2, true);
+        assert_eq!(gate.compute_limit(&view, Instant::now() + 2 * TIMEOUTS.no_progress), SendLimit::UpTo(8));
     }
 
     #[test]

@@ -28,9 +28,7 @@ impl Group {
         Ok(match call {
             RaftCall::Append(rpc) => {
                 let (request, announcement) = decode_append(&rpc)?;
-                if self.ignores_leader(request.vote) {
-                    return Err(io::Error::other("this replica cannot reach its leader"));
-                }
+                self.check_leader_is_heard(request.vote).await?;
                 encode(&self.handle_append(request, announcement).await?).into()
             }
             RaftCall::Vote(rpc) => self.handle_vote(&rpc, false).await?.encode(),
@@ -55,6 +53,7 @@ impl Group {
             }
             RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
                 let (vote, meta) = (Vote::decode(&vote)?, SnapshotMeta::decode(&meta)?);
+                self.check_leader_is_heard(vote).await?;
                 let snapshot = match parts {
                     0 => Snapshot::MetadataOnly,
                     _ => Snapshot::Received(ReceivedSnapshot::new(
@@ -69,6 +68,20 @@ impl Group {
             RaftCall::Standing => self.encode_log_status(),
             RaftCall::LastLogId => encode(&self.last_position().filter(|_| self.is_leader())).into(),
         })
+    }
+
+    /// Rejects a message that would renew the lease of a leader which this replica wants to replace.
+    async fn check_leader_is_heard(&self, vote: Vote) -> io::Result<()> {
+        if !self.ignores_leader(vote) {
+            return Ok(());
+        }
+        // The witness may notice the fault later, and refuse the first pre-vote. openraft's next one would come only
+        // after this replica has begun to listen to the leader again.
+        let needs_witness = !is_witness(self.replica) && self.voters().into_iter().any(is_witness);
+        if needs_witness && self.follows(vote) && !self.is_unsynced() {
+            self.campaign().await?;
+        }
+        Err(io::Error::other("this replica cannot reach its leader"))
     }
 
     /// Handles the heartbeat of an idle leader whose log ends at `last`. Returns whether this replica has that log.
