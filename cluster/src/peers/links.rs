@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -23,6 +23,10 @@ const SLOW_AFTER: Duration = Duration::from_millis(250);
 
 /// The timeout of a probe. It is doubled on a link that has already failed, which may only be slow.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_250);
+
+/// A link gets at least this many times its last round trip, both for a probe and between two checks. On a narrow link,
+/// the probes would otherwise fill it and make each other fail.
+const ROUND_TRIP_FACTOR: u32 = 4;
 
 /// A probe that fails sooner than this was refused, so a machine is there.
 const REFUSAL_TIME_MAX: Duration = Duration::from_millis(400);
@@ -76,6 +80,8 @@ impl Route<'_> {
 pub(crate) struct Links {
     faults: watch::Sender<LinkFaults>,
     suspects: Mutex<BTreeSet<String>>,
+    /// The time that the last direct probe took on each link where one has succeeded.
+    round_trips: Mutex<BTreeMap<String, Duration>>,
 }
 
 impl Links {
@@ -148,17 +154,24 @@ impl Links {
     /// Forgets the links to all dnodes that are not among `peers`.
     pub(crate) fn forget_all_but(&self, peers: &[String]) {
         self.suspects.lock().retain(|peer| peers.contains(peer));
+        self.round_trips.lock().retain(|peer, _| peers.contains(peer));
         self.faults.send_if_modified(|faults| faults.extract_if(.., |peer, _| !peers.contains(peer)).count() > 0);
     }
 
     fn choose_interval(&self, peer: &str) -> Duration {
-        if self.suspects.lock().contains(peer) {
+        let interval = if self.suspects.lock().contains(peer) {
             SUSPECT_INTERVAL
         } else if self.faults.borrow().contains_key(peer) {
             FAULTY_INTERVAL
         } else {
             SOUND_INTERVAL
-        }
+        };
+        interval.max(self.find_allowance(peer))
+    }
+
+    /// Returns the time that the link to `peer` needs because it is slow.
+    fn find_allowance(&self, peer: &str) -> Duration {
+        self.round_trips.lock().get(peer).map_or(Duration::ZERO, |time| SOUND_INTERVAL.min(*time * ROUND_TRIP_FACTOR))
     }
 
     /// Returns the dnodes to try as relays for `peer`, the present one first. Each `turn` gives others.
@@ -182,11 +195,15 @@ impl Links {
         let checked_at = Instant::now();
         let previous = self.faults.borrow().get(&peer).cloned();
         let is_confirmed = matches!(previous, Some(LinkFault::Unreachable { .. }));
-        let limit = if is_confirmed { 2 * PROBE_TIMEOUT } else { PROBE_TIMEOUT };
 
-        let fault = probe_routes(transport, &peer, relays, limit).await.map(|(is_silent, relay)| {
-            relay.map_or(LinkFault::Unreachable { checked_at, is_confirmed, is_silent }, LinkFault::Relayed)
-        });
+        let fault = match self.probe_routes(transport, &peer, relays, is_confirmed).await {
+            Ok(round_trip) => {
+                self.round_trips.lock().insert(peer.clone(), round_trip);
+                None
+            }
+            Err((_, Some(relay))) => Some(LinkFault::Relayed(relay)),
+            Err((is_silent, None)) => Some(LinkFault::Unreachable { checked_at, is_confirmed, is_silent }),
+        };
 
         match (&previous, &fault) {
             (_, Some(LinkFault::Relayed(relay))) if previous != fault => {
@@ -204,36 +221,50 @@ impl Links {
         });
         peer
     }
-}
 
-/// Probes `peer` directly and, unless that succeeds at once, through `relays`. Returns `None` if the link works.
-/// Otherwise returns whether the probe has timed out, and a relay that works.
-async fn probe_routes(
-    transport: &dyn Transport,
-    peer: &str,
-    relays: Vec<String>,
-    limit: Duration,
-) -> Option<(bool, Option<String>)> {
-    let started_at = Instant::now();
-    let probe_directly = || send_probe(transport, Route { endpoint: peer, relay: None }, limit);
-    // A direct success is the error of `try_join`, so that it ends the check.
-    let fails_directly = async { if probe_directly().await { Err(()) } else { Ok(started_at.elapsed()) } };
-    let find_relay_later = async {
-        sleep(SLOW_AFTER).await;
-        if limit <= PROBE_TIMEOUT {
-            // A new fault may be that of this dnode, and so of its other links too.
-            relays.iter().for_each(|relay| transport.links().suspect(relay));
+    /// Probes `peer` directly and, unless that succeeds at once, through `relays`. Returns the round trip if the link
+    /// works. Otherwise returns whether the probe has timed out, and a relay that works.
+    async fn probe_routes(
+        &self,
+        transport: &dyn Transport,
+        peer: &str,
+        relays: Vec<String>,
+        has_failed_before: bool,
+    ) -> Result<Duration, (bool, Option<String>)> {
+        let allowance = self.find_allowance(peer);
+        let limit = allowance.max(if has_failed_before { 2 * PROBE_TIMEOUT } else { PROBE_TIMEOUT });
+        let relay_delay = SLOW_AFTER.max(allowance / 2);
+        let probe_directly = || async {
+            let started_at = Instant::now();
+            let works = send_probe(transport, Route { endpoint: peer, relay: None }, limit).await;
+            (works, started_at.elapsed())
+        };
+
+        // A direct success is the error of `try_join`, so that it ends the check.
+        let fails_directly = probe_directly().map(|(works, time)| if works { Err(time) } else { Ok(time) });
+        let find_relay_later = async {
+            sleep(relay_delay).await;
+            if !has_failed_before {
+                // A new fault may be that of this dnode, and so of its other links too.
+                relays.iter().for_each(|relay| self.suspect(relay));
+            }
+            Ok(find_relay(transport, peer, relays, limit - relay_delay).await)
+        };
+        let (failed_after, relay) = match futures::future::try_join(fails_directly, find_relay_later).await {
+            Ok(failure) => failure,
+            Err(round_trip) => return Ok(round_trip),
+        };
+
+        // A dnode that has just started refuses the first probe, and answers the later one of a relay.
+        let is_silent = failed_after > REFUSAL_TIME_MAX;
+        if !is_silent
+            && relay.is_some()
+            && let (true, round_trip) = probe_directly().await
+        {
+            return Ok(round_trip);
         }
-        Ok(find_relay(transport, peer, relays, limit - SLOW_AFTER).await)
-    };
-    let (failed_after, relay) = futures::future::try_join(fails_directly, find_relay_later).await.ok()?;
-
-    // A dnode that has just started refuses the first probe, and answers the later one of a relay.
-    let is_silent = failed_after > REFUSAL_TIME_MAX;
-    if !is_silent && relay.is_some() && probe_directly().await {
-        return None;
+        Err((is_silent, relay))
     }
-    Some((is_silent, relay))
 }
 
 /// Probes `peer` through all `relays` at once, and returns the first in their order that works.
