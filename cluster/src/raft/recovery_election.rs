@@ -13,7 +13,7 @@
 //! The group waits for any replica that does not respond, because it may be the one that has the rows. If it never
 //! returns, an operator can run RESTORE VGROUP … ACCEPT DATA LOSS. Entries that are in no log any more are lost, as the
 //! database's WAL_LEVEL permits. Witnesses must respond too, but their log ends are ignored, because they store the ids
-//! of entries whose rows may no longer exist.
+//! of entries whose rows may no longer exist. A learner cannot campaign, so only the entries that it has applied count.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,12 +22,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use model::VgroupId;
 use model::catalog::is_witness;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use storage::wal::{GroupState, Position};
 
 use super::group::Group;
 use super::messages::{Encoded, encode_vote_request};
-use super::types::{LogId, Member, Types, Vote, log_id};
+use super::types::{LogId, Member, Types, Vote, log_id, position};
 use crate::codec::{decode, encode};
 use crate::peers::{Network, RaftCall, Request, Response};
 
@@ -40,10 +41,20 @@ pub(crate) fn decode_log_end(standing: &[u8]) -> io::Result<Option<LogId>> {
 }
 
 impl Group {
-    /// Encodes whether this replica is the leader and where its log ends, as the response to [`RaftCall::Standing`].
+    /// Encodes the response to [`RaftCall::Standing`]: a [`LogStatus`], followed by [`Self::required_position`], which
+    /// versions before 1.2.0 neither send nor read.
     pub(super) fn encode_log_status(&self) -> Vec<u8> {
         let standing: LogStatus = (self.is_leader(), self.last_position());
-        encode(&standing).to_vec()
+        encode(&(standing, self.required_position())).to_vec()
+    }
+
+    /// Returns the last entry of this replica that the winner of a recovery election must have. No commit has relied
+    /// on a learner, so its later entries may be replaced.
+    fn required_position(&self) -> Option<Position> {
+        if self.voters().contains(&self.replica) {
+            return self.last_position();
+        }
+        self.raft.metrics().borrow_watched().last_applied.as_ref().map(position)
     }
 
     /// Makes one attempt to recover this replica if it may have lost acknowledged entries, as after a power failure.
@@ -124,18 +135,18 @@ impl Group {
         let mut others = carriers;
         others.extend(self.members());
         others.remove(&self.replica);
-        let mut ends = BTreeMap::from([(self.replica, self.last_position().map(log_id))]);
+        let mut ends = BTreeMap::from([(self.replica, self.required_position().map(log_id))]);
         let mut missing = Vec::new();
         for (replica, member) in others {
-            let (leads, end): LogStatus =
-                match call_replica(network, self.id, (replica, &member), RaftCall::Standing).await? {
-                    Some(standing) => standing,
-                    None if loss_accepted => continue,
-                    None => {
-                        missing.push(member);
-                        continue;
-                    }
-                };
+            let request = Request::Raft { group: self.id, replica, call: RaftCall::Standing };
+            let Ok(Response::Raft(standing)) = network.call(&member.endpoint, request).await else {
+                missing.extend((!loss_accepted).then_some(member));
+                continue;
+            };
+            let (leads, end) = match decode::<(LogStatus, Option<Position>)>(&standing) {
+                Ok(((leads, _), required)) => (leads, required),
+                Err(_) => decode::<LogStatus>(&standing)?,
+            };
             if leads {
                 return Ok(Vec::new());
             }
