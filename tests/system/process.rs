@@ -5,7 +5,9 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use tests::fixtures::http::http_get;
-use tests::{Options, Server, binary, broken_pipe, free_port, sqlstate, start_connected, wait_for_statement};
+use tests::{
+    Options, Server, binary, broken_pipe, free_port, sqlstate, start_connected, wait_for_statement, wait_until,
+};
 
 /// Runs a server that is expected to fail at startup, and returns its exit code and stderr.
 fn run_failing_server(arguments: &[&str]) -> (Option<i32>, String) {
@@ -107,7 +109,9 @@ async fn health_and_metrics_endpoints_respond() {
     let told = |line: &str| assert!(metrics.contains(line), "{line} in\n{metrics}");
     told("marigraph_pg_connections ");
     told(r#"marigraph_vnode_role{vgroup="2",database="postgres",role="leader"} 1"#);
-    told(r#"marigraph_vnode_queue_entries{vgroup="2",database="postgres"} 0"#);
+    let empty_queue = r#"marigraph_vnode_queue_entries{vgroup="2",database="postgres"} 0"#;
+    wait_until(empty_queue, async || http_get(&server, "/metrics").is_ok_and(|page| page.1.contains(empty_queue)))
+        .await;
 }
 
 #[tokio::test]
