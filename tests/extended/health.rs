@@ -29,18 +29,24 @@ async fn find_leader(cluster: &Cluster) -> usize {
 
 #[tokio::test]
 async fn replica_counts_only_once_it_has_caught_up() {
-    let mut cluster =
-        Cluster::start_with(3, |_| Options::default().set("move_bytes_per_second=1").set("flush_rows=1000")).await;
+    let options = Options::default().set("move_bytes_per_second=1").set("flush_rows=100").set("archive_log_bytes=1");
+    let mut cluster = Cluster::start_with(3, |_| options.clone()).await;
     let client = cluster.servers[0].connect("postgres").await;
     wait_for(&client, STOPPABLE, "1 2 3").await;
     wait_for(&client, TOLERATED, 1).await;
     cluster.servers[2].stop().await;
-    run(&client, "CREATE TABLE t AS SELECT random() v FROM generate_series(1, 1000)").await;
-    for server in &cluster.servers[..2] {
-        wait_for_page(server, "/metrics", 200, "marigraph_memory_bytes{part=\"memtables\"} 0\n").await;
-    }
+    run(&client, "CREATE TABLE t (ts TIMESTAMP, v VARCHAR(16000)) WITH (kind = 'series')").await;
+    let insert = "INSERT INTO t SELECT now() + g * interval '1 ms', repeat('x', 16000) FROM generate_series(1, 300) g";
+    let released = format!("SELECT 1 FROM information_schema.ins_alerts WHERE name = 'log' AND dnode_id IN ({LEADER})");
+    wait_until("the leader has given up the log", async || {
+        if metric(&cluster.servers[0], "marigraph_log_retained_bytes") == 0.0 {
+            run(&client, insert).await;
+        }
+        !column(&client, &released).await.is_empty()
+    })
+    .await;
     wait_for_alerts(&client, "redundancy", 1).await;
-    assert_eq!(metric(&cluster.servers[0], "marigraph_dnodes_offline"), 1.0);
+    wait_for_page(&cluster.servers[0], "/metrics", 200, "\nmarigraph_dnodes_offline 1\n").await;
 
     // The snapshot for the restarted dnode takes hours.
     cluster.servers[2] = cluster.start_dnode(2).await;
