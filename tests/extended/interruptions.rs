@@ -232,19 +232,29 @@ async fn preparations_do_not_keep_a_statement_from_stopping() {
 #[tokio::test]
 async fn vanished_clients_lose_their_locks_and_idle_ones_keep_them() {
     let (server, observer) = tests::start_connected().await;
-    run_each(&observer, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0)")
-        .await;
-    let [mut idle, quiet, mut busy] = [1, 2, 3].map(|id| {
+    run_each(
+        &observer,
+        "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0)",
+    )
+    .await;
+    let [mut idle, mut slow, quiet, mut busy, mut flooded] = [1, 2, 3, 4, 5].map(|id| {
         let mut client = RawClient::connect(server.port, "postgres");
         query_value(&mut client, &format!("BEGIN; UPDATE t SET n = 1 WHERE id = {id}"));
         client
     });
+    // This result is larger than the buffers of the sockets.
+    let large_query = raw::query("SELECT repeat('x', 10000) FROM generate_series(1, 2000)");
+    slow.send(&large_query);
     quiet.vanish();
+    flooded.vanish();
+    flooded.send(&large_query);
     // This one never acknowledges its response.
     busy.vanish();
     busy.send(&raw::query("SELECT 1"));
 
-    run_each(&observer, "SET lock_timeout = '90s'; UPDATE t SET n = 2 WHERE id > 1").await;
+    run_each(&observer, "SET lock_timeout = '90s'; UPDATE t SET n = 2 WHERE id > 2").await;
     query_value(&mut idle, "COMMIT");
-    assert_eq!(column(&observer, "SELECT n FROM t ORDER BY id").await, ["1", "2", "2"]);
+    slow.read_until_ready();
+    query_value(&mut slow, "COMMIT");
+    assert_eq!(column(&observer, "SELECT n FROM t ORDER BY id").await, ["1", "1", "2", "2", "2"]);
 }

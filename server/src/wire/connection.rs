@@ -24,7 +24,6 @@ use super::charset::Charset;
 use super::extended::{Portal, Statement};
 use super::frame::{Disconnected, Input};
 use super::guard::{ServerPhase, StatementGuard, WireError};
-use super::keepalive::{KeepAlive, PROBE_INTERVAL};
 use super::output::Output;
 use super::registry::{Activity, ConnectionSlot, SessionRegistry};
 use super::rows::{self, FetchOutcome, ResultCursor};
@@ -40,7 +39,6 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     pub(super) session: S,
     pub(super) input: Input<R>,
     pub(super) output: Output<W>,
-    keep_alive: KeepAlive,
     pub(super) guard: StatementGuard,
     activity: Arc<Activity>,
     auditor: Option<SessionAuditor>,
@@ -77,7 +75,6 @@ where
         session: S,
         input: Input<R>,
         output: Output<W>,
-        keep_alive: KeepAlive,
         guard: StatementGuard,
         seat: &ConnectionSlot,
         auditor: Option<SessionAuditor>,
@@ -92,7 +89,6 @@ where
             session,
             input,
             output,
-            keep_alive,
             guard,
             statements: HashMap::new(),
             portals: HashMap::new(),
@@ -258,11 +254,6 @@ where
                     None => std::future::pending().await,
                 }
             };
-            let holds_locks = self.session.sql_session().is_some_and(|session| session.context.locks.holds_any());
-            if !holds_locks {
-                self.keep_alive.slow_down();
-            }
-            let needs_probes = holds_locks && self.keep_alive.is_slow();
             tokio::select! {
                 biased;
                 // Discard a cancel request that arrived while nothing was running.
@@ -271,7 +262,6 @@ where
                     return Err(WireError::Fatal(self.guard.cancel.termination_error())),
                 () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
                 () = notified => {}
-                () = async { tokio::time::sleep(PROBE_INTERVAL).await }, if needs_probes => self.keep_alive.speed_up(),
             }
         }
     }

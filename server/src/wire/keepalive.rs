@@ -2,69 +2,94 @@
 //!
 //! Other sessions keep the system's timing, which is usually two hours, so that they survive an outage of the network.
 
+use std::convert::Infallible;
 use std::io;
+use std::net::Shutdown;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// The pause before each probe. The first one also keeps busy sessions from changing their socket's options.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The time without an answer after which the kernel ends the connection.
-const SILENCE_MAX: Duration = Duration::from_secs(25);
+/// The pause before each check and each probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of checks in a row without an answer from the client, at which its connection is closed.
+const SILENT_CHECKS_MAX: u32 = 4;
 
-/// Switches the TCP keep-alive of one connection between the system's timing and a fast one. The default has no socket.
+/// Watches the TCP connection of one client. The default has no socket.
 #[derive(Default)]
 pub(crate) struct KeepAlive {
     socket: Option<RawFd>,
-    /// The system's timing, while the fast one is in use.
-    saved: Option<TcpKeepalive>,
 }
 
 impl KeepAlive {
     /// The result must be used only while `stream` is open. A duplicate would cost each client a second descriptor.
     pub(super) fn new(stream: &TcpStream) -> Self {
-        Self { socket: Some(stream.as_raw_fd()), saved: None }
+        Self { socket: Some(stream.as_raw_fd()) }
     }
 
-    /// Returns whether [`Self::speed_up`] would change anything.
-    pub(super) const fn is_slow(&self) -> bool {
-        self.socket.is_some() && self.saved.is_none()
-    }
-
-    pub(super) fn speed_up(&mut self) {
-        let fast = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
-        self.saved = self.replace_timing(&fast, Some(SILENCE_MAX));
-    }
-
-    pub(super) fn slow_down(&mut self) {
-        if let Some(saved) = self.saved.take() {
-            self.replace_timing(&saved, None);
+    /// Shuts the socket down if its client stops answering while `holds_locks`. The session then ends as after any
+    /// other disconnect, whether it was reading or writing.
+    pub(super) async fn watch(self, holds_locks: impl Fn() -> bool) -> Infallible {
+        if let Some(socket) = self.socket {
+            // SAFETY: the caller drops this future together with the connection that owns the stream.
+            #[expect(unsafe_code, reason = "TLS hides the stream, so only its descriptor is at hand")]
+            let socket = unsafe { BorrowedFd::borrow_raw(socket) };
+            if let Err(error) = close_when_silent(socket, holds_locks).await {
+                tracing::warn!(%error, "could not check whether a client has vanished");
+            }
         }
-    }
-
-    /// Returns the previous timing. After a failure, the socket is left alone.
-    fn replace_timing(&mut self, timing: &TcpKeepalive, silence_max: Option<Duration>) -> Option<TcpKeepalive> {
-        // SAFETY: the connection that calls this owns the stream, which is therefore open.
-        #[expect(unsafe_code, reason = "TLS hides the stream, so only its descriptor is at hand")]
-        let socket = unsafe { BorrowedFd::borrow_raw(self.socket?) };
-        let replaced = set_timing(&SockRef::from(&socket), timing, silence_max);
-        if let Err(error) = &replaced {
-            tracing::warn!(%error, "could not change the keep-alive of a client's connection");
-            self.socket = None;
-        }
-        replaced.ok()
+        std::future::pending().await
     }
 }
 
-#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has this timeout"))]
-fn set_timing(socket: &SockRef<'_>, timing: &TcpKeepalive, silence_max: Option<Duration>) -> io::Result<TcpKeepalive> {
-    let before =
-        TcpKeepalive::new().with_time(socket.tcp_keepalive_time()?).with_interval(socket.tcp_keepalive_interval()?);
-    socket.set_tcp_keepalive(timing)?;
-    // The kernel sends no probes while a response is unacknowledged. This timeout covers that case too.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(silence_max)?;
-    Ok(before)
+async fn close_when_silent(descriptor: BorrowedFd<'_>, holds_locks: impl Fn() -> bool) -> io::Result<()> {
+    let socket = SockRef::from(&descriptor);
+    let fast_timing = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
+    let mut system_timing = None;
+    let mut silent_checks = 0;
+    while silent_checks < SILENT_CHECKS_MAX {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        if !holds_locks() {
+            silent_checks = 0;
+            system_timing.take().map_or(Ok(()), |timing| socket.set_tcp_keepalive(&timing))?;
+            continue;
+        }
+
+        if system_timing.is_none() {
+            let timing = TcpKeepalive::new().with_time(socket.tcp_keepalive_time()?);
+            system_timing = Some(timing.with_interval(socket.tcp_keepalive_interval()?));
+            socket.set_tcp_keepalive(&fast_timing)?;
+        }
+        let is_silent = measure_silence(descriptor)? >= PROBE_INTERVAL * (silent_checks + 1);
+        silent_checks = if is_silent { silent_checks + 1 } else { 0 };
+    }
+    tracing::warn!("closing the connection of a client that holds locks and no longer answers");
+    socket.shutdown(Shutdown::Both)
+}
+
+/// Returns the time since the last acknowledgement if the kernel is waiting for one, and otherwise zero.
+///
+/// `TCP_USER_TIMEOUT` would also close the connection of a client that answers, but leaves a large result unread.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "socket2 lacks TCP_INFO")]
+fn measure_silence(socket: BorrowedFd<'_>) -> io::Result<Duration> {
+    // SAFETY: the struct has only integers.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = size_of_val(&info) as libc::socklen_t;
+    // SAFETY: the kernel writes at most `length` bytes to `info`.
+    let status = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
+    };
+    if status != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let is_waiting = info.tcpi_probes > 0 || info.tcpi_retransmits > 0;
+    Ok(Duration::from_millis(if is_waiting { info.tcpi_last_ack_recv.into() } else { 0 }))
+}
+
+/// Other systems close the connection when their probes stay unanswered.
+#[cfg(not(target_os = "linux"))]
+fn measure_silence(_: BorrowedFd<'_>) -> io::Result<Duration> {
+    Ok(Duration::ZERO)
 }

@@ -240,7 +240,13 @@ async fn serve_connection<B: Backend>(
             }
             let guard = StatementGuard::new(Arc::clone(&seat.cancel), phase);
             let span = seat.activity.connection_span();
-            Connection::new(*session, input, output, keep_alive, guard, &seat, auditor).run().instrument(span).await;
+            let locks = session.sql_session().map(|session| Arc::downgrade(&session.context.locks)).unwrap_or_default();
+            let holds_locks = move || locks.upgrade().is_some_and(|locks| locks.holds_any());
+            tokio::select! {
+                biased;
+                () = Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span) => {}
+                never = keep_alive.watch(holds_locks) => match never {},
+            }
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
         Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}
