@@ -2,6 +2,7 @@
 //! guarantees of `sync` mode.
 
 mod conflicts;
+mod copies;
 mod lifecycle;
 mod restarts;
 mod takeovers;
@@ -247,7 +248,8 @@ async fn sync_mode_has_acknowledged_writes_on_both_sides() {
         assert_eq!(column(&both[1], "SELECT count(*) FROM m").await, [row.to_string()]);
     }
     two.run_cli(1, "stop a");
-    wait_for(&both[0], "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'marigraph replica'", 0).await;
+    // One connection stays, over which the sink claims its link.
+    wait_for(&both[0], "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'marigraph replica'", 1).await;
     assert_eq!(sqlstate(&both[0], &insert(21)).await, "40003");
     // A new child table waits for the sink too, before its rows are written.
     let refused = both[0].batch_execute("INSERT INTO new USING m TAGS (1) VALUES (now, 1)").await.unwrap_err();

@@ -25,6 +25,9 @@ impl TaskHandler for JobRunner {
     fn perform(&self, task: RecoveryTask) -> BoxFuture<'_, Result<TaskResponse>> {
         let done = |()| TaskResponse::Done;
         Box::pin(async move {
+            if needs_mnode_leader(&task) && !self.context.mnode.is_leader() {
+                return Err(not_leader_error(()));
+            }
             match task {
                 RecoveryTask::InspectLog(vgroup, after) => {
                     self.shipper.report_log_position(vgroup, after).await.map(TaskResponse::Seen)
@@ -51,11 +54,6 @@ impl TaskHandler for JobRunner {
                 RecoveryTask::Replay { vgroup, source, log } => {
                     self.standby.replay_archived_log(vgroup, source, &log).await.map(done)
                 }
-                RecoveryTask::WriteSegment(_) | RecoveryTask::CatchUp | RecoveryTask::AwaitRemoteWal(_)
-                    if !self.context.mnode.is_leader() =>
-                {
-                    Err(not_leader_error(()))
-                }
                 RecoveryTask::WriteSegment(database) => self.archiver.force_segment(database).await.map(done),
                 RecoveryTask::CatchUp => {
                     Ok(if self.standby.advance_standby().await? { TaskResponse::Done } else { TaskResponse::Behind })
@@ -72,6 +70,12 @@ impl TaskHandler for JobRunner {
                 RecoveryTask::AwaitDefinitions(link, index) => {
                     self.links.definition_acks.await_local(link, index).await.map(done)
                 }
+                RecoveryTask::ClaimLink(claim) => {
+                    Box::pin(self.links.owners.handle_claim(claim)).await.map(TaskResponse::LinkOwner)
+                }
+                RecoveryTask::AwaitSoleSink(cluster, position) => {
+                    self.links.owners.await_sole_sink(cluster, position).await.map(done)
+                }
                 RecoveryTask::Pairing(vgroup) => self.links.report_link_state(vgroup).await,
                 RecoveryTask::AdvanceClock(vgroup, version) => {
                     self.links.advance_vgroup_clock(vgroup, version).await.map(done)
@@ -86,4 +90,16 @@ impl TaskHandler for JobRunner {
             }
         })
     }
+}
+
+/// Returns whether only the leader of the mnodes may perform a task.
+fn needs_mnode_leader(task: &RecoveryTask) -> bool {
+    matches!(
+        task,
+        RecoveryTask::WriteSegment(_)
+            | RecoveryTask::CatchUp
+            | RecoveryTask::AwaitRemoteWal(_)
+            | RecoveryTask::ClaimLink(_)
+            | RecoveryTask::AwaitSoleSink(..)
+    )
 }

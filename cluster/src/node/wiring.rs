@@ -29,6 +29,7 @@ use crate::peer_status::PeerMonitor;
 use crate::plane::Plane;
 use crate::replication::ReplicationService;
 use crate::replication::definition_acks::DefinitionAcks;
+use crate::replication::link_owners::LinkOwners;
 use crate::replication::links::LinkManager;
 use crate::replication::protocol::PartnerClient;
 use crate::replication::schema::SchemaSync;
@@ -180,10 +181,11 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
 }
 
 fn create_replication(core: &CoreServices) -> Arc<ReplicationService> {
-    let partner = PartnerClient::new(&core.context);
+    let partner = PartnerClient::new(&core.context, &core.router, &core.tasks);
     let schemas = SchemaSync::new(&core.context, &core.router, &core.changes, &partner);
     let links = Arc::new(LinkManager {
         definition_acks: DefinitionAcks::new(&core.context, &core.tasks),
+        owners: LinkOwners::new(&core.context, &core.router, &core.tasks, &core.changes),
         context: core.context.clone(),
         clock: core.clock.clone(),
         vnodes: core.vnodes.clone(),

@@ -7,6 +7,7 @@ use archive::{Blob, RunBackup, VgroupBackup};
 use model::command::{Position, ReaderAck};
 use model::recovery::backup::BackupProgress;
 use model::replication::pair::{HashRange, ReplicationPosition};
+use model::replication::partner::CatalogPosition;
 use model::{DatabaseId, VgroupId};
 use serde::{Deserialize, Serialize};
 use storage::vnode::{Cursor, PullRequest, ReplicationState};
@@ -80,6 +81,23 @@ pub enum RecoveryTask {
     Cold(ColdTask),
     /// Asks the leader of a vgroup to upload some tables for BACKUP TABLE.
     UploadTables(VgroupId, TableUpload),
+    /// Asks the leader of the mnode group to decide on a sink's claim.
+    ClaimLink(LinkClaim),
+    /// Asks the leader of the mnode group to respond once no other copy of the sink with this cluster id claims a link.
+    AwaitSoleSink(u64, CatalogPosition),
+}
+
+/// A sink's statement that it is running and uses a link.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LinkClaim {
+    /// The id of the link.
+    pub link: u64,
+    /// A random id of the process that sends the claim.
+    pub process: u64,
+    /// The present position of the sink's catalog.
+    pub position: CatalogPosition,
+    /// The position that the source has recorded, if the sink has found it in its own history.
+    pub follows: Option<CatalogPosition>,
 }
 
 /// One vgroup's part of BACKUP TABLE.
@@ -212,6 +230,8 @@ pub enum TaskResponse {
     Cold(ColdReport),
     /// Like [`Self::Uploaded`], if some of the vgroups have cold runs.
     UploadedWithCold(Vec<VgroupBackup>, u64, Vec<(VgroupId, model::cold::ColdObjects)>),
+    /// The response to [`RecoveryTask::ClaimLink`]: the position of the sink that owns the link.
+    LinkOwner(CatalogPosition),
 }
 
 /// The state of a vgroup's log, as its leader reports it for archiving.

@@ -8,6 +8,7 @@ use model::options::DatabaseOptions;
 use model::replication::{Action, Alteration, Mode, Replica, ReplicationChange, ReplicationCommand, Url};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, feature_level};
 
+use super::link_owners::is_refusal_of_copy;
 use super::link_setup::ReverseReplicaStep;
 use super::partner::SourceDescription;
 use super::protocol::{SourceClient, SourceRequest};
@@ -15,7 +16,7 @@ use super::takeover::PlainTableOwnership;
 use super::{ReplicationService, format_error_line};
 use crate::catalog::recovery::standby;
 use crate::catalog::replication::schema_mapping::SourceSchema;
-use crate::catalog::replication::{STOPPED_IN_COPY, alter, inbound_links, link_ended_error, unknown_replica_error};
+use crate::catalog::replication::{alter, copy_note, inbound_links, link_ended_error, unknown_replica_error};
 
 /// The interval in seconds between checks for new databases, if CREATE REPLICA lists none.
 const DISCOVERY_INTERVAL_S: u32 = 1_800;
@@ -255,6 +256,7 @@ impl ReplicationService {
         replica: &Replica,
         database: &str,
     ) -> Result<Vec<String>> {
+        self.partner.check_no_other_copy(talk).await?;
         let rehearsal = self.dry_run_link(talk, database).await?;
         let theirs = Arc::clone(&rehearsal.schema.database);
         let own = self.ensure_sink_database(talk, &theirs).await?;
@@ -400,7 +402,7 @@ impl ReplicationService {
             return Err(error!(ObjectInUse, "replica \"{name}\" is running")
                 .with_hint(format!("Run ALTER REPLICA {name} STOP first, or use FORCE")));
         }
-        if running.is_empty() {
+        if running.is_empty() && !replica.stopped {
             self.changes
                 .change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(true)))
                 .await?;
@@ -425,34 +427,41 @@ impl ReplicationService {
         replica: &Replica,
         links: Vec<(Arc<Database>, u64)>,
     ) -> Result<Vec<String>> {
-        for (database, link) in &links {
-            self.changes
-                .change_replication(ReplicationChange::Alter(
-                    name.to_owned(),
-                    Alteration::Unwanted(database.name.clone()),
-                ))
-                .await?;
-            self.changes.change_replication(ReplicationChange::Unlink(*link)).await?;
+        let is_copy = copy_note(replica).is_some();
+        let mut notes = Vec::new();
+        let mut source = None;
+        if is_copy {
+            let note =
+                "the source was not notified, because the original of this data directory may still replicate from it";
+            notes.push(note.to_owned());
+        } else if !links.is_empty() {
+            source = Some(self.partner.connect_source(&replica.url).await);
         }
-        if replica.note.as_deref() == Some(STOPPED_IN_COPY) {
-            return Ok(vec![
-                "the source was not notified, because the original of this data directory may still replicate from it"
-                    .to_owned(),
-            ]);
-        }
-        let (talk, mut notes) = (self.partner.connect_source(&replica.url).await, Vec::new());
+
         for (database, link) in links {
-            let told = match &talk {
-                Ok(talk) => talk.request::<()>(SourceRequest::Unsubscribe(link)).await,
-                Err(error) => Err(error.clone()),
+            // The claim needs the link, and a copy must not end the link of its original.
+            let claimed = match &source {
+                Some(Ok(source)) => Some(self.partner.claim_link(source, database.id).await.map(|()| source)),
+                Some(Err(error)) => Some(Err(error.clone())),
+                None => None,
             };
-            notes.extend(told.err().map(|error| {
+            let unwanted = Alteration::Unwanted(database.name.clone());
+            self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), unwanted)).await?;
+            self.changes.change_replication(ReplicationChange::Unlink(link)).await?;
+
+            let Some(claimed) = claimed else { continue };
+            let Err(error) = async { claimed?.request::<()>(SourceRequest::Unsubscribe(link)).await }.await else {
+                continue;
+            };
+            notes.push(if is_refusal_of_copy(&error) {
+                format!("the source keeps its link: {error}")
+            } else {
                 format!(
-                    "could not notify the source ({error}): if it still exists, run DROP SUBSCRIBER OF \
-                     DATABASE {} there",
+                    "could not notify the source ({error}): if it still exists, and no other copy of this cluster \
+                     replicates from it, run DROP SUBSCRIBER OF DATABASE {} there",
                     database.name
                 )
-            }));
+            });
         }
         Ok(notes)
     }

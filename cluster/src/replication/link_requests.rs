@@ -18,7 +18,7 @@ use super::verify::repair::RepairWrite;
 use crate::catalog::replication::{lifetimes, link_ended_error};
 use crate::codec::{decode, encode};
 use crate::peers::recovery::{RecoveryTask, TaskResponse};
-use crate::tasks::unexpected_report;
+use crate::tasks::{TaskClient, unexpected_report};
 use crate::vgroup::halt_to_error;
 
 /// The interval between checks of whether a link has caught up.
@@ -198,7 +198,7 @@ impl LinkManager {
         Ok(match inquiry {
             DatabaseRequest::Links => {
                 let vgroups =
-                    try_join_all(database.vgroups.iter().map(|id| self.fetch_link_state(&catalog.vgroups[id])));
+                    try_join_all(database.vgroups.iter().map(|id| fetch_link_state(&self.tasks, &catalog.vgroups[id])));
                 let inbound = catalog.inbound(id);
                 encode(&LinkState {
                     vgroups: vgroups.await?,
@@ -226,18 +226,19 @@ impl LinkManager {
         })
     }
 
-    async fn fetch_link_state(&self, vgroup: &model::catalog::Vgroup) -> Result<VgroupLinkState> {
-        match self.tasks.run_on_leader(vgroup.id, RecoveryTask::Pairing(vgroup.id)).await? {
-            TaskResponse::Pairing { pairing, clock } => {
-                Ok(VgroupLinkState { hashes: vgroup.hashes(), pairing: pairing.map(|pairing| *pairing), clock })
-            }
-            other => Err(unexpected_report(&other)),
-        }
-    }
-
     /// Reports the replication state of a vgroup that this dnode leads.
     pub(crate) async fn report_link_state(&self, vgroup: VgroupId) -> Result<TaskResponse> {
         let vnode = self.reconcile_links(vgroup).await?.shard.vnode().map_err(halt_to_error)?;
         Ok(TaskResponse::Pairing { pairing: vnode.pairing().map(Box::new), clock: vnode.clock() })
+    }
+}
+
+/// Asks the leader of a local vgroup for its replication state.
+pub(super) async fn fetch_link_state(tasks: &TaskClient, vgroup: &model::catalog::Vgroup) -> Result<VgroupLinkState> {
+    match tasks.run_on_leader(vgroup.id, RecoveryTask::Pairing(vgroup.id)).await? {
+        TaskResponse::Pairing { pairing, clock } => {
+            Ok(VgroupLinkState { hashes: vgroup.hashes(), pairing: pairing.map(|pairing| *pairing), clock })
+        }
+        other => Err(unexpected_report(&other)),
     }
 }

@@ -16,6 +16,7 @@ use storage::vnode::ReplicationState;
 
 use super::definition_acks::{DefinitionAcks, find_replicated_database};
 use super::format_error_line;
+use super::link_owners::LinkOwners;
 use super::protocol::{LogHead, PartnerClient};
 use super::schema::SchemaSync;
 use super::write_guard::OwnershipGuard;
@@ -36,6 +37,7 @@ use crate::vnodes::VnodeManager;
 /// is synchronous, it waits for the sink to confirm each write.
 pub(crate) struct LinkManager {
     pub(crate) definition_acks: DefinitionAcks,
+    pub(crate) owners: LinkOwners,
     pub(crate) schemas: Arc<SchemaSync>,
     pub(crate) partner: Arc<PartnerClient>,
     pub(crate) changes: Arc<ChangeExecutor>,

@@ -20,6 +20,7 @@ pub(crate) mod definition_acks;
 mod discovery;
 mod erasures;
 mod lifetimes;
+pub(crate) mod link_owners;
 mod link_requests;
 mod link_setup;
 pub(crate) mod links;
@@ -47,7 +48,7 @@ use model::replication::ReplicationChange;
 use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
 
 use crate::catalog::replication::schema_mapping::SourceSchema;
-use crate::catalog::replication::{database_of_link, link_ended_error, users};
+use crate::catalog::replication::{copy_note, database_of_link, inbound_links, link_ended_error, users};
 use crate::changes::ChangeExecutor;
 use crate::codec::encode;
 use crate::context::DnodeContext;
@@ -83,6 +84,8 @@ pub(crate) enum ReplicationJob {
     PullSchema(DatabaseId, u64),
     /// Compares a database with its source over the given link.
     CheckContents(DatabaseId, u64),
+    /// Tells the source that this cluster still uses the given link of a database.
+    ClaimLink(DatabaseId, u64),
     /// Pulls users and new databases from the cluster with this id.
     PollSource(u64),
 }
@@ -128,6 +131,11 @@ impl ReplicationService {
             jobs.extend(replication.pairs.keys().filter_map(|id| Some(ReplicationJob::PullSchema(*id, running(*id)?))));
             let unchecked = replication.pairs.keys().filter(|id| restart_check::is_check_pending(catalog, **id));
             jobs.extend(unchecked.filter_map(|id| Some(ReplicationJob::CheckContents(*id, running(*id)?))));
+            for (name, _) in replication.replicas.iter().filter(|(_, replica)| copy_note(replica).is_none()) {
+                jobs.extend(
+                    inbound_links(catalog, name).map(|(id, inbound)| ReplicationJob::ClaimLink(id, inbound.link)),
+                );
+            }
             jobs.extend(replication.replicas.values().map(|replica| ReplicationJob::PollSource(replica.cluster)));
         }
         jobs
@@ -149,6 +157,7 @@ impl ReplicationService {
             ReplicationJob::PullChanges(vgroup, link) => self.sink.run_change_puller(vgroup, link).await,
             ReplicationJob::PullSchema(database, link) => self.sink.run_schema_sync(database, link).await,
             ReplicationJob::CheckContents(database, _) => Box::pin(self.run_restart_check(database)).await,
+            ReplicationJob::ClaimLink(database, _) => self.run_link_claims(database).await,
             ReplicationJob::PollSource(cluster) => self.run_source_poller(cluster).await,
         }
     }

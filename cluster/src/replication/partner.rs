@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use model::access::transfer::SourceAccess;
 use model::chunk::ChunkSummary;
-use model::replication::partner::{PartnerChange, UserRecord};
+use model::replication::partner::{CatalogPosition, PartnerChange, UserRecord};
 use model::replication::{Mode, RemoteDatabase};
 use model::scan::ScanRequest;
 use model::{Catalog, ColumnId, DatabaseId, Error, Result, Suid, error, feature_level};
@@ -28,6 +28,7 @@ use crate::catalog::replication::definitions::SourceDefinitions;
 use crate::catalog::replication::lineage::Lineage;
 use crate::catalog::replication::{access, users};
 use crate::codec::encode;
+use crate::peers::recovery::LinkClaim;
 
 /// A request from a sink to its source. Each variant documents the type of its response. All ids are those of the
 /// source.
@@ -68,6 +69,10 @@ pub(super) enum PartnerRequest {
     UnrestrictedViews(u64),
     /// Asks whether the named database has `defaults = 2`. The response is a `bool`.
     SafeDefaults(String),
+    /// Claims a link for this copy of the sink. The response is the `CatalogPosition` of the link's owner.
+    Claim(LinkClaim),
+    /// Asks whether the sink with this cluster id and position is its only running copy. The response is empty.
+    CheckSoleSink(u64, CatalogPosition),
 }
 
 /// A source's description of itself: its identity, databases, replicas and users.
@@ -171,6 +176,10 @@ impl ReplicationService {
                     self.changes.define(PartnerChange::SinkLevel(cluster, level).into()).await?;
                 }
                 encode(&())
+            }
+            PartnerRequest::Claim(claim) => encode(&self.links.owners.forward_claim(claim).await?),
+            PartnerRequest::CheckSoleSink(cluster, position) => {
+                encode(&self.links.owners.check_sole_sink(cluster, position).await?)
             }
             PartnerRequest::Link(request) => encode(&self.accept_link(catalog, request).await?),
             PartnerRequest::Opposite(step) => encode(&self.handle_reverse_step(catalog, step).await?),

@@ -18,6 +18,8 @@ use super::partner::{PartnerRequest, SourceDescription};
 use crate::codec::{decode, encode};
 use crate::context::DnodeContext;
 use crate::peers::recovery::PageRequest;
+use crate::routing::Router;
+use crate::tasks::TaskClient;
 use crate::world::{SourceConnection, SourceConnector};
 
 /// The protocol version, which is needed because the two clusters are upgraded independently.
@@ -108,6 +110,8 @@ pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
             | P::Describe(..)
             | P::Definitions { .. }
             | P::Lineage(_)
+            | P::Claim(_)
+            | P::CheckSoleSink(..)
             | P::Link(_)
             | P::RowHashes { .. }
             | P::Rows { .. }
@@ -133,12 +137,21 @@ impl SourceClient {
 
 /// Connects to the source cluster of a replication link and sends requests to it.
 pub(crate) struct PartnerClient {
-    context: Arc<DnodeContext>,
+    /// A random id, by which a source recognizes this process.
+    pub(super) process: u64,
+    pub(super) tasks: Arc<TaskClient>,
+    pub(super) router: Arc<Router>,
+    pub(super) context: Arc<DnodeContext>,
 }
 
 impl PartnerClient {
-    pub(crate) fn new(context: &Arc<DnodeContext>) -> Arc<Self> {
-        Arc::new(Self { context: Arc::clone(context) })
+    pub(crate) fn new(context: &Arc<DnodeContext>, router: &Arc<Router>, tasks: &Arc<TaskClient>) -> Arc<Self> {
+        Arc::new(Self {
+            process: context.world.randomness.id(),
+            tasks: Arc::clone(tasks),
+            router: Arc::clone(router),
+            context: Arc::clone(context),
+        })
     }
 
     /// Returns the connector for reaching source clusters. Fails if this dnode has none.
@@ -155,9 +168,11 @@ impl PartnerClient {
         self.source_connector()?.connect(url).await.map(SourceClient)
     }
 
-    /// Connects to the source of a replicated database.
+    /// Connects to the source of a replicated database. Fails if another copy of this cluster owns the link.
     pub(super) async fn connect_source_of(&self, database: model::DatabaseId) -> Result<SourceClient> {
-        self.connect_source(&self.replica_definition(database)?.url).await
+        let source = self.connect_source(&self.replica_definition(database)?.url).await?;
+        Box::pin(self.claim_link(&source, database)).await?;
+        Ok(source)
     }
 
     /// Returns the REPLICA object (see CREATE REPLICA) through which `database` is pulled from its source cluster.

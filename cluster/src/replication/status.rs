@@ -41,7 +41,8 @@ impl ReplicationSink {
 
     async fn link_progress(&self, catalog: &Catalog, database: DatabaseId, link: u64) -> Result<Vec<LinkProgress>> {
         let ask = async {
-            self.partner.connect_source_of(database).await?.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await
+            let source = self.partner.connect_source(&self.partner.replica_definition(database)?.url).await?;
+            source.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await
         };
         let heads: Vec<Option<LogHead>> = match tokio::time::timeout(SOURCE_WAIT, ask).await {
             Ok(Ok(heads)) => heads.into_iter().map(Some).collect(),

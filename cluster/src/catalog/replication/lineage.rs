@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use model::replication::RemoteDatabase;
 use model::replication::partner::{CatalogPosition, DnodeStart, Partner};
-use model::{Catalog, DatabaseId, Result, error};
+use model::{Catalog, DatabaseId, Error, Result, error};
 use serde::{Deserialize, Serialize};
 
 /// The number of recent dnode starts that the catalog remembers, so that a replication partner can detect a rolled-back
@@ -92,24 +92,41 @@ impl Lineage {
 
     /// Returns an error if either side of a replication link has lost changes.
     pub(crate) fn check(&self, before: &Catalog, after: &Catalog, database: DatabaseId) -> Result<()> {
-        let (Some(partner), Some(inbound), Some(own)) =
-            (after.partner(database), after.inbound(database), after.database_by_id(database))
-        else {
-            return Err(super::link_ended_error());
-        };
-        let side = match (self.source_has_lost(before, database, partner.other), self.sink_has_lost(after)) {
-            (true, _) => "the source",
-            (_, true) => "this cluster",
-            _ => return Ok(()),
-        };
-        let (replica, name) = (&inbound.replica, &own.name);
-        Err(error!(
-            ObjectNotInPrerequisiteState,
-            "{side} has lost changes: its data directory was replaced by an older copy"
-        )
-        .with_hint(format!(
-            "Run ALTER REPLICA {replica} DROP DATABASE {name} and then ADD DATABASE {name} to resynchronize \
-                 the two clusters"
-        )))
+        let partner = after.partner(database).filter(|_| after.inbound(database).is_some());
+        let partner = partner.ok_or_else(super::link_ended_error)?;
+        if self.source_has_lost(before, database, partner.other) {
+            return Err(lost_changes_error(after, database, "the source"));
+        }
+        self.seen.map_or(Ok(()), |position| check_own_history(after, database, position))
     }
+}
+
+/// Returns the point that this cluster's catalog has reached.
+pub(crate) fn current_position(catalog: &Catalog) -> CatalogPosition {
+    let start = catalog.partners.starts.last_key_value().map(|(number, start)| (*number, *start));
+    CatalogPosition { start, index: catalog.index }
+}
+
+/// Fails if this cluster's history lacks `position`, which the source of `database` has seen. The caller must read
+/// `catalog` after receiving the position.
+pub(crate) fn check_own_history(catalog: &Catalog, database: DatabaseId, position: CatalogPosition) -> Result<()> {
+    if has_passed(&catalog.partners.starts, position) { Ok(()) } else { Err(older_copy_error(catalog, database)) }
+}
+
+/// Returns the error of a sink that lacks changes which the source of `database` has seen.
+pub(crate) fn older_copy_error(catalog: &Catalog, database: DatabaseId) -> Error {
+    lost_changes_error(catalog, database, "this cluster")
+        .with_detail("Or another copy of the directory has started first, and has the link.")
+}
+
+fn lost_changes_error(catalog: &Catalog, database: DatabaseId, side: &str) -> Error {
+    let Some((inbound, database)) = catalog.inbound(database).zip(catalog.database_by_id(database)) else {
+        return super::link_ended_error();
+    };
+    let (replica, name) = (&inbound.replica, &database.name);
+    error!(ObjectNotInPrerequisiteState, "{side} has lost changes: its data directory was replaced by an older copy")
+        .with_hint(format!(
+            "Run ALTER REPLICA {replica} DROP DATABASE {name} and then ADD DATABASE {name} to resynchronize the two \
+             clusters"
+        ))
 }

@@ -28,8 +28,17 @@ use super::{database, limits};
 
 /// The status message for replication that was stopped because the server was started from a copy of a data directory
 /// ([`stop_in_copy`]). The text is stored in the catalog and compared, so it must not change.
-pub(crate) const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
+const STOPPED_IN_COPY: &str = "this is a copy of the data directory, started under another endpoint. \
     If it replaces the original for good, say ALTER REPLICA ALL RESTART";
+
+/// Like [`STOPPED_IN_COPY`], for a copy whose source has found the original running.
+pub(crate) const STOPPED_BY_ORIGINAL: &str = "this is a copy of the data directory, and its original is running. \
+    If it replaces the original for good, stop the original and run ALTER REPLICA ALL RESTART";
+
+/// Returns the status message of a replica that was stopped because this cluster is a copy.
+pub(crate) fn copy_note(replica: &Replica) -> Option<&str> {
+    replica.note.as_deref().filter(|note| [STOPPED_IN_COPY, STOPPED_BY_ORIGINAL].contains(note))
+}
 
 /// Applies a catalog change for replication between clusters, such as CREATE REPLICA or the start of a link. A standby
 /// rejects all such changes.
