@@ -9,33 +9,28 @@ pub(crate) mod message;
 pub(crate) mod passfile;
 pub(crate) mod probe;
 pub(crate) mod raw;
+mod source;
 pub(crate) mod stream;
 pub(crate) mod transfer;
 
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use cluster::world::{SourceConnection, SourceConnector};
-use futures::future::BoxFuture;
-use model::replication::Url;
 use model::{Error, Result, SqlState, error};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio_postgres::config::LoadBalanceHosts;
-use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client};
 
 pub(crate) use config::{Address, ClientConfig, TlsConfig};
-use passfile::Passfile;
 use probe::ProbeError;
+pub(crate) use source::PgSourceConnector;
 
 /// How long one host may take for a login, unless `connect_timeout` is given.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum time to wait for a replication source to answer one request for changes, with up to about 2 MiB of data.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that a host may take to answer a liveness probe before the client gives up on that host.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of liveness probes while a command-line statement runs. It is longer than [`PROBE_TIMEOUT`], because
@@ -245,94 +240,6 @@ async fn await_while_alive<T>(
         answer = answer => Ok(answer),
         silent = address.until_probe_timeout(silent_max) => Err(ClientError::Connection(silent.to_string())),
         () = tokio::time::sleep(limit) => Err(ClientError::Connection(ProbeError::TimedOut(limit).to_string())),
-    }
-}
-
-/// Connects to source clusters through their PostgreSQL ports. All replication links of a dnode share the record of
-/// failed hosts.
-pub(crate) struct PgSourceConnector {
-    failed: FailedHosts,
-    passfile: Option<Passfile>,
-}
-
-impl PgSourceConnector {
-    /// Creates a connector that takes passwords from the file at `passfile`, or from PGPASSWORD if that path is empty.
-    pub(crate) fn new(passfile: &str) -> Result<Self, String> {
-        let passfile = (!passfile.is_empty()).then(|| Passfile::open(Some(passfile.into()))).transpose()?;
-        Ok(Self { failed: FailedHosts::default(), passfile })
-    }
-
-    fn source_config(&self, url: &Url) -> Result<ClientConfig> {
-        let Some(passfile) = &self.passfile else { return parse_config(&url.0) };
-        let passwords = passfile.read().map_err(|reason| error!(ObjectNotInPrerequisiteState, "{reason}"))?;
-        Ok(ClientConfig { passwords, ..parse_with_defaults(&url.0)? })
-    }
-}
-
-/// A connection to another cluster, over which this cluster fetches the changes that it replicates.
-struct SourceSession {
-    session: Session,
-    hosts: String,
-    failed: FailedHosts,
-}
-
-/// Converts a failure to an error that identifies the source cluster.
-fn source_error(hosts: &str, fault: ClientError) -> Error {
-    match fault {
-        ClientError::Connection(reason) => {
-            let reason = reason.strip_prefix(&format!("{hosts}: ")).unwrap_or(&reason);
-            error!(CannotConnectNow, "could not connect to the replication source {hosts}: {reason}")
-        }
-        ClientError::Rejected(error) if error.state() == SqlState::SyntaxError => {
-            error!(FeatureNotSupported, "the server at {hosts} is not a Marigraph version that supports replication")
-        }
-        ClientError::Rejected(error) if error.fields().detail.is_none() => {
-            error.with_detail(format!("The error was reported by the replication source {hosts}."))
-        }
-        ClientError::Rejected(error) => error,
-    }
-}
-
-impl SourceConnector for PgSourceConnector {
-    fn hosts(&self, url: &Url) -> Result<String> {
-        parse_config(&url.0).map(|config| format_hosts(&config))
-    }
-
-    fn has_password(&self, url: &Url) -> bool {
-        ClientConfig::parse(&url.0).is_ok_and(|config| config.login.get_password().is_some())
-    }
-
-    fn connect<'a>(&'a self, url: &'a Url) -> BoxFuture<'a, Result<Box<dyn SourceConnection>>> {
-        Box::pin(async move {
-            let mut config = self.source_config(url)?;
-            config.login.application_name("marigraph replica").tcp_user_timeout(LOGIN_TIMEOUT);
-            config.login.keepalives_idle(PROBE_TIMEOUT).keepalives_interval(Duration::from_secs(1));
-            let (hosts, notices) = (format_hosts(&config), channel().0);
-            let session = log_in(&config, &notices, &self.failed).await.map_err(|fault| source_error(&hosts, fault))?;
-            Ok(Box::new(SourceSession { session, hosts, failed: self.failed.clone() }) as _)
-        })
-    }
-}
-
-impl SourceConnection for SourceSession {
-    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
-        Box::pin(async move {
-            let Session { client, address, .. } = &self.session;
-            let answer =
-                async { client.query_typed_one("SUBSCRIBE $1", &[(&question, Type::BYTEA)]).await?.try_get(0) };
-            let answer = await_while_alive(address, RESPONSE_TIMEOUT, PROBE_TIMEOUT, answer).await;
-            answer.and_then(|answer| answer.map_err(|fault| ClientError::from(&fault))).map_err(|fault| {
-                self.failed.record(address);
-                source_error(&self.hosts, fault)
-            })
-        })
-    }
-}
-
-impl Drop for SourceSession {
-    /// Closes the socket by aborting the connection's I/O task, which would otherwise keep waiting for a hung server.
-    fn drop(&mut self) {
-        self.session.driver.abort();
     }
 }
 

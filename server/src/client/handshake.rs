@@ -16,6 +16,9 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use super::stream::{Stream, open_stream};
 use super::{Address, ClientConfig, ClientError};
 
+/// The end of the error for a login without the password that the server asks for.
+pub(super) const NEEDS_PASSWORD: &str = "needs a password";
+
 /// Logs in at `address`. Returns the stream and all that the server has sent, which includes the session's parameters
 /// and its key for cancel requests.
 pub(super) async fn log_in(
@@ -31,7 +34,7 @@ pub(super) async fn log_in(
     match outcome.map_err(|fault| ClientError::from(&fault)) {
         Ok(()) => Ok((stream, received)),
         Err(ClientError::Connection(reason)) if reason.ends_with("password missing") => Err(ClientError::Rejected(
-            error!(InvalidPassword, "user \"{}\" needs a password", settings.get_user().unwrap_or_default())
+            error!(InvalidPassword, "user \"{}\" {NEEDS_PASSWORD}", settings.get_user().unwrap_or_default())
                 .with_hint("Set PGPASSWORD, or put the password in the URL of --server."),
         )),
         Err(fault) => Err(fault),

@@ -28,11 +28,16 @@ pub(crate) struct RawConnection {
 impl RawConnection {
     /// Logs in at the first suitable host.
     pub(crate) async fn connect(config: &ClientConfig) -> Result<Self> {
+        Self::connect_any(config, &FailedHosts::default()).await.map_err(explain_login_failure)
+    }
+
+    /// Like [`Self::connect`], but tries the `failed` hosts last.
+    pub(super) async fn connect_any(config: &ClientConfig, failed: &FailedHosts) -> Result<Self, ClientError> {
         let log_in = |address| await_login(config, address, Self::connect_to(config, address));
         let is_degraded = |server: &Self| {
             server.channel.is_on("default_transaction_read_only") && !server.channel.is_on("in_hot_standby")
         };
-        try_hosts(config, &FailedHosts::default(), log_in, is_degraded).await.map_err(explain_login_failure)
+        try_hosts(config, failed, log_in, is_degraded).await
     }
 
     async fn connect_to(config: &ClientConfig, address: &Address) -> Result<Self, ClientError> {
