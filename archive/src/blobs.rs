@@ -147,7 +147,7 @@ impl Archive {
             let sealed = run_blocking(move || Ok(archive.seal(&name, &content))).await?;
             match self.topic().filter(|_| crate::timeline::is_log_object(&piece.name)) {
                 Some(topic) => drop(topic.append(self, &piece.name, &sealed).await?),
-                None => self.write_checked(self.objects.put(&piece.name, sealed)).await?,
+                None => self.write_checked(crate::protected::put_or_keep(&*self.objects, &piece.name, sealed)).await?,
             }
             known.uploaded_bytes.fetch_add(piece.bytes, Ordering::Relaxed);
         }

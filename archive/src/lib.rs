@@ -40,6 +40,7 @@ mod manifest;
 mod marker;
 mod objects;
 pub mod policies;
+mod protected;
 mod read_ahead;
 mod restore_plan;
 mod saved_access;

@@ -294,7 +294,7 @@ impl Archive {
     /// Writes or renews the lease that marks backup `id` as in progress. The caller must repeat this every few minutes.
     /// Fails with 55006 while a delete is running.
     pub async fn begin_backup(&self, id: &str, now_ms: i64) -> Result<()> {
-        self.write(&backup_lease_name(id), &now_ms).await?;
+        crate::protected::write_or_keep(self, &backup_lease_name(id), &now_ms).await?;
         // A delete also writes its lease first and then looks for backup leases, so at least one of the two sees the
         // other.
         if self.is_lease_held(DELETE_LEASE, now_ms).await? {

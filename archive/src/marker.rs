@@ -15,6 +15,7 @@ use model::{Error, Result, SqlState, error};
 use serde::{Deserialize, Serialize};
 
 use crate::Archive;
+use crate::protected::write_or_keep;
 
 const START_OVER_HINT: &str =
     "To start over, set WAL_ARCHIVE or WAL_REMOTE to '' and then to the URL again, or use BACKUP … WITH (NEW_STORE)";
@@ -54,10 +55,12 @@ fn marker_name(cluster: u64) -> String {
 
 impl Archive {
     /// Writes the marker which records that `cluster` uses this object store. Any key can read it.
+    ///
+    /// A store that forbids replacing objects keeps the first token. No copy of the cluster can delete anything there.
     pub async fn write_marker(&self, cluster: u64, marker: Option<&Marker>) -> Result<()> {
         match marker {
-            Some(marker) => self.unencrypted().write(&marker_name(cluster), marker).await,
-            None => self.write(&marker_name(cluster), &cluster).await,
+            Some(marker) => write_or_keep(&self.unencrypted(), &marker_name(cluster), marker).await,
+            None => write_or_keep(self, &marker_name(cluster), &cluster).await,
         }
     }
 

@@ -24,6 +24,8 @@ const BACKUP: &str = "BACKUP DATABASE d TO 's3://bucket/a'";
 enum RequestAction {
     Serve,
     Reject(u16, &'static str),
+    /// The request is rejected if its object exists.
+    Protect(u16, &'static str),
     /// The request waits until the rule changes.
     Hold,
 }
@@ -71,6 +73,8 @@ impl S3Server {
                 match treatment {
                     RequestAction::Serve => break self.respond(&head, body),
                     RequestAction::Reject(status, text) => break (status, text.into()),
+                    RequestAction::Protect(status, text) if self.has_target(&head) => break (status, text.into()),
+                    RequestAction::Protect(..) => break self.respond(&head, body),
                     RequestAction::Hold => self.held.fetch_add(1, Ordering::Relaxed),
                 };
                 rule.changed().await.expect("the server has the sender");
@@ -81,6 +85,11 @@ impl S3Server {
             );
             stream.write_all(&[head.into_bytes(), body].concat()).await?;
         }
+    }
+
+    fn has_target(&self, head: &str) -> bool {
+        let name = text_between(head, " /bucket/", " ").expect("a target").replace("%2F", "/");
+        self.objects.lock().expect("no thread has panicked").contains_key(&name)
     }
 
     fn respond(&self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
@@ -345,4 +354,30 @@ async fn uploads_to_azure_outlast_silence_and_throttling() {
     let server = Server::start(&site.path("one"), &options).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d COLD_STORAGE 'az://bucket/a'").await;
     assert!(store.objects.lock().unwrap().keys().any(|name| name.starts_with("a/cold/root/")));
+}
+
+#[tokio::test]
+async fn backups_work_where_no_object_can_be_replaced() {
+    /// Google's answer without the right to delete, and Azure's for an immutable container.
+    const REFUSALS: [(u16, &str); 2] =
+        [(403, "<Code>AccessDenied</Code>"), (409, "<Code>BlobImmutableDueToPolicy</Code>")];
+    fn write_once<const STORE: usize>(head: &str) -> RequestAction {
+        let (status, text) = REFUSALS[STORE];
+        match head.split(' ').next() {
+            Some("PUT") => RequestAction::Protect(status, text),
+            Some("POST" | "DELETE") => RequestAction::Reject(status, text),
+            _ => RequestAction::Serve,
+        }
+    }
+
+    for rule in [write_once::<0>, write_once::<1>] {
+        let (site, store) = (Site::new(), S3Server::start(rule).await);
+        let (_server, client) = store.start_database(&site, "").await;
+        run(&client, BACKUP).await;
+        write_rows(&client, 11, 20).await;
+        run(&client, BACKUP).await;
+        run(&client, &format!("RESTORE DATABASE d FROM '{URL}' AS e")).await;
+        let rows = async |database: &str| query_lines(&client, &format!("SELECT count(*) FROM {database}.t")).await;
+        assert_eq!(rows("e").await, rows("d").await);
+    }
 }

@@ -13,6 +13,9 @@ pub(super) const FROZEN_CODES: [&str; 2] = ["InvalidObjectState", "BlobArchived"
 /// The ways in which S3 servers say that their disks are full or a bucket has reached its quota.
 const FULL_CODES: [&str; 3] = ["507 Insufficient Storage", "XMinioStorageFull", "QuotaExceeded"];
 
+/// The start of the codes with which Azure refuses to replace a blob. Their status is 409, as for a passing conflict.
+const IMMUTABLE_CODE: &str = "BlobImmutableDueTo";
+
 /// Returns an error, its source, the source of that, and so on.
 pub(super) fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&cause| cause.source())
@@ -39,6 +42,7 @@ pub(super) fn to_io_error(error: Error) -> io::Error {
     let kind = match error {
         _ if response_contains(&error, &FROZEN_CODES) => ErrorKind::ResourceBusy,
         _ if response_contains(&error, &FULL_CODES) => ErrorKind::StorageFull,
+        _ if response_contains(&error, &[IMMUTABLE_CODE]) => ErrorKind::PermissionDenied,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorKind::PermissionDenied,
         _ => ErrorKind::Other,
     };
