@@ -43,6 +43,10 @@ pub(crate) enum Command {
     /// Run it for the data directory of every dnode and arbitrator, each time with the same list of all of them. Then
     /// start them at their new endpoints. Without --dnode, it lists the present ones.
     Readdress(ReaddressArgs),
+    /// Replace a lost password of root with the first line of standard input.
+    ///
+    /// Run it for the data directory of any one dnode. The password takes effect when that dnode starts next.
+    Password(ConfigArgs),
     /// Create, list, verify, delete and restore backups in a directory or in object storage (S3).
     #[command(subcommand, after_help = backup::EXIT_CODES)]
     Backup(backup::BackupSubcommand),

@@ -21,6 +21,7 @@ mod import;
 mod inspect;
 mod logging;
 mod manual;
+mod password;
 mod permissions;
 mod process;
 mod prometheus;
@@ -69,6 +70,8 @@ pub fn run() -> ExitCode {
         ),
         Command::Readdress(asked) => load_config(asked.options)
             .map_or_else(|code| code, |config| run_offline(&config, process::readdress(&config, &asked.dnode))),
+        Command::Password(options) => load_config(options)
+            .map_or_else(|code| code, |config| report_exit(password::request_reset(&config.data_dir))),
         Command::Backup(what) => backup::run(what.execute()),
         Command::Standby(what) => backup::run(what.execute()),
         Command::Replica(what) => backup::run(what.execute()),

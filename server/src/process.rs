@@ -172,7 +172,8 @@ pub(crate) async fn run_with_task(
     let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
     let backend = EngineBackend { engine: Arc::clone(&engine), node: Arc::clone(&node), audit: audit.clone() };
     let shared = WireState::new(backend, registry, encryption);
-    if let Err(why) = shared.check_file_limit() {
+    let reset = crate::password::apply_reset(&config.data_dir, &*node.plane(), audit.as_deref()).await;
+    if let Err(why) = reset.and_then(|()| shared.check_file_limit()) {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
         return Err(other(why));
     }

@@ -119,6 +119,34 @@ async fn settings_protect_a_cluster_from_its_first_start() {
 }
 
 #[tokio::test]
+async fn lost_password_of_root_is_replaced_at_the_next_start() {
+    let (folder, first_password) = (tempdir().expect("a folder"), private_file("forgotten\n"));
+    let request_reset = |data: &Path, input: &str| {
+        let mut command = Command::new(tests::binary());
+        command.args(["password", "--data-dir"]).arg(data).stdin(private_file(input).reopen().expect("opened"));
+        command.output().expect("it runs").status.code()
+    };
+    let data = folder.path().join("data");
+    assert_eq!(request_reset(&data, "new\n"), Some(2));
+    assert!(!data.exists());
+
+    let options = Options::default().set(&format!("root_password_file={}", first_password.path().display()));
+    let mut server = Server::start(&data, &options).await;
+    assert_eq!(request_reset(&data, "\n"), Some(2));
+    assert_eq!(request_reset(&data, "new secret\r\n"), Some(0));
+    server.kill();
+
+    let mut server = Server::start(&data, &options).await;
+    assert_eq!(log_in(&server, "root", "forgotten").await.err().as_deref(), Some("28P01"));
+    let admin = log_in(&server, "root", "new secret").await.expect("the new password works");
+    let audit_log = || std::fs::read_to_string(data.join("audit/audit.jsonl")).unwrap_or_default();
+    wait_for_text("RESET PASSWORD", audit_log).await;
+    run_each(&admin, "ALTER USER root PASSWORD 'the third'").await;
+    server.kill();
+    log_in(&Server::start(&data, &options).await, "root", "the third").await.expect("the request is applied once");
+}
+
+#[tokio::test]
 async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
     let (folder, port, second_port) = (tempdir().expect("a folder"), free_port(), free_port());
     let options = Options::default().dnode(port, None).set("join_token=right").set("privileges=open");

@@ -128,6 +128,12 @@ impl AuditLog {
         })
     }
 
+    /// Records that the request of `marigraph password` was applied.
+    pub(crate) fn record_password_reset(&self) {
+        let objects = vec![cluster::catalog::ROOT.to_owned()];
+        self.submit(Record { objects, ..Record::new("RESET PASSWORD", Some(SUCCESS)) }, Delivery::Single);
+    }
+
     /// Writes the remaining records and stops the writer.
     pub(crate) async fn close(&self) {
         let (confirm, confirmed) = oneshot::channel();
