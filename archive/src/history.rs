@@ -169,9 +169,14 @@ fn describe_edit(edit: &DdlEdit, before: &Database) -> Vec<String> {
 fn alter_clauses(old: &Relation, new: &Relation) -> String {
     let mut clauses = Vec::new();
     for (kind, old, new) in [("COLUMN", &old.columns, &new.columns), ("TAG", &old.tags, &new.tags)] {
+        let is_added = |column: &&Column| old.iter().all(|was| was.id != column.id);
         for column in old {
             let name = quote_name(&column.name);
             match new.iter().find(|now| now.id == column.id) {
+                // A new type for the column of a plain table gives it a new id.
+                None if new.iter().any(|now| now.name == column.name && is_added(&now)) => {
+                    clauses.push(format!(" ALTER {kind} {name} TYPE"));
+                }
                 None => clauses.push(format!(" DROP {kind} {name}")),
                 Some(now) if now.name != column.name => {
                     clauses.push(format!(" RENAME {kind} {name} TO {}", quote_name(&now.name)));
@@ -180,8 +185,14 @@ fn alter_clauses(old: &Relation, new: &Relation) -> String {
                 Some(_) => {}
             }
         }
-        let is_added = |column: &&Column| old.iter().all(|was| was.id != column.id);
-        clauses.extend(new.iter().filter(is_added).map(|column| format!(" ADD {kind} {}", quote_name(&column.name))));
+        let has_new_name =
+            |column: &&Column| old.iter().all(|was| was.name != column.name || new.iter().any(|now| now.id == was.id));
+        clauses.extend(
+            new.iter()
+                .filter(is_added)
+                .filter(has_new_name)
+                .map(|column| format!(" ADD {kind} {}", quote_name(&column.name))),
+        );
     }
     clauses.concat()
 }

@@ -112,6 +112,12 @@ impl ChangeExecutor {
         }
     }
 
+    /// Logs a statement that is about to delete rows, and that its writes do not reveal.
+    pub(crate) async fn record_deletion(&self, database: DatabaseId, statement: String) {
+        let destructive = DestructiveStatement { database, statement, is_data_only: true, origin_ms: None };
+        self.record_destructive(&self.context.catalog(), destructive).await;
+    }
+
     /// Logs a destructive statement that is about to run, with the time to restore to in order to undo it, and makes it
     /// appear in SHOW ARCHIVED DDL. Errors are only logged, so that they do not block the statement.
     pub(super) async fn record_destructive(&self, catalog: &Catalog, destructive: DestructiveStatement) {

@@ -181,6 +181,10 @@ impl DataPlane for Plane {
                     self.maintenance.maintain_database(database, Maintenance::Trim).await?;
                     Box::pin(self.jobs.cold.trim(database)).await
                 }
+                Command::RecordDeletion(database, statement) => {
+                    self.changes.record_deletion(database, statement).await;
+                    Ok(Reply::Done)
+                }
                 Command::BalanceLeaders(database) => self.membership.balance_leaders(database).await,
                 Command::Status => Ok(Reply::Status(self.status.cluster_status().await)),
                 Command::Versions => Ok(Reply::Versions(self.peers.versions())),

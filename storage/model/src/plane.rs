@@ -193,6 +193,8 @@ pub enum Command {
     KillCompact(u64),
     /// TRIM DATABASE: deletes data that is older than the retention period (KEEP).
     Trim(DatabaseId),
+    /// Logs a statement that is about to delete many rows of a database, and lists it in SHOW ARCHIVED DDL.
+    RecordDeletion(DatabaseId, String),
     /// A statement about cold storage.
     Cold(crate::cold::ColdCommand),
     /// BALANCE VGROUP LEADER: spreads the leaders of all vgroups, or of one database's vgroups, over their replica

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use model::access::Privileges;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
+use model::plane::Command;
 use model::policy::{JobKind, storage_policy_id};
-use model::quote::double_quote;
+use model::quote::{double_quote, quote_literal};
 use model::schema::definition::Hypertable;
 use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
@@ -238,6 +239,11 @@ impl ProcedureCall<'_> {
     async fn drop_chunks(&mut self) -> Result<()> {
         let range = self.arguments.time_range(self.context, &self.table, ["newer_than", "older_than"]).await?;
         let time = self.table.hypertable().cloned().map_or_else(|| self.find_hypertable(), Ok)?.time;
+        if range.iter().any(Option::is_some) {
+            let statement = format!("SELECT drop_chunks({})", quote_literal(&self.table.name));
+            self.context.plane().admin(Command::RecordDeletion(self.database.id, statement)).await?;
+        }
+
         let Deleted { chunks, rows } =
             jobs::delete_rows(self.context, &self.database, &self.table, time, range).await?;
         self.context.notice("00000", format!("dropped {} chunks, and deleted {rows} rows from others", chunks.len()));
@@ -275,7 +281,7 @@ impl ProcedureCall<'_> {
         if !compresses {
             self.context.notice("00000", format!("chunk \"{name}\" stays compressed, and its rows can be changed"));
         } else if !chunk.is_flushed {
-            self.context.plane().admin(model::plane::Command::Flush(self.database.id)).await?;
+            self.context.plane().admin(Command::Flush(self.database.id)).await?;
         }
         self.chunks.push(name);
         Ok(())
