@@ -136,7 +136,7 @@ pub(super) fn report_size(manifest: &Manifest) -> String {
 fn describe_partial_backup(saved: &DatabaseBackup, url: &str) -> Option<String> {
     Some(format!(
         "the last backup in {url} lacks {}, which cannot be read from cold storage. Put the objects back, or DELETE \
-         that time range, and back up again",
+         that time range (in a hypertable, with drop_chunks), and back up again",
         saved.describe_lost_rows()?
     ))
 }

@@ -10,8 +10,9 @@ use archive::Archive;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use model::chunk::unit_nanos;
 use model::cold::{ColdRunId, PageRange};
-use model::{Error, Result, error};
+use model::{ColumnId, DataType, Error, Result, Suid, TimeRange, error};
 use parking_lot::Mutex;
 use storage::vnode::ColdStore;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -118,6 +119,22 @@ impl BlockingStore {
 }
 
 impl ColdStore for BlockingStore {
+    fn describe_rows(&self, table: Suid, bounds: &dyn Fn(ColumnId) -> TimeRange) -> Option<String> {
+        let catalog = self.stores.upgrade()?.context.catalog();
+        let (database, table) = catalog.relation(table)?;
+        let column = table.time_column()?;
+        let times = Some(bounds(column.id)).filter(|times| !times.is_empty())?;
+
+        let format = |value: i64| {
+            if !column.data_type.is_timestamp() && column.data_type != DataType::Date {
+                return value.to_string();
+            }
+            let nanos = i128::from(value) * i128::from(unit_nanos(column.data_type, database.options.precision));
+            archive::format_time_ms(nanos.div_euclid(1_000_000) as i64)
+        };
+        Some(format!("\"{}\" from {} to {}", table.name, format(times.min), format(times.max)))
+    }
+
     fn read(&self, url: &str, ranges: Vec<PageRange>, cancelled: &AtomicBool) -> Vec<Result<Vec<Bytes>>> {
         let read = |archive: Archive, range| async move { archive.read_pages(range).await }.boxed();
         let create = |archive: Archive| ranges.iter().map(|range| read(archive.clone(), *range)).collect();

@@ -48,7 +48,7 @@ pub(crate) struct ObjectStores {
     /// large backup cannot make a WAL archive lag.
     pub(crate) shipping: Semaphore,
     router: Arc<Router>,
-    context: Arc<DnodeContext>,
+    pub(crate) context: Arc<DnodeContext>,
 }
 
 impl ObjectStores {

@@ -222,3 +222,36 @@ async fn every_dnode_reports_the_runs_of_a_job() {
     wait_for(&client, state, "Success").await;
     assert_eq!(column(&client, "SELECT sum FROM daily").await, ["3"]);
 }
+
+#[tokio::test]
+async fn lost_chunk_is_named_and_its_drop_is_listed() {
+    let site = Site::new();
+    let mut server = site.start("one", &[]).await;
+    let url = site.url();
+    let create = format!(
+        "CREATE DATABASE d COLD_STORAGE '{url}' WAL_ARCHIVE '{url}/archive'; BACKUP DATABASE d TO '{url}/archive'"
+    );
+    run_each(&server.connect("postgres").await, &create).await;
+    let setup = "CREATE TABLE h (time timestamptz NOT NULL, v int)
+            WITH (tsdb.hypertable, tsdb.chunk_interval = '1 day');
+        SELECT add_tiering_policy('h', interval '30 days');
+        INSERT INTO h SELECT timestamptz '2020-03-04 00:00+00' + i * interval '1 second', i
+            FROM generate_series(1, 5000) i;
+        OFFLOAD DATABASE d; CREATE TABLE p AS SELECT 1 AS v; ALTER TABLE p ALTER v TYPE text";
+    run_each(&server.connect("d").await, setup).await;
+    server.stop().await;
+    std::fs::remove_dir_all(site.path("store").join("cold/run")).expect("the chunk is cold");
+
+    let server = site.start("one", &[]).await;
+    let client = server.connect("d").await;
+    let error = client.simple_query("SELECT sum(v) FROM h WHERE v % 2 = 0").await.expect_err("the object is lost");
+    let error = error.as_db_error().expect("the server has answered");
+    let rows = "The rows of \"h\" from 2020-03-04 00:00:01.000+00 to 2020-03-04 01:23:20.000+00 are in cold storage.";
+    assert_eq!(error.detail(), Some(rows));
+    assert!(error.hint().is_some_and(|hint| hint.contains("drop_chunks")), "{error}");
+
+    run(&client, "SELECT drop_chunks('h', timestamptz '2020-03-05 00:00+00')").await;
+    assert_eq!(column(&client, "SELECT count(*) FROM h").await, ["0"]);
+    let listed = query_lines(&client, "SHOW ARCHIVED DDL").await.concat();
+    assert!(listed.contains("|SELECT drop_chunks('h')|") && listed.contains("ALTER COLUMN v TYPE|"), "{listed}");
+}

@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use model::cold::{ColdRunId, PageRange};
+use model::{ColumnId, Suid, TimeRange};
 
 pub use access::ColdAccess;
 pub use cache::{ColdCache, ColdCacheOptions};
@@ -43,4 +44,9 @@ pub trait ColdStore: Send + Sync {
         pages: Vec<Bytes>,
         cancelled: &AtomicBool,
     ) -> model::Result<Vec<PageRange>>;
+
+    /// Names a hypertable and the times of some of its rows, for an error. `bounds` gives the range of a column.
+    fn describe_rows(&self, _table: Suid, _bounds: &dyn Fn(ColumnId) -> TimeRange) -> Option<String> {
+        None
+    }
 }

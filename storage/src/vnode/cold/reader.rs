@@ -2,14 +2,16 @@
 
 use std::sync::{Arc, OnceLock};
 
+use arrow::temporal_conversions::timestamp_s_to_datetime;
 use model::cold::{ColdRun, PageRange};
-use model::{Precision, error};
+use model::{Error, Precision, SqlState, Suid, error};
 
 use super::page::{HEADERS, Page, PageKey};
 use super::{ColdAccess, ColdCache};
 use crate::Halt;
 use crate::kv::{StoredValue, Visit, cache_only};
 use crate::vnode::keys;
+use crate::vnode::runs::run::RunHeader;
 
 /// The storage of a cold run, which answers the same keys as a local one.
 pub(crate) struct ColdReader {
@@ -63,17 +65,38 @@ impl ColdReader {
         }
         cache_only::check_may_block()?;
         let fetch = || ColdAccess::current().fetch(cache, self, range, key);
-        cache.find(range).map_or_else(fetch, Ok).map_err(|error| {
-            let (times, ticks) = (self.run.objects.times, self.precision.ticks_per_second());
-            if times.is_empty() {
-                return Halt::Cold(error.with_detail("The statement needs a chunk that is in cold storage."));
-            }
-            let format = |tick: i64| {
-                arrow::temporal_conversions::timestamp_s_to_datetime(tick.div_euclid(ticks)).unwrap_or_default()
-            };
+        cache.find(range).map_or_else(fetch, Ok).map_err(|error| Halt::Cold(self.explain_failure(cache, error)))
+    }
+
+    /// Adds to the error of a read which rows are affected.
+    fn explain_failure(&self, cache: &ColdCache, error: Error) -> Error {
+        let times = self.run.objects.times;
+        if !times.is_empty() {
+            let ticks = self.precision.ticks_per_second();
+            let format = |tick: i64| timestamp_s_to_datetime(tick.div_euclid(ticks)).unwrap_or_default();
             let (min, max) = (format(times.min), format(times.max));
-            Halt::Cold(error.with_detail(format!("The rows from {min} to {max} UTC are in cold storage.")))
-        })
+            return error.with_detail(format!("The rows from {min} to {max} UTC are in cold storage."));
+        }
+
+        // The keys of a hypertable are row ids, so its times are in the bounds.
+        let bounds = RunHeader::decode(&self.run.header, "a cold run").map(|header| header.bounds).unwrap_or_default();
+        let tables: Vec<(Suid, Suid)> = match &self.run.stored_suids {
+            Some(stored) => stored.iter().map(|(current, stored)| (*current, *stored)).collect(),
+            None => bounds.keys().map(|suid| (*suid, *suid)).collect(),
+        };
+        let describe = |(current, stored): (Suid, Suid)| {
+            let bounds = bounds.get(&stored)?;
+            cache.options.store.describe_rows(current, &|column| bounds.values(column))
+        };
+        let rows: Vec<String> = tables.into_iter().filter_map(describe).collect();
+        let error = error.with_detail(match rows.is_empty() {
+            true => "The statement needs a chunk that is in cold storage.".to_owned(),
+            false => format!("The rows of {} are in cold storage.", rows.join(", and of ")),
+        });
+        match error.state() {
+            SqlState::DataCorrupted => error.with_hint("Put the object back, or give up its chunk with drop_chunks"),
+            _ => error,
+        }
     }
 }
 

@@ -89,7 +89,7 @@ impl RunHeader {
         bytes
     }
 
-    fn decode(bytes: &[u8], place: &str) -> Result<Self, Halt> {
+    pub(crate) fn decode(bytes: &[u8], place: &str) -> Result<Self, Halt> {
         let Some((format, rest)) = bytes.split_first_chunk::<4>() else {
             return Err(Halt::corrupt(place));
         };
