@@ -73,8 +73,10 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, replica: u64, stamp_ms:
         // A new epoch rejects requests meant for the old group, and prevents the group from being initialized again.
         vgroup.epoch += split::EPOCHS;
     }
+    let is_archived = catalog.recovery.archives.contains_key(&own.database);
+    let exception = if is_archived { ", except those that the WAL archive has supplied" } else { "" };
     let message = format!(
-        "vgroup {} continues with the data of {}; rows that were acknowledged only by {} are lost",
+        "vgroup {} continues with the data of {}; rows that were acknowledged only by {} are lost{exception}",
         id.0,
         format_dnode(catalog, heir.dnode),
         format_dnodes(catalog, missing.iter().copied())
