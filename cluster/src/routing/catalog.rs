@@ -135,6 +135,10 @@ impl Router {
     /// Tells the other dnodes about DDL that the local catalog has, and waits until they have applied it too. Those
     /// that are `offline` or do not answer hear of it with the next report that they fetch.
     pub(crate) async fn announce_definitions(&self, offline: &BTreeSet<DnodeId>) {
+        #[cfg(test)]
+        if crate::tests::simulation::rules::SafetyRule::DefinitionsAreAnnounced.is_broken() {
+            return;
+        }
         let catalog = self.context.catalog();
         if catalog.level < feature_level::RELEASE_1_2 {
             return;

@@ -19,6 +19,7 @@
 mod archive_history;
 mod cold_history;
 mod counts;
+mod definitions;
 mod dnode;
 mod driver;
 mod editor;

@@ -35,6 +35,8 @@ pub(crate) enum SafetyRule {
     BrokenLinksAreAvoided,
     /// The log that follows a snapshot in transit is kept (`raft/log_holds.rs`).
     LogIsKeptForMembers,
+    /// DDL is acknowledged only when the other dnodes have applied it (`routing/catalog.rs`).
+    DefinitionsAreAnnounced,
     /// Entries are not purged before they are archived (`raft/log_store.rs`).
     LogIsKeptForReaders,
     /// An archiver that finds its segment number taken continues from the existing segment
@@ -62,7 +64,7 @@ pub(crate) enum SafetyRule {
 impl SafetyRule {
     /// Every rule, with a kind and seed whose history detects its violation. A change to the product may change what a
     /// seed does. The test then searches for another seed and prints it, to be recorded here.
-    pub(super) const ALL: [(Self, Kind, u64); 21] = [
+    pub(super) const ALL: [(Self, Kind, u64); 22] = [
         (Self::UnsyncedReplicasDoNotVote, Kind::Cluster, 0),
         (Self::WitnessesAreGated, Kind::Cluster, 2),
         (Self::DirectoriesAreSynced, Kind::Cluster, 2),
@@ -74,6 +76,7 @@ impl SafetyRule {
         (Self::QuiescentFollowersAreAlive, Kind::Cluster, 5),
         (Self::BrokenLinksAreAvoided, Kind::Cluster, 0),
         (Self::LogIsKeptForMembers, Kind::Cluster, 2),
+        (Self::DefinitionsAreAnnounced, Kind::Cluster, 0),
         (Self::LogIsKeptForReaders, Kind::Cluster, 1),
         (Self::FirstSegmentWins, Kind::Cluster, 7),
         (Self::BackupsIncludeLog, Kind::Cluster, 7),

@@ -25,6 +25,7 @@ use rand::{Rng, SeedableRng};
 
 use super::Outcome;
 use super::counts::EventCounts;
+use super::definitions::DefinitionLedger;
 use super::dnode::Dnode;
 use super::driver::{Driver, STEP_MS, SimResult, TIMEOUT_MS};
 use super::ledger::{DATABASE, Ledger, create_meters};
@@ -56,6 +57,7 @@ struct Simulation {
     network: SimulatedNetwork,
     trace: Trace,
     ledger: Ledger,
+    definitions: DefinitionLedger,
     reads: failover::ReadChecker,
     dnodes: Vec<Dnode>,
     /// The restart time of each dnode that is down.
@@ -135,6 +137,7 @@ impl Simulation {
             trace,
             ledger,
             dnodes,
+            definitions: DefinitionLedger::default(),
             reads: failover::ReadChecker::default(),
             restarts: BTreeMap::new(),
             counts: EventCounts::default(),
@@ -186,6 +189,7 @@ impl Simulation {
             create_meters(&*plane, database, seed).await;
             transactions::create_table(&*plane, database, seed).await.expect("the table is created");
         })?;
+        self.check_ddl_holds_everywhere()?;
         (0..DNODES).for_each(|at| self.start_writer(at));
         self.run_for(1_000)
     }
@@ -198,6 +202,7 @@ impl Simulation {
         let failing = (node.clone(), ledger.clone());
         dnode.spawn(transactions::keep_running(node.clone(), ledger.clone()));
         dnode.spawn(self.reads.clone().keep_reading(node.clone(), ledger.clone()));
+        dnode.spawn(self.definitions.clone().keep_defining(number, node.clone(), ledger.clone()));
         dnode.spawn(ledger.keep_writing(number, node, trace));
         dnode.spawn(async move {
             let why = failing.0.wait_until_failed().await;

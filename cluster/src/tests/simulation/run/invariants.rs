@@ -1,12 +1,15 @@
 //! Checks the invariants of a history: replicas must match each other and the ledger.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use model::VgroupId;
 use storage::wal::Position;
 
 use super::{DNODES, Driver, SimResult, Simulation};
+use crate::Node;
 use crate::tests::dnode::read_vnode;
+use crate::tests::simulation::definitions::find_version;
 use crate::tests::simulation::dnode::Dnode;
 use crate::tests::simulation::ledger::{DATABASE, METERS, Row};
 
@@ -67,6 +70,22 @@ impl Simulation {
             .map_err(|halt| format!("vgroup {} on d{} cannot be read: {halt}", vgroup.0, at + 1))
     }
 
+    /// Runs DDL through each dnode, and checks that all dnodes have it when it is acknowledged. No fault may be active.
+    pub(super) fn check_ddl_holds_everywhere(&mut self) -> SimResult {
+        for at in 0..DNODES {
+            let definitions = self.definitions.clone();
+            let replace = |node: Arc<Node>| async move { definitions.replace_view(at + 1, &node).await };
+            let version = self.run_on(at, "a view is replaced", replace)?.map_err(|error| error.to_string())?;
+
+            let lacks_view =
+                |dnode: &&Dnode| dnode.node().is_some_and(|node| find_version(&node.catalog(), at + 1) < version);
+            if let Some(dnode) = self.dnodes.iter().find(lacks_view) {
+                return Err(format!("d{} lacks DDL that d{} has acknowledged", dnode.number, at + 1));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks every replica, and reads through every dnode, against the ledger.
     pub(super) fn check_invariants(&mut self) -> SimResult {
         self.compare_replicas()?;
@@ -81,6 +100,8 @@ impl Simulation {
         for at in 0..DNODES {
             let found = self.read_all(at, DATABASE)?;
             self.ledger.compare(&format!("whoever asks d{}", at + 1), &found)?;
+            let definitions = self.definitions.clone();
+            self.run_on(at, "the views are read", |node| definitions.compare(node))??;
         }
         let ledger = self.ledger.clone();
         let increments =
