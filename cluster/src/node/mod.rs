@@ -35,6 +35,7 @@ use crate::membership::MembershipService;
 use crate::moves::ReplicaMover;
 use crate::peer_service::PeerService;
 use crate::plane::Plane;
+use crate::raft::machine::StateMachine;
 use crate::routing::Router;
 use crate::session_cleanup::SessionCleaner;
 use crate::sessions::SessionRegistry;
@@ -213,7 +214,7 @@ impl Node {
             }
             Err(_) => tracing::warn!("timed out flushing the vnodes; the WAL will be replayed at the next start"),
         }
-        if let Err(error) = self.context.mnode.notify_flushed().await {
+        if let Err(error) = self.context.catalog.make_snapshot().await {
             tracing::warn!(%error, "could not write the catalog; its WAL will be replayed at the next start");
         }
         for replica in &replicas {
