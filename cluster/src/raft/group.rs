@@ -153,7 +153,9 @@ impl Group {
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
         let holds = Arc::new(LogHolds::new(state.purged.map_or(0, |purged| purged.index + 1)));
-        let transfers = Arc::new(SnapshotTransfers::new(settings.move_bytes_per_second));
+        // A dnode cannot start without the catalog, so that is never slowed down.
+        let bytes_per_second = if id == VgroupId::MNODE { 0 } else { settings.move_bytes_per_second };
+        let transfers = Arc::new(SnapshotTransfers::new(bytes_per_second));
         let lease = Duration::from_millis(settings.election_max_ms) * LEASE_PERCENT / 100;
         let gate = Arc::new(WitnessGate::new(
             replica,
