@@ -210,10 +210,6 @@ impl RocksStore {
             std::fs::remove_dir_all(&incoming).map_err(disk)?;
         }
         std::fs::create_dir_all(&incoming).map_err(disk)?;
-        // The log may be purged once this store holds its entries, so the directory entry must be durable too.
-        for path in [Some(dir), dir.parent()].into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
-            std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(disk)?;
-        }
         let families = [
             ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, shared.data_options()),
             ColumnFamilyDescriptor::new(META, shared.meta_options()),
@@ -225,6 +221,11 @@ impl RocksStore {
         let path = dir.join("db");
         check_current_file(&path)?;
         let db = DB::open_cf_descriptors(&options, &path, families).map_err(|error| open_error(dir, &error))?;
+
+        // The log may be purged once this store holds its entries, so the directory entries must be durable too.
+        for path in [Some(dir), dir.parent()].into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
+            std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(disk)?;
+        }
         Ok(Self::from_db(db, dir, shared, guard))
     }
 
