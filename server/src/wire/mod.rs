@@ -249,7 +249,9 @@ async fn serve_connection<B: Backend>(
             }
             tracing::debug!(%peer, pid = seat.pid, "disconnected");
         }
-        Ok(StartupOutcome::Cancel) | Err(WireError::Disconnected) => {}
+        // Without the closing alert of TLS, libpq reports that the cancel request has failed.
+        Ok(StartupOutcome::Cancel) => _ = tokio::time::timeout(CLOSE_TIMEOUT, output.close()).await,
+        Err(WireError::Disconnected) => {}
         Err(WireError::Statement(error) | WireError::Fatal(error)) => {
             if let (Some(auditor), Some(name)) = (auditor, claimed_user) {
                 auditor.record_failed_login(shared.backend.user(&name).map(|_| name), error.state());
