@@ -6,6 +6,8 @@ use std::sync::Once;
 
 use model::{Result, error};
 
+/// The default of `kernel.overflowuid`.
+const UNMAPPED_UID: u32 = 65_534;
 /// The startup parameter in which the proxy names the account of its client. It can only restrict a login, so it needs
 /// no proof. Older servers take it for a custom setting.
 pub(crate) const PROXIED_ACCOUNT: &str = "marigraph.client_uid";
@@ -57,6 +59,12 @@ impl LocalAccount {
     pub(crate) fn check_login(self, user: &str) -> Result<()> {
         match self {
             Self::Hidden | Self::Uid(0) => Ok(()),
+            // Linux shows this id for every account that the server's user namespace does not map.
+            Self::Uid(UNMAPPED_UID) => Err(error!(
+                InvalidAuthorizationSpecification,
+                "user \"{user}\" has no password, and user id {UNMAPPED_UID} does not identify an account"
+            )
+            .with_hint("Run the server under an account of its own, or set a password with `marigraph password`.")),
             Self::Uid(uid) if uid == rustix::process::geteuid().as_raw() => Ok(()),
             _ => Err(error!(
                 InvalidAuthorizationSpecification,
@@ -64,5 +72,16 @@ impl LocalAccount {
             )
             .with_hint("Log in from one of these accounts, and run ALTER USER … PASSWORD '…'.")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_of_unmapped_accounts_is_refused_by_name() {
+        let refusal = LocalAccount::Uid(UNMAPPED_UID).check_login("root").unwrap_err();
+        assert!(refusal.to_string().contains("does not identify an account"), "{refusal}");
     }
 }
