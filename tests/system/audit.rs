@@ -56,6 +56,7 @@ async fn default_level_records_ddl_and_denials() {
     run_raw(ann, "COPY t FROM STDIN");
     ann.query("GRANT SELECT ON t TO ann; SET ROLE root");
     ann.query("SELECT nextval('q')");
+    ann.query("DO $$ BEGIN UPDATE t SET v = 'hunter2'; EXCEPTION WHEN others THEN NULL; END $$");
     ann.query("BACKUP DATABASE postgres TO 'file:///hunter2'");
     ann.query(&format!("CREATE REPLICA r FROM 'postgres://bob:hunter2@127.0.0.1:{}'", server.port));
     let expected = [
@@ -75,6 +76,8 @@ async fn default_level_records_ddl_and_denials() {
         "ann GRANT [ann,t] 01007 1",
         "ann SET ROLE [root] 42501 1",
         "ann SELECT [] 42501 1",
+        "ann DO [] 42501 1",
+        "ann DO [t] 00000 1",
         "ann BACKUP [postgres] 42501 1",
         "ann CREATE REPLICA [r] 42501 1",
     ];

@@ -179,4 +179,9 @@ impl SchemaAuditor for SessionAuditor {
         let sqlstate = Some(failure.map_or(SUCCESS, SqlState::code));
         self.log.submit(Record { sqlstate, ..self.schema_record(context, tables) }, Delivery::Single);
     }
+
+    fn record_caught_denial(&self, context: &StatementContext) {
+        let sqlstate = Some(SqlState::InsufficientPrivilege.code());
+        self.log.submit(Record { sqlstate, ..self.session_record(context, "DO") }, Delivery::Summed);
+    }
 }

@@ -70,6 +70,9 @@ impl BlockRunner<'_> {
         if matches!(state, SqlState::FeatureNotSupported | SqlState::CannotConnectNow) {
             self.session.context.warn("01000", &format!("a handler has caught this error: {error}"));
         }
+        if let (SqlState::InsufficientPrivilege, Some(auditor)) = (state, self.session.context.schema_auditor.get()) {
+            auditor.record_caught_denial(&self.session.context);
+        }
         self.variables.describe_error(&error);
         self.handled.push(error);
         let outcome = self.run_steps(steps).await;

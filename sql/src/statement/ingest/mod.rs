@@ -35,10 +35,12 @@ impl IngestState {
     }
 }
 
-/// Audits the schema changes of schemaless writes, which have no statement of their own.
+/// Audits what no answer to a client shows: the schema changes of schemaless writes, and denials that are caught.
 pub trait SchemaAuditor: Send + Sync {
     /// Reports that `tables` are about to be created or extended. An error prevents that.
     fn announce_change(&self, context: &StatementContext, tables: Vec<String>) -> BoxFuture<'_, Result<()>>;
     /// Reports the outcome of that change.
     fn record_change(&self, context: &StatementContext, tables: Vec<String>, failure: Option<SqlState>);
+    /// Reports that the handler of a DO block has caught a 42501.
+    fn record_caught_denial(&self, context: &StatementContext);
 }
