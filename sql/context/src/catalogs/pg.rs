@@ -62,7 +62,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_stat_all_indexes" | "pg_stat_user_indexes" | "pg_statio_all_indexes" | "pg_statio_user_indexes" => {
             classes::add_index_statistics(context, rows)
         }
-        "pg_stat_bgwriter" => rows.add([]),
+        "pg_stat_bgwriter" => background_writer(rows),
         "pg_stat_database" => database_statistics(context, rows),
         "pg_stat_activity" => activity(context, rows),
         "pg_stat_gssapi" | "pg_stat_ssl" => encryption(context, rows),
@@ -70,6 +70,14 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         "pg_timezone_names" => timezones(context, rows),
         _ => {}
     }
+}
+
+/// Adds the row of `pg_stat_bgwriter`. There is no such process, but exporters fail on NULL.
+fn background_writer(rows: &mut RowsBuilder) {
+    let counters = "checkpoints_timed checkpoints_req buffers_checkpoint buffers_clean maxwritten_clean \
+        buffers_backend buffers_backend_fsync buffers_alloc stats_reset";
+    let durations = ["checkpoint_write_time", "checkpoint_sync_time"].map(|name| (name, super::rows::Cell::Float(0.0)));
+    rows.add(counters.split(' ').map(|name| (name, super::rows::Cell::Int(0))).chain(durations));
 }
 
 /// Returns the system relations that the catalogs list, each with the oid of its schema. `performance_schema` is left
