@@ -16,14 +16,15 @@ use syntax::visit::any_expr;
 use crate::tables::context::{PlanContext, ReadAccess};
 use crate::tables::names::parse_view;
 
-/// Follows the name of a real-time aggregate to refer to its stored rows.
-const STORED_SUFFIX: &str = " (stored)";
+/// Follows the name of a real-time aggregate to refer to its stored rows. No user can write a NUL, or name an object so.
+const STORED_SUFFIX: &str = "\0stored";
 
-/// Returns the quoted name under which a query reads only the stored rows of a table.
+/// Returns the FROM item with which a query reads only the stored rows of a table.
 #[must_use]
 pub fn quote_stored_name(database: &Database, table: &Relation) -> String {
     let suffix = if table.hypertable_options().is_real_time { STORED_SUFFIX } else { "" };
-    [&database.name, table.schema_name(), &format!("{}{suffix}", table.local_name())].map(double_quote).join(".")
+    let parts = [&database.name, table.schema_name(), &format!("{}{suffix}", table.local_name())].map(double_quote);
+    format!("{} AS stored", parts.join("."))
 }
 
 /// Finds the table that [`quote_stored_name`] refers to.
