@@ -61,14 +61,21 @@ pub(crate) fn coerce(
     if column.data_type == DataType::NUMERIC {
         check_digits(&rounded)?;
     }
-    let cast = cast_with_options(&rounded, &to, &strict).ok().filter(|cast| !has_overflowed(values, cast)).ok_or_else(
-        || {
+    // Arrow checks the range of a 128-bit decimal, but keeps only the low 64 bits of a wider one.
+    let narrowed = match rounded.data_type() {
+        Arrow::Decimal256(..) if to.is_integer() => cast_with_options(&rounded, &Arrow::Decimal128(38, 0), &strict),
+        _ => Ok(rounded),
+    };
+    let cast = narrowed
+        .and_then(|values| cast_with_options(&values, &to, &strict))
+        .ok()
+        .filter(|cast| !has_overflowed(values, cast))
+        .ok_or_else(|| {
             error!(
                 NumericValueOutOfRange,
                 "value out of range for column \"{}\" of type {}", column.name, column.data_type
             )
-        },
-    )?;
+        })?;
     match check_length(&cast, column) {
         // The excess may be only spaces, which are dropped as in a literal.
         Err(_) if matches!(column.data_type, DataType::CharacterVarying(_)) => {
