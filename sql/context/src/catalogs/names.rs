@@ -160,7 +160,7 @@ pub const fn decode_numeric_typmod(typmod: i32) -> (i32, i32) {
 #[must_use]
 pub fn type_by_sql_name(text: &str) -> Option<PgType> {
     let text = text.trim();
-    let text = text.strip_prefix("pg_catalog.").unwrap_or(text);
+    let text = ["pg_catalog.", "\"pg_catalog\"."].iter().find_map(|schema| text.strip_prefix(schema)).unwrap_or(text);
     if let Some(element) = text.strip_suffix("[]") {
         return type_by_sql_name(element)?.array_type();
     }

@@ -56,6 +56,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(Cell::Int(call.context()?.now_us))
         })
         .aliased_as(&["transaction_timestamp"]),
+        // DataFusion's `now` has nanoseconds and no zone. Operators would be planned for that type.
+        RowFunction::new("now", "", PgType::TIMESTAMPTZ, |call, _| Ok(Cell::Int(call.context()?.now_us)))
+            .aliased_as(&["current_timestamp"]),
         RowFunction::new("localtimestamp", "", PgType::TIMESTAMP, |call, _| {
             Ok(Cell::Int(to_local(call.zone()?, call.context()?.now_us, 1_000_000)))
         }),

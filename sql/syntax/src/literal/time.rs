@@ -88,7 +88,8 @@ impl TimestampConverter<'_> {
 }
 
 /// Rounds nanoseconds to `digits` fractional digits of a second, with halves away from zero.
-pub(super) fn round_nanos(nanos: i128, digits: u8) -> i128 {
+#[must_use]
+pub fn round_nanos(nanos: i128, digits: u8) -> i128 {
     let step = 10_i128.pow(9 - u32::from(digits.min(9)));
     (nanos + step / 2 * nanos.signum()) / step * step
 }

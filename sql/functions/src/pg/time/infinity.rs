@@ -93,7 +93,8 @@ pub fn difference() -> &'static Arc<ScalarUDF> {
 }
 
 fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    match fields.first().map(|of| of.data_type()) {
+    // The planner gives both operands the same type only after it has first asked for that of the result.
+    match fields.iter().map(|field| field.data_type()).find(|operand| matches!(operand, DataType::Timestamp(..))) {
         Some(DataType::Timestamp(unit, _)) if fields.len() == 2 => {
             Ok(Arc::new(Field::new("difference", DataType::Duration(*unit), true)))
         }

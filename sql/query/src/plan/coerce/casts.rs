@@ -9,14 +9,17 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
-use super::{Coercer, cast_to};
+use super::operators::call;
+use super::{Coercer, cast_to, parse_instant};
 use crate::plan::types::{ExprType, category, has_explicit_cast};
 use sql_context::catalogs::relations;
 use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::numeric::parse_literal;
-use sql_functions::pg::{as_timestamp, conversion, iso8601_function, to_nanosecond_timestamp, with_element_type};
+use sql_functions::pg::{
+    as_timestamp, conversion, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
+};
 use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
@@ -53,6 +56,10 @@ impl Coercer<'_> {
         if matches!(*cast.expr, Expr::Placeholder(_)) && from.pg == to.pg && from.arrow == to.arrow {
             // Drivers add a cast to each parameter. Removing it lets a scan evaluate the predicate.
             return Ok(*cast.expr);
+        }
+        if to.arrow.is_string() && !from.arrow.is_string() {
+            // This is the cast of a parameter. Arrow has formats of its own.
+            return Ok(call(text_function(), vec![*cast.expr]));
         }
         if to.arrow == PgType::NUMERIC.arrow() && from.arrow.is_decimal() {
             // A parameter of unconstrained numeric keeps its own scale.
@@ -180,7 +187,7 @@ impl Coercer<'_> {
                 return self.to_timestamptz(*cast.expr, unit);
             }
             if from == Some(DataType::Date32) {
-                let naive = cast_keeping_infinity(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
+                let naive = self.cast_keeping_infinity(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
                 return self.to_timestamptz(naive, TimeUnit::Microsecond);
             }
         }
@@ -189,14 +196,25 @@ impl Coercer<'_> {
             let own = self.context.timezone.arrow_name();
             if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
                 // A plain cast would only drop the zone, and leave the time in UTC.
-                return cast_keeping_infinity(self.at_session_zone(*cast.expr), to);
+                return self.cast_keeping_infinity(self.at_session_zone(*cast.expr), to);
             }
         }
         let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
         if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
-            return cast_keeping_infinity(*cast.expr, to);
+            return self.cast_keeping_infinity(*cast.expr, to);
         }
         Expr::Cast(cast)
+    }
+
+    /// Casts a date or timestamp to another date or time type, preserving `infinity`.
+    pub(super) fn cast_keeping_infinity(&self, expr: Expr, to: DataType) -> Expr {
+        let is_column = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..));
+        let is_stored_date = is_column && self.arrow_type(&expr) == Some(DataType::Date32);
+        if is_stored_date || may_be_infinite(&expr) {
+            conversion(expr, PgType::from_arrow(&to), to)
+        } else {
+            cast_to(expr, to)
+        }
     }
 
     /// Converts `expr` from type `from` to type `to`. The conversion must be an implicit one.
@@ -265,7 +283,9 @@ impl Coercer<'_> {
                     return Ok(Expr::Literal(value, metadata));
                 }
                 if let DataType::Timestamp(unit, Some(zone)) = &to.arrow {
-                    let finest = if *unit == TimeUnit::Nanosecond { TimeUnit::Microsecond } else { *unit };
+                    let has_nanos = parse_instant(text, self.context).is_ok_and(|nanos| nanos % 1000 != 0);
+                    let finest =
+                        if *unit == TimeUnit::Nanosecond && !has_nanos { TimeUnit::Microsecond } else { *unit };
                     return self.timestamp_literal(text, finest, zone);
                 }
                 if to.pg == PgType::TIMESTAMP
@@ -341,8 +361,8 @@ fn is_empty_array(array: &Expr) -> bool {
     }
 }
 
-/// Returns whether a date or timestamp may be `infinity`. Columns never hold that value, and Arrow's casts do not
-/// support it.
+/// Returns whether a date or timestamp may be `infinity`, which Arrow's casts do not support. It takes every column for
+/// a timestamp column, which never holds that value.
 fn may_be_infinite(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => false,
@@ -355,9 +375,4 @@ fn may_be_infinite(expr: &Expr) -> bool {
         ),
         _ => true,
     }
-}
-
-/// Casts a date or timestamp to another date or time type, preserving `infinity`.
-fn cast_keeping_infinity(expr: Expr, to: DataType) -> Expr {
-    if may_be_infinite(&expr) { conversion(expr, PgType::from_arrow(&to), to) } else { cast_to(expr, to) }
 }

@@ -198,6 +198,9 @@ impl ExprPlanner for EarlyCoercion {
         {
             return Ok(PlannerResult::Planned(deferred));
         }
+        if let Some(deferred) = rewriter.defer_time_operator(&raw.left, op, &raw.right) {
+            return Ok(PlannerResult::Planned(deferred));
+        }
         // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
         // this to [`coerce`], which sees the final types.
         if rewriter.casts_numbers(&raw.left, op, &raw.right) {
@@ -287,6 +290,7 @@ impl Coercer<'_> {
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
+                    self.sum_as_intervals(&name, &mut call.params.args);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -348,6 +352,7 @@ impl Coercer<'_> {
 
     fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
+        self.sum_as_intervals(call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
@@ -432,6 +437,9 @@ impl Coercer<'_> {
         }
         if matches!(call.name(), "__query_start" | "__query_end") {
             return self.coerce_range_bounds(call);
+        }
+        if let Some(subtraction) = self.resume_time_subtraction(&call)? {
+            return Ok(subtraction);
         }
         if call.name() == COMPARED_ARRAY {
             return self.coerce_compared_array(call);

@@ -210,10 +210,15 @@ impl Coercer<'_> {
             if is_oid_name(&left_type) || is_oid_name(&right_type) {
                 return Ok(binary(left, op, right));
             }
+            // The difference of two times is a duration, which has no days or months.
+            let literal_type = |other: &ExprType| match other.arrow {
+                DataType::Duration(_) => ExprType::from_arrow(PgType::INTERVAL.arrow()),
+                _ => other.clone(),
+            };
             if left_type.is_unknown() {
-                left = self.convert(left, &left_type, &right_type)?;
+                left = self.convert(left, &left_type, &literal_type(&right_type))?;
             } else {
-                right = self.convert(right, &right_type, &left_type)?;
+                right = self.convert(right, &right_type, &literal_type(&left_type))?;
             }
             return match (self.expr_type(&left), self.expr_type(&right)) {
                 (Some(a), Some(b)) if !a.is_unknown() && !b.is_unknown() => {

@@ -5,6 +5,7 @@ use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr, lit};
+use sql_functions::pg::is_conversion;
 
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree};
@@ -27,11 +28,16 @@ fn remove_cast(comparison: &Expr, schema: &DFSchema) -> Option<Expr> {
         return None;
     };
     let (cast, op, literal) = match (&**left, &**right) {
-        (Expr::Cast(cast), Expr::Literal(literal, _)) => (cast, *op, literal),
-        (Expr::Literal(literal, _), Expr::Cast(cast)) => (cast, op.swap()?, literal),
+        (cast, Expr::Literal(literal, _)) => (cast, *op, literal),
+        (Expr::Literal(literal, _), cast) => (cast, op.swap()?, literal),
         _ => return None,
     };
-    let (narrow, wide) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
+    let value = match cast {
+        Expr::Cast(cast) => &*cast.expr,
+        Expr::ScalarFunction(call) if is_conversion(&call.func) => call.args.first()?,
+        _ => return None,
+    };
+    let (narrow, wide) = (value.get_type(schema).ok()?, &cast.get_type(schema).ok()?);
     let is_lossless = match (&narrow, wide) {
         (DataType::Date32, DataType::Timestamp(TimeUnit::Microsecond, None)) => true,
         (&DataType::Decimal128(digits, scale), &DataType::Decimal256(wide_digits, wide_scale)) => {
@@ -41,5 +47,5 @@ fn remove_cast(comparison: &Expr, schema: &DFSchema) -> Option<Expr> {
     };
     let is_exact = |narrowed: &ScalarValue| narrowed.cast_to(wide).is_ok_and(|back| back == *literal);
     let narrowed = is_lossless.then(|| literal.cast_to(&narrow))?.ok().filter(is_exact)?;
-    Some(binary_expr((*cast.expr).clone(), op, lit(narrowed)))
+    Some(binary_expr(value.clone(), op, lit(narrowed)))
 }
