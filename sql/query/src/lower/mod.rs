@@ -140,6 +140,8 @@ struct Env {
     name_scope: String,
     /// The visible CTEs, with the innermost last.
     ctes: Vec<CteBinding>,
+    /// The names of the columns that enclosing queries make visible.
+    outer_columns: Arc<HashSet<String>>,
 }
 
 /// A CTE that the current query can refer to.
@@ -165,6 +167,17 @@ enum Recursion {
 }
 
 impl Env {
+    fn new(name_scope: &str) -> Self {
+        Self { name_scope: name_scope.to_owned(), ctes: Vec::new(), outer_columns: Arc::default() }
+    }
+
+    /// Returns the context for a subquery that can refer to the columns of `scope`.
+    fn with_outer_columns(mut self, scope: &scope::Scope) -> Self {
+        let names = scope.items.iter().flat_map(|item| &item.columns).map(|column| column.name.clone());
+        Arc::make_mut(&mut self.outer_columns).extend(names);
+        self
+    }
+
     /// Returns the context for a `place` from which the enclosing recursive queries cannot be read.
     fn forbid_recursion(&self, place: Recursion) -> Self {
         let mut env = self.clone();
@@ -227,7 +240,7 @@ impl<'a> Lowering<'a> {
         let mut query = query.clone();
         schemas::shorten_references(&mut query, SESSION_SCOPE, self.names, self.context)?;
         prepare_query(&mut query, SESSION_SCOPE, self.context)?;
-        self.lower_query(&mut query, &Env { name_scope: SESSION_SCOPE.to_owned(), ctes: Vec::new() })?;
+        self.lower_query(&mut query, &Env::new(SESSION_SCOPE))?;
         Ok(query)
     }
 
@@ -365,7 +378,7 @@ impl<'a> Lowering<'a> {
         let mut query = query.clone();
         schemas::shorten_references(&mut query, database, self.names, self.context)?;
         prepare_query(&mut query, database, self.context)?;
-        let outs = self.lower_derived_table(&mut query, &Env { name_scope: database.to_owned(), ctes: Vec::new() });
+        let outs = self.lower_derived_table(&mut query, &Env::new(database));
         self.view_owners.pop();
         Ok((query, outs?))
     }
@@ -449,7 +462,7 @@ fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
         sort_key: out.sort_key,
         time_origin: out.time_origin.clone(),
     });
-    FromItem { qualifier, columns: columns.collect(), relation: None, oid: None, nullable: false }
+    FromItem { qualifier, columns: columns.collect(), relation: None, view: None, oid: None, nullable: false }
 }
 
 /// Returns whether a SELECT has a GROUP BY clause.

@@ -63,6 +63,8 @@ pub(super) struct FromItem {
     pub(super) columns: Vec<ScopeColumn>,
     /// The user table that this FROM item reads, if any. For a child table, this is its super table.
     pub(super) relation: Option<StoredRelation>,
+    /// The view that this FROM item reads, if any.
+    pub(super) view: Option<Suid>,
     /// The value of `tableoid`, if the item is a table.
     pub(super) oid: Option<u32>,
     /// Whether the table is on the nullable side of an outer join.

@@ -158,7 +158,8 @@ impl ResolvedNames {
         self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {
             ResolvedTable::Relation(_, relation) => relation.suid == suid,
             ResolvedTable::Child(_, child) => child.parent.suid == suid,
-            ResolvedTable::View(..) | ResolvedTable::System(..) => false,
+            ResolvedTable::View(_, view, _) => view.suid == suid,
+            ResolvedTable::System(..) => false,
         })
     }
 

@@ -1,4 +1,5 @@
-//! Keeps the meaning of views when ALTER TABLE adds, renames or drops columns, or renames a table.
+//! Keeps the meaning of views when ALTER TABLE adds, renames or drops columns, or renames a table, and when
+//! another view is replaced.
 //!
 //! The new queries are computed before the table changes. They are stored in the same edit as a plain table of the
 //! same database, and otherwise right after the change. A view that cannot be kept causes a warning.
@@ -86,6 +87,42 @@ impl ViewUpdates {
             }
         }
         all.follow_rename(context, database, &before.name, &after.name);
+        Ok(all)
+    }
+
+    /// Computes the updates for a view that is about to be replaced by one with these `columns`.
+    pub(super) async fn prepare_replacement(
+        context: &StatementContext,
+        database: &Database,
+        replaced: &View,
+        columns: &[String],
+    ) -> Result<Self> {
+        let mut all = Self::default();
+        let mut candidates = list_candidates(&context.plane().catalog(), database, Some(&replaced.name));
+        candidates.retain(|(_, view)| view.suid != replaced.suid);
+        if candidates.is_empty() {
+            return Ok(all);
+        }
+
+        // Users replace a view that no longer works in order to repair it.
+        let (query, planning) = (parse_view(replaced)?, view_context(context, database, replaced));
+        let Ok(planned) = Box::pin(context.planner.plan_query(&query, planning, &[])).await else { return Ok(all) };
+        let old_columns = planned.columns.iter().map(|column| column.name.clone()).collect();
+        let Some(change) = ColumnChange::of_view(replaced.suid, old_columns, columns) else { return Ok(all) };
+
+        for (owner, view) in candidates {
+            let planning = view_context(context, &owner, &view);
+            let adapted = Box::pin(context.planner.adapt_view(&view, &change, planning)).await;
+            all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
+            let Ok(Some(rewritten)) = adapted else { continue };
+            if let Some(column) = rewritten.lost_columns.first() {
+                let source = format!("column {column} of view {}", replaced.name);
+                all.warnings.push(format!("view {} depends on {source}, and changes or fails without it", view.name));
+            } else if rewritten.query != view.query {
+                let view = View { query: rewritten.query, ..View::clone(&view) };
+                all.updates.push(ViewUpdate { database: owner, view, is_stored: false });
+            }
+        }
         Ok(all)
     }
 

@@ -11,6 +11,7 @@ use model::schema::property::Property;
 use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
+use super::view_updates::ViewUpdates;
 use super::{apply_edit, check_name_free, is_supported, place_new};
 use crate::statement::internal_queries::parse_internal_query;
 use crate::statement::stream_checks::check_not_materialized;
@@ -29,10 +30,10 @@ pub(crate) async fn create(
     mut query: String,
     or_replace: bool,
 ) -> Result<()> {
-    let planned = plan_definition(context, &query).await?;
+    let mut planned = plan_definition(context, &query).await?;
     if !columns.is_empty() {
         query = syntax::parser::name_view_columns(&view.name, &query, &column_names(columns, &planned)?);
-        plan_definition(context, &query).await?;
+        planned = plan_definition(context, &query).await?;
     }
     let database = resolve::database_of(context.plane(), &context.name_scope(), &view).await?;
     let (query, reads_temporary) = bind_query(context, &database, &query).await?;
@@ -61,17 +62,28 @@ pub(crate) async fn create(
             }
         }
     }
-    // Unlike an edit, this change succeeds if another session replaces the view at the same time.
-    if !is_supported(context, &database) || (keeps_owner && !context.defers_ddl() && split_name(&name).0 == PUBLIC) {
+
+    // A `*` in the views above must not show a new column to their readers, so they change in the same edit.
+    let columns: Vec<String> = planned.columns.iter().map(|column| column.name.clone()).collect();
+    let mut updates = match replaced {
+        Some(old) => Box::pin(ViewUpdates::prepare_replacement(context, &database, old, &columns)).await?,
+        None => ViewUpdates::default(),
+    };
+    let mut edit = updates.take_edit(context, &database)?;
+
+    let is_deferred = context.defers_ddl();
+    let is_simple = edit == RelationEdit::default() && keeps_owner && !is_deferred && split_name(&name).0 == PUBLIC;
+    if is_simple || !is_supported(context, &database) {
+        // Unlike an edit, this change succeeds if another session replaces the view at the same time.
         let or_replace = or_replace && (replaced.is_some() || !principal.is_restricted());
-        let change = CatalogChange::CreateView { database: database.id, name, query, or_replace };
-        return context.create_objects(change).await.map(drop);
+        context.create_objects(CatalogChange::CreateView { database: database.id, name, query, or_replace }).await?;
+    } else {
+        edit.dropped.extend(replaced.map(|old| old.suid));
+        edit.replaced_views.extend(replaced.filter(|_| keeps_owner).map(|old| (name.clone(), old.suid)));
+        edit.views.insert(0, View { suid: Suid::NEW, name, query, created_ms: 0 });
+        apply_edit(context, &database, edit).await?;
     }
-    let mut edit = RelationEdit::default();
-    edit.dropped.extend(replaced.map(|old| old.suid));
-    edit.replaced_views.extend(replaced.filter(|_| keeps_owner).map(|old| (name.clone(), old.suid)));
-    edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
-    apply_edit(context, &database, edit).await
+    Box::pin(updates.finish(context, &database, is_deferred)).await
 }
 
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.

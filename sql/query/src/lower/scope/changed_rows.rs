@@ -53,6 +53,6 @@ impl Lowering<'_> {
         let columns = rows.schema.fields().iter().enumerate().map(column).collect();
         let qualifier = rows.qualifier.clone();
         let table = build::table(vec![build::ident(&name)].into(), Some(build::alias(&qualifier)));
-        Ok((table, FromItem { qualifier, columns, relation: None, oid: None, nullable: false }))
+        Ok((table, FromItem { qualifier, columns, relation: None, view: None, oid: None, nullable: false }))
     }
 }

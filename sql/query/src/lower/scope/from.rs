@@ -62,8 +62,8 @@ impl Lowering<'_> {
                 self.push_item(scope, item)
             }
             TableFactor::Derived { subquery, alias, lateral, .. } => {
-                let _ = lateral;
-                let outs = self.lower_derived_table(subquery, env)?;
+                let lateral_env = lateral.then(|| env.clone().with_outer_columns(scope));
+                let outs = self.lower_derived_table(subquery, lateral_env.as_ref().unwrap_or(env))?;
                 let alias = alias.get_or_insert_with(|| build::alias("unnamed_subquery"));
                 let width = outs.iter().filter(|out| out.sort_key.is_none_or(|sorted| !sorted.hidden)).count();
                 if alias.name.value == ROWS_ALIAS && alias.columns.len() != width {
@@ -159,7 +159,7 @@ impl Lowering<'_> {
                     alias: Some(alias),
                     sample: None,
                 };
-                Ok((factor, derived_item(qualifier, &outs)))
+                Ok((factor, FromItem { view: Some(view.suid), ..derived_item(qualifier, &outs) }))
             }
             ResolvedTable::System(schema, table) => self.lower_system_table(&schema, &table, qualifier, alias),
             ResolvedTable::Relation(database, relation) => {
@@ -190,7 +190,8 @@ impl Lowering<'_> {
             time_origin: TimeOrigin::Unrelated,
         });
         let oid = relations::find(schema_name, table).map(|of| of.oid);
-        let mut item = FromItem { qualifier, columns: columns.collect(), relation: None, oid, nullable: false };
+        let mut item =
+            FromItem { qualifier, columns: columns.collect(), relation: None, view: None, oid, nullable: false };
         alias_columns(&mut item, &mut alias)?;
         let unique = self.unique_name(table);
         self.tables.insert(unique.clone(), provider);
@@ -256,7 +257,7 @@ impl Lowering<'_> {
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
         });
-        let mut item = FromItem { qualifier, columns, relation: None, oid: Some(oid), nullable: false };
+        let mut item = FromItem { qualifier, columns, relation: None, view: None, oid: Some(oid), nullable: false };
         alias_columns(&mut item, &mut alias)?;
         let aliased = relation.columns.iter().zip(&item.columns);
         let key = aliased.filter(|(stored, _)| !time_series && relation.primary_key.contains(&stored.id));
@@ -352,6 +353,7 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
         qualifier: fold_ident(&alias.name),
         columns: alias.columns.iter().map(column).collect(),
         relation: None,
+        view: None,
         oid: None,
         nullable: false,
     }

@@ -55,6 +55,12 @@ impl ColumnChange {
         old.iter().ne(new.iter().map(|(name, _)| name)).then_some(Self { table: before.suid, old, new })
     }
 
+    /// Compares the columns of a view with those of its replacement. Returns `None` if they are the same.
+    pub fn of_view(view: Suid, old: Vec<String>, new: &[String]) -> Option<Self> {
+        let origins = new.iter().map(|name| (name.clone(), old.iter().position(|known| known == name))).collect();
+        (old != new).then_some(Self { table: view, old, new: origins })
+    }
+
     /// Returns the names of the added columns and the new names of the renamed ones.
     fn new_names(&self) -> BTreeSet<String> {
         let changed = self.new.iter().filter(|(name, origin)| origin.is_none_or(|at| self.old[at] != *name));
@@ -62,7 +68,7 @@ impl ColumnChange {
     }
 
     fn affects(&self, item: &FromItem) -> bool {
-        item.relation.as_ref().is_some_and(|relation| relation.suid == self.table)
+        item.relation.as_ref().map(|relation| relation.suid).or(item.view) == Some(self.table)
     }
 }
 
