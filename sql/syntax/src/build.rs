@@ -263,6 +263,15 @@ pub fn as_string_literal(expr: &Expr) -> Option<&str> {
     }
 }
 
+/// Returns the name that `expr` spells, if it is a double-quoted word in VALUES. That is a column if one of this name
+/// is in scope, and otherwise a string.
+#[must_use]
+pub fn as_quoted_word(expr: &Expr) -> Option<Ident> {
+    let Expr::Value(value) = expr else { return None };
+    let Value::DoubleQuotedString(word) = &value.value else { return None };
+    Some(Ident::with_quote_and_span('"', value.span, word))
+}
+
 /// Returns whether `expr` is a placeholder such as `$1`, ignoring enclosing parentheses.
 pub fn is_placeholder(expr: &Expr) -> bool {
     match expr {

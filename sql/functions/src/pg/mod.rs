@@ -54,6 +54,7 @@ pub use regexp::regexp_like_function;
 use regexp::similar;
 pub use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
 pub use session_state::{is_system_function, names_objects, reads_session};
+pub use system::system_values::{ctid_from_sort_key, ctid_to_sort_key};
 pub use tdengine::dialect::{as_decimal, as_double, as_timestamp};
 pub use tdengine::iso8601_function;
 use tdengine::{dialect, finalizers};

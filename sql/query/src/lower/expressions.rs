@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use model::{Error, Result, error};
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName, ObjectNamePart, Query,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, ObjectNamePart, Query, Value,
 };
 
 use super::scope::{ColumnRole, FromItem, Scope};
@@ -41,6 +41,17 @@ impl Lowering<'_> {
 }
 
 impl<'w> ExprLowerer<'w, '_> {
+    /// Returns the column that a double-quoted word in VALUES names, or else the word as a string.
+    fn resolve_quoted_word(&self, word: Ident) -> Expr {
+        // Only the VALUES of MERGE have tables of their own. The last is the target, which an INSERT cannot read.
+        let sources = self.scope.items.split_last().map_or(&[][..], |(_, sources)| sources);
+        match sources.iter().find(|item| item.column(&word.value).is_some()) {
+            Some(source) => build::qualified(&source.qualifier, &word.value),
+            None if self.env.outer_columns.contains(&word.value) => Expr::Identifier(word),
+            None => Expr::Value(Value::SingleQuotedString(word.value).with_span(word.span)),
+        }
+    }
+
     /// Returns the table if `expr` is its name, and not also that of a column of an enclosing query.
     fn find_whole_row(&self, expr: &Expr) -> Option<&'w FromItem> {
         self.scope
@@ -53,10 +64,11 @@ impl VisitorMut for ExprLowerer<'_, '_> {
     type Break = Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Error> {
-        if self.depth == 0
-            && let Err(error) = self.lowering.lower_query(query, &self.env.forbid_recursion(Recursion::InSubquery))
-        {
-            return ControlFlow::Break(error);
+        if self.depth == 0 {
+            let env = self.env.forbid_recursion(Recursion::InSubquery).with_outer_columns(self.scope);
+            if let Err(error) = self.lowering.lower_query(query, &env) {
+                return ControlFlow::Break(error);
+            }
         }
         self.depth += 1;
         ControlFlow::Continue(())
@@ -97,6 +109,9 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         if self.depth > 0 {
             return ControlFlow::Continue(());
         }
+        if let Some(word) = build::as_quoted_word(expr) {
+            *expr = self.resolve_quoted_word(word);
+        }
         if matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && fold_ident(name) == "today")
             && !self.lowering.column_names.contains("today")
         {
@@ -120,6 +135,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
 
 /// Returns the expression that replaces `expr`, or `None` if it needs no rewrite.
 fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+    use sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
     match expr {
         // References that lowering generated have no position, and are already unambiguous.
         Expr::Identifier(ident) if scope.resolve(expr).is_some() => match position_of(expr) {
@@ -157,10 +173,13 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
             }
         }
         Expr::Function(function) => rewrite_call(function, expr, scope),
-        // Comparing row ids lets the scan read only that row.
-        Expr::BinaryOp { left, op: op @ sqlparser::ast::BinaryOperator::Eq, right }
-            if let Some(row_id) = ctid_row_id(left) =>
+        Expr::BinaryOp { left, op: op @ (Lt | LtEq | Gt | GtEq), right }
+            if let (Some(left), Some(right)) = (ctid_row_id(left), ctid_row_id(right)) =>
         {
+            Ok(Some(build::binary(left.clone(), op.clone(), right.clone())))
+        }
+        // Comparing row ids lets the scan read only that row.
+        Expr::BinaryOp { left, op: op @ Eq, right } if let Some(row_id) = ctid_row_id(left) => {
             Ok(Some(build::binary(row_id.clone(), op.clone(), build::call("pg_row_id", vec![(**right).clone()]))))
         }
         _ => Ok(super::json::lower_json_access(expr)),

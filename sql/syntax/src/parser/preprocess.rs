@@ -38,13 +38,16 @@ pub(crate) const PARENTHESES_MAX: usize = 16;
 pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Result<()> {
     let mut at = 0;
     let mut using = tokens.first().is_some_and(|token| is_word(token, "INSERT"));
+    let mut is_merge = false;
     while at < tokens.len() {
         using |= is_word(&tokens[at], "USING");
+        is_merge |= is_word(&tokens[at], "MATCHED") && at > 0 && is_word(&tokens[at - 1], "NOT");
         let opens = tokens.get(at + 1).is_some_and(|next| next.token == Token::LParen);
         let values = is_word(&tokens[at], "VALUES") || (using && is_word(&tokens[at], "TAGS"));
         if values && opens {
             let end = rows_end(tokens, at + 1);
-            convert_quotes(&mut tokens[at + 1..end]);
+            let sees_columns = !strings && (is_merge || tokens[..at].last().is_some_and(precedes_subquery));
+            convert_quotes(&mut tokens[at + 1..end], sees_columns);
             at = end;
         } else {
             if is_word(&tokens[at], "FILE") && at + 1 < tokens.len() {
@@ -196,22 +199,50 @@ fn rows_end(tokens: &[TokenWithSpan], mut at: usize) -> usize {
     at
 }
 
-/// Turns each `"word"` in `tokens` into a string literal. Words inside a subquery are left unchanged.
-fn convert_quotes(tokens: &mut [TokenWithSpan]) {
+/// Returns whether a VALUES after `token` is a subquery, or a part of one.
+fn precedes_subquery(token: &TokenWithSpan) -> bool {
+    token.token == Token::LParen || ["UNION", "INTERSECT", "EXCEPT", "ALL"].iter().any(|word| is_word(token, word))
+}
+
+/// Turns each `"word"` in the rows of VALUES into a string literal, unless it is in a subquery or the syntax requires a
+/// name. If the rows can refer to columns, the string stays double-quoted, and the planner decides by the names in scope.
+fn convert_quotes(tokens: &mut [TokenWithSpan], sees_columns: bool) {
     let mut depth = 0_usize;
     let mut query: Option<usize> = None;
-    for token in tokens {
-        match &token.token {
+    for at in 0..tokens.len() {
+        match &tokens[at].token {
             Token::LParen => depth += 1,
             Token::RParen => {
                 depth = depth.saturating_sub(1);
                 query = query.filter(|inside| depth >= *inside);
             }
             Token::Word(word) if word.keyword == Keyword::SELECT => query = query.or(Some(depth)),
-            _ if query.is_none() => convert_to_string(&mut token.token),
+            Token::Word(word) if word.quote_style == Some('"') && query.is_none() && !requires_name(tokens, at) => {
+                // After the name of a type, as in `date "2026-01-01"`, it can only be a string.
+                let follows_type = ["DATE", "TIME", "TIMESTAMP", "TIMESTAMPTZ", "INTERVAL"]
+                    .iter()
+                    .any(|name| is_word(&tokens[at - 1], name));
+                let text = word.value.clone();
+                tokens[at].token = if sees_columns && !follows_type {
+                    Token::DoubleQuotedString(text)
+                } else {
+                    Token::SingleQuotedString(text)
+                };
+            }
             _ => {}
         }
     }
+}
+
+/// Returns whether the syntax allows only a name at `at`.
+fn requires_name(tokens: &[TokenWithSpan], at: usize) -> bool {
+    let starts_name = |before: &TokenWithSpan| {
+        matches!(before.token, Token::Period | Token::DoubleColon)
+            || is_word(before, "AS")
+            || is_word(before, "COLLATE")
+    };
+    tokens[..at].last().is_some_and(starts_name)
+        || tokens.get(at + 1).is_some_and(|next| matches!(next.token, Token::Period | Token::LParen))
 }
 
 fn convert_to_string(token: &mut Token) {

@@ -22,6 +22,8 @@ use super::enums::{self, PG_ENUM};
 /// The Arrow metadata key under which a composite (row) column records the PostgreSQL types of its fields, such as
 /// which of them are jsonb.
 const PG_FIELDS: &str = "pg.fields";
+/// The Arrow metadata key that marks a `ctid`.
+const PG_CTID: &str = "pg.ctid";
 
 /// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
 /// array, the label describes the elements.
@@ -31,6 +33,8 @@ pub enum TypeLabel {
     Scalar(PgType),
     /// An enum, or an array of one.
     Enum(Arc<model::schema::definition::EnumType>),
+    /// A `ctid`. Clients receive it as text, but it sorts by its numbers.
+    Ctid,
     /// A composite value.
     Row {
         /// The type label of each field that has one.
@@ -58,6 +62,9 @@ impl TypeLabel {
         if let Some(json) = field.metadata().get(PG_ENUM).filter(|_| base_type(field.data_type()).is_string()) {
             return enums::decode(json).map(Self::Enum);
         }
+        if field.metadata().contains_key(PG_CTID) && base_type(field.data_type()).is_string() {
+            return Some(Self::Ctid);
+        }
         let pg = PgType::from_field(field);
         let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID, PgType::INET]
             .into_iter()
@@ -80,7 +87,7 @@ impl TypeLabel {
     pub fn contains_jsonb(&self) -> bool {
         match self {
             Self::Scalar(pg) => *pg == PgType::JSONB,
-            Self::Enum(_) => false,
+            Self::Enum(_) | Self::Ctid => false,
             Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
         }
     }
@@ -89,7 +96,7 @@ impl TypeLabel {
     /// or if the value is not composite.
     pub fn field(&self, at: usize) -> Option<&Self> {
         match self {
-            Self::Scalar(_) | Self::Enum(_) => None,
+            Self::Scalar(_) | Self::Enum(_) | Self::Ctid => None,
             Self::Row { fields, .. } => fields.get(at)?.as_ref(),
         }
     }
@@ -98,6 +105,7 @@ impl TypeLabel {
         match self {
             Self::Scalar(pg) => pg.oid.into(),
             Self::Enum(enum_type) => enums::encode(enum_type).into(),
+            Self::Ctid => Value::Bool(true),
             Self::Row { fields, is_anonymous } => {
                 let fields: Vec<_> = fields.iter().map(|field| field.as_ref().map(Self::encode)).collect();
                 json!([fields, is_anonymous])
@@ -108,6 +116,9 @@ impl TypeLabel {
     fn decode(value: &Value) -> Option<Self> {
         if let Some(json) = value.as_str() {
             return enums::decode(json).map(Self::Enum);
+        }
+        if value.is_boolean() {
+            return Some(Self::Ctid);
         }
         if let Some(oid) = value.as_u64() {
             return PgType::from_oid(oid.try_into().ok()?).map(Self::Scalar);
@@ -155,6 +166,7 @@ impl ScalarUDFImpl for LabelFunction {
         match &self.label {
             TypeLabel::Scalar(pg) => pg.name,
             TypeLabel::Enum(_) => "anyenum",
+            TypeLabel::Ctid => "tid",
             TypeLabel::Row { .. } => PgType::RECORD.name,
         }
     }
@@ -173,6 +185,7 @@ impl ScalarUDFImpl for LabelFunction {
             (TypeLabel::Scalar(pg), DataType::List(_)) => (PG_OID, pg.array.to_string()),
             (TypeLabel::Scalar(pg), _) => (PG_OID, pg.oid.to_string()),
             (TypeLabel::Enum(enum_type), _) => (PG_ENUM, enums::encode(enum_type)),
+            (TypeLabel::Ctid, _) => (PG_CTID, String::new()),
             (row, _) => (PG_FIELDS, row.encode().to_string()),
         };
         let metadata = HashMap::from([(key.to_owned(), value)]);

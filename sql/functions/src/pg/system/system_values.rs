@@ -1,6 +1,6 @@
 //! Conversions of values that only PostgreSQL's own tools use: `ctid` and option lists.
 
-use datafusion::common::Result;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::ScalarUDF;
 use syntax::pgtype::PgType;
 
@@ -21,8 +21,9 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         }),
         RowFunction::new("pg_row_id", "t", PgType::INT8, |_, args| {
             let ctid = text(&args[0])?;
-            let invalid = || model::error!(InvalidTextRepresentation, "invalid input syntax for type tid: \"{ctid}\"");
-            parse_ctid(ctid).map(Cell::Int).ok_or_else(|| to_datafusion(invalid()))
+            let (block, offset) = parse_ctid(ctid)?;
+            let row_id = block.checked_mul(BLOCK_ROWS).and_then(|start| start.checked_add(offset));
+            row_id.filter(|_| (1..=BLOCK_ROWS).contains(&offset)).map(Cell::Int).ok_or_else(|| invalid_ctid(ctid))
         }),
         // A row keeps its ctid when it is updated.
         RowFunction::new("currtid2", "tt", PgType::TEXT, |_, args| Ok(args[1].clone())),
@@ -39,10 +40,35 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
     functions.map(RowFunction::udf).into()
 }
 
-fn parse_ctid(ctid: &str) -> Option<i64> {
-    let (block, offset) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
-    let offset = offset.trim().parse().ok().filter(|offset| (1..=BLOCK_ROWS).contains(offset))?;
-    block.trim().parse::<i64>().ok()?.checked_mul(BLOCK_ROWS)?.checked_add(offset)
+fn parse_ctid(ctid: &str) -> Result<(i64, i64)> {
+    let number = |digits: &str| digits.trim().parse().ok().filter(|number: &i64| *number >= 0);
+    let parse = || {
+        let (block, offset) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+        number(block).zip(number(offset))
+    };
+    parse().ok_or_else(|| invalid_ctid(ctid))
+}
+
+fn invalid_ctid(ctid: &str) -> DataFusionError {
+    to_datafusion(model::error!(InvalidTextRepresentation, "invalid input syntax for type tid: \"{ctid}\""))
+}
+
+/// Returns the function that pads the numbers of a `ctid`, so that it sorts as text.
+pub fn ctid_to_sort_key() -> ScalarUDF {
+    RowFunction::new("__ctid_key", "t", PgType::TEXT, |_, args| {
+        let (block, offset) = parse_ctid(text(&args[0])?)?;
+        Ok(format!("({block:019},{offset:019})").into())
+    })
+    .udf()
+}
+
+/// Returns the inverse of [`ctid_to_sort_key`].
+pub fn ctid_from_sort_key() -> ScalarUDF {
+    RowFunction::new("__ctid_value", "t", PgType::TEXT, |_, args| {
+        let (block, offset) = parse_ctid(text(&args[0])?)?;
+        Ok(format!("({block},{offset})").into())
+    })
+    .udf()
 }
 
 /// Returns the names (`part` 0) or the values (`part` 1) of an array of `name=value`.

@@ -55,7 +55,9 @@ fn has_labels(plan: &LogicalPlan) -> bool {
 
 /// Returns whether the result field of a call may have a label of its own.
 fn declares_label(call: &ScalarFunction) -> bool {
-    is_json_function(call) || super::canonical_text::is_canonical_cast(call) || call.name() == enums::CAST
+    is_json_function(call)
+        || super::canonical_text::is_canonical_cast(call)
+        || matches!(call.name(), enums::CAST | "pg_ctid")
 }
 
 /// Returns the type of the elements, if `expr` makes an array of casts to `regclass` or `regtype`.
@@ -290,6 +292,7 @@ impl LabelInference {
             // The optimizer removes these casts if the argument is already stored as text.
             "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
             "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            "pg_ctid" => Some(TypeLabel::Ctid),
             enums::CAST | enums::LABEL => {
                 enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
             }

@@ -1,4 +1,4 @@
-//! Orders the values that are held as text but do not sort as text: enums and IP addresses.
+//! Orders the values that are held as text but do not sort as text: enums, IP addresses and `ctid`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use model::schema::definition::EnumType;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::enums;
 use sql_functions::pg::casts::type_label::TypeLabel;
-use sql_functions::pg::inet;
+use sql_functions::pg::{ctid_from_sort_key, ctid_to_sort_key, inet};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
@@ -20,13 +20,17 @@ use crate::tree::Tree;
 pub(super) enum TextOrder {
     Enum(Arc<EnumType>),
     Inet,
+    Ctid,
 }
 
 impl TextOrder {
     fn from_label(label: &TypeLabel) -> Option<Self> {
         match label {
             TypeLabel::Enum(enum_type) => Some(Self::Enum(Arc::clone(enum_type))),
-            TypeLabel::Row { fields, .. } => fields.iter().flatten().find_map(Self::from_label),
+            TypeLabel::Ctid => Some(Self::Ctid),
+            TypeLabel::Row { fields, .. } => {
+                fields.iter().flatten().filter(|field| **field != TypeLabel::Ctid).find_map(Self::from_label)
+            }
             TypeLabel::Scalar(_) => (*label == TypeLabel::INET).then_some(Self::Inet),
         }
     }
@@ -35,6 +39,7 @@ impl TextOrder {
         match self {
             Self::Enum(enum_type) => enums::call(enums::POSITION, value, enum_type),
             Self::Inet => inet::to_sort_key().call(vec![value]),
+            Self::Ctid => ctid_to_sort_key().call(vec![value]),
         }
     }
 
@@ -42,6 +47,7 @@ impl TextOrder {
         match self {
             Self::Enum(enum_type) => enums::call(enums::LABEL, key, enum_type),
             Self::Inet => inet::from_sort_key().call(vec![key]),
+            Self::Ctid => ctid_from_sort_key().call(vec![key]),
         }
     }
 }
@@ -121,6 +127,7 @@ impl Coercer<'_> {
         let name = match &order {
             TextOrder::Enum(enum_type) => format!("enum {}", enum_type.name),
             TextOrder::Inet => "inet".to_owned(),
+            TextOrder::Ctid => "ctid".to_owned(),
         };
         Err(to_datafusion(error!(FeatureNotSupported, "{refused} is not supported for {name}")))
     }
