@@ -42,15 +42,23 @@ fn list_partial_backups(catalog: &Catalog) -> Vec<String> {
     catalog.partial_backups.values().flat_map(|stores| stores.values().cloned()).collect()
 }
 
+/// Returns whether a folder is on a tmpfs, which a restart of the machine empties.
+fn is_in_memory(path: &Path) -> bool {
+    const TMPFS_MAGIC: i128 = 0x0102_1994;
+    let file_system = path.ancestors().find_map(|folder| rustix::fs::statfs(folder).ok());
+    cfg!(target_os = "linux") && file_system.is_some_and(|found| i128::from(found.f_type) == TMPFS_MAGIC)
+}
+
 impl StatusReporter {
-    /// Returns the URLs of the stores that are on the file system of this dnode's data, and so would be lost with it.
+    /// Returns the URLs of the stores that are on the file system of this dnode's data, or in its memory.
     pub(crate) async fn list_local_stores(&self) -> model::Result<Vec<String>> {
         let catalog = self.context.catalog();
         let data_dir = self.context.settings.data_dir.clone();
         let list = move || {
             let find_device = |path: &Path| path.ancestors().find_map(|folder| Some(folder.metadata().ok()?.dev()));
             let is_local = |url: &&String| {
-                url.strip_prefix("file://").is_some_and(|path| find_device(Path::new(path)) == find_device(&data_dir))
+                let path = url.strip_prefix("file://").map(Path::new);
+                path.is_some_and(|path| find_device(path) == find_device(&data_dir) || is_in_memory(path))
             };
             let archives = catalog.recovery.archives.values().map(|archive| &archive.url);
             catalog.stores.marked.iter().map(|store| &store.url).chain(archives).filter(is_local).cloned().collect()
