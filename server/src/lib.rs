@@ -171,6 +171,12 @@ fn core_count() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from)
 }
 
+/// Returns the cores for which a server starts threads. A small container on a large host sees all of the host's.
+fn count_usable_cores(cores: usize, memory_bytes: u64) -> usize {
+    const BYTES_PER_CORE: u64 = 128 << 20;
+    cores.min((memory_bytes / BYTES_PER_CORE).max(2) as usize)
+}
+
 fn run_arbitrator(config: Config) -> ExitCode {
     prepare_process(&config);
     match build_runtime("serve", core_count(), 0) {
@@ -226,9 +232,9 @@ fn run_on_server_threads<F: Future<Output = Result<(), StartError>>>(
     config: Config,
     server: impl FnOnce(Config, tokio::runtime::Handle) -> F,
 ) -> Result<(), StartError> {
-    let cores = core_count();
-    let usual = (QUERY_THREADS_PER_CORE * cores).max(QUERY_THREADS_MIN);
     let total = budget::MemoryBudget::for_this_machine(&config).map(|budget| budget.total);
+    let cores = total.as_ref().map_or_else(|_| core_count(), |total| count_usable_cores(core_count(), *total));
+    let usual = (QUERY_THREADS_PER_CORE * cores).max(QUERY_THREADS_MIN);
     let affordable = total.as_ref().map_or(usual, |total| (total / QUERY_THREAD_BYTES) as usize);
     if let Ok(total) = total
         && let Err(fault) = allocator::Reclaimer::spawn(total)
@@ -245,4 +251,15 @@ fn run_on_server_threads<F: Future<Output = Result<(), StartError>>>(
     queries.shutdown_background();
     runtime.shutdown_background();
     done
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_bounds_the_cores_that_get_threads() {
+        let counts = [(96, 1 << 30), (96, 64 << 30), (4, 128 << 20), (1, 1 << 30)];
+        assert_eq!(counts.map(|(cores, memory)| count_usable_cores(cores, memory)), [8, 96, 2, 1]);
+    }
 }
