@@ -31,6 +31,20 @@ async fn unusual_files_give_the_rows_of_a_clean_one() {
 }
 
 #[tokio::test]
+async fn units_and_placeholders_are_met_with_their_options() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("energy.csv", "ts,used\n2026-03-13,0.125 kWh\n2026-03-14,2 kWh\n");
+    fixture.assert_prints("marigraph import energy.csv --yes --into d.energy", "add --unit 'kWh'");
+
+    let numbers: String = (0..200).map(|second| format!("{},1.5\n", 1_773_000_000 + second)).collect();
+    fixture.write("states.csv", format!("ts,state\n{numbers}1773000300,unknown\n1773000301,unavailable\n"));
+    let import = "marigraph import states.csv --yes --into d.states";
+    fixture.assert_fails(import, "pass --null 'unavailable' --null 'unknown'");
+    fixture.run(&format!("{import} --null unavailable --null unknown"));
+    assert_eq!(fixture.query("SELECT count(*), count(state) FROM states").await, ["202|200"]);
+}
+
+#[tokio::test]
 async fn json_strings_stay_text() {
     let fixture = ImportFixture::start().await;
     fixture.write("a.jsonl", "{\"a\": \"1.10\"}\n{\"a\": \"\"}\n");

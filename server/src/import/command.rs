@@ -1,5 +1,6 @@
 //! `marigraph import`: its arguments, and its dialogue with the user.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
@@ -325,6 +326,12 @@ fn explain_invalid_lines(report: &CheckReport, is_new_table: bool) -> Error {
         format_count(count, "invalid line")
     ));
     let is_type_error = matches!(first.state(), SqlState::InvalidTextRepresentation | SqlState::InvalidDatetimeFormat);
+    let words: BTreeSet<&String> = report.plans.iter().flat_map(|plan| &plan.placeholder_words).collect();
+    if is_type_error && !words.is_empty() {
+        let options: Vec<String> =
+            words.iter().map(|word| format!("--null '{}'", word.replace('\'', r"'\''"))).collect();
+        lines.push(format!("If these words stand for missing values, pass {}.", options.join(" ")));
+    }
     lines.extend((is_new_table && is_type_error).then(|| "Pass --text COLUMN to import a column as text.".to_owned()));
     first.clone().with_hint(lines.join("\n"))
 }

@@ -41,6 +41,10 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
                  to store numbers, create the table yourself"
             ));
         }
+        if let Some(unit) = column.find_common_unit().filter(|_| is_text && profile.layout.dialect.json.is_none()) {
+            warnings
+                .push(format!("column \"{name}\" is text, because of a unit; to store numbers, add --unit '{unit}'"));
+        }
     }
     if let Some(name) =
         options.time_of_day.as_ref().filter(|_| mapping.iter().all(|(source, _)| source.time_of_day.is_none()))

@@ -56,6 +56,8 @@ pub(crate) struct ImportPlan {
     pub(crate) other_time_column: Option<String>,
     /// Whether the order of the rows decides which pass of a repeated hour a key is in. Otherwise it is the second.
     pub(crate) orders_repeated_hours: bool,
+    /// The few words in columns of numbers, which probably stand for missing values.
+    pub(super) placeholder_words: Vec<String>,
     pub(crate) questions: Vec<Question>,
     pub(crate) warnings: Vec<String>,
 }
@@ -112,6 +114,7 @@ impl ImportPlan {
                 .find(|(_, column)| column.role == ColumnRole::Column && column.data_type.is_timestamp())
                 .map(|(source, _)| profile.layout.names[source.index].clone()),
             orders_repeated_hours: false,
+            placeholder_words: Vec::new(),
             questions: Vec::new(),
             warnings: profile.layout.warnings.clone(),
         };
@@ -160,6 +163,9 @@ impl ImportPlan {
                 "column \"{}\" has thousands separators: \"{example}\" is read as {number}",
                 column.name
             ));
+        }
+        if matches!(notation, Ok(Notation::Number(_))) {
+            self.placeholder_words.extend_from_slice(profile.columns[source.index].list_placeholder_words());
         }
         let (clock, name) = (source.time_of_day.unwrap_or(source.index), &column.name);
         if matches!(notation, Ok(Notation::Time(_))) && profile.columns[clock].has_slots() {

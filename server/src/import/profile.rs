@@ -55,6 +55,11 @@ pub(super) struct ColumnProfile {
     /// The number of values whose meaning depends on the decimal mark, and the first of them with its line.
     ambiguous_numbers: u64,
     pub(super) number_example: Option<(u64, String)>,
+    /// The first few different values that are no numbers, and whether there are more.
+    words: Vec<String>,
+    has_more_words: bool,
+    /// The text after the first number that has a unit, and the number of values with that unit.
+    unit: Option<(String, u64)>,
     pub(super) times: u64,
     times_by_notation: Vec<u64>,
     /// A value whose meaning depends on the time notation, with its line.
@@ -113,12 +118,42 @@ impl ColumnProfile {
             .map(|count| count + u64::from(matches!(text.len(), 4 | 7 | 8) && read_clock(text).is_some()));
         self.booleans += u64::from(is_boolean(text));
         let (is_number, is_time) = (self.add_number(line, text), self.add_time(line, text, notations));
+        if !is_number && !is_time {
+            self.add_word(text);
+        }
         if let Some(distinct) = &mut self.distinct
             && (self.is_identifier || self.has_numeric_code || !(is_number || is_time))
         {
             distinct.insert(BuildHasherDefault::<DefaultHasher>::new().hash_one(text));
             self.distinct.take_if(|distinct| distinct.len() >= DISTINCT_MAX || text.len() > TAG_BYTES_MAX);
         }
+    }
+
+    fn add_word(&mut self, text: &str) {
+        const WORDS_MAX: usize = 3;
+        const WORD_BYTES_MAX: usize = 32;
+        if !self.has_more_words && !self.words.iter().any(|word| word == text) {
+            self.has_more_words = self.words.len() == WORDS_MAX || text.len() > WORD_BYTES_MAX;
+            self.words.extend((!self.has_more_words).then(|| text.to_owned()));
+        }
+
+        let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || "+-.,".contains(letter));
+        let has_number = text[..text.len() - unit.len()].ends_with(|letter: char| letter.is_ascii_digit());
+        if has_number && unit.len() <= WORD_BYTES_MAX && !unit.contains(|letter: char| letter.is_ascii_digit()) {
+            let (known, count) = self.unit.get_or_insert_with(|| (unit.trim().to_owned(), 0));
+            *count += u64::from(known == unit.trim());
+        }
+    }
+
+    /// Returns the words in a column of numbers, if a few make up all its other values.
+    pub(super) fn list_placeholder_words(&self) -> &[String] {
+        if self.is_mostly(self.numbers) && !self.has_more_words { &self.words } else { &[] }
+    }
+
+    /// Returns the unit that follows the number in every value.
+    pub(super) fn find_common_unit(&self) -> Option<&str> {
+        let (unit, count) = self.unit.as_ref()?;
+        (*count == self.values && !unit.is_empty()).then_some(unit)
     }
 
     fn add_number(&mut self, line: u64, text: &str) -> bool {
