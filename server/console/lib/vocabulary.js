@@ -63,7 +63,7 @@ export const FUNCTIONS = {
   greatest: "a [, …]",
   group_concat: "x, separator",
   histogram: "x, kind, bins, normalized",
-  histogram_quantile: "q, le, x",
+  histogram_quantile: "q, le, x [, series]",
   hyperloglog: "x",
   if: "condition, a, b",
   increase: "x",

@@ -88,8 +88,8 @@ functions! {
         "rate" ("x") "the increase per second of counters, computed for each series [as in Prometheus](metrics.md) \
             and then added"
         "increase" ("x") "like `rate`, but the increase during the whole window"
-        "histogram_quantile" ("q, le, x") "the quantile `q` (0 to 1) of a histogram in which `x` values are at most \
-            `le`"
+        "histogram_quantile" ("q, le, x [, series]") "the quantile `q` (0 to 1) of a histogram in which `x` values are \
+            at most `le`; `series` tells apart histograms with different bounds"
         "leastsquares" ("x, start, step") "the least-squares line as text, with the values placed at `start`, `start \
             + step` and so on"
         "percentile" ("x, p [, …]") "the exact percentile `p` (0 to 100); several percentiles, up to ten, are \

@@ -15,6 +15,8 @@ use crate::aggregate::series_points::{Point, split_series, to_doubles};
 
 /// A series begins or ends inside a window if it is this many of its sampling intervals away from the bound.
 const GAP_FACTOR: f64 = 1.1;
+/// The share of its total by which a cumulative count may fall, because the rate of each bucket is only an estimate.
+const FALL_MAX: f64 = 0.1;
 
 pub(super) fn functions() -> Vec<ScalarUDF> {
     vec![
@@ -30,9 +32,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             |_, args, _, _| {
                 let quantiles = to_doubles(&args[1])?;
                 let rows = args[0].as_list::<i32>().iter().zip(&quantiles);
-                let results =
-                    rows.map(|(list, quantile)| Some(interpolate_quantile(split_series(&list?).next()?, quantile?)));
-                Ok(Arc::new(results.collect::<Float64Array>()))
+                let results = rows.map(|(list, quantile)| {
+                    let Some((list, quantile)) = list.zip(quantile) else { return Ok(None) };
+                    let buckets = add_histograms(split_series(&list))?;
+                    Ok((!buckets.is_empty()).then(|| interpolate_quantile(buckets, quantile)))
+                });
+                Ok(Arc::new(results.collect::<Result<Float64Array>>()?))
             },
         ),
     ]
@@ -76,16 +81,40 @@ fn extrapolate_increase(samples: &[Point], start: f64, end: f64) -> Option<f64> 
     Some(increase * ((before + span + after) / span))
 }
 
-/// `points` are upper bounds with cumulative counts. Those of one bound are added.
-fn interpolate_quantile(points: &[Point], quantile: f64) -> f64 {
+/// Adds histograms, whose points are upper bounds with cumulative counts. Within one, the counts of a bound are added.
+/// A histogram's count also holds at the following bounds that only others have.
+fn add_histograms<'a>(histograms: impl Iterator<Item = &'a [Point]>) -> Result<Vec<Point>> {
+    let mut increments = Vec::new();
+    for points in histograms {
+        let (mut total, mut largest_fall) = (0.0_f64, 0.0_f64);
+        for equal in points.chunk_by(|one, other| one[0] == other[0]) {
+            let count: f64 = equal.iter().map(|[_, count]| count).sum();
+            increments.push([equal[0][0], (count - total).max(0.0)]);
+            largest_fall = largest_fall.max(total - count);
+            total = total.max(count);
+        }
+        if largest_fall > FALL_MAX * total {
+            let error = error!(InvalidParameterValue, "the counts of histogram_quantile fall as le rises");
+            let hint = "The series have different bounds. Keep them apart, and name each in a fourth argument.";
+            return Err(to_datafusion(error.with_hint(hint)));
+        }
+    }
+
+    increments.sort_by(|one, other| one[0].total_cmp(&other[0]));
+    let mut total = 0.0;
+    let accumulate = |equal: &[Point]| {
+        total += equal.iter().map(|[_, increment]| increment).sum::<f64>();
+        [equal[0][0], total]
+    };
+    Ok(increments.chunk_by(|one, other| one[0] == other[0]).map(accumulate).collect())
+}
+
+/// `buckets` are ascending upper bounds with cumulative counts.
+fn interpolate_quantile(mut buckets: Vec<Point>, quantile: f64) -> f64 {
     if !(0.0..=1.0).contains(&quantile) {
         return quantile * f64::INFINITY;
     }
-    let (mut buckets, mut total) = (Vec::new(), 0.0_f64);
-    for equal in points.chunk_by(|one, other| one[0] == other[0]) {
-        total = total.max(equal.iter().map(|[_, count]| count).sum());
-        buckets.push([equal[0][0], total]);
-    }
+    let total = buckets.last().map_or(0.0, |[_, count]| *count);
     if buckets.pop().is_none_or(|[bound, _]| bound != f64::INFINITY) || buckets.is_empty() || total == 0.0 {
         return f64::NAN;
     }

@@ -29,10 +29,8 @@ pub(in crate::lower) fn lower_call(function: &Function, name: &str, args: &[Expr
     let number = |at: usize| build::cast(Expr::Nested(Box::new(args[at].clone())), DataType::DoublePrecision);
     let collect = |y, x, series| with_args(function, "__series_points", vec![y, x, series]);
     if name == "histogram_quantile" {
-        return Ok(build::call(
-            "__histogram_quantile",
-            vec![collect(number(2), number(1), build::text("")), number(0)],
-        ));
+        let series = args.get(3).map_or_else(|| build::text(""), |series| build::call("concat", vec![series.clone()]));
+        return Ok(build::call("__histogram_quantile", vec![collect(number(2), number(1), series), number(0)]));
     }
     let (time, series) = find_series(scope).ok_or_else(|| {
         error!(FeatureNotSupported, "{name} needs exactly one time series in FROM").with_hint(format!(
