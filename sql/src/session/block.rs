@@ -3,6 +3,8 @@
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use model::{Error, Result, SqlState, error, fail};
+use syntax::expansion::ExpansionBudget;
+use syntax::pgtype::PgType;
 use syntax::scalar::InputRules;
 use syntax::statement::block::{Block, Raise, Step, find_condition};
 use syntax::statement::{ParsedStatement, Statement};
@@ -10,7 +12,7 @@ use syntax::statement::{ParsedStatement, Statement};
 use super::Session;
 use super::block_variables::Variables;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
-use crate::statement::literal_rows::LiteralRows;
+use crate::statement::literal_rows::{LiteralColumn, LiteralRows};
 use crate::values::{Notice, Outcome, Rows};
 
 /// A name that no client can write.
@@ -21,7 +23,8 @@ pub(super) fn run<'a>(session: &'a mut Session, block: &'a Block) -> BoxFuture<'
         let is_alone = !session.context.transaction.is_open();
         session.begin_implicit();
         session.context.transaction.enter_inline_block();
-        let mut runner = BlockRunner { session, variables: Variables::default(), handled: Vec::new() };
+        let budget = ExpansionBudget::for_statement();
+        let mut runner = BlockRunner { session, variables: Variables::default(), handled: Vec::new(), budget };
         runner.variables.set_found(false);
         // After an error, aborting the transaction leaves the inline block.
         runner.run_block(block).await?;
@@ -38,6 +41,8 @@ struct BlockRunner<'a> {
     variables: Variables,
     /// The errors whose handlers are running, the innermost last.
     handled: Vec<Error>,
+    /// Notices are sent only when the statement has ended.
+    budget: ExpansionBudget,
 }
 
 impl BlockRunner<'_> {
@@ -130,7 +135,10 @@ impl BlockRunner<'_> {
             }
             Step::For(names, query, steps) => {
                 let rows = self.query(query).await?;
-                let result = LiteralRows::read(&self.session.context, rows).await?;
+                let mut result = LiteralRows::read(&self.session.context, rows).await?;
+                for total in self.find_totals(query).await? {
+                    result.columns[total] = LiteralColumn::new(&result.columns[total].name, PgType::NUMERIC);
+                }
                 self.variables.assign(names, &result.columns, &[])?;
                 for row in &result.rows {
                     self.variables.assign(names, &result.columns, row)?;
@@ -164,6 +172,16 @@ impl BlockRunner<'_> {
             Outcome::Rows(rows) => Ok(rows),
             _ => fail!(SyntaxError, "FOR needs a statement that returns rows"),
         }
+    }
+
+    /// Returns the outputs of a query that are sums or averages of integers. They calculate as numerics.
+    async fn find_totals(&mut self, statement: &ParsedStatement) -> Result<Vec<usize>> {
+        let context = &self.session.context;
+        let Statement::Query(query) = self.variables.substitute(context, statement).await?.statement else {
+            return Ok(Vec::new());
+        };
+        let planned = Box::pin(context.planner.plan_query(&query, context.plan_context().with_findings(), &[])).await?;
+        Ok(planned.context.take_findings().totals.into_keys().collect())
     }
 
     /// Returns the value of an expression as the session would print it.
@@ -202,6 +220,7 @@ impl BlockRunner<'_> {
             let code = state.map_or(if *severity == "WARNING" { "01000" } else { "00000" }, SqlState::code);
             let message =
                 [message].into_iter().chain(option("DETAIL")).chain(option("HINT")).collect::<Vec<_>>().join("; ");
+            self.budget.charge(size_of::<Notice>() + message.len(), "the notices of the DO block")?;
             self.session.context.notices.push(Notice { severity, code, message });
         }
         Ok(())

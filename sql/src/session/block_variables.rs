@@ -93,6 +93,10 @@ impl Variables {
         Ok(())
     }
 
+    fn find(&self, name: &sqlparser::ast::Ident) -> Option<&Variable> {
+        self.scopes.iter().rev().find_map(|scope| scope.get(&fold_ident(name)))
+    }
+
     /// Returns the value of `expr` if it names a variable or a field of one.
     fn find_value(&self, expr: &Expr) -> Option<Result<Expr>> {
         let (name, fields) = match expr {
@@ -100,7 +104,7 @@ impl Variables {
             Expr::CompoundIdentifier(parts) => parts.split_first()?,
             _ => return None,
         };
-        match (self.scopes.iter().rev().find_map(|scope| scope.get(&fold_ident(name)))?, fields) {
+        match (self.find(name)?, fields) {
             (Variable::Scalar(_, value), []) => Some(Ok(Expr::clone(value))),
             (Variable::Record(values), []) => Some(Ok(build::call(
                 "named_struct",
@@ -239,6 +243,19 @@ impl VisitorMut for Substitution<'_> {
             self.add_alias(alias);
         }
         self.tables.push(table.clone());
+        ControlFlow::Continue(())
+    }
+
+    /// Makes IS NULL and IS NOT NULL of a record test its fields.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Expr::IsNull(tested) | Expr::IsNotNull(tested) = expr
+            && let Expr::Identifier(name) = &**tested
+            && let Some(Variable::Record(fields)) = self.variables.find(name)
+            && !fields.is_empty()
+        {
+            let values = Expr::Tuple(fields.iter().map(|(_, value)| value.clone()).collect());
+            self.uses.insert(std::mem::replace(tested, values));
+        }
         ControlFlow::Continue(())
     }
 

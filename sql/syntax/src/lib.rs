@@ -10,6 +10,7 @@
 extern crate self as syntax;
 
 pub mod build;
+pub mod expansion;
 pub mod function_class;
 pub mod functions;
 pub mod insert;

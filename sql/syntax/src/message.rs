@@ -15,6 +15,8 @@ pub const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// The maximum number of syntax trees kept in memory for one multi-statement message. Further statements are checked
 /// for syntax errors, and parsed again when they run.
 const RETAINED_TREES_MAX: usize = 64;
+/// The same for the bytes of the statements before the last one that is kept.
+const RETAINED_TEXT_MAX: usize = 128 << 10;
 
 /// Parses a message with any number of statements. The result always has at least one [`ParsedStatement`], which is
 /// `Empty` if the message has no statement.
@@ -35,10 +37,14 @@ fn parse_with_tree_limit(sql: &str, options: &ParserOptions, kept: usize) -> Res
             .with_hint("send the SQL in several smaller queries, or load the rows with COPY"));
     }
     let mut parsed = Vec::new();
+    let mut bytes_before = 0;
     for piece in split::split(sql, *options) {
         let offset = piece.offset as u32;
         let statement = parse_one(piece.text, options).map_err(|error| shift_position(error, offset))?;
-        let statement = if parsed.len() < kept { statement } else { Statement::Deferred(*options) };
+        let is_kept = kept == usize::MAX || parsed.len() < kept && bytes_before < RETAINED_TEXT_MAX;
+        // The rows of a simple INSERT have no tree.
+        bytes_before += if matches!(statement, Statement::InsertValues) { 0 } else { piece.text.len() };
+        let statement = if is_kept { statement } else { Statement::Deferred(*options) };
         parsed.push(ParsedStatement { statement, text: piece.text.to_owned(), offset });
     }
     if parsed.is_empty() {

@@ -6,6 +6,8 @@ use std::fmt;
 
 use model::{Result, error, fail};
 
+use crate::expansion::ExpansionBudget;
+
 /// The maximum nesting depth of a JSON value.
 const DEPTH_MAX: usize = 1000;
 
@@ -44,7 +46,7 @@ impl Json {
     pub fn parse(text: &str) -> Result<Self> {
         super::decode::validate_json(text)?;
         let mut rest = text;
-        parse_value(&mut rest, 0)
+        parse_value(&mut rest, 0, &mut ExpansionBudget::for_value(text.len()))
     }
 
     /// Builds an object from fields in any order. If a key occurs more than once, the last value wins.
@@ -69,7 +71,7 @@ impl Json {
 }
 
 /// Parses the value at the start of `rest`, which has already been validated as JSON.
-fn parse_value(rest: &mut &str, depth: usize) -> Result<Json> {
+fn parse_value(rest: &mut &str, depth: usize, budget: &mut ExpansionBudget) -> Result<Json> {
     if depth > DEPTH_MAX {
         fail!(StatementTooComplex, "json value is nested more than {DEPTH_MAX} levels deep");
     }
@@ -81,7 +83,7 @@ fn parse_value(rest: &mut &str, depth: usize) -> Result<Json> {
             let mut items = Vec::new();
             *rest = rest[1..].trim_start();
             while !rest.starts_with(']') {
-                items.push(parse_value(rest, depth + 1)?);
+                items.push(parse_value(rest, depth + 1, budget)?);
                 skip_separator(rest);
             }
             *rest = &rest[1..];
@@ -93,7 +95,7 @@ fn parse_value(rest: &mut &str, depth: usize) -> Result<Json> {
             while !rest.starts_with('}') {
                 let name = parse_string(rest)?;
                 *rest = rest.trim_start().strip_prefix(':').ok_or_else(broken)?;
-                fields.push((name, parse_value(rest, depth + 1)?));
+                fields.push((name, parse_value(rest, depth + 1, budget)?));
                 skip_separator(rest);
             }
             *rest = &rest[1..];
@@ -107,7 +109,11 @@ fn parse_value(rest: &mut &str, depth: usize) -> Result<Json> {
                 "null" => Json::Null,
                 "true" => Json::Bool(true),
                 "false" => Json::Bool(false),
-                number => Json::Number(normalize_number(number)?),
+                number => {
+                    let digits = normalize_number(number)?;
+                    budget.charge(digits.len().saturating_sub(number.len()), "the zeros of a JSON value's numbers")?;
+                    Json::Number(digits)
+                }
             })
         }
     }

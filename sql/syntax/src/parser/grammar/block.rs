@@ -5,6 +5,7 @@ use model::{Error, Result, error, fail};
 use sqlparser::ast::{DataType, Expr};
 use sqlparser::tokenizer::Token;
 
+use crate::expansion::ExpansionBudget;
 use crate::parser::cursor::Cursor;
 use crate::parser::dialect::MarigraphDialect;
 use crate::parser::{lexer, parse_expression, parse_statement};
@@ -29,6 +30,7 @@ pub(super) fn statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let mut parser = BlockParser {
         cursor: Cursor::new(&text, &dialect, tokens, false, cursor.options, Default::default()),
         depth: 0,
+        budget: ExpansionBudget::for_statement(),
     };
     let block = parser.block()?;
     parser.cursor.eat_token(&Token::SemiColon);
@@ -45,6 +47,7 @@ fn language(cursor: &mut Cursor<'_>) -> Result<()> {
 struct BlockParser<'a> {
     cursor: Cursor<'a>,
     depth: usize,
+    budget: ExpansionBudget,
 }
 
 impl BlockParser<'_> {
@@ -216,7 +219,10 @@ impl BlockParser<'_> {
         )
     }
 
-    fn parse(&self, text: String, offset: u32) -> Result<ParsedStatement> {
+    fn parse(&mut self, text: String, offset: u32) -> Result<ParsedStatement> {
+        // The limit on tokens does not cover the fixed size of each syntax tree.
+        const TREE_BYTES: usize = 2048;
+        self.budget.charge(TREE_BYTES, "the statements of the DO block")?;
         match parse_statement(&text, &self.cursor.options) {
             Ok(statement) => Ok(ParsedStatement { statement, text, offset }),
             Err(error) => {
