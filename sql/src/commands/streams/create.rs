@@ -125,6 +125,18 @@ async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> R
     if create.bounded_column.as_deref().is_some_and(|name| !key_names.contains(&name)) {
         return Err(refuse("_twstart and _twend as the bounds of another column than the first"));
     }
+    if let Some(name) = &create.bounded_table {
+        let need = sql_context::access::Need::Any(model::access::Privileges::SELECT);
+        let found = crate::statement::resolve::table(context.plane(), &context.name_scope(), name, need).await;
+        // Without a database, the name may also mean the table beside the source.
+        let is_source = match found {
+            Ok(found) => found.database.id == source.database.id,
+            Err(_) => name.qualifier.is_empty(),
+        };
+        if !is_source {
+            return Err(refuse("a query that reads another table than the one in FROM"));
+        }
+    }
     let view = source.table.stream().and_then(|stream| source.database.views.get(&stream.name));
     let reads_enum = |view: &str| {
         source.query.columns.iter().any(|name| view.contains(&format!(" {}::", syntax::parser::quote_if_needed(name))))

@@ -7,6 +7,7 @@ use super::preprocess::is_word;
 use super::stored_text::apply_edits;
 use super::{cursor, lexer};
 use crate::statement::ParserOptions;
+use crate::statement::TableName;
 use crate::statement::streams::CreateStream;
 
 /// The names of TDengine 3.3.7 for the properties of a window, and their ordinary spellings.
@@ -85,6 +86,8 @@ pub(super) fn remove_partition_aliases(query: &str) -> Result<(String, Vec<Strin
 /// The parts of a stream that precede its query, in the syntax that names the window first.
 pub(super) struct WindowQuery<'a> {
     pub(super) source: &'a str,
+    /// The source without its database.
+    pub(super) source_table: &'a str,
     pub(super) keys: &'a [String],
     /// The condition of PRE_FILTER.
     pub(super) filter: Option<String>,
@@ -104,7 +107,12 @@ impl WindowQuery<'_> {
         let table = words[..start].iter().rposition(|word| *word == "from").map_or(start, |from| from + 1);
         let (mut edits, mut bounded, mut rest) = (Vec::new(), None, words.get(start + 1..).unwrap_or_default());
         if !words.windows(2).any(|pair| pair == ["%%", "trows"]) {
-            let (column, length) = self.match_bounds(&words[table..start].concat(), rest).ok_or_else(|| {
+            create.bounded_table = self.find_source(&tokens[table..start]);
+            let reads_group = match words[table..start] {
+                ["%%", "tbname"] => self.keys.iter().any(|key| key == "tbname"),
+                _ => self.keys.is_empty() && create.bounded_table.is_some(),
+            };
+            let (column, length) = self.match_bounds(rest).filter(|_| reads_group).ok_or_else(|| {
                 let end = if self.is_interval { "<" } else { "<=" };
                 error!(FeatureNotSupported, "in this form of CREATE STREAM, the query must read FROM %%trows")
                     .with_hint(format!(
@@ -135,12 +143,15 @@ impl WindowQuery<'_> {
         Ok(())
     }
 
+    /// Returns the name that `tokens` spell, if it may be the source. Only the catalog can tell whether it is.
+    fn find_source(&self, tokens: &[TokenWithSpan]) -> Option<TableName> {
+        let mut qualifier = super::object_names::read_name(tokens);
+        let name = qualifier.pop().filter(|name| name == self.source_table)?;
+        (tokens.len() == 2 * qualifier.len() + 1).then_some(TableName { qualifier, name, position: 1 })
+    }
+
     /// If `condition` starts by selecting exactly the rows of the window, returns its column and its number of tokens.
-    fn match_bounds<'w>(&self, table: &str, condition: &[&'w str]) -> Option<(&'w str, usize)> {
-        let reads_group = match table {
-            "%%tbname" => self.keys.iter().any(|key| key == "tbname"),
-            name => self.keys.is_empty() && name.eq_ignore_ascii_case(self.source),
-        };
+    fn match_bounds<'w>(&self, condition: &[&'w str]) -> Option<(&'w str, usize)> {
         let (column, length) = match (condition, self.is_interval) {
             ([column, ">=", "_twstart", "and", again, "<", "_twend", ..], true)
             | ([column, ">=", "_twstart", "and", again, "<=", "_twend", ..], _)
@@ -152,7 +163,7 @@ impl WindowQuery<'_> {
             _ => return None,
         };
         let is_conjunct = matches!(condition.get(length), None | Some(&"and")) && !condition.contains(&"or");
-        (reads_group && is_conjunct && self.filter.is_none()).then_some((column, length))
+        (is_conjunct && self.filter.is_none()).then_some((column, length))
     }
 }
 

@@ -56,6 +56,8 @@ pub struct CreateStream {
     pub is_recursive: bool,
     /// The column that the query compared with `_twstart` and `_twend`, before that condition was removed.
     pub bounded_column: Option<String>,
+    /// The table that this query read by name. It must be the source.
+    pub bounded_table: Option<TableName>,
     /// Whether an INTERVAL window includes the row at `_twend`.
     pub includes_end: bool,
 }

@@ -87,7 +87,8 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
         clauses = format!("{clauses} {option}({})", text_in_parentheses(cursor)?);
     }
     cursor.expect("FROM")?;
-    let (source, mut keys) = (format_name(&cursor.table()?), Vec::new());
+    let source_name = cursor.table()?;
+    let (source, mut keys) = (format_name(&source_name), Vec::new());
     if cursor.eat_all(&["PARTITION", "BY"]) {
         keys = cursor.list(|cursor| Ok(quote_if_needed(&cursor.identifier()?)))?;
         clauses = format!("PARTITION BY {} {clauses}", keys.join(", "));
@@ -99,7 +100,13 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
     if let Some(subtable) = target(cursor, create, &keys)? {
         parse_subtable(create, &expand_placeholders(&subtable, None, &keys)?, None)?;
     }
-    let query = WindowQuery { source: &source, keys: &keys, filter, is_interval: window == "INTERVAL" };
+    let query = WindowQuery {
+        source: &source,
+        source_table: &source_name.name,
+        keys: &keys,
+        filter,
+        is_interval: window == "INTERVAL",
+    };
     query.rewrite(create)?;
     create.query.text += &format!("\n{clauses}");
     Ok(())
@@ -154,8 +161,13 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
                 }
                 Ok(tag)
             })?;
-            if !(matches_by_position || matches_by_name && create.tags.len() < keys.len()) {
-                return Err(cursor.unsupported("a tag that is not the key of PARTITION BY in the same place"));
+            if !matches_by_position && !matches_by_name {
+                return Err(
+                    cursor.unsupported("a tag that has neither the place nor the name of a key of PARTITION BY")
+                );
+            }
+            if !matches_by_position {
+                create.tags.sort_by_key(|(name, _)| keys.iter().position(|key| *key == quote_if_needed(name)));
             }
         } else {
             create.columns = cursor.parenthesized(Cursor::identifier)?;
