@@ -179,3 +179,18 @@ async fn rejected_tags_fail_an_execution_instead_of_sync() {
     let answers = raw.query("ROLLBACK; BEGIN; EXECUTE tags ('d8', 2)");
     assert!(answers[2].starts_with("error 42501"), "{answers:?}");
 }
+
+#[tokio::test]
+async fn parameter_names_the_child_table() {
+    let server = start_server().await;
+    let mut raw = RawClient::connect(server.port, "d");
+    let messages = [
+        parse("", "INSERT INTO $1 USING meters TAGS ($2) (ts, a) VALUES ($3, $4)", &[]),
+        bind_execute("", &["d1", "1", "2026-01-01", "5"]),
+        bind_execute("", &["new child", "7", "2026-01-01", "6"]),
+    ];
+    assert_eq!(send_pipeline(&mut raw, &messages)[..2], ["complete INSERT 0 1"; 2]);
+
+    let rows = column(&server.connect("d").await, "SELECT concat(tbname, ':', g, ':', a) FROM meters ORDER BY a").await;
+    assert_eq!(rows, ["d1:1:5", "new child:7:6"]);
+}

@@ -11,6 +11,7 @@ use super::NamedStatement;
 use super::{Session, compound};
 use crate::commands::dml::inserted_rows::describe_insert;
 use crate::commands::dml::merge;
+use crate::commands::dml::name_parameter::{convert_to_tbname, has_name_parameter};
 use crate::commands::dml::parameter_types::infer_insert_parameters;
 use crate::commands::dml::target_query::describe_modification;
 use crate::commands::explain::explain_columns;
@@ -154,7 +155,7 @@ impl Session {
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
         crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
-        let parsed = match &parsed.statement {
+        let mut parsed = match &parsed.statement {
             Statement::CachedQuery => match self.context.plans.match_cached_plan(&self.context).await? {
                 Some(matched) => {
                     let columns = Some(matched.cached.template.columns());
@@ -185,6 +186,11 @@ impl Session {
             let described = Box::pin(describe_modification(&self.context, modification, types, &plan)).await;
             let (parameters, columns) = described.map_err(|error| shift_position(error, parsed.offset))?;
             return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+        }
+        if let Statement::Insert(insert) = &mut parsed.statement
+            && has_name_parameter(insert)
+        {
+            Box::pin(convert_to_tbname(&self.context, insert)).await?;
         }
         let (parameters, columns) =
             self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;

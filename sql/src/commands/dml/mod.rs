@@ -12,6 +12,7 @@ pub(crate) mod inserted_rows;
 pub(crate) mod locking_query;
 pub(crate) mod merge;
 pub(crate) mod modify;
+pub(crate) mod name_parameter;
 pub(crate) mod parameter_types;
 pub(crate) mod prepared_insert;
 mod query_rows;

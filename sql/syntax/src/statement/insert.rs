@@ -99,4 +99,6 @@ pub struct Using {
     /// The child table's TTL and COMMENT, converted to the internal tags in which they are stored. The parser leaves
     /// this empty, and the session fills it in before it reads the rows of an INSERT.
     pub hidden_tags: Vec<(ColumnId, Value)>,
+    /// The parameter that names the child table in `INSERT INTO $1 USING`. Preparing the statement removes it.
+    pub name_parameter: Option<ast::Expr>,
 }

@@ -9,7 +9,9 @@ use super::modify::{set_clause, where_clause};
 use super::query;
 use crate::parser::cursor::Cursor;
 use crate::parser::scan::radix_prefix;
-use crate::statement::{ColumnName, ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, Using};
+use crate::statement::{
+    ColumnName, ConflictTarget, Insert, InsertRow, InsertSource, InsertTarget, OnConflict, TableName, Using,
+};
 
 /// Parses `INSERT INTO target … [target …] [ON CONFLICT …] [RETURNING …]`.
 pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
@@ -33,16 +35,25 @@ pub(crate) fn insert(cursor: &mut Cursor<'_>) -> Result<Insert> {
 }
 
 fn target(cursor: &mut Cursor<'_>) -> Result<InsertTarget> {
-    if matches!(cursor.peek(0).token, Token::Placeholder(_) | Token::Question) {
-        return Err(cursor.unsupported("using a parameter as the table name of INSERT").with_hint(
-            "To pass the table name as a parameter, use INSERT INTO super_table (tbname, tags and columns …) \
-                 VALUES ($1, …)",
-        ));
-    }
-    let table = cursor.table()?;
+    let position = cursor.position();
+    let name_parameter = match cursor.peek(0).token.clone() {
+        Token::Placeholder(name) => Some(Expr::value(Value::Placeholder(name))),
+        Token::Question => Some(Expr::value(Value::Placeholder("?".to_owned()))),
+        _ => None,
+    };
+    let table = if name_parameter.is_some() {
+        cursor.skip();
+        TableName { qualifier: Vec::new(), name: String::new(), position }
+    } else {
+        cursor.table()?
+    };
     let alias = if cursor.eat("AS") { Some(cursor.identifier()?) } else { None };
     let columns_before = columns(cursor)?;
-    let using = if cursor.is(0, "USING") { Some(using(cursor)?) } else { None };
+    if name_parameter.is_some() && !cursor.is(0, "USING") {
+        let error = error!(FeatureNotSupported, "a parameter can be the table name of INSERT only with USING");
+        return Err(error.with_hint("Or use INSERT INTO super_table (tbname, …) VALUES ($1, …)").at(position));
+    }
+    let using = if cursor.is(0, "USING") { Some(Using { name_parameter, ..using(cursor)? }) } else { None };
     let columns = if columns_before.is_some() { columns_before } else { columns(cursor)? };
     let overriding = super::objects::overriding(cursor);
     let source = if cursor.eat("VALUES") {
@@ -81,7 +92,17 @@ pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
             comment = cursor.string()?;
         }
     }
-    Ok(Using { stable, tags, values, positions, values_position: opens, ttl_days, comment, hidden_tags: Vec::new() })
+    Ok(Using {
+        stable,
+        tags,
+        values,
+        positions,
+        values_position: opens,
+        ttl_days,
+        comment,
+        hidden_tags: Vec::new(),
+        name_parameter: None,
+    })
 }
 
 /// Parses one or more rows, as in `(…)(…), (…)`. A trailing comma is allowed.
