@@ -116,16 +116,8 @@ impl MaterializedCte {
         _: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input = self.physical.get_or_try_init(|| state.create_physical_plan(&self.plan)).await?;
-        let columns: Vec<usize> = projection.cloned().unwrap_or_else(|| (0..self.schema().fields().len()).collect());
-        let schema = Arc::new(input.schema().project(&columns)?);
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(schema),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Final,
-            Boundedness::Bounded,
-        );
-        let (input, made) = (Arc::clone(input), Arc::clone(&self.batches));
-        Ok(Arc::new(OnceExec { input, batches: made, columns, properties: Arc::new(properties) }))
+        let (columns, properties) = describe_shared_rows(&input.schema(), projection)?;
+        Ok(Arc::new(OnceExec { input: Arc::clone(input), batches: Arc::clone(&self.batches), columns, properties }))
     }
 }
 
@@ -161,18 +153,43 @@ impl ExecutionPlan for OnceExec {
     plan_methods!(name = "OnceExec", properties, leaf, no_expressions);
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (input, made, columns) = (Arc::clone(&self.input), Arc::clone(&self.batches), self.columns.clone());
-        let rows = async move {
-            let (batches, _) = made.get_or_try_init(|| execute_and_collect(input, context)).await?;
-            let chosen: Vec<_> = batches.iter().map(|batch| Ok(batch.project(&columns)?)).collect();
-            Ok::<_, datafusion::error::DataFusionError>(futures::stream::iter(chosen))
-        };
-        let rows = futures::stream::once(rows).try_flatten();
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
+        let (input, batches) = (Arc::clone(&self.input), Arc::clone(&self.batches));
+        Ok(read_shared_rows(input, batches, self.columns.clone(), self.schema(), context))
     }
 }
 
-async fn execute_and_collect(
+/// Returns the columns and the properties of a scan of rows in memory.
+pub(super) fn describe_shared_rows(
+    schema: &SchemaRef,
+    projection: Option<&Vec<usize>>,
+) -> Result<(Vec<usize>, Arc<PlanProperties>)> {
+    let columns: Vec<usize> = projection.cloned().unwrap_or_else(|| (0..schema.fields().len()).collect());
+    let properties = PlanProperties::new(
+        EquivalenceProperties::new(Arc::new(schema.project(&columns)?)),
+        Partitioning::UnknownPartitioning(1),
+        EmissionType::Final,
+        Boundedness::Bounded,
+    );
+    Ok((columns, Arc::new(properties)))
+}
+
+/// Returns some columns of `batches`, which the first reader fills from `input`.
+pub(super) fn read_shared_rows(
+    input: Arc<dyn ExecutionPlan>,
+    batches: SharedBatches,
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    context: Arc<TaskContext>,
+) -> SendableRecordBatchStream {
+    let rows = async move {
+        let (batches, _) = batches.get_or_try_init(|| execute_and_collect(input, context)).await?;
+        let chosen: Vec<_> = batches.iter().map(|batch| Ok(batch.project(&columns)?)).collect();
+        Ok::<_, datafusion::error::DataFusionError>(futures::stream::iter(chosen))
+    };
+    Box::pin(RecordBatchStreamAdapter::new(schema, futures::stream::once(rows).try_flatten()))
+}
+
+pub(super) async fn execute_and_collect(
     input: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,
 ) -> Result<(Vec<RecordBatch>, MemoryReservation)> {

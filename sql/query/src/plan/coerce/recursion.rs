@@ -8,16 +8,19 @@ use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema, Result};
-use datafusion::datasource::{provider_as_source, source_as_provider};
-use datafusion::logical_expr::logical_plan::{Projection, RecursiveQuery, TableScan};
+use datafusion::datasource::provider_as_source;
+use datafusion::logical_expr::logical_plan::{Projection, RecursiveQuery};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use model::error;
 
+use super::labels::with_label;
 use super::sets::{column_types, convert_columns};
+use crate::exec::work_table::is_work_table;
 use crate::plan::types::{ExprType, common_type};
 use crate::tables::PlanContext;
 use crate::tree::PlanTree;
 use sql_context::error::to_datafusion;
+use sql_functions::pg::casts::type_label::TypeLabel;
 use sql_functions::pg::{conversion, with_element_type};
 use syntax::pgvalue::numeric::NumericShape;
 
@@ -27,11 +30,15 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
     let planned = Arc::clone(static_term.schema());
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
     let resolved: Vec<ExprType> = column_types(&first).iter().map(choose_column_type).collect();
-    let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved)?;
+    // Only the labels of scalar types are part of an `ExprType`.
+    let find_label =
+        |field: &Arc<Field>| TypeLabel::from_field(field).filter(|own| !matches!(own, TypeLabel::Scalar(_)));
+    let labels: Vec<_> = first.schema().fields().iter().map(find_label).collect();
+    let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved, &labels)?;
     let work = work_schema(&first);
     let second = remove_outdated_casts(Arc::unwrap_or_clone(recursive_term), &planned, &resolved);
     let second = second.rewrite_nodes_down(|node| match node {
-        LogicalPlan::TableScan(scan) if is_work_table(&scan, &name) => {
+        LogicalPlan::TableScan(scan) if is_work_table(&scan) && scan.table_name.table() == name => {
             let table = provider_as_source(Arc::new(CteWorkTable::new(&name, Arc::clone(&work))));
             let scan = LogicalPlanBuilder::scan(scan.table_name, table, None)?.build()?;
             Ok(Transformed::new(scan, true, TreeNodeRecursion::Jump))
@@ -52,7 +59,7 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
             ));
         }
     }
-    let second = strip_metadata(convert_columns(second, &resolved, context)?, &resolved)?;
+    let second = strip_metadata(convert_columns(second, &resolved, context)?, &resolved, &labels)?;
     let query = RecursiveQuery::try_new(name, Arc::new(first), Arc::new(second), is_distinct)?;
     Ok(LogicalPlan::RecursiveQuery(query))
 }
@@ -70,14 +77,6 @@ fn choose_column_type(first: &ExprType) -> ExprType {
     }
 }
 
-fn is_work_table(scan: &TableScan, name: &str) -> bool {
-    let work = source_as_provider(&scan.source).is_ok_and(|provider| {
-        let provider: &dyn std::any::Any = provider.as_ref();
-        provider.is::<CteWorkTable>()
-    });
-    work && scan.table_name.table() == name
-}
-
 fn work_schema(first: &LogicalPlan) -> SchemaRef {
     let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
     Arc::new(Schema::new(first.schema().fields().iter().map(nullable).collect::<Vec<_>>()))
@@ -85,10 +84,11 @@ fn work_schema(first: &LogicalPlan) -> SchemaRef {
 
 /// Adds a projection that removes all column metadata except the type. DataFusion requires the recursive and the
 /// non-recursive term of a CTE to have the same schema.
-fn strip_metadata(plan: LogicalPlan, of: &[ExprType]) -> Result<LogicalPlan> {
-    let exprs = plan.schema().iter().zip(of).map(|((relation, field), of)| {
+fn strip_metadata(plan: LogicalPlan, types: &[ExprType], labels: &[Option<TypeLabel>]) -> Result<LogicalPlan> {
+    let exprs = plan.schema().iter().zip(types).zip(labels).map(|(((relation, field), own), label)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-        conversion(column, of.pg, of.arrow.clone()).alias_qualified(relation.cloned(), field.name())
+        with_label(conversion(column, own.pg, own.arrow.clone()), label.clone())
+            .alias_qualified(relation.cloned(), field.name())
     });
     let exprs = exprs.collect::<Vec<_>>();
     Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?))
@@ -99,13 +99,28 @@ fn strip_metadata(plan: LogicalPlan, of: &[ExprType]) -> Result<LogicalPlan> {
 fn remove_outdated_casts(mut term: LogicalPlan, planned: &DFSchema, resolved: &[ExprType]) -> LogicalPlan {
     let LogicalPlan::Projection(list) = &mut term else { return term };
     for (at, output) in list.expr.iter_mut().enumerate() {
-        if let Expr::Cast(cast) = output.clone().unalias()
-            && cast.field.data_type() == planned.field(at).data_type()
-            && *cast.field.data_type() != resolved[at].arrow
+        let planned_type = planned.field(at).data_type();
+        if *planned_type != resolved[at].arrow
+            && let Some(value) = remove_cast(output.clone().unalias(), planned_type)
         {
             let (table, field) = list.schema.qualified_field(at);
-            *output = cast.expr.alias_qualified(table.cloned(), field.name());
+            *output = value.alias_qualified(table.cloned(), field.name());
         }
     }
     term
+}
+
+/// Returns `value` without its cast to `target`, if it has one. DataFusion casts a subquery in its select list.
+fn remove_cast(value: Expr, target: &DataType) -> Option<Expr> {
+    match value {
+        Expr::Cast(cast) if cast.field.data_type() == target => Some(*cast.expr),
+        Expr::ScalarSubquery(mut query) => {
+            let LogicalPlan::Projection(list) = &*query.subquery else { return None };
+            let output = remove_cast(list.expr.first()?.clone().unalias(), target)?;
+            let list = Projection::try_new(vec![output], Arc::clone(&list.input)).ok()?;
+            query.subquery = Arc::new(LogicalPlan::Projection(list));
+            Some(Expr::ScalarSubquery(query))
+        }
+        _ => None,
+    }
 }

@@ -29,7 +29,9 @@ use datafusion::logical_expr::{
 };
 
 use crate::exec::end_rows::SeriesEnd;
+use crate::exec::guarded_subquery::defer_errors;
 use crate::exec::materialized_cte::materialize_ctes;
+use crate::exec::work_table::{reads_outer_work_table, share_work_tables};
 use crate::tree::{PlanTree, Tree};
 use domain::OuterDomain;
 pub(crate) use predicates::expand_predicates;
@@ -44,8 +46,9 @@ use sql_context::error::{to_datafusion, unsupported_subquery};
 pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
     let plan = materialize_ctes(plan, |query| Ok(outer_columns(query)?.is_empty()))?;
     if !has_subqueries(&plan)? {
-        return Ok(plan);
+        return share_work_tables(plan);
     }
+    let plan = defer_errors(plan, can_fail_alone)?;
     let joined = plan.rewrite_nodes_down(filter_before_lateral)?.data.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(join) => match decorrelate_lateral(&join, names)? {
             Some(plan) => Ok(Transformed::yes(plan)),
@@ -53,7 +56,17 @@ pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Res
         },
         other => decorrelate_node(other, names),
     })?;
-    Ok(joined.data)
+    share_work_tables(joined.data)
+}
+
+/// Returns whether a subquery runs once for the whole statement, has no side effects, and can fail.
+fn can_fail_alone(query: &LogicalPlan) -> bool {
+    let can_fail = query.max_rows().is_none_or(|rows| rows > 1)
+        || query.any_node(|node| node.any_expr(super::coerce::is_division_or_cast));
+    can_fail
+        && outer_columns(query).is_ok_and(|outer| outer.is_empty())
+        && !is_volatile(query)
+        && !reads_outer_work_table(query)
 }
 
 /// Returns whether a plan has any subquery, other than an uncorrelated derived table in FROM.
@@ -189,6 +202,11 @@ fn needs_decorrelation(expr: &Expr, node: &LogicalPlan, near: &DFSchema) -> Resu
     let Some(query) = as_subquery(expr) else { return Ok(false) };
     let outer = outer_columns(&query.subquery)?;
     let scalar = matches!(expr, Expr::ScalarSubquery(_));
+    // DataFusion would run such a subquery before the first step of the recursion.
+    if scalar && outer.is_empty() && reads_outer_work_table(&query.subquery) {
+        let has_one_row = query.subquery.max_rows().is_some_and(|rows| rows <= 1);
+        return if has_one_row { Ok(true) } else { Err(to_datafusion(unsupported_subquery())) };
+    }
     let known = match node {
         LogicalPlan::Filter(_) => true,
         LogicalPlan::Projection(_) => scalar,
