@@ -14,6 +14,8 @@ use model::{DataType as ColumnType, Precision};
 pub const PG_OID: &str = "pg.oid";
 /// The Arrow field metadata key that holds the type modifier, in decimal.
 pub const PG_TYPMOD: &str = "pg.typmod";
+/// The names of the fields of the struct that represents a range.
+pub const RANGE_FIELDS: [&str; 4] = ["__lower", "__lower_offset", "__upper", "__upper_offset"];
 
 /// A PostgreSQL data type, as described by a row of `pg_type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -78,6 +80,35 @@ pg_types! {
     UUID = 2950, "uuid", 16, 2951;
     JSONB = 3802, "jsonb", -1, 3807;
     REGNAMESPACE = 4089, "regnamespace", 4, 4090;
+}
+
+/// Returns the type of the bounds, if `data_type` is a range.
+#[must_use]
+pub fn bound_type(data_type: &DataType) -> Option<&DataType> {
+    let DataType::Struct(fields) = data_type else { return None };
+    let has_names = fields.iter().map(|field| field.name()).eq(RANGE_FIELDS);
+    let is_range = has_names && [1, 3].iter().all(|at| *fields[*at].data_type() == DataType::Int8);
+    is_range.then(|| fields[0].data_type()).filter(|time| time.is_temporal() && *time == fields[2].data_type())
+}
+
+// Ranges exist only in expressions. They are not among the `SCALARS`, so no column or parameter can name them.
+impl PgType {
+    /// `tsrange`.
+    pub const TSRANGE: Self = Self { oid: 3908, name: "tsrange", len: -1, array: 3909, element: 0 };
+    /// `tstzrange`.
+    pub const TSTZRANGE: Self = Self { oid: 3910, name: "tstzrange", len: -1, array: 3911, element: 0 };
+    /// `daterange`.
+    pub const DATERANGE: Self = Self { oid: 3912, name: "daterange", len: -1, array: 3913, element: 0 };
+
+    /// Returns the type of a range of `time_type`.
+    #[must_use]
+    pub const fn range_over(time_type: &DataType) -> Self {
+        match time_type {
+            DataType::Date32 => Self::DATERANGE,
+            DataType::Timestamp(_, None) => Self::TSRANGE,
+            _ => Self::TSTZRANGE,
+        }
+    }
 }
 
 impl PgType {
@@ -237,6 +268,7 @@ impl PgType {
                     .unwrap_or(Self::TEXT)
             }
             DataType::Dictionary(_, value) => Self::from_arrow(value),
+            range if let Some(time) = bound_type(range) => Self::range_over(time),
             DataType::Struct(_) => Self::RECORD,
             _ => Self::TEXT,
         }

@@ -102,11 +102,17 @@ pub fn column_type(of: DataType) -> (PgType, i32) {
     PgType::from_column_type(of)
 }
 
+/// Returns the type that a column or an expression with this OID has.
+fn find_type(oid: u32) -> Option<PgType> {
+    let ranges = [PgType::TSRANGE, PgType::TSTZRANGE, PgType::DATERANGE];
+    PgType::from_oid(oid).or_else(|| ranges.into_iter().find(|range| range.oid == oid))
+}
+
 /// Returns the SQL name of a type as PostgreSQL's `format_type(oid, typmod)` does. `typmod` encodes a length or
 /// precision. It is -1 if the type has none, and `None` if the SQL caller passed NULL.
 #[must_use]
 pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
-    let Some(of) = PgType::from_oid(oid) else {
+    let Some(of) = find_type(oid) else {
         let pseudo = PSEUDO_TYPES.iter().find(|(_, of)| *of == oid).map(|(name, _)| quote_ident(name));
         return pseudo.unwrap_or_else(|| if oid == 0 { "-".into() } else { "???".into() });
     };
@@ -365,7 +371,7 @@ impl OidNames for CatalogContext {
         }
         match kind {
             PgType::REGCLASS => relation_name_by_oid(self, oid),
-            PgType::REGTYPE => PgType::from_oid(oid)
+            PgType::REGTYPE => find_type(oid)
                 .map(|of| format_type(of.oid, Some(-1)))
                 .or_else(|| super::pg::user_objects::format_type(self, oid)),
             PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),

@@ -13,6 +13,7 @@ pub(crate) mod infinity;
 pub mod interval_compare;
 pub(super) mod justify;
 pub(crate) mod precision;
+pub mod ranges;
 pub mod steps;
 pub mod ticks;
 mod truncate;

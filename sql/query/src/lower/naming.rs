@@ -59,6 +59,7 @@ fn figure_column_name(expr: &Expr) -> Option<(String, u8)> {
         Expr::Floor { .. } => strong("floor"),
         Expr::Position { .. } => strong("position"),
         Expr::Substring { .. } => strong("substring"),
+        Expr::BinaryOp { op: sqlparser::ast::BinaryOperator::Overlaps, .. } => strong("overlaps"),
         Expr::Overlay { .. } => strong("overlay"),
         Expr::Trim { trim_where, .. } => match trim_where {
             Some(sqlparser::ast::TrimWhereField::Leading) => strong("ltrim"),

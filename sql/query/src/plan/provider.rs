@@ -18,8 +18,11 @@ use sqlparser::ast;
 
 use super::coerce::EarlyCoercion;
 use super::runtime::query_state::QueryState;
+use crate::compat::periods::is_range_constructor;
+use crate::lower::LoweredQuery;
 use crate::tables::PlanContext;
 use sql_functions::strict::make_strict;
+use syntax::visit::any_expr;
 
 /// Provides the tables and functions of one statement to DataFusion's SQL planner.
 pub(super) struct StatementProvider<'a> {
@@ -30,6 +33,8 @@ pub(super) struct StatementProvider<'a> {
     pub tables: &'a HashMap<String, Arc<dyn TableProvider>>,
     /// The expression planners: ours first, then DataFusion's.
     pub expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    /// The statement, which tells whether a value can be a range.
+    query: &'a ast::Query,
     tdengine_functions: bool,
     has_safe_defaults: bool,
 }
@@ -39,7 +44,7 @@ impl<'a> StatementProvider<'a> {
     #[must_use]
     pub(super) fn new(
         state: &'a QueryState,
-        tables: &'a HashMap<String, Arc<dyn TableProvider>>,
+        LoweredQuery { tables, query, .. }: &'a LoweredQuery,
         context: &Arc<PlanContext>,
     ) -> Self {
         let early: Arc<dyn ExprPlanner> = Arc::new(EarlyCoercion(Arc::clone(context)));
@@ -48,6 +53,7 @@ impl<'a> StatementProvider<'a> {
             state,
             tables,
             expr_planners,
+            query,
             tdengine_functions: context.tdengine_functions,
             has_safe_defaults: context.has_safe_defaults,
         }
@@ -90,6 +96,12 @@ impl ContextProvider for StatementProvider<'_> {
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         if self.has_safe_defaults && name == "time_bucket" {
             return Some(Arc::new(sql_functions::pg::date_keeping_bucket()));
+        }
+        // The usual `lower` and `upper` would refuse a range before coercion has seen it.
+        if let Some(side) = ["lower", "upper"].iter().position(|known| *known == name)
+            && any_expr(self.query, makes_range)
+        {
+            return Some(Arc::new(sql_functions::pg::time::ranges::bound_function(side)));
         }
         let function = self.state.scalar_functions().get(name).cloned()?;
         Some(if self.tdengine_functions && matches!(name, "greatest" | "least") {
@@ -134,6 +146,11 @@ impl ContextProvider for StatementProvider<'_> {
     fn udwf_names(&self) -> Vec<String> {
         self.state.window_functions().keys().cloned().collect()
     }
+}
+
+fn makes_range(expr: &ast::Expr) -> bool {
+    let ast::Expr::Function(call) = expr else { return false };
+    syntax::build::fold_name_parts(&call.name).last().is_some_and(|name| is_range_constructor(name))
 }
 
 /// Maps the SQL types for which we use a different Arrow type than DataFusion does.

@@ -102,7 +102,7 @@ impl Dialect for MarigraphDialect {
         if is_trim_with_keyword_ahead(parser) {
             return Some(parse_trim(parser));
         }
-        if let Some(literal) = parse_interval_with_precision(parser).or_else(|| parse_inet_literal(parser)) {
+        if let Some(literal) = parse_interval_with_precision(parser).or_else(|| parse_typed_literal(parser)) {
             return Some(Ok(literal));
         }
         let duration = duration_ahead(parser)?;
@@ -313,14 +313,15 @@ fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
     Some(interval)
 }
 
-/// Parses `inet '…'`. sqlparser accepts only its own types before a string.
-fn parse_inet_literal(parser: &mut Parser) -> Option<Expr> {
+/// Parses `inet '…'` and `tstzrange '…'`. sqlparser accepts only its own types before a string.
+fn parse_typed_literal(parser: &mut Parser) -> Option<Expr> {
     let [name, next] = parser.peek_tokens_ref();
-    let (true, Token::SingleQuotedString(text)) = (is_word(name, "INET"), &next.token) else { return None };
-    let data_type = sqlparser::ast::DataType::Custom(vec![sqlparser::ast::Ident::new("inet")].into(), Vec::new());
-    let address = crate::build::cast(crate::build::text(text), data_type);
+    let Token::SingleQuotedString(text) = &next.token else { return None };
+    let type_name = ["inet", "tstzrange", "tsrange", "daterange"].into_iter().find(|known| is_word(name, known))?;
+    let data_type = sqlparser::ast::DataType::Custom(vec![sqlparser::ast::Ident::new(type_name)].into(), Vec::new());
+    let value = crate::build::cast(crate::build::text(text), data_type);
     (0..2).for_each(|_| parser.advance_token());
-    Some(address)
+    Some(value)
 }
 
 /// Returns whether a call of TRIM comes next whose arguments start with a keyword.

@@ -166,6 +166,7 @@ fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
         DataType::Interval(unit) => Ok(interval_writer(array, *unit, target)),
         DataType::Duration(unit) => Ok(duration_writer(array, *unit, target)),
         DataType::List(_) | DataType::LargeList(_) | DataType::FixedSizeList(..) => list::list_writer(array, target),
+        range if crate::pgtype::bound_type(range).is_some() => super::range::range_writer(array, target),
         DataType::Struct(_) => super::record::record_writer(array, target),
         _ => Ok(fallback_writer(array)),
     }

@@ -18,6 +18,7 @@ pub mod json;
 mod list;
 mod number;
 pub mod numeric;
+pub mod range;
 mod record;
 mod settings;
 mod small_ints;

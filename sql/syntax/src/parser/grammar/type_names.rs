@@ -86,7 +86,8 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         "JSONB" => DataType::Jsonb,
         "DECIMAL" | "NUMERIC" | "DEC" => decimal(cursor, position)?,
         "DATE" => DataType::Date,
-        "TIMETZ" | "MONEY" | "CIDR" | "XML" | "BIT" | "BLOB" | "POINT" | "OID" | "TSVECTOR" | "HSTORE" => {
+        "TIMETZ" | "MONEY" | "CIDR" | "XML" | "BIT" | "BLOB" | "POINT" | "OID" | "TSVECTOR" | "HSTORE"
+        | "TSTZRANGE" | "TSRANGE" | "DATERANGE" => {
             return Err(error!(FeatureNotSupported, "type {} is not supported", name.to_lowercase()).at(position));
         }
         _ => {
@@ -202,8 +203,13 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
         [digits, scale] => (*digits, *scale),
         _ => return Err(error!(InvalidParameterValue, "invalid NUMERIC type modifier").at(position)),
     };
+    // Prisma declares numeric(65,30). A bare numeric rounds none of its values, and refuses those that it cannot hold.
+    if (39..=1000).contains(&digits) && (28..=digits).contains(&scale) && digits - scale <= 48 {
+        return Ok(DataType::WideNumeric);
+    }
     if (39..=1000).contains(&digits) {
-        return Err(error!(FeatureNotSupported, "a NUMERIC precision above 38 is not supported").at(position));
+        let error = error!(FeatureNotSupported, "a NUMERIC precision above 38 is not supported");
+        return Err(error.with_hint("A NUMERIC without a precision has up to 76 digits.").at(position));
     }
     if !(1..=38).contains(&digits) || !(0..=digits).contains(&scale) {
         return Err(error!(InvalidParameterValue, "NUMERIC({digits},{scale}) is out of range")
