@@ -38,7 +38,13 @@ impl WindowUDFImpl for LagLead {
     }
 
     fn field(&self, args: WindowUDFFieldArgs<'_>) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(args.name(), args.input_fields()[0].data_type().clone(), true)))
+        // Types that are stored as text, such as enums, are named by the metadata of the value or of the default.
+        let inputs = args.input_fields();
+        let metadata = inputs.iter().step_by(2).map(|input| input.metadata()).find(|metadata| !metadata.is_empty());
+        let field = Field::new(args.name(), inputs[0].data_type().clone(), true);
+        Ok(Arc::new(
+            field.with_metadata(metadata.filter(|_| inputs[0].data_type().is_string()).cloned().unwrap_or_default()),
+        ))
     }
 }
 

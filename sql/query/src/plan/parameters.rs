@@ -16,6 +16,7 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, Logical
 use sqlparser::ast;
 
 use super::types::ExprType;
+use crate::compat::signatures::{Parameter, Signature};
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::json_operators;
 use syntax::build::fold_ident;
@@ -24,73 +25,6 @@ use syntax::visit::{Visit, Visitor, for_each_expr};
 
 /// The types of `$1`, `$2`, … as far as they are known.
 pub(super) struct ParameterTypes(Vec<Option<PgType>>);
-
-/// A group of function names, with the zero-based position and the type of each argument.
-type ArgumentTypes = (&'static [&'static str], &'static [(usize, PgType)]);
-
-const TEXT_ARRAY: PgType =
-    PgType { oid: PgType::TEXT.array, name: "_text", len: -1, array: 0, element: PgType::TEXT.oid };
-
-/// Function arguments whose type does not depend on the other arguments. Text arguments are omitted, because text is
-/// the default.
-const FIXED_ARGUMENT_TYPES: &[ArgumentTypes] = &[
-    (&["left", "right", "repeat", "lpad", "rpad", "round", "trunc"], &[(1, PgType::INT4)]),
-    (&["substr", "substring"], &[(1, PgType::INT4), (2, PgType::INT4)]),
-    (&["make_time"], &[(0, PgType::INT4), (1, PgType::INT4), (2, PgType::FLOAT8)]),
-    (
-        &["make_interval"],
-        &[
-            (0, PgType::INT4),
-            (1, PgType::INT4),
-            (2, PgType::INT4),
-            (3, PgType::INT4),
-            (4, PgType::INT4),
-            (5, PgType::INT4),
-            (6, PgType::FLOAT8),
-        ],
-    ),
-    (&["width_bucket"], &[(0, PgType::FLOAT8), (1, PgType::FLOAT8), (2, PgType::FLOAT8), (3, PgType::INT4)]),
-    (&["split_part", "overlay"], &[(2, PgType::INT4)]),
-    (&["chr", "ntile", "pg_cancel_backend", "pg_terminate_backend"], &[(0, PgType::INT4)]),
-    (&["lag", "lead", "nth_value"], &[(1, PgType::INT4)]),
-    (&["pg_sleep", "abs", "sqrt", "exp", "ln", "log", "ceil", "floor", "sign"], &[(0, PgType::FLOAT8)]),
-    (&["sin", "cos", "tan", "asin", "acos", "atan", "degrees", "radians"], &[(0, PgType::FLOAT8)]),
-    (&["power", "pow", "atan2"], &[(0, PgType::FLOAT8), (1, PgType::FLOAT8)]),
-    (&["date_bin"], &[(0, PgType::INTERVAL), (1, PgType::TIMESTAMPTZ), (2, PgType::TIMESTAMPTZ)]),
-    (&["date_trunc", "date_part"], &[(1, PgType::TIMESTAMPTZ)]),
-    (&["cbrt", "log10", "ceiling", "sinh", "cosh", "tanh", "cot"], &[(0, PgType::FLOAT8)]),
-    (&["percentile_cont", "percentile_disc"], &[(0, PgType::FLOAT8)]),
-    (&["make_date", "make_timestamp", "make_timestamptz"], &[(0, PgType::INT4), (1, PgType::INT4), (2, PgType::INT4)]),
-    (&["make_timestamp", "make_timestamptz"], &[(3, PgType::INT4), (4, PgType::INT4), (5, PgType::FLOAT8)]),
-    (&["timezone", "time_bucket"], &[(1, PgType::TIMESTAMPTZ)]),
-    (&["timetruncate"], &[(0, PgType::TIMESTAMPTZ)]),
-    (&["bool_and", "bool_or", "every"], &[(0, PgType::BOOL)]),
-    (&["encode", "sha224", "sha256", "sha384", "sha512", "convert_from"], &[(0, PgType::BYTEA)]),
-    (&["jsonb_strip_nulls", "jsonb_pretty", "jsonb_typeof", "jsonb_array_length"], &[(0, PgType::JSONB)]),
-    (&["json_strip_nulls", "json_typeof", "json_array_length"], &[(0, PgType::JSON)]),
-    (&["jsonb_set", "jsonb_insert"], &[(0, PgType::JSONB), (1, TEXT_ARRAY), (2, PgType::JSONB), (3, PgType::BOOL)]),
-    (
-        &["pg_json_path", "pg_json_path_text", "pg_json_has_any", "pg_json_has_all", "pg_jsonb_without_path"],
-        &[(1, TEXT_ARRAY)],
-    ),
-    (&["current_setting"], &[(1, PgType::BOOL)]),
-    (&["setval"], &[(1, PgType::INT8), (2, PgType::BOOL)]),
-    (&["set_config"], &[(2, PgType::BOOL)]),
-];
-
-/// Functions whose arguments and result all have the same type.
-const SAME_TYPE_FUNCTIONS: [&str; 9] =
-    ["age", "coalesce", "nullif", "greatest", "least", "nvl", "ifnull", "make_array", "pg_time_between"];
-
-/// Returns the position of the array, if a function starts with an array and an element in either order.
-fn array_argument(function: &str) -> Option<usize> {
-    match function {
-        "array_append" | "array_position" | "array_positions" | "pg_array_remove" | "array_remove_all"
-        | "array_replace_all" => Some(0),
-        "array_prepend" => Some(1),
-        _ => None,
-    }
-}
 
 /// Returns the zero-based index of the parameter `$n`.
 fn parse_index(id: &str) -> Option<usize> {
@@ -230,16 +164,12 @@ impl SyntaxInference<'_> {
             ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(expr)) => parameter_index(expr),
             _ => None,
         };
-        let known = FIXED_ARGUMENT_TYPES.iter().filter(|(names, _)| names.contains(&name.as_str()));
-        for (at, of) in known.flat_map(|(_, arguments)| *arguments) {
-            self.0.record(list.args.get(*at).and_then(expr), *of);
+        let Some(signature) = Signature::find(&name, list.args.len()) else { return };
+        for (parameter, argument) in signature.bind(&list.args) {
+            if let Parameter::Fixed(pg_type) = parameter {
+                self.0.record(expr(argument), pg_type);
+            }
         }
-        let first = match (name.as_str(), list.args.len()) {
-            ("to_timestamp" | "round" | "trunc", 1) => PgType::FLOAT8,
-            ("round" | "trunc", 2) => PgType::NUMERIC,
-            _ => return,
-        };
-        self.0.record(list.args.first().and_then(expr), first);
     }
 }
 
@@ -383,16 +313,6 @@ impl PlanInference<'_> {
                 }
             }
             Expr::ScalarFunction(call)
-                if let Some(at) = array_argument(call.name())
-                    && call.args.len() > 1 =>
-            {
-                let element = self.type_of(&call.args[at]).and_then(|array| PgType::from_oid(array.element));
-                self.record(&call.args[at], self.comparison_type(&call.args[1 - at]).and_then(PgType::array_type));
-                self.record(&call.args[1 - at], element);
-                let third = if call.name() == "array_position" { Some(PgType::INT4) } else { element };
-                call.args[2..].iter().for_each(|arg| self.record(arg, third));
-            }
-            Expr::ScalarFunction(call)
                 if let ("pg_series", [first, last, step]) = (call.name(), call.args.as_slice())
                     && let Ok(DataType::List(item)) = expr.get_type(self.schema)
                     && let DataType::Timestamp(_, zone) = item.data_type() =>
@@ -402,8 +322,8 @@ impl PlanInference<'_> {
                 self.record(last, Some(bound));
                 self.record(step, Some(PgType::INTERVAL));
             }
-            Expr::ScalarFunction(call) if SAME_TYPE_FUNCTIONS.contains(&call.name()) => {
-                self.infer_same_type(call.args.iter())
+            Expr::ScalarFunction(call) if let Some(signature) = Signature::find(call.name(), call.args.len()) => {
+                self.infer_shared_type(signature, &call.args)
             }
             Expr::ScalarFunction(call)
                 if let [concat, _, contains] = json_operators()
@@ -416,6 +336,20 @@ impl PlanInference<'_> {
             }
             _ => {}
         }
+    }
+
+    /// Infers the parameters among the arguments that share a type, or are arrays of it.
+    fn infer_shared_type(&mut self, signature: &Signature, arguments: &[Expr]) {
+        let select = |wanted: Parameter| -> Vec<&Expr> {
+            signature.bind(arguments).filter(|(parameter, _)| *parameter == wanted).map(|(_, value)| value).collect()
+        };
+        let (elements, arrays) = (select(Parameter::Element), select(Parameter::Array));
+        let [array] = arrays[..] else { return self.infer_same_type(elements.into_iter()) };
+
+        let element_type = self.type_of(array).and_then(|array| PgType::from_oid(array.element));
+        let given_type = elements.first().and_then(|element| self.comparison_type(element));
+        self.record(array, given_type.and_then(PgType::array_type));
+        elements.into_iter().for_each(|element| self.record(element, element_type));
     }
 
     fn infer_operator(&mut self, left: &Expr, op: Operator, right: &Expr) {

@@ -14,7 +14,7 @@ use syntax::build::{cast, fold_ident, take};
 use syntax::pgtype::PgType;
 use syntax::visit::{VisitMut, VisitorMut, any_expr, any_table};
 
-/// Returns the query with a cast around each parameter of `generate_series` that was declared as a time or a fraction.
+/// Returns the query with a cast around each parameter of `generate_series` that is a time, fraction or bigint.
 /// Returns `None` if no cast can be needed.
 pub(super) fn cast_to_declared_types(query: &Query, types: &[Option<PgType>]) -> Option<Query> {
     let is_series_table = |table: &TableFactor| match table {
@@ -39,6 +39,7 @@ fn to_cast_type(declared: PgType) -> Option<DataType> {
         PgType::TIMESTAMP => DataType::Timestamp(None, TimezoneInfo::WithoutTimeZone),
         PgType::DATE => DataType::Date,
         PgType::INTERVAL => DataType::Interval { fields: None, precision: None },
+        PgType::INT8 => DataType::BigInt(None),
         PgType::NUMERIC => DataType::Numeric(ExactNumberInfo::None),
         PgType::FLOAT4 | PgType::FLOAT8 => DataType::DoublePrecision,
         _ => return None,

@@ -20,12 +20,13 @@ use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
+use crate::compat::signatures::Signature;
 use crate::plan::decorrelate::is_lateral;
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::{AS_NULLABLE, values_marker};
+use sql_functions::pg::values_marker;
 use syntax::pgtype::PgType;
 
 /// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
@@ -241,6 +242,9 @@ impl LabelInference {
             _ => match as_aggregate_call(expr) {
                 Some(("string_agg", _)) => None,
                 Some(_) if let Some(label) = find_collected_alias(expr) => Some(label),
+                Some((name, args)) if let Some(signature) = Signature::find(name, args.len()) => {
+                    self.shared_label(signature, args, site).filter(|_| can_hold_json())
+                }
                 Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
                 None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
             },
@@ -275,20 +279,6 @@ impl LabelInference {
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
         match call.name() {
-            "coalesce" | "nvl" | "nullif" | "greatest" | "least" | "make_array" | "array_append" | "array_prepend"
-            | "array_concat" => args.flatten().next(),
-            "__json_get"
-            | "pg_json_path"
-            | "pg_array"
-            | "pg_only"
-            | "pg_subscript"
-            | "pg_slice"
-            | "pg_flatten"
-            | "pg_distinct_elements"
-            | "pg_array_remove"
-            | "array_replace_all"
-            | "array_element"
-            | AS_NULLABLE => args.next()?,
             // The optimizer removes these casts if the argument is already stored as text.
             "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
             "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
@@ -304,8 +294,13 @@ impl LabelInference {
                 label.field(fields.find(name.as_literal()?.try_as_str()??)?.0).cloned()
             }
             name if name.starts_with(TEXTCAT.name()) => self.concatenation_label(call.args.iter(), site),
-            _ => None,
+            name => self.shared_label(Signature::find(name, call.args.len())?, &call.args, site),
         }
+    }
+
+    /// Returns the label of the first argument that has one and gives the result its type.
+    fn shared_label(&self, signature: &Signature, arguments: &[Expr], site: &NodeContext) -> Option<TypeLabel> {
+        signature.select_result_arguments(arguments).find_map(|argument| self.existing_label(argument, site))
     }
 
     /// Returns the `jsonb` type label if `||` on these operands concatenates JSON rather than text: at least one is

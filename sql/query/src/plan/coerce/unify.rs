@@ -16,6 +16,7 @@ use model::{Error, error};
 
 use super::operators::{call, undefined_operator};
 use super::{Coercer, cast_to, narrow_literal};
+use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
@@ -104,38 +105,13 @@ fn scale_of_columns(exprs: &[Expr], types: &[ExprType], to: &ExprType) -> Option
     Some(NumericShape::fixed(whole, first.scale).arrow())
 }
 
-/// Functions that accept only text. They do not exist for numbers, booleans, dates and intervals.
-const TEXT_FUNCTIONS: [&str; 24] = [
-    "upper",
-    "lower",
-    "length",
-    "char_length",
-    "character_length",
-    "octet_length",
-    "bit_length",
-    "initcap",
-    "reverse",
-    "btrim",
-    "ltrim",
-    "rtrim",
-    "trim",
-    "replace",
-    "translate",
-    "split_part",
-    "starts_with",
-    "strpos",
-    "left",
-    "right",
-    "lpad",
-    "rpad",
-    "repeat",
-    "ascii",
-];
-
 impl Coercer<'_> {
     /// Fails with 42883 if a text function is called with an argument of another type.
     fn check_text_arguments(&self, name: &str, args: &[Expr]) -> Result<()> {
-        let Some(first) = args.first().filter(|_| TEXT_FUNCTIONS.contains(&name)) else { return Ok(()) };
+        let signature = Signature::find(name, args.len());
+        let Some((Parameter::Text, first)) = signature.and_then(|signature| signature.bind(args).next()) else {
+            return Ok(());
+        };
         let Some(of) = self.expr_type(first).filter(|of| !of.is_unknown()) else { return Ok(()) };
         if !matches!(category(of.pg), 'N' | 'B' | 'D' | 'T') {
             return Ok(());
@@ -189,6 +165,10 @@ impl Coercer<'_> {
         };
         let fault = |(error, at): (Error, usize)| located_error(error, construct, at, 0);
         let mut to = common_type(construct, &types).map_err(fault)?;
+        if matches!(to.arrow, DataType::Duration(_)) && types.iter().any(ExprType::is_unknown) {
+            // A literal may have days and months, which a difference of times lacks.
+            to.arrow = PgType::INTERVAL.arrow();
+        }
         let mut exprs = exprs;
         if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(ExprType::is_unknown) {
             // Each literal has its own scale, which the common type must be able to hold.
@@ -326,7 +306,7 @@ impl Coercer<'_> {
             "pg_bytea_substring" if args.first().and_then(|value| self.arrow_type(value)) != Some(DataType::Binary) => {
                 return self.coerce_arguments(ScalarFunction::new_udf(datafusion::functions::unicode::substr(), args));
             }
-            "encode" | "get_byte" | "get_bit" => return rebuilt(self.coerce_bytea_argument(args)?),
+            "encode" | "get_byte" | "get_bit" | "convert_from" => return rebuilt(self.coerce_bytea_argument(args)?),
             "to_hex" | "pg_series" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
