@@ -1,10 +1,11 @@
 //! Timestamp parameters that consist only of digits. They are read as ticks, like such a string in an INSERT or in a
-//! comparison with a timestamp.
+//! comparison with a timestamp. Words such as `today` are converted here too.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use chrono::{DateTime, SecondsFormat};
+use datafusion::common::ScalarValue;
 use model::{Precision, Result, error};
 
 use crate::statement::StatementContext;
@@ -13,6 +14,7 @@ use crate::statement::plan_cache::reuse::PreparedStatement;
 use crate::values::Parameter;
 use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog};
 use syntax::pgtype::PgType;
+use syntax::pgvalue::ValueSettings;
 use syntax::statement::{InsertSource, Statement};
 
 /// Rewrites timestamp parameters given as epoch integers in the database's precision, such as `1700000000000`, as
@@ -23,6 +25,7 @@ pub(super) fn convert_tick_parameters(
     parameters: &mut [Parameter],
 ) -> Result<()> {
     for (parameter, pg_type) in parameters.iter_mut().zip(&prepared.parameters) {
+        convert_time_word(context, parameter, *pg_type)?;
         let (PgType::TIMESTAMPTZ, false, Some(text)) = (*pg_type, parameter.binary, &parameter.value) else {
             continue;
         };
@@ -48,6 +51,23 @@ pub(super) fn convert_tick_parameters(
         let text = time.to_rfc3339_opts(SecondsFormat::AutoSi, true);
         parameter.value = Some(text.trim_start_matches('+').to_owned().into());
     }
+    Ok(())
+}
+
+/// Rewrites a date or time that is given as `now`, `today`, `tomorrow` or `yesterday`.
+fn convert_time_word(context: &StatementContext, parameter: &mut Parameter, pg_type: PgType) -> Result<()> {
+    let is_time = matches!(pg_type, PgType::TIMESTAMPTZ | PgType::TIMESTAMP | PgType::DATE) && !parameter.binary;
+    let Some(text) = parameter.value.as_ref().filter(|_| is_time) else { return Ok(()) };
+    let words = ["now", "today", "tomorrow", "yesterday"];
+    let Some(word) = words.iter().find(|word| text.trim_ascii().eq_ignore_ascii_case(word.as_bytes())) else {
+        return Ok(());
+    };
+
+    // The types without a zone ignore the offset.
+    let micros = sql_query::plan::coerce::parse_instant(word, &context.committed_context())? / 1000;
+    let instant = ScalarValue::TimestampMicrosecond(Some(micros as i64), Some("UTC".into()));
+    let settings = ValueSettings { time_zone: context.settings().zone(), ..ValueSettings::default() };
+    parameter.value = syntax::pgvalue::scalar_text(&instant, &settings.into())?.map(Into::into);
     Ok(())
 }
 

@@ -155,6 +155,7 @@ settings! {
     "cpu_operator_cost" = "0.0025", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
     "cpu_tuple_cost" = "0.01", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
     "cursor_tuple_fraction" = "0.1", Check::Real(0.0, 1.0), false, "Accepted, without effect.";
+    "vacuum_cost_delay" = "0", Check::Text, false, "Accepted, without effect.";
     "default_statistics_target" = "100", Check::Int(1, 10_000), false, "Accepted, without effect.";
     "effective_cache_size" = "524288", Check::Pages(1), false, "Accepted, without effect.";
     "effective_io_concurrency" = "1", Check::Int(0, 1000), false, "Accepted, without effect.";

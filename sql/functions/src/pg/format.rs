@@ -1,6 +1,7 @@
 //! Formatting functions: `to_char`, `to_timestamp`, `to_date`, `to_number`, `format`, `encode` and `decode`.
 
 mod bytes;
+mod charsets;
 pub(crate) mod number_pattern;
 pub(super) mod pattern;
 mod print;
@@ -58,6 +59,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         format.non_strict().udf(),
     ];
     all.extend(bytes::functions());
+    all.extend(charsets::functions());
     all
 }
 

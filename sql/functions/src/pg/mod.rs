@@ -104,7 +104,8 @@ fn all() -> Vec<ScalarUDF> {
         degrees::functions(),
         time::justify::functions(),
         coalesce::null_counters(),
-        vec![hashtext::function()],
+        time::ranges::functions(),
+        vec![hashtext::function(), regexp::like_any::function()],
         vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
     ];
     lists.concat()

@@ -1,5 +1,6 @@
 //! Regular expression functions, such as `regexp_replace`, `regexp_match` and `substring(text from pattern)`.
 
+pub(super) mod like_any;
 pub(crate) mod regex_translate;
 pub(crate) mod similar;
 

@@ -11,7 +11,6 @@ use sqlparser::ast::{
 use super::{aggregates, casts, datetime, json, system_name, tables};
 use sql_functions::pg::{COMPARED_ARRAY, parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
-use syntax::parser::chains::build_balanced;
 
 /// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
 /// subexpressions must have been rewritten already.
@@ -47,7 +46,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             mark_untyped_array(left, right);
             expand_comparison(left, compare_op, right, BinaryOperator::And)
         }
-        Expr::Like { .. } | Expr::ILike { .. } if expand_like_patterns(expr).is_some() => expand_like_patterns(expr),
+        Expr::Like { .. } | Expr::ILike { .. } if let Some(tests) = super::patterns::expand(expr) => Some(tests),
         Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
             rewrite_like_escape(pattern, escape_char);
             None
@@ -127,30 +126,6 @@ fn may_be_unsigned(operand: &Expr) -> bool {
         | Expr::BinaryOp { .. } => true,
         _ => false,
     }
-}
-
-/// Expands `x LIKE ANY (ARRAY[a, b])` and `x LIKE ALL (…)` into one LIKE for each pattern.
-fn expand_like_patterns(like: &Expr) -> Option<Expr> {
-    let (Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. }) = like else { return None };
-    let (list, op) = match pattern.as_ref() {
-        Expr::Function(call) if system_name(&call.name).as_deref() == Some("all") => {
-            (arguments(call)?.into_iter().next()?, BinaryOperator::And)
-        }
-        Expr::Nested(list) if *any => (list.as_ref(), BinaryOperator::Or),
-        list if *any => (list, BinaryOperator::Or),
-        _ => return None,
-    };
-    let Expr::Array(list) = list else { return None };
-    let each = list.elem.iter().map(|one| {
-        let mut like = like.clone();
-        if let Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. } = &mut like {
-            *any = false;
-            **pattern = one.clone();
-        }
-        Expr::Nested(Box::new(like))
-    });
-    let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
-    build_balanced(each.collect(), |left, right| Expr::Nested(Box::new(join(left, right))))
 }
 
 /// Rewrites `LIKE pattern ESCAPE 'c'` so that the pattern uses a backslash as its escape character.
@@ -290,8 +265,7 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
 
 /// Replaces `array_cat` with `||` if one operand is untyped, because the operator gives it the type of the other.
 fn rewrite_array_cat([left, right]: [Expr; 2]) -> Option<Expr> {
-    let is_untyped =
-        |operand| syntax::build::is_placeholder(operand) || syntax::build::as_string_literal(operand).is_some();
+    let is_untyped = |operand: &Expr| matches!(syntax::build::strip_parentheses(operand), Expr::Value(_));
     (is_untyped(&left) != is_untyped(&right)).then(|| syntax::build::binary(left, BinaryOperator::StringConcat, right))
 }
 
@@ -434,6 +408,8 @@ pub(super) fn mark_values(values: &mut Values) {
             Value::Number(digits, _) if digits.bytes().all(|c| c.is_ascii_digit()) && digits.len() < 10 => 'i',
             Value::Number(..) => 'n',
             Value::SingleQuotedString(_) => 't',
+            // It may name a column.
+            Value::DoubleQuotedString(_) => '*',
             Value::Boolean(_) => 'b',
             Value::Null => '-',
             _ => '?',

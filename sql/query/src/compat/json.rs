@@ -23,7 +23,10 @@ fn cast_to_json(json_type: &str, value: &Expr) -> Expr {
 /// Rejects jsonpath expressions, and record-returning JSON functions outside FROM.
 pub(super) fn reject_unsupported(expr: &Expr) -> Result<()> {
     let is_path = match expr {
-        Expr::BinaryOp { op, .. } => matches!(op, BinaryOperator::AtQuestion | BinaryOperator::AtAt),
+        Expr::BinaryOp { op: BinaryOperator::AtAt, .. } => {
+            fail!(FeatureNotSupported, "the operator @@ is not supported, neither for text search nor for jsonpath")
+        }
+        Expr::BinaryOp { op, .. } => *op == BinaryOperator::AtQuestion,
         Expr::Cast { data_type: DataType::Custom(name, _), .. } => system_name(name).as_deref() == Some("jsonpath"),
         Expr::Function(function) => {
             let name = system_name(&function.name).unwrap_or_default();
@@ -35,7 +38,7 @@ pub(super) fn reject_unsupported(expr: &Expr) -> Result<()> {
         _ => false,
     };
     if is_path {
-        return Err(error!(FeatureNotSupported, "jsonpath and the operators @? and @@ are not supported")
+        return Err(error!(FeatureNotSupported, "jsonpath and the operator @? are not supported")
             .with_hint("Use #>, @> or jsonb_array_elements."));
     }
     Ok(())

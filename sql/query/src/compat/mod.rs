@@ -14,9 +14,12 @@ mod datetime;
 mod empty_catalogs;
 mod exprs;
 mod json;
+mod patterns;
+pub(crate) mod periods;
 mod role_recursion;
 mod rows;
 mod series;
+pub mod signatures;
 mod subqueries;
 pub(crate) mod tables;
 mod ties;
@@ -93,10 +96,19 @@ impl VisitorMut for CompatRewriter {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<model::Error> {
+        if let TableFactor::Table { name, args: Some(_), .. } | TableFactor::Function { name, .. } = table {
+            timescale::unqualify_function(name);
+        }
         stop_on_error(tables::rewrite(table))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
+        if let Expr::Function(call) = expr {
+            timescale::unqualify_function(&mut call.name);
+        }
+        signatures::type_literals(expr);
+        patterns::rewrite(expr);
+        stop_on_error(periods::rewrite(expr))?;
         subqueries::rewrite(expr);
         windows::mark_exclusion(expr);
         stop_on_error(json::reject_unsupported(expr).and_then(|()| arrays::rewrite(expr)))

@@ -5,11 +5,13 @@
 //! with the usual NULL semantics.
 
 use model::{Result, fail};
-use sqlparser::ast::{BinaryOperator, Expr, Ident, SelectItem, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, Expr, Ident, Query, SelectItem, TableFactor, UnaryOperator};
 
 use super::system_name;
-use syntax::build::{arguments, call, empty_query, select_from_rows};
+use syntax::build::{arguments, call, empty_query, select_from_rows, strip_parentheses};
+use syntax::function_class::has_volatile_call;
 use syntax::parser::chains::build_balanced;
+use syntax::visit::{any_expr, any_table, has_subquery};
 
 /// Returns the field-by-field form of a row comparison, or `None` if `expr` is not a row comparison.
 pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
@@ -20,6 +22,9 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     Ok(Some(match expr {
         Expr::BinaryOp { left, op, right } => match (row_fields(left), row_fields(right)) {
             (Some(left), Some(right)) if is_comparison(op) => compare_rows(&left, op, &right)?,
+            (Some(row), None) if let (true, Expr::Subquery(query)) = (is_comparison(op), strip_parentheses(right)) => {
+                compare_with_subquery(&row, op, query)?
+            }
             _ => return Ok(None),
         },
         Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right) => {
@@ -70,6 +75,27 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     }))
 }
 
+/// Compares a row with the only row of a subquery, as in `(name, id) > (SELECT name, id …)`.
+fn compare_with_subquery(row: &[&Expr], op: &BinaryOperator, query: &Query) -> Result<Expr> {
+    const COPIED_FIELDS_MAX: usize = 8;
+    let names: Vec<Ident> = (0..row.len()).map(|at| Ident::with_quote('"', format!("_f{at}"))).collect();
+    let columns: Vec<Expr> = names.iter().cloned().map(Expr::Identifier).collect();
+    let select = |value: Expr| {
+        Expr::Subquery(Box::new(select_from_rows(SelectItem::UnnamedExpr(value), query.clone(), names.clone())))
+    };
+
+    // A subquery for each field gives constants that a scan can use. That is right only if all find the same row.
+    let is_repeatable = row.len() <= COPIED_FIELDS_MAX
+        && query.limit_clause.is_none()
+        && !any_table(query, |table| !matches!(table, TableFactor::Table { .. }))
+        && !any_expr(query, |part| has_subquery(part) || has_volatile_call(part));
+    if is_repeatable {
+        let fields: Vec<Expr> = columns.into_iter().map(select).collect();
+        return compare_rows(row, op, &fields.iter().collect::<Vec<_>>());
+    }
+    compare_rows(row, op, &columns.iter().collect::<Vec<_>>()).map(select)
+}
+
 /// Rewrites `(a, b) IN (SELECT c, d …)` so that the subquery returns a single struct column.
 pub(super) fn rewrite_in_subquery(expr: &mut Expr) {
     let Expr::InSubquery { expr: row, subquery, .. } = expr else { return };
@@ -83,7 +109,7 @@ pub(super) fn rewrite_in_subquery(expr: &mut Expr) {
 }
 
 /// Returns the fields of `(a, b)` or `ROW(a, b)`.
-fn row_fields(expr: &Expr) -> Option<Vec<&Expr>> {
+pub(super) fn row_fields(expr: &Expr) -> Option<Vec<&Expr>> {
     match expr {
         Expr::Tuple(fields) => Some(fields.iter().collect()),
         Expr::Nested(inner) => row_fields(inner),

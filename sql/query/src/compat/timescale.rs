@@ -2,9 +2,24 @@
 
 use model::{Result, fail};
 use sql_functions::aggregate::bucket_counts::BUCKET_COUNTS;
-use sqlparser::ast::{DataType, Expr, Function, Query};
+use sqlparser::ast::{DataType, Expr, Function, ObjectName, Query};
 use syntax::build::{self, call, cast};
 use syntax::visit::for_each_expr_mut;
+
+/// Removes the schema from a call such as `public.time_bucket(…)`, which is where TimescaleDB installs its functions.
+/// The calls of users' functions have been expanded before.
+pub(super) fn unqualify_function(name: &mut ObjectName) {
+    const FUNCTIONS: [&str; 7] =
+        ["time_bucket", "time_bucket_gapfill", "locf", "interpolate", "first", "last", "histogram"];
+    const PREFIXES: [&str; 4] = ["hypertable_", "chunk_", "chunks_", "approximate_row_count"];
+    if name.0.len() == 2
+        && let [schema, function] = &build::fold_name_parts(name)[..]
+        && schema == "public"
+        && (FUNCTIONS.contains(&function.as_str()) || PREFIXES.iter().any(|prefix| function.starts_with(prefix)))
+    {
+        name.0.remove(0);
+    }
+}
 
 /// Rewrites `histogram(x, min, max, n)`. TDengine's function of that name has a word as its second argument.
 pub(super) fn rewrite_histogram(function: &Function) -> Option<Expr> {

@@ -4,11 +4,12 @@
 use model::{Result, error};
 use sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
 
-use super::expressions::{function_name, with_args};
+use super::expressions::{called_name, function_name, plain_args, with_args};
 use super::naming;
 use super::scope::{ColumnRole, Scope};
 use super::select::{SelectColumn, select_column};
 use syntax::build::{self, fold_ident, fold_name_parts};
+use syntax::parser::ALL_FIELDS;
 use syntax::parser::markers::split_alias;
 
 /// Splits the arguments of a call that expands to several columns. `cols(max(v), ts, f)` gives the row selector
@@ -78,4 +79,31 @@ fn list_columns(argument: &FunctionArg, with_tags: bool, scope: &Scope) -> Resul
         );
     }
     Ok(list)
+}
+
+/// Returns the row in `(row).*`.
+pub(super) fn as_expanded_row(expr: &Expr) -> Option<&Expr> {
+    let Expr::Function(call) = expr else { return None };
+    let [row, field] = plain_args(call).filter(|_| function_name(call).as_deref() == Some("get_field"))?[..] else {
+        return None;
+    };
+    (build::as_string_literal(field) == Some(ALL_FIELDS)).then_some(row)
+}
+
+/// Expands `(row).*` into a column for each field.
+pub(super) fn expand_row(row: &Expr, scope: &Scope) -> Result<Vec<SelectColumn>> {
+    let fields: Vec<(Expr, String)> = match (row, scope.whole_row(row), called_name(row).as_deref()) {
+        (_, Some(table), _) => scope.expand_table_star(table, false),
+        // A function with several output columns has become this call.
+        (Expr::Function(call), _, Some("named_struct")) => {
+            let arguments = plain_args(call).unwrap_or_default();
+            let name = |key: &Expr| build::as_string_literal(key).unwrap_or_default().to_owned();
+            arguments.as_chunks().0.iter().map(|[key, value]| (Expr::clone(value), name(key))).collect()
+        }
+        _ => {
+            return Err(error!(FeatureNotSupported, ".* is supported only for a table or a call that returns rows")
+                .with_hint("Name each field, as in (value).key."));
+        }
+    };
+    Ok(fields.into_iter().map(|(value, name)| select_column(value, Some(name), scope)).collect())
 }

@@ -47,9 +47,34 @@ impl<'w> ExprLowerer<'w, '_> {
         let sources = self.scope.items.split_last().map_or(&[][..], |(_, sources)| sources);
         match sources.iter().find(|item| item.column(&word.value).is_some()) {
             Some(source) => build::qualified(&source.qualifier, &word.value),
-            None if self.env.outer_columns.contains(&word.value) => Expr::Identifier(word),
+            None if self.env.outer_tables.iter().any(|table| table.column(&word.value).is_some()) => {
+                Expr::Identifier(word)
+            }
             None => Expr::Value(Value::SingleQuotedString(word.value).with_span(word.span)),
         }
+    }
+
+    /// Returns the record for `t.*`, or for the name of a table of an enclosing query.
+    fn build_named_record(&self, expr: &Expr) -> Option<Expr> {
+        let name = match expr {
+            Expr::QualifiedWildcard(name, _) => fold_name_parts(name).pop()?,
+            Expr::Identifier(name) if !self.env.outer_tables.is_empty() => {
+                Some(fold_ident(name)).filter(|name| !self.lowering.column_names.contains(name))?
+            }
+            _ => return None,
+        };
+        if let Some(table) = self.scope.item(&name) {
+            return Some(self.scope.build_record(table));
+        }
+
+        let table = self.env.outer_tables.iter().rfind(|table| table.qualifier == name)?;
+        let mut record = Scope::from_item(table.clone()).build_record(table);
+        syntax::visit::for_each_expr_mut(&mut record, |part| {
+            if let Expr::Identifier(column) = part {
+                *part = build::qualified(&name, &column.value);
+            }
+        });
+        Some(record)
     }
 
     /// Returns the table if `expr` is its name, and not also that of a column of an enclosing query.
@@ -119,6 +144,8 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         }
         if let Some(item) = self.find_whole_row(expr) {
             *expr = self.scope.build_record(item);
+        } else if let Some(record) = self.build_named_record(expr) {
+            *expr = record;
         }
         if self.lowering.context.tdengine_functions {
             super::json::read_fields_as_numbers(expr, self.scope);

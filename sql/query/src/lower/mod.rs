@@ -140,8 +140,8 @@ struct Env {
     name_scope: String,
     /// The visible CTEs, with the innermost last.
     ctes: Vec<CteBinding>,
-    /// The names of the columns that enclosing queries make visible.
-    outer_columns: Arc<HashSet<String>>,
+    /// The tables that enclosing queries make visible, with the innermost last.
+    outer_tables: Arc<Vec<scope::FromItem>>,
 }
 
 /// A CTE that the current query can refer to.
@@ -168,13 +168,12 @@ enum Recursion {
 
 impl Env {
     fn new(name_scope: &str) -> Self {
-        Self { name_scope: name_scope.to_owned(), ctes: Vec::new(), outer_columns: Arc::default() }
+        Self { name_scope: name_scope.to_owned(), ctes: Vec::new(), outer_tables: Arc::default() }
     }
 
     /// Returns the context for a subquery that can refer to the columns of `scope`.
     fn with_outer_columns(mut self, scope: &scope::Scope) -> Self {
-        let names = scope.items.iter().flat_map(|item| &item.columns).map(|column| column.name.clone());
-        Arc::make_mut(&mut self.outer_columns).extend(names);
+        Arc::make_mut(&mut self.outer_tables).extend_from_slice(&scope.items);
         self
     }
 

@@ -103,10 +103,11 @@ impl Lowering<'_> {
         if let (Some(scopes), 0) = (&mut self.scopes, self.view_owners.len()) {
             scopes.push((select.select_token.0.span.start.column, scope.clone()));
         }
+        let mut windowing = windowing.unwrap_or_default();
+        windowing.tags = windowing.tags && !restore_tags_column(&mut select.projection, &scope);
         let mut list = expand_select_list(std::mem::take(&mut select.projection), &scope)?;
         let aliased = list.iter().filter(|listed| default_column_name(&listed.expr) != listed.name);
         let aliases: Vec<String> = aliased.map(|listed| listed.name.clone()).collect();
-        let mut windowing = windowing.unwrap_or_default();
         if self.context.tdengine_results && order_by.is_some() {
             // ORDER BY merges the partitions, so SLIMIT and SOFFSET no longer apply.
             (windowing.slimit, windowing.soffset) = (None, None);
@@ -264,6 +265,20 @@ impl Lowering<'_> {
     }
 }
 
+/// Reads `SELECT tags t` as the column `tags` with an alias, if there is such a column and `t` is no tag. The parser
+/// has taken the word for TDengine's modifier. Returns whether it did.
+fn restore_tags_column(items: &mut [SelectItem], scope: &Scope) -> bool {
+    let column = syntax::build::column("tags");
+    let Some(SelectItem::UnnamedExpr(word) | SelectItem::ExprWithAlias { expr: word, .. }) = items.first() else {
+        return false;
+    };
+    let is_tag =
+        scope.resolve(word).is_some_and(|(_, named)| matches!(named.role, ColumnRole::Tag | ColumnRole::Hidden));
+    let (Expr::Identifier(alias), Some(_), false) = (word, scope.resolve(&column), is_tag) else { return false };
+    items[0] = SelectItem::ExprWithAlias { expr: column, alias: alias.clone() };
+    true
+}
+
 /// Expands every `*` of a select list and names every column.
 pub(super) fn expand_select_list(items: Vec<SelectItem>, scope: &Scope) -> Result<Vec<SelectColumn>> {
     let mut list = Vec::new();
@@ -273,6 +288,9 @@ pub(super) fn expand_select_list(items: Vec<SelectItem>, scope: &Scope) -> Resul
                 Some(columns) => list.extend(columns),
                 None => list.push(select_column(expr, None, scope)),
             },
+            SelectItem::ExprWithAlias { ref expr, .. } if let Some(row) = super::expand::as_expanded_row(expr) => {
+                list.extend(super::expand::expand_row(row, scope)?)
+            }
             SelectItem::ExprWithAlias { expr, alias } => {
                 list.push(select_column(expr, Some(fold_ident(&alias)), scope))
             }

@@ -14,8 +14,8 @@ const REWRITTEN: [&str; 6] =
     ["__timestamp", "__timestamp_ns", "gen_random_uuid", "localtime", "pg_listening_channels", "sample"];
 /// These system functions depend only on their arguments.
 const PURE: &str = "acldefault currtid2 getdatabaseencoding pg_char_to_encoding pg_ctid pg_encoding_to_char \
-    pg_int2vector pg_oid pg_oidvector pg_option_names pg_option_values pg_row_id pg_size_pretty pg_wal_lsn_diff \
-    pg_xmax pg_xmin";
+    pg_int2vector pg_oid pg_oidvector pg_option_names pg_option_values pg_restore_attribute_stats \
+    pg_restore_relation_stats pg_row_id pg_size_pretty pg_wal_lsn_diff pg_xmax pg_xmin";
 
 fn list_functions() -> HashMap<String, Arc<ScalarUDF>> {
     let mut state = SessionStateBuilder::new().with_default_features().build();

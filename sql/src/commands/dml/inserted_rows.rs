@@ -100,6 +100,8 @@ pub(super) async fn resolve_returning<'a>(
     let mut returning = Returning::new(context, &insert.returning, qualifier, &table)?;
     if target.using.is_some() {
         returning.hide_tags(table.relation()?);
+    } else if !table.relation()?.is_time_series() {
+        returning.expose_xmax();
     }
     Ok((table, returning))
 }

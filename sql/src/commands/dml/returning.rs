@@ -6,15 +6,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch};
-use datafusion::arrow::datatypes::{Field, FieldRef};
+use datafusion::arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::LogicalPlan;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::cell_bytes;
 use model::schema::{Relation, Table};
 use model::{Result, error, fail};
-use sqlparser::ast::SelectItem;
+use sqlparser::ast::{Expr, SelectItem};
 
 use super::returned_sources::{ALL_TABLES, ReturnedSources, select_all_of};
 use crate::statement::StatementContext;
@@ -27,10 +27,15 @@ use sql_query::plan::compiled::CompiledSelect;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use syntax::build;
 use syntax::pgtype::{OutputColumn, PgType};
+use syntax::visit::{any_own_expr, for_each_expr_mut};
 
 /// The name prefix of a separator column. The query of an UPDATE or DELETE returns one separator before the columns of
 /// each table in FROM or USING. For table `t`, it is called `#columns of t`.
 pub(super) const SEPARATOR: &str = "#columns of ";
+
+/// The system column that tells whether an upsert has inserted a row, and the name of the table that holds it.
+const XMAX: &str = "xmax";
+const SYSTEM_COLUMNS: &str = "#system columns";
 
 /// A RETURNING clause, with the changed rows collected so far.
 pub(super) struct Returning<'a> {
@@ -64,6 +69,29 @@ impl<'a> Returning<'a> {
     /// Leaves the tags out of `*`, as a query on a child table does.
     pub(super) fn hide_tags(&mut self, relation: &Relation) {
         self.query.tables[0].star_columns = relation.columns.len();
+    }
+
+    /// Lets the RETURNING of an INSERT into a plain table read `xmax`, which is 0 unless a row was updated.
+    pub(super) fn expose_xmax(&mut self) {
+        let target = &self.query.tables[0];
+        let is_xmax = |expr: &Expr| match expr {
+            Expr::Identifier(name) => build::fold_ident(name) == XMAX,
+            Expr::CompoundIdentifier(parts) => parts.iter().map(build::fold_ident).eq([&target.qualifier, XMAX]),
+            _ => false,
+        };
+        if target.schema.index_of(XMAX).is_ok() || !self.items.iter().any(|item| any_own_expr(item, is_xmax)) {
+            return;
+        }
+
+        for item in self.items.to_mut() {
+            for_each_expr_mut(item, |expr| {
+                if matches!(expr, Expr::CompoundIdentifier(_)) && is_xmax(expr) {
+                    *expr = build::qualified(SYSTEM_COLUMNS, XMAX);
+                }
+            });
+        }
+        let table = ChangedRowsTable::new(SYSTEM_COLUMNS, [Field::new(XMAX, DataType::Int64, true)].into_iter());
+        self.query.tables.push(ChangedRowsTable { star_columns: 0, ..table });
     }
 
     /// Lets RETURNING read the tables of `UPDATE … FROM` or `DELETE … USING`. Their columns are taken from the output
@@ -102,8 +130,17 @@ impl<'a> Returning<'a> {
     /// Adds changed rows, given as one array per column. The columns of the written table come first, in the order of
     /// [`stored_column_names`]. Each table of FROM or USING follows, preceded by a [`SEPARATOR`] column.
     pub(super) fn push(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.push_upserted(values, |_| false)
+    }
+
+    /// Adds rows like [`Self::push`]. `was_updated` tells which of them have existed before.
+    pub(super) fn push_upserted(&mut self, values: &[ArrayRef], was_updated: impl Fn(usize) -> bool) -> Result<()> {
         let (rows, mut start) = (values.first().map_or(0, |first| first.len()), 0);
         for table in &mut self.query.tables {
+            if table.qualifier == SYSTEM_COLUMNS {
+                let xmax: Int64Array = (0..rows).map(|row| i64::from(was_updated(row))).collect();
+                return reserve(&self.reserved, table.push(&[Arc::new(xmax)], rows)?);
+            }
             let end = start + table.width();
             reserve(&self.reserved, table.push(&values[start..end], rows)?)?;
             start = end + 1;

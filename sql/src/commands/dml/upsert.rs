@@ -25,7 +25,7 @@ use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{assigned_columns, assigned_values, infer_assigned_parameters, resolve_assignments};
 use crate::commands::admin::remote_wal::await_remote_wal;
-use crate::commands::objects::binding::convert_to_utc;
+use crate::commands::objects::binding::bind_time;
 use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
 use crate::statement::constraints::rows::check_rows;
@@ -106,8 +106,8 @@ pub(super) fn run<'a>(
             let mut order: Vec<_> = decision.inserted.iter().map(|row| (0, *row)).collect();
             order.extend((0..origins.len()).map(|row| (1, row)));
             order.sort_unstable_by_key(|(batch, row)| if *batch == 0 { *row } else { origins[*row] });
-            returning
-                .push(row_values(&interleave_record_batch(&[&proposed, &updated], &order).map_err(Error::internal)?))?;
+            let rows = interleave_record_batch(&[&proposed, &updated], &order).map_err(Error::internal)?;
+            returning.push_upserted(row_values(&rows), |row| order[row].0 == 1)?;
             outcome = Outcome::Rows(returning.evaluate(context, bound, "INSERT 0").await?);
         }
         if !origins.is_empty() {
@@ -392,7 +392,7 @@ fn choose_arbiters(
         })?],
         ConflictTarget::Keys(keys, predicate) => {
             // An index has its times in UTC. A session in another zone cannot match them exactly.
-            let in_utc = |text: &str| convert_to_utc(context, text);
+            let in_utc = |text: &str| bind_time(context, text, PgType::TIMESTAMPTZ);
             let any_time = |text: &str| {
                 decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &Default::default()).ok().map(|_| String::new())
             };

@@ -4,7 +4,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::preprocess::is_word;
 
-fn starts_with(tokens: &[TokenWithSpan], words: &[&str]) -> bool {
+pub(super) fn starts_with(tokens: &[TokenWithSpan], words: &[&str]) -> bool {
     tokens.len() >= words.len() && tokens.iter().zip(words).all(|(token, word)| is_word(token, word))
 }
 
@@ -14,6 +14,7 @@ pub(super) fn simplify_locking_clauses(tokens: &mut Vec<TokenWithSpan>) {
     if !tokens.iter().any(|token| is_word(token, "FOR")) {
         return;
     }
+    move_limits_before_locks(tokens);
     let mut is_kept = vec![true; tokens.len()];
     for start in 0..tokens.len() {
         let clauses: [&[&str]; 4] =
@@ -38,6 +39,37 @@ pub(super) fn simplify_locking_clauses(tokens: &mut Vec<TokenWithSpan>) {
     }
     let mut is_kept = is_kept.into_iter();
     tokens.retain(|_| is_kept.next() == Some(true));
+}
+
+/// Turns `FOR UPDATE LIMIT 1` into `LIMIT 1 FOR UPDATE`. PostgreSQL accepts both orders.
+fn move_limits_before_locks(tokens: &mut [TokenWithSpan]) {
+    let is_any = |token: &TokenWithSpan, words: &[&str]| words.iter().any(|word| is_word(token, word));
+    let closes = super::select_clauses::match_parentheses(tokens);
+    let mut start = 0;
+    while start + 1 < tokens.len() {
+        if !is_word(&tokens[start], "FOR") || !is_any(&tokens[start + 1], &["UPDATE", "SHARE", "NO", "KEY"]) {
+            start += 1;
+            continue;
+        }
+
+        // The clause has only words and names. The limit lasts until the end of the query.
+        let is_in_clause = |token: &&TokenWithSpan| {
+            matches!(token.token, Token::Word(_) | Token::Comma | Token::Period)
+                && !is_any(token, &["LIMIT", "OFFSET", "FETCH", "ON", "RETURNING"])
+        };
+        let limit = start + tokens[start..].iter().take_while(is_in_clause).count();
+        let mut end = limit;
+        if tokens.get(limit).is_some_and(|token| is_any(token, &["LIMIT", "OFFSET", "FETCH"])) {
+            while let Some(token) = tokens.get(end)
+                && !matches!(token.token, Token::RParen | Token::SemiColon | Token::EOF)
+                && !is_any(token, &["ON", "RETURNING", "FOR"])
+            {
+                end = tokens.len().min(if token.token == Token::LParen { closes[end] } else { end } + 1);
+            }
+        }
+        tokens[start..end].rotate_left(limit - start);
+        start = end;
+    }
 }
 
 /// Returns a command name if the statement has a locking clause, or starts with WITH and writes.

@@ -142,6 +142,39 @@ pub(crate) fn unreserve_top(tokens: &mut [TokenWithSpan]) {
     }
 }
 
+/// The name of the field that stands for the star in `(row).*`, which sqlparser cannot read.
+pub const ALL_FIELDS: &str = "\u{1}*";
+
+/// Replaces the star in `(row).*` with [`ALL_FIELDS`].
+pub(crate) fn name_row_stars(tokens: &mut [TokenWithSpan]) {
+    for at in 2..tokens.len() {
+        if let [close, period, star] = &mut tokens[at - 2..=at]
+            && matches!((&close.token, &period.token, &star.token), (Token::RParen, Token::Period, Token::Mul))
+        {
+            star.token = Token::make_word(ALL_FIELDS, Some('"'));
+        }
+    }
+}
+
+/// Returns 0A000 for the first construct of PostgreSQL in `tokens` that the parser lacks. It explains a syntax error.
+pub(crate) fn find_missing_syntax(tokens: &[TokenWithSpan]) -> Option<model::Error> {
+    let constructs: [(&[&str], &str); 7] = [
+        (&["CYCLE"], "CYCLE in a recursive query"),
+        (&["SEARCH", "DEPTH", "FIRST"], "SEARCH in a recursive query"),
+        (&["SEARCH", "BREADTH", "FIRST"], "SEARCH in a recursive query"),
+        (&["VARIADIC"], "VARIADIC"),
+        (&["CHECK", "OPTION"], "WITH CHECK OPTION"),
+        (&["WHERE", "CURRENT", "OF"], "WHERE CURRENT OF"),
+        (&["IS", "NORMALIZED"], "IS NORMALIZED"),
+    ];
+    let is_recursive = tokens.iter().any(|token| is_word(token, "RECURSIVE"));
+    (0..tokens.len()).find_map(|at| {
+        let mut possible = constructs.iter().filter(|(words, _)| is_recursive || words[0] != "CYCLE");
+        let (_, feature) = possible.find(|(words, _)| super::locking::starts_with(&tokens[at..], words))?;
+        Some(error!(FeatureNotSupported, "{feature} is not supported").at(tokens[at].span.start.column as u32))
+    })
+}
+
 /// Fails with 0A000 for valid SQL that would otherwise get a syntax error.
 pub(crate) fn reject_unsupported(tokens: &[TokenWithSpan]) -> Result<()> {
     for [first, second, third] in tokens.array_windows() {
@@ -205,7 +238,8 @@ fn precedes_subquery(token: &TokenWithSpan) -> bool {
 }
 
 /// Turns each `"word"` in the rows of VALUES into a string literal, unless it is in a subquery or the syntax requires a
-/// name. If the rows can refer to columns, the string stays double-quoted, and the planner decides by the names in scope.
+/// name. If the rows can refer to columns, the string stays double-quoted, and the planner decides by the names
+/// in scope.
 fn convert_quotes(tokens: &mut [TokenWithSpan], sees_columns: bool) {
     let mut depth = 0_usize;
     let mut query: Option<usize> = None;

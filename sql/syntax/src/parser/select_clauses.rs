@@ -327,6 +327,7 @@ impl ClauseRewriter<'_> {
     /// Detects TDengine's modifier in `SELECT TAGS a` and records it in `select`. If no select list item follows, as in
     /// `SELECT tags FROM t`, the word is an ordinary column name.
     fn select_tags(&self, at: usize, select: &mut SelectEdits) {
+        const OPERATOR_WORDS: [&str; 8] = ["LIKE", "ILIKE", "SIMILAR", "IN", "BETWEEN", "AND", "OR", "COLLATE"];
         let at = if self.is_word(at, "DISTINCT") || self.is_word(at, "ALL") { at + 1 } else { at };
         let item = match self.token(at + 1).map(|token| &token.token) {
             Some(Token::Word(word)) if word.quote_style.is_none() => !matches!(
@@ -337,7 +338,9 @@ impl ClauseRewriter<'_> {
             Some(Token::Mul) => self.is_word(at + 2, "FROM"),
             _ => false,
         };
-        if self.is_word(at, "TAGS") && item && at + 1 < select.end {
+        let operator = at + 1 + usize::from(self.is_word(at + 1, "NOT"));
+        let is_operand = OPERATOR_WORDS.iter().any(|word| self.is_word(operator, word));
+        if self.is_word(at, "TAGS") && item && !is_operand && at + 1 < select.end {
             let span = self.tokens[at].span;
             select.span = Some(span);
             select.moved.push((at, at + 1));

@@ -25,6 +25,9 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             let row_id = block.checked_mul(BLOCK_ROWS).and_then(|start| start.checked_add(offset));
             row_id.filter(|_| (1..=BLOCK_ROWS).contains(&offset)).map(Cell::Int).ok_or_else(|| invalid_ctid(ctid))
         }),
+        // pg_dump 18 calls these. False means that nothing was restored, and the planner here needs no statistics.
+        RowFunction::new("pg_restore_relation_stats", "a*", PgType::BOOL, |_, _| Ok(Cell::Bool(false)))
+            .aliased_as(&["pg_restore_attribute_stats"]),
         // A row keeps its ctid when it is updated.
         RowFunction::new("currtid2", "tt", PgType::TEXT, |_, args| Ok(args[1].clone())),
         // Each vgroup has its own log, so no single position exists. Monitoring tools fail without one.

@@ -95,26 +95,30 @@ impl Coercer<'_> {
 }
 
 /// Casts the addresses that a query writes to columns to text. A text column then gets `10.0.0.1/32`, as in PostgreSQL,
-/// and an `inet` column parses the text again.
-pub(in crate::plan) fn cast_assigned_addresses(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+/// and an `inet` column parses the text again. Also removes the padding of the CHAR(n) values that it writes.
+pub(in crate::plan) fn cast_assigned_texts(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     let fields = plan.schema().fields();
     let find_type = |at: &usize| fields.get(*at).map(|field| PgType::from_field(field));
     if context.assigned_outputs.iter().filter_map(find_type).any(|given| given.element == PgType::INET.oid) {
         return Err(address_array_error());
     }
     let is_address = |at: &usize| find_type(at) == Some(PgType::INET);
-    let addresses: Vec<usize> = context.assigned_outputs.iter().copied().filter(is_address).collect();
-    if addresses.is_empty() {
+    let needs_cast =
+        |at: &usize| is_address(at) || fields.get(*at).is_some_and(|field| super::padding::is_padded(field));
+    let cast: Vec<usize> = context.assigned_outputs.iter().copied().filter(needs_cast).collect();
+    if cast.is_empty() {
         return Ok(plan);
     }
     let outputs = plan.schema().columns().into_iter().enumerate().map(|(at, column)| {
         let (relation, name, output) = (column.relation.clone(), column.name.clone(), Expr::Column(column));
-        match addresses.contains(&at) {
+        match cast.contains(&at) {
+            true if !is_address(&at) => super::padding::unpad(output).alias_qualified(relation, name),
             true => inet::to_text().call(vec![output]).alias_qualified(relation, name),
             false => output,
         }
     });
-    Projection::try_new(outputs.collect(), Arc::new(plan)).map(LogicalPlan::Projection)
+    let outputs = outputs.collect();
+    Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
 /// Returns the error for a conversion of `inet[]` to `text[]`, whose elements would lack their prefix.
