@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use model::access::Object;
 use model::catalog::Database;
 use model::catalog::relations::RelationEdit;
@@ -22,8 +23,9 @@ use syntax::statement::definitions::{
     DefinitionAction as Action, DefinitionKind as Kind, DefinitionName, DefinitionStatement,
 };
 
-use super::binding::{TimeBinder, bind_default, bind_dialect};
+use super::binding::{bind_default, bind_dialect};
 use super::dependents::DropSet;
+use super::enum_labels::LabelRename;
 use super::{SchemaObject, apply_edit, edited, new_record, place_new, qualify_new_name};
 use crate::statement::{StatementContext, notice_skipped, resolve};
 use sql_context::access::Need;
@@ -198,9 +200,10 @@ async fn create_function(
     function.body =
         super::binding::bind_own_sequences(context, &database, &bind_times(context, &name.name, &function).await?)?;
     for parameter in &mut function.parameters {
-        let is_instant = type_by_sql_name(&parameter.data_type).is_some_and(|known| known.name == "timestamptz");
+        let time_type = type_by_sql_name(&parameter.data_type)
+            .filter(|known| matches!(known.name, "timestamptz" | "timestamp" | "date"));
         parameter.default =
-            parameter.default.as_ref().map(|text| bind_default(context, text, is_instant)).transpose()?;
+            parameter.default.as_ref().map(|text| bind_default(context, text, time_type)).transpose()?;
     }
     function.is_shadowed = context.planner.has_function(&name.name);
     if function.is_shadowed {
@@ -279,9 +282,8 @@ async fn check_body(context: &StatementContext, name: &str, function: &SqlFuncti
 
 /// Returns the body of a function, with its times in UTC.
 async fn bind_times(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<String> {
-    let binder = TimeBinder { context, text: &function.body };
-    let Some(body) = binder.make_probe()? else { return binder.finish(None) };
-    binder.finish(check_body(context, name, &SqlFunction { body, ..function.clone() }).await.ok())
+    let plan = |body| async move { check_body(context, name, &SqlFunction { body, ..function.clone() }).await }.boxed();
+    super::binding::bind_times(context, &function.body, plan).await
 }
 
 /// Replaces the calls of users' functions in `tree` with their bodies, as the planner would.
@@ -322,6 +324,7 @@ async fn alter(
             .position(|known| known == label)
             .ok_or_else(|| error!(InvalidParameterValue, "\"{label}\" is not an existing enum label"))
     };
+    let mut rename = None;
     match action {
         Action::SetOwner(owner) => {
             return crate::commands::admin::grants::owners::set_record_owner(context, database, old, &owner).await;
@@ -335,12 +338,12 @@ async fn alter(
             labels.insert(locate(&labels, &neighbor)? + usize::from(is_after), label)
         }
         Action::RenameLabel(from, to) => {
-            check_unused(database, old, true)?;
             let at = locate(&labels, &from)?;
-            labels[at] = to;
+            labels[at].clone_from(&to);
+            rename.insert(LabelRename { from, to }).check_unused(database, old)?;
         }
         Action::Rename(name) => {
-            check_unused(database, old, false)?;
+            check_unused(database, old)?;
             record.name = qualify_new_name(old.schema_name(), &name)?;
             if let Some(function) = old.function() {
                 record.name = function_record(&record.name, function.parameters.len());
@@ -354,36 +357,51 @@ async fn alter(
         check_labels(&labels)?;
         record.replace_property(Property::Definition(Definition::Enum(labels)));
     }
+    store_altered(context, database, record, rename).await
+}
+
+/// Stores an altered function or enum, together with the tables whose columns have a copy of the enum.
+async fn store_altered(
+    context: &mut StatementContext,
+    database: &Database,
+    record: Relation,
+    rename: Option<LabelRename>,
+) -> Result<()> {
     let mut edit = RelationEdit::default();
     if let Some(new) = record.enum_type() {
         for table in database.tables().filter(|table| table.enum_columns().any(|(_, own)| own.series == new.series)) {
-            for property in &mut edited(&mut edit, table).properties {
+            let table = edited(&mut edit, table);
+            for property in &mut table.properties {
                 if let Property::EnumColumn((_, own)) = property
                     && own.series == new.series
                 {
                     *own = Arc::clone(&new);
                 }
             }
+            rename.iter().try_for_each(|rename| rename.rewrite_defaults(table, &record))?;
         }
     }
-    edit.relations.push(record);
-    apply_edit(context, database, edit).await
+    let rename = rename.filter(|_| !edit.relations.is_empty());
+    edit.relations.push(record.clone());
+    let Some(rename) = rename else { return apply_edit(context, database, edit).await };
+
+    // The type and all its columns change in one transaction.
+    context.transaction.begin_single_statement();
+    context.open_overlay().await?;
+    apply_edit(context, database, edit).await?;
+    rename.rewrite_rows(context, database, &record).await
 }
 
-/// Checks that no stored SQL names an object, and optionally that no column has it as its type.
-fn check_unused(database: &Database, record: &Arc<Relation>, includes_columns: bool) -> Result<()> {
+/// Checks that no stored SQL names an object.
+fn check_unused(database: &Database, record: &Arc<Relation>) -> Result<()> {
     let uses = |table: &&Arc<Relation>| {
         let mut table = Relation::clone(table);
-        table.properties.retain(|property| includes_columns || !matches!(property, Property::EnumColumn(_)));
+        table.properties.retain(|property| !matches!(property, Property::EnumColumn(_)));
         list_required(database, &table).contains(&record)
     };
     let view = database.views.values().find(|view| list_mentioned(database, &view.query).contains(&record));
     match database.relations.values().find(uses).map(|table| &table.name).or(view.map(|view| &view.name)) {
-        Some(user) => fail!(
-            DependentObjectsStillExist,
-            "cannot rename {} or its values while {user} uses it",
-            record.defined_name()
-        ),
+        Some(user) => fail!(DependentObjectsStillExist, "cannot rename {} while {user} uses it", record.defined_name()),
         None => Ok(()),
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod binding;
 pub(crate) mod columns;
 pub(crate) mod definitions;
 pub(crate) mod dependents;
+mod enum_labels;
 pub(crate) mod materialized;
 mod schemas;
 pub(crate) mod sequences;

@@ -247,3 +247,18 @@ fn changes_columns(action: &AlterTable) -> bool {
             | AlterTable::AlterColumn(_, AlterColumn::Type(..) | AlterColumn::EnumType(..))
     )
 }
+
+/// Gives a column the values of an expression, without changing its type.
+pub(crate) async fn rewrite_column(
+    context: &mut StatementContext,
+    table: model::Suid,
+    column: &model::schema::Column,
+    expression: String,
+) -> Result<()> {
+    let Some(table) = sql_context::plain_table::PlainTable::find(&context.plane().catalog(), table) else {
+        return Ok(());
+    };
+    let mut editor = TableEditor::open(context, &table.database, &table.relation).await?;
+    editor.change_type(&column.name, column.data_type, Some(expression)).await?;
+    editor.finish().await.map(drop)
+}
