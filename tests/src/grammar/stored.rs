@@ -11,7 +11,7 @@ pub fn generate(seed: u64) -> Query {
     let (query, name) = (grammar.expand_rule(rules, kind), format!("stored_{seed}"));
     let read = format!("SELECT k, {} FROM", grammar.expand_rule(rules, &format!("{kind}_reader")));
     let store = |object: &str, refresh: &str| {
-        let create = format!("CREATE {object} {name} AS {query}; SET timezone = 'Asia/Tokyo'");
+        let create = format!("CREATE {object} {name} AS {query}; SET timezone = 'Asia/Tokyo'; SET datestyle = DMY");
         format!("{create}; {refresh}BEGIN; COMMIT; {read} {name}; DROP {object} {name}")
     };
     let statements = match grammar.below(6) {
@@ -25,7 +25,11 @@ pub fn generate(seed: u64) -> Query {
         _ => format!("{read} ({query}) {name}"),
     };
     let zone = grammar.pick(&["UTC", "America/New_York"]);
-    Query { sql: format!("SET timezone = '{zone}'; {statements}"), is_ordered: false, is_tdengine: false }
+    Query {
+        sql: format!("SET timezone = '{zone}'; SET datestyle = MDY; {statements}"),
+        is_ordered: false,
+        is_tdengine: false,
+    }
 }
 
 /// Returns the statements that create the objects, and those that fill the tables.

@@ -2,8 +2,11 @@
 //!
 //! Names get their schemas, and times their offsets. Both stay plain text, which every version can read.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::Result;
 use model::catalog::Database;
 use model::schema::definition::DIALECT_SETTINGS;
@@ -13,9 +16,12 @@ use model::schema::sequence::sequence_reference;
 use sql_context::catalogs::namespaces::find_sequence;
 use sql_context::catalogs::pg::user_objects::resolve_mention;
 use sql_query::plan::PlannedQuery;
+use sqlparser::ast::Expr;
 use syntax::parser::{map_sequence_names, map_string_literals, mentions, parse_expression};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{TimeZone, ValueSettings, decode, scalar_text};
+use syntax::pgvalue::range::RangeText;
+use syntax::pgvalue::{DateOrder, TimeZone, ValueSettings, decode, scalar_text};
+use syntax::visit::{Visit, Visitor};
 
 use crate::statement::StatementContext;
 
@@ -48,61 +54,142 @@ pub(super) fn bind_dialect(context: &StatementContext, database: &Database) -> O
     (dialect.level() <= context.plane().catalog().database_level(database.id)).then_some(dialect)
 }
 
-/// Converts a time without a zone, or an array of them, from the session's zone to UTC. Returns `None` for any
-/// other text.
-pub(crate) fn convert_to_utc(context: &StatementContext, text: &str) -> Option<String> {
-    let pg_type = if text.starts_with('{') { PgType::TIMESTAMPTZ.array_type()? } else { PgType::TIMESTAMPTZ };
-    let read = |time_zone| {
-        let settings = ValueSettings { time_zone, ..context.value_settings() };
-        decode(pg_type, false, text.as_bytes(), &settings).ok()
+/// Returns a spelling of a date or time, or of an array or range of them, that every session reads as this one reads
+/// `text`. Returns `None` if `text` is such a spelling already, or is not of this type.
+pub(crate) fn bind_time(context: &StatementContext, text: &str, pg_type: PgType) -> Option<String> {
+    if pg_type == PgType::TSTZRANGE {
+        let bounds = RangeText::parse(text).ok()?.map_bounds(|bound| bind_time(context, bound, PgType::TIMESTAMPTZ));
+        return Some(bounds.to_string());
+    }
+    let pg_type = if text.starts_with('{') { pg_type.array_type()? } else { pg_type };
+    let own = context.value_settings();
+    let read = |time_zone, date_order| {
+        decode(pg_type, false, text.as_bytes(), &ValueSettings { time_zone, date_order, ..own.clone() }).ok()
     };
     // Words such as `today` are meant to move.
     if !text.contains(|letter: char| letter.is_ascii_digit())
-        || read(TimeZone::UTC)? == read(TimeZone::parse("Asia/Tokyo").ok()?)?
+        || read(TimeZone::UTC, DateOrder::Mdy) == read(TimeZone::parse("Asia/Tokyo").ok()?, DateOrder::Dmy)
     {
         return None;
     }
-    scalar_text(&read(context.settings().zone())?, &Default::default()).ok()?
+    scalar_text(&read(own.time_zone, own.date_order)?, &Default::default()).ok()?
 }
 
-/// Converts the times in a default to UTC. `is_instant` tells whether its column or parameter is a `timestamptz`.
-pub(super) fn bind_default(context: &StatementContext, text: &str, is_instant: bool) -> Result<String> {
-    let is_literal = is_instant && matches!(parse_expression(text), Ok(sqlparser::ast::Expr::Value(_)));
-    map_string_literals(text, |literal, has_cast| convert_to_utc(context, literal).filter(|_| has_cast || is_literal))
+/// Binds the times in a default. `time_type` is the type of its column or parameter, if that is a date or time.
+pub(super) fn bind_default(context: &StatementContext, text: &str, time_type: Option<PgType>) -> Result<String> {
+    let results = parse_expression(text).map(|default| list_result_positions(&default)).unwrap_or_default();
+    map_string_literals(text, |literal, place| {
+        let inherited = time_type.filter(|_| results.contains(&place.position));
+        bind_time(context, literal, place.time_type.or(inherited)?)
+    })
 }
 
-/// Finds the strings in a text that are times in the session's zone, and converts them to UTC.
+/// Returns the positions of the strings that may become the value of `expr`, and so have its type.
+fn list_result_positions(expr: &Expr) -> Vec<u32> {
+    let results = match expr {
+        Expr::Value(value) => return vec![value.span.start.column as u32],
+        Expr::Nested(inner) => vec![&**inner],
+        Expr::Case { conditions, else_result, .. } => {
+            conditions.iter().map(|branch| &branch.result).chain(else_result.as_deref()).collect()
+        }
+        Expr::Function(call) => sql_query::compat::signatures::list_result_arguments(call),
+        _ => Vec::new(),
+    };
+    results.into_iter().flat_map(list_result_positions).collect()
+}
+
+/// Binds the strings in a query or expression that are dates or times.
 ///
-/// Only the planner knows the type of a string, and its plan has no positions. It therefore plans a copy of the text in
-/// which equal strings differ by trailing spaces, and reports those that it has read as times.
-pub(crate) struct TimeBinder<'a> {
-    pub(crate) context: &'a StatementContext,
-    pub(crate) text: &'a str,
+/// Only the planner knows the type of a string, and its plan has no positions. So `plan` is given a *probe*, which is a
+/// copy of the text in which equal strings differ by trailing spaces. Its findings name those that were read as times.
+pub(crate) async fn bind_times<'a>(
+    context: &StatementContext,
+    text: &str,
+    plan: impl Fn(String) -> BoxFuture<'a, Result<PlannedQuery>>,
+) -> Result<String> {
+    // GROUP BY and DISTINCT must match the select list, so the second probe pads repeated expressions alike.
+    for are_repeats_alike in [false, true] {
+        let parents = if are_repeats_alike { list_parents(text) } else { HashMap::new() };
+        let padded = pad_times(context, text, &parents)?;
+        if padded.is_empty() {
+            return bind_found_times(context, text, &padded, &HashMap::new());
+        }
+        let probe = map_string_literals(text, |_, place| padded.get(&place.position).cloned())?;
+        if let Ok(planned) = plan(probe).await {
+            return bind_found_times(context, text, &padded, &planned.context.take_findings().times);
+        }
+    }
+    let message =
+        "a time without a cast will be read in the zone of each session that uses it; add an offset or a cast";
+    context.warnings.add(message.to_owned());
+    bind_found_times(context, text, &HashMap::new(), &HashMap::new())
 }
 
-impl TimeBinder<'_> {
-    /// Returns the copy to plan with findings, or `None` if no string can be such a time.
-    pub(crate) fn make_probe(&self) -> Result<Option<String>> {
-        Ok(Some(self.map_times(|padded, _, _| Some(padded))?).filter(|probe| probe != self.text))
+/// Returns the padded form of each string that may be a time and has no cast, by position.
+fn pad_times(context: &StatementContext, text: &str, parents: &HashMap<u32, Arc<str>>) -> Result<HashMap<u32, String>> {
+    let mut spaces: HashMap<String, HashMap<Arc<str>, usize>> = HashMap::new();
+    let mut padded = HashMap::new();
+    map_string_literals(text, |literal, place| {
+        bind_time(context, literal, PgType::TIMESTAMPTZ).filter(|_| place.time_type.is_none())?;
+        let literal = literal.trim_end();
+        let group = parents.get(&place.position).cloned().unwrap_or_else(|| place.position.to_string().into());
+        let groups = spaces.entry(literal.to_owned()).or_default();
+        let next = groups.len() + 1;
+        padded.insert(place.position, literal.to_owned() + &" ".repeat(*groups.entry(group).or_insert(next)));
+        None
+    })?;
+    Ok(padded)
+}
+
+fn bind_found_times(
+    context: &StatementContext,
+    text: &str,
+    padded: &HashMap<u32, String>,
+    found: &HashMap<String, PgType>,
+) -> Result<String> {
+    let find_type = |position: u32| {
+        let probed = padded.get(&position)?;
+        let elements = probed.split(['{', ',', '"', '}']).filter(|_| probed.starts_with('{'));
+        [probed.as_str()].into_iter().chain(elements).find_map(|time| found.get(time).copied())
+    };
+    map_string_literals(text, |literal, place| {
+        bind_time(context, literal, place.time_type.or_else(|| find_type(place.position))?)
+    })
+}
+
+/// Returns the text of the expression around each string, by the position of the string.
+fn list_parents(text: &str) -> HashMap<u32, Arc<str>> {
+    let mut finder = ParentFinder::default();
+    if let Ok(tree) = parse_expression(&format!("({text}\n)")) {
+        let _ = tree.visit(&mut finder);
+    }
+    finder.parents
+}
+
+#[derive(Default)]
+struct ParentFinder {
+    /// For each expression that is being visited, the positions of the strings among its operands.
+    strings: Vec<Vec<u32>>,
+    parents: HashMap<u32, Arc<str>>,
+}
+
+impl Visitor for ParentFinder {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
+        self.strings.push(Vec::new());
+        ControlFlow::Continue(())
     }
 
-    /// Returns the text to store. Without the plan of the copy, it converts only the strings that have a cast.
-    pub(crate) fn finish(&self, probe: Option<PlannedQuery>) -> Result<String> {
-        let times: HashSet<String> = probe.map(|planned| planned.context.take_findings().times).unwrap_or_default();
-        let is_array =
-            |text: &str| text.starts_with('{') && text.split(['{', ',', '"', '}']).any(|part| times.contains(part));
-        self.map_times(|padded, utc, has_cast| {
-            (has_cast || times.contains(&padded) || is_array(&padded)).then_some(utc)
-        })
-    }
-
-    fn map_times(&self, replace: impl Fn(String, String, bool) -> Option<String>) -> Result<String> {
-        let mut counts: HashMap<String, usize> = HashMap::new();
-        map_string_literals(self.text, |literal, has_cast| {
-            let (utc, literal) = (convert_to_utc(self.context, literal)?, literal.trim_end());
-            let count = counts.entry(literal.to_owned()).or_default();
-            *count += 1;
-            replace(literal.to_owned() + &" ".repeat(*count), utc, has_cast)
-        })
+    fn post_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        let operands = self.strings.pop().unwrap_or_default();
+        if let (Expr::Value(value), Some(siblings)) = (expr, self.strings.last_mut()) {
+            // The text was parsed with a parenthesis before it.
+            siblings.push((value.span.start.column as u32).saturating_sub(1));
+        } else if !operands.is_empty() {
+            let parent: Arc<str> = expr.to_string().to_lowercase().into();
+            self.parents.extend(operands.into_iter().map(|position| (position, Arc::clone(&parent))));
+        }
+        ControlFlow::Continue(())
     }
 }

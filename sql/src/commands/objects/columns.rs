@@ -12,7 +12,9 @@ use super::sequences::{alter_options, resolve_options, restart};
 use super::{check_name_free, is_supported, qualify_new_name};
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
+use sqlparser::ast::Expr;
 use syntax::parser::map_sequence_names;
+use syntax::pgtype::PgType;
 use syntax::statement::{ColumnSequence, SequenceClauses};
 
 /// Changes the default or the sequence of one column in the new definition of a table.
@@ -51,9 +53,14 @@ impl SequenceBinder<'_> {
         if let Some(own) = self.table.sequence_of(self.column()) {
             self.table.put_sequence(own);
         }
-        let is_instant =
-            matches!(self.column().data_type, model::DataType::Timestamp | model::DataType::TimestampTz(_));
-        let default = default.map(|text| super::binding::bind_default(self.context, &text, is_instant)).transpose()?;
+        let column_type = match self.column().data_type {
+            model::DataType::Timestamp | model::DataType::TimestampTz(_) => Some(PgType::TIMESTAMPTZ),
+            model::DataType::LocalTimestamp(_) => Some(PgType::TIMESTAMP),
+            model::DataType::Date => Some(PgType::DATE),
+            _ => None,
+        };
+        let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
+        default.iter().for_each(|text| self.warn_of_column_reference(text));
         self.table.columns[self.at].default.clone_from(&default);
         let Some(default) = default.filter(|_| is_supported(self.context, self.database)) else { return Ok(()) };
         match bind_sequences(self.context, self.database, self.table.schema_name(), &default) {
@@ -66,6 +73,22 @@ impl SequenceBinder<'_> {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Warns about a default that reads a column, which PostgreSQL refuses.
+    fn warn_of_column_reference(&self, default: &str) {
+        let find_column = |part: &Expr| match part {
+            Expr::Identifier(name) => self.table.column(&syntax::build::fold_ident(name)),
+            _ => None,
+        };
+        let Ok(default) = syntax::parser::parse_expression(default) else { return };
+        if let Some(read) = syntax::visit::find_expr(&default, find_column) {
+            self.context.warnings.add(format!(
+                "the default of {} reads column \"{}\", so every INSERT that needs it will fail",
+                self.describe_column(),
+                read.name
+            ));
+        }
     }
 
     /// Gives a column that LIKE has copied from `source` the same identity, or else the use of the same sequence.

@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use futures::FutureExt;
 use model::access::Object;
 use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database, View};
@@ -87,19 +88,15 @@ pub(crate) async fn create(
 }
 
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
-async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
+pub(super) async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
     let planning = context.plan_context().with_read_access(ReadAccess::Deferred).with_findings();
     context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
 }
 
 /// Returns the form in which the query of a view is stored, and whether it reads a temporary table.
 pub(super) async fn bind_query(context: &StatementContext, database: &Database, text: &str) -> Result<(String, bool)> {
-    let binder = super::binding::TimeBinder { context, text };
-    let planned = match binder.make_probe()? {
-        Some(probe) => plan_definition(context, &probe).await.ok(),
-        None => None,
-    };
-    bind_tables(context, database, &binder.finish(planned)?)
+    let plan = |probe: String| async move { plan_definition(context, &probe).await }.boxed();
+    bind_tables(context, database, &super::binding::bind_times(context, text, plan).await?)
 }
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.

@@ -41,7 +41,10 @@ use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
-pub use object_names::{map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables};
+pub use object_names::{
+    LiteralPlace, map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables,
+};
+pub use preprocess::ALL_FIELDS;
 pub use requalify::{quote_if_needed, requalify};
 pub use standard_clauses::WITH_TIES;
 pub use stored_text::{
@@ -74,7 +77,10 @@ pub fn parse_insert(text: &str, options: &ParserOptions) -> Result<Insert> {
 ///
 /// The same as for [`crate::message::parse`]. Positions are counted in characters of `text`.
 pub fn parse_statement(text: &str, options: &ParserOptions) -> Result<Statement> {
-    with_cursor(text, options, grammar::statement)
+    with_cursor(text, options, grammar::statement).map_err(|error| {
+        let tokens = (error.state() == model::SqlState::SyntaxError).then(|| lexer::lex(text, *options).ok()).flatten();
+        tokens.and_then(|tokens| preprocess::find_missing_syntax(&tokens)).unwrap_or(error)
+    })
 }
 
 /// Parses one expression with the default (PostgreSQL) options instead of a session's. This suits SQL text that the
@@ -107,6 +113,7 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     locking::simplify_locking_clauses(&mut tokens);
     preprocess::strip_user_parentheses(&mut tokens);
     preprocess::unreserve_top(&mut tokens);
+    preprocess::name_row_stars(&mut tokens);
     preprocess::reject_unsupported(&tokens)?;
     preprocess::unwrap_quantified_operators(&mut tokens);
     let tokens = standard_clauses::rewrite(tokens);

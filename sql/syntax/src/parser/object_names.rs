@@ -13,6 +13,7 @@ use super::requalify::quote_if_needed;
 use super::stored_text::apply_edits;
 use super::{cursor, lexer};
 use crate::build::{fold_ident, fold_name_parts};
+use crate::pgtype::PgType;
 use crate::statement::{ParserOptions, Statement};
 use crate::visit::{Visit, Visitor};
 
@@ -73,22 +74,45 @@ pub fn rename_tables(query: &str, mut rename: impl FnMut(&[String]) -> Option<Ve
     Ok(if is_changed { editor.finish() } else { query.to_owned() })
 }
 
-/// Replaces each string constant for which `replace` returns a text. Its second argument tells whether the constant is
-/// cast to `timestamptz`.
+/// Where a string literal stands in a text.
+#[derive(Clone, Copy)]
+pub struct LiteralPlace {
+    /// Its position in characters, counted from 1.
+    pub position: u32,
+    /// The type of date, time or range that a cast or a prefix gives it.
+    pub time_type: Option<PgType>,
+}
+
+/// Replaces each string literal for which `replace` returns a text.
 ///
 /// # Errors
 ///
 /// Fails if the text has an invalid token.
-pub fn map_string_literals(text: &str, mut replace: impl FnMut(&str, bool) -> Option<String>) -> Result<String> {
-    let (tokens, mut edits) = (lexer::lex(text, ParserOptions::default())?, Vec::new());
+pub fn map_string_literals(
+    text: &str,
+    mut replace: impl FnMut(&str, LiteralPlace) -> Option<String>,
+) -> Result<String> {
+    let tokens = lexer::lex(text, ParserOptions::default())?;
     let is = |at: usize, word| tokens.get(at).is_some_and(|token| is_word(token, word));
+    let read_type = |at: usize| match () {
+        () if is(at, "TIMESTAMPTZ") || is(at, "TIMESTAMP") && is(at + 1, "WITH") => Some(PgType::TIMESTAMPTZ),
+        // After a precision, the zone may still follow.
+        () if is(at, "TIMESTAMP") && !is(at + 4, "WITH") => Some(PgType::TIMESTAMP),
+        () if is(at, "DATE") => Some(PgType::DATE),
+        () => is(at, "TSTZRANGE").then_some(PgType::TSTZRANGE),
+    };
+
+    let mut edits = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         let Token::SingleQuotedString(literal) = &token.token else { continue };
-        let is_cast = is(at + 1, "AS") || tokens.get(at + 1).is_some_and(|next| next.token == Token::DoubleColon);
-        let precedes_type = is(at + 2, "TIMESTAMPTZ") || is(at + 2, "TIMESTAMP") && is(at + 3, "WITH");
-        let follows = |distance, word| is(at.wrapping_sub(distance), word);
-        let follows_type = follows(1, "TIMESTAMPTZ") || follows(1, "ZONE") && follows(3, "WITH");
-        if let Some(new) = replace(literal, is_cast && precedes_type || follows_type) {
+        // Outside CAST, AS precedes the name of a column.
+        let is_cast = is(at + 1, "AS") && is(at.wrapping_sub(2), "CAST")
+            || tokens.get(at + 1).is_some_and(|next| next.token == Token::DoubleColon);
+        let prefix_words = if is(at.wrapping_sub(1), "ZONE") { 4 } else { 1 };
+        let prefix = at.checked_sub(prefix_words).filter(|first| !is(first + 1, "AT")).and_then(read_type);
+        let time_type = prefix.or_else(|| read_type(at + 2).filter(|_| is_cast));
+        let position = token.span.start.column as u32;
+        if let Some(new) = replace(literal, LiteralPlace { position, time_type }) {
             edits.push((token.span.start.column - 1, token.span.end.column - 1, quote_standard_literal(&new)));
         }
     }
@@ -105,7 +129,7 @@ fn quote_qualifier(name: &str) -> String {
 }
 
 /// Returns the parts of the dotted name at the start of `tokens`.
-fn read_name(tokens: &[TokenWithSpan]) -> Vec<String> {
+pub(super) fn read_name(tokens: &[TokenWithSpan]) -> Vec<String> {
     let mut parts = Vec::new();
     for pair in tokens.chunks(2) {
         let Token::Word(word) = &pair[0].token else { break };

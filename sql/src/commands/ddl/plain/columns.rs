@@ -239,7 +239,7 @@ impl TableEditor<'_> {
         Ok(())
     }
 
-    async fn change_type(&mut self, name: &str, data_type: DataType, using: Option<String>) -> Result<()> {
+    pub(super) async fn change_type(&mut self, name: &str, data_type: DataType, using: Option<String>) -> Result<()> {
         let old = self.column(name)?.clone();
         let mut new = Column { data_type, ..old.clone() };
         resolve_column_types(self.context, RelationKind::Plain, [&mut new])?;
@@ -261,6 +261,13 @@ impl TableEditor<'_> {
             None => double_quote(name),
         };
         declarations::check_not_shard_key(&self.table, &old)?;
+        // The default is stored in UTC. Read as a date or local time, it would lose its offset.
+        if let (DataType::TimestampTz(_) | DataType::Timestamp, DataType::Date | DataType::LocalTimestamp(_)) =
+            (from, to)
+            && let Some(default) = new.default.as_mut().filter(|default| default.contains('\''))
+        {
+            *default = format!("({default})::timestamptz");
+        }
         self.check_default(&new)?;
         (new.id, new.compression.encode) = (self.allocate_column_id()?, None);
         // Each conversion of a statement reads the values from before the statement.

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
+use futures::FutureExt;
 use model::schema::Column;
 use model::schema::property::Property;
 use model::{Result, error, fail};
@@ -12,7 +13,7 @@ use syntax::pgtype::PgType;
 
 use super::TableEditor;
 use crate::commands::defaults::warn_or_refuse;
-use crate::commands::objects::binding::TimeBinder;
+use crate::commands::objects::binding::bind_times;
 use crate::commands::objects::definitions::expand_functions;
 use syntax::build::is_placeholder;
 use syntax::parser::parse_expression;
@@ -104,10 +105,11 @@ impl TableEditor<'_> {
     }
 
     async fn bind_times(&self, text: &str) -> Result<String> {
-        let binder = TimeBinder { context: self.context, text };
-        let Some(probe) = binder.make_probe()? else { return binder.finish(None) };
-        let query = format!("SELECT ({probe}) FROM {}", self.table_source());
-        binder.finish(self.plan_over(&query, &[&self.table]).await.ok())
+        let plan = |probe: String| {
+            let query = format!("SELECT ({probe}) FROM {}", self.table_source());
+            async move { self.plan_over(&query, &[&self.table]).await }.boxed()
+        };
+        bind_times(self.context, text, plan).await
     }
 
     /// Checks that an expression calls only immutable functions, also within users' functions. If so, returns it with
