@@ -22,7 +22,7 @@ pub(super) const INTERVAL: DataType = DataType::Interval { fields: None, precisi
 pub(super) struct Arguments(pub(super) BTreeMap<&'static str, Expr>);
 
 impl Arguments {
-    pub(super) fn bind(Procedure { name, parameters }: Procedure, call: &Function) -> Result<Self> {
+    pub(super) fn bind(Procedure { name, parameters, .. }: Procedure, call: &Function) -> Result<Self> {
         let listed = list_arguments(call).filter(|_| call.over.is_none());
         let listed = listed.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
         let (mut positions, mut arguments): (Vec<_>, _) = (parameters.split(' ').collect(), BTreeMap::new());

@@ -28,8 +28,11 @@ pub(crate) async fn run(context: &mut StatementContext, name: &TableName) -> Res
             resolve::table(context.plane(), &context.name_scope(), name, Need::Alter).await?.plain_table()
         && table.relation.hypertable().is_some()
         && table.relation.materialized_query().is_none()
-        && !table.relation.is_sharded()
     {
+        if table.relation.is_sharded() {
+            context.notice("00000", "CLUSTER has no effect on a sharded hypertable".to_owned());
+            return Ok("CLUSTER".to_owned());
+        }
         if context.transaction.is_block() || context.transaction.is_dirty() || context.pending_ddl.is_some() {
             fail!(ActiveSqlTransaction, "CLUSTER of a hypertable cannot run inside a transaction block");
         }

@@ -1,6 +1,7 @@
 //! TimescaleDB's procedures. A hypertable is a plain table with a time column and policies.
 
 mod arguments;
+pub(crate) mod buckets;
 pub(crate) mod cluster;
 pub(crate) mod declarations;
 pub(crate) mod jobs;
@@ -26,8 +27,9 @@ use sql_context::catalogs::hypertables::{CHUNK_SCHEMA, fetch_chunks, name_chunk,
 use sql_context::plain_table::PlainTable;
 use syntax::pgtype::PgType;
 use syntax::statement::ChunkOption;
-use syntax::statement::procedures::Procedure;
+use syntax::statement::procedures::{PolicyKind, Procedure, ProcedureKind};
 
+use self::buckets::Buckets;
 use self::retention::Deleted;
 use super::objects::{self, SchemaObject};
 use crate::statement::internal_queries::{internal_select, quote_table_name};
@@ -47,16 +49,17 @@ const IGNORED_PARAMETERS: [&str; 6] = [
 ];
 
 /// Returns the columns of a procedure's result.
-fn list_columns(Procedure { name, .. }: Procedure) -> Vec<LiteralColumn> {
-    let columns: &[_] = match name {
-        "create_hypertable" => &[
+fn list_columns(Procedure { name, kind, .. }: Procedure) -> Vec<LiteralColumn> {
+    let columns: &[_] = match kind {
+        ProcedureKind::CreateHypertable => &[
             ("hypertable_id", PgType::INT4),
             ("schema_name", PgType::TEXT),
             ("table_name", PgType::TEXT),
             ("created", PgType::BOOL),
         ],
-        "alter_job" => &policies::ALTERED_JOB_COLUMNS,
-        _ => &[(name, if name.starts_with("add_") { PgType::INT4 } else { PgType::TEXT })],
+        ProcedureKind::AlterJob => &policies::ALTERED_JOB_COLUMNS,
+        ProcedureKind::AddDimension | ProcedureKind::AddPolicy(_) => &[(name, PgType::INT4)],
+        _ => &[(name, PgType::TEXT)],
     };
     columns.iter().map(|(name, pg_type)| LiteralColumn::new(name, *pg_type)).collect()
 }
@@ -84,12 +87,12 @@ async fn call(context: &mut StatementContext, procedure: Procedure, arguments: A
         }
     }
     let mut call = ProcedureCall { context, arguments, database, table, chunks: Vec::new() };
-    let has_changed = Box::pin(call.execute(name)).await?;
+    let has_changed = Box::pin(call.execute(procedure)).await?;
     super::completion::finish_statement(call.context).await?;
     let table = &call.table;
-    let row = match name {
-        "alter_job" => return call.describe_job().await,
-        "create_hypertable" => vec![
+    let row = match procedure.kind {
+        ProcedureKind::AlterJob => return call.describe_job().await,
+        ProcedureKind::CreateHypertable => vec![
             table.suid.0.to_string(),
             table.schema_name().to_owned(),
             table.local_name().to_owned(),
@@ -98,11 +101,10 @@ async fn call(context: &mut StatementContext, procedure: Procedure, arguments: A
         _ if procedure.returns_set() || !call.chunks.is_empty() => {
             return Ok(call.chunks.iter().map(|chunk| vec![Some(format!("{CHUNK_SCHEMA}.{chunk}"))]).collect());
         }
-        _ if !name.starts_with("add_") => vec![String::new()],
-        _ if !has_changed => vec!["-1".to_owned()],
-        _ => {
-            vec![find_job_kind(name).map_or(storage_policy_id(table.suid), |kind| kind.job_id(table.suid)).to_string()]
-        }
+        ProcedureKind::AddPolicy(_) if !has_changed => vec!["-1".to_owned()],
+        ProcedureKind::AddPolicy(PolicyKind::Job(kind)) => vec![kind.job_id(table.suid).to_string()],
+        ProcedureKind::AddPolicy(_) | ProcedureKind::AddDimension => vec![storage_policy_id(table.suid).to_string()],
+        _ => vec![String::new()],
     };
     Ok(vec![row.into_iter().map(Some).collect()])
 }
@@ -155,15 +157,6 @@ async fn skip(context: &mut StatementContext, arguments: &Arguments, error: mode
     Ok(())
 }
 
-/// Returns the kind of job that a procedure adds or removes.
-fn find_job_kind(procedure: &str) -> Option<JobKind> {
-    match procedure.split_once('_')?.1 {
-        "retention_policy" => Some(JobKind::Retention),
-        "continuous_aggregate_policy" => Some(JobKind::Refresh),
-        _ => None,
-    }
-}
-
 fn undefined_chunk(name: &str) -> model::Error {
     error!(UndefinedTable, "chunk \"{name}\" does not exist").with_hint("show_chunks lists the chunks of a hypertable.")
 }
@@ -189,51 +182,62 @@ struct ProcedureCall<'a> {
 
 impl ProcedureCall<'_> {
     /// Returns whether the call has changed anything.
-    async fn execute(&mut self, name: &str) -> Result<bool> {
-        let stream = self.context.plane().catalog().stream(self.table.suid);
-        match (name, stream) {
-            ("create_hypertable", _) => return self.create_hypertable().await,
-            ("refresh_continuous_aggregate", Some(stream)) => {
-                super::streams::control::refresh(&self.context.engine.plane, &stream).await?
+    async fn execute(&mut self, Procedure { name, kind, .. }: Procedure) -> Result<bool> {
+        let is_hypertable = self.table.hypertable().is_some();
+        match kind {
+            ProcedureKind::CreateHypertable => return self.create_hypertable().await,
+            ProcedureKind::AddPolicy(policy) => return self.change_policy(name, policy, true).await,
+            ProcedureKind::RemovePolicy(policy) => return self.change_policy(name, policy, false).await,
+            ProcedureKind::Refresh => self.refresh().await?,
+            ProcedureKind::AlterJob | ProcedureKind::RunJob | ProcedureKind::DeleteJob => {
+                self.manage_job(name, kind).await?
             }
-            ("refresh_continuous_aggregate", None) => {
-                let range =
-                    self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
-                jobs::refresh_buckets(self.context, &self.database, &self.table, range).await?;
+            ProcedureKind::CompressChunk => self.convert_chunk(true).await?,
+            ProcedureKind::DecompressChunk => self.convert_chunk(false).await?,
+            ProcedureKind::DropChunks => self.drop_chunks().await?,
+            ProcedureKind::ShowChunks => self.show_chunks().await?,
+            ProcedureKind::SetChunkInterval | ProcedureKind::AddDimension if !is_hypertable => {
+                self.report_no_effect(name, &format!("\"{}\" is not a hypertable", self.table.name))
             }
-            ("alter_job" | "run_job" | "delete_job", _) => self.manage_job(name).await?,
-            ("compress_chunk" | "convert_to_columnstore", _) => self.convert_chunk(true).await?,
-            ("decompress_chunk" | "convert_to_rowstore", _) => self.convert_chunk(false).await?,
-            ("drop_chunks", _) => self.drop_chunks().await?,
-            ("show_chunks", _) => self.show_chunks().await?,
-            ("add_tiering_policy" | "remove_tiering_policy", _) => {
-                return self.change_tiering(name.starts_with("add_")).await;
-            }
-            ("set_chunk_time_interval", _) if self.table.hypertable().is_some() => {
+            ProcedureKind::SetChunkInterval => {
                 let interval = ChunkOption::Interval(self.arguments.text(self.context, "chunk_time_interval").await?);
                 self.store(self.edit(), &[interval]).await?;
             }
-            ("add_dimension", _)
-                if self.table.hypertable().is_some()
-                    && self.arguments.text(self.context, "number_partitions").await?.is_some() =>
-            {
+            ProcedureKind::AddDimension if self.arguments.text(self.context, "number_partitions").await?.is_none() => {
+                self.report_no_effect(name, "chunks have only one dimension by range, which is the time")
+            }
+            ProcedureKind::AddDimension => {
                 let segments = self.add_segment("column_name").await?;
                 self.store(self.edit(), segments.as_slice()).await?;
             }
-            (_, Some(stream))
-                if name.ends_with("aggregate_policy")
-                    && stream.definition.trigger != model::stream::Trigger::Manual =>
-            {
-                self.context
-                    .notice("00000", format!("{name} has no effect: the view follows every change of its source"));
-            }
-            _ if let Some(kind) = find_job_kind(name) => return self.change_policy(name, kind).await,
-            _ => self.context.notice(
-                "00000",
-                format!("{name} has no effect: all rows are compressed and ordered as they are stored"),
-            ),
         }
         Ok(true)
+    }
+
+    fn report_no_effect(&mut self, procedure: &str, reason: &str) {
+        self.context.notice("00000", format!("{procedure} has no effect: {reason}"));
+    }
+
+    async fn change_policy(&mut self, name: &str, policy: PolicyKind, is_added: bool) -> Result<bool> {
+        let stream = self.context.plane().catalog().stream(self.table.suid);
+        let is_automatic = stream.is_some_and(|stream| stream.definition.trigger != model::stream::Trigger::Manual);
+        let reason = match policy {
+            PolicyKind::Job(JobKind::Refresh) if is_automatic => "the view follows every change of its source",
+            PolicyKind::Job(kind) => return self.change_job(name, kind, is_added).await,
+            PolicyKind::Tiering => return self.change_tiering(is_added).await,
+            PolicyKind::Storage => "all rows are compressed and ordered as they are stored",
+        };
+        self.report_no_effect(name, reason);
+        Ok(true)
+    }
+
+    async fn refresh(&mut self) -> Result<()> {
+        if let Some(stream) = self.context.plane().catalog().stream(self.table.suid) {
+            return super::streams::control::refresh(&self.context.engine.plane, &stream).await;
+        }
+        let range = self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
+        let is_forced = self.arguments.flag(self.context, "force").await?;
+        Buckets::new(&self.database, &self.table)?.refresh(self.context, range, is_forced).await
     }
 
     async fn drop_chunks(&mut self) -> Result<()> {

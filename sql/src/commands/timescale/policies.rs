@@ -5,6 +5,7 @@ use model::schema::definition::Policy;
 use model::schema::property::Property;
 use model::{Result, error, fail, feature_level};
 use syntax::pgtype::PgType;
+use syntax::statement::procedures::ProcedureKind;
 
 use super::arguments::Arguments;
 use super::{ProcedureCall, declarations, jobs};
@@ -62,7 +63,7 @@ impl ProcedureCall<'_> {
         self.store(table, &[]).await.map(|()| true)
     }
 
-    pub(super) async fn change_policy(&mut self, name: &str, kind: JobKind) -> Result<bool> {
+    pub(super) async fn change_job(&mut self, name: &str, kind: JobKind, is_added: bool) -> Result<bool> {
         let (noun, table) = (kind.noun(), self.table.name.clone());
         if self.table.is_time_series() {
             let hint = format!("Use KEEP in ALTER DATABASE, or in ALTER STABLE {table}.");
@@ -71,7 +72,7 @@ impl ProcedureCall<'_> {
             fail!(WrongObjectType, "\"{table}\" is not a continuous aggregate");
         }
         let exists = self.table.jobs().any(|job| job.kind == kind);
-        let job = match (name.starts_with("add_"), exists) {
+        let job = match (is_added, exists) {
             (true, true) => {
                 return self.skip(error!(DuplicateObject, "{noun} policy already exists for \"{table}\"")).await;
             }
@@ -97,15 +98,15 @@ impl ProcedureCall<'_> {
     }
 
     /// Runs `alter_job`, `run_job` or `delete_job`.
-    pub(super) async fn manage_job(&mut self, name: &str) -> Result<()> {
+    pub(super) async fn manage_job(&mut self, name: &str, kind: ProcedureKind) -> Result<()> {
         let id = self.arguments.integer(self.context, "job_id").await?;
         let Some(mut job) = self.table.jobs().find(|job| Some(job.id) == id) else {
             self.context.warn("01000", &format!("{name} has no effect, because compression and tiering have no jobs"));
             return Ok(());
         };
-        match name {
-            "run_job" => jobs::run_policy(self.context, &self.database, &self.table, &job).await,
-            "delete_job" => self.store_job(job.kind, None).await,
+        match kind {
+            ProcedureKind::RunJob => jobs::run_policy(self.context, &self.database, &self.table, &job).await,
+            ProcedureKind::DeleteJob => self.store_job(job.kind, None).await,
             _ => {
                 if let Some(config) = self.arguments.text(self.context, "config").await? {
                     let keys = job.kind.offset_names().into_iter().flatten();
