@@ -231,7 +231,8 @@ async fn run_job(engine: &Arc<Engine>, table: &PlainTable, job: &PolicyJob, time
             return Ok(());
         }
     }
-    let settings = vec![("lock_timeout".to_owned(), "10s".to_owned())];
+    let mut settings = vec![("lock_timeout".to_owned(), "10s".to_owned())];
+    settings.extend(relation.time_zone().map(|zone| ("timezone".to_owned(), zone.clone())));
     let mut context =
         open_owner_session(engine, database, relation, &model::stream::SourceQuery { settings, ..Default::default() })
             .await?;

@@ -16,8 +16,11 @@ use syntax::visit::any_expr;
 use crate::tables::context::{PlanContext, ReadAccess};
 use crate::tables::names::parse_view;
 
-/// Follows the name of a real-time aggregate to refer to its stored rows. No user can write a NUL, or name an object so.
+/// Follows the name of a real-time aggregate to refer to its stored rows. No user can write a NUL.
 const STORED_SUFFIX: &str = "\0stored";
+
+/// Surrounds the name of a time zone in the name of a CTE, whose conversions then use that zone.
+pub(crate) const ZONE_MARKER: &str = "\u{1}zone";
 
 /// Returns the FROM item with which a query reads only the stored rows of a table.
 #[must_use]
@@ -49,8 +52,10 @@ pub(super) fn build_view(
     }
     let (stored, time) = (quote_stored_name(database, table), double_quote(&bucket.name));
     let columns = table.columns.iter().map(|column| double_quote(&column.name)).collect::<Vec<_>>().join(", ");
+    let zone = table.time_zone().map(|zone| format!("{ZONE_MARKER}{zone}{ZONE_MARKER}")).unwrap_or_default();
+    let recent = double_quote(&format!("__recent{zone}"));
     let query = format!(
-        "WITH __recent ({columns}) AS ({}\n) SELECT {columns} FROM {stored} UNION ALL SELECT {columns} FROM __recent \
+        "WITH {recent} ({columns}) AS ({}\n) SELECT {columns} FROM {stored} UNION ALL SELECT {columns} FROM {recent} \
          WHERE {time} IS NOT NULL AND ({time} > (SELECT max({time}) FROM {stored})) IS NOT FALSE",
         view.query
     );
@@ -72,7 +77,9 @@ fn skip_rows_before(query: &mut Query, bucket: &Column, border: Expr) -> Option<
         SetExpr::Select(select) if is_local && select.distinct.is_none() => select,
         _ => return None,
     };
-    let item = select.projection.get(usize::from(bucket.id.0) - 1)?;
+    // After a `*`, the number of a column is not that of its item.
+    let is_star = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+    let item = select.projection.iter().take_while(|item| !is_star(item)).nth(usize::from(bucket.id.0) - 1)?;
     let (SelectItem::UnnamedExpr(Expr::Function(call)) | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }) =
         item
     else {

@@ -1,6 +1,7 @@
 //! Materialized views of any query. Each is a plain table that REFRESH rewrites.
 
 use model::access::Object;
+use model::catalog::Database;
 use model::catalog::relations::RelationEdit;
 use model::chunk::HypertableOptions;
 use model::lock::LockMode;
@@ -35,6 +36,7 @@ pub(crate) async fn create(
         fail!(FeatureNotSupported, "materialized views must not use temporary tables or views");
     }
     let (name, query) = (resolve::full_name(&database, &stored), parse_internal_query(&text)?);
+    let zone = if buckets.is_some() { Box::pin(bind_zone(context, &database, &text)).await? } else { None };
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
     let is_real_time = view.is_real_time && buckets.is_some() && allows_real_time(context, &database);
     if view.is_real_time && buckets.is_some() && !is_real_time {
@@ -46,6 +48,7 @@ pub(crate) async fn create(
     let properties = [definition]
         .into_iter()
         .chain(options)
+        .chain(zone)
         .chain(buckets.map(Property::Hypertable))
         .chain(super::binding::bind_dialect(context, &database));
     let constraints =
@@ -69,7 +72,7 @@ pub(crate) async fn create(
 }
 
 /// Version 1.0.0 promises the results of the last refresh.
-fn allows_real_time(context: &StatementContext, database: &model::catalog::Database) -> bool {
+fn allows_real_time(context: &StatementContext, database: &Database) -> bool {
     context.settings().has_safe_defaults() && crate::commands::timescale::declarations::has_options(context, database)
 }
 
@@ -137,13 +140,7 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
     let insert =
         format!("INSERT INTO {table} SELECT {columns} FROM ({query}\n) AS result ({columns}) WHERE {condition}");
 
-    // The query is the owner's code, and its names are stored like those of a view.
-    let owner = context.plane().catalog().access.owner(database.id, &Object::Relation(relation.suid)).to_owned();
-    let settings = context.settings.detached_copy();
-    for (name, value) in DIALECT_SETTINGS.iter().zip(relation.dialect().into_iter().flatten()) {
-        settings.update(|settings| settings.set(name, value, false))?;
-    }
-    context.steps.refreshed_view = Some(RefreshedView { owner, database: database.name.clone(), settings });
+    context.steps.refreshed_view = Some(describe_refresh(context, view)?);
     let inserted = match check_column_types(context, view, query).await {
         Ok(()) => run_internal_write(context, &insert).await,
         Err(error) => Err(error),
@@ -152,6 +149,25 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
     inserted?;
     finish_statement(context).await?;
     set_populated(context, view, true).await
+}
+
+/// Returns the user and the settings for a view's query. It is the owner's code, and is stored like that of a view.
+pub(crate) fn describe_refresh(context: &StatementContext, view: &PlainTable) -> Result<RefreshedView> {
+    let PlainTable { database, relation } = view;
+    let owner = context.plane().catalog().access.owner(database.id, &Object::Relation(relation.suid)).to_owned();
+    let settings = context.settings.detached_copy();
+    let dialect = DIALECT_SETTINGS.into_iter().zip(relation.dialect().into_iter().flatten());
+    for (name, value) in dialect.chain(relation.time_zone().map(|zone| ("timezone", zone))) {
+        settings.update(|settings| settings.set(name, value, false))?;
+    }
+    Ok(RefreshedView { owner, database: database.name.clone(), settings })
+}
+
+/// Returns the property that records the session's zone, if the results of a query depend on it.
+async fn bind_zone(context: &StatementContext, database: &Database, query: &str) -> Result<Option<Property>> {
+    let zone = Property::TimeZone(context.settings().get("timezone").unwrap_or("UTC").to_owned());
+    let reads_zone = super::views::plan_definition(context, query).await?.context.take_findings().reads_zone;
+    Ok((reads_zone && zone.level() <= context.plane().catalog().database_level(database.id)).then_some(zone))
 }
 
 /// Fails if a source has changed its type, so that the view's column would round the values.

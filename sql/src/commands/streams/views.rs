@@ -3,6 +3,7 @@
 use model::schema::definition::Hypertable;
 use model::stream::{StreamKind, Trigger};
 use model::{Result, SqlState};
+use sqlparser::ast::{Query, SelectItem};
 use syntax::statement::TableName;
 use syntax::statement::streams::{CreateStream, StreamAction};
 
@@ -46,10 +47,25 @@ async fn find_buckets(context: &StatementContext, text: &str) -> Result<Option<H
     if !names.plain_tables().any(|table| table.relation.hypertable().is_some() || has_extension(&table)) {
         return Ok(None);
     }
-    let (time, mut call) = crate::commands::timescale::jobs::find_bucket_call(&query)?;
-    let width = super::grid::list_arguments(&mut call)[0].clone();
+    let (index, items, call) = crate::commands::timescale::buckets::find_bucket_item(&query)?;
+    let time = model::ColumnId(count_columns(context, &query, &items[..=index]).await? as u16);
+    let width = super::grid::list_arguments(&mut call.clone())[0].clone();
     let bucket_width = syntax::pgvalue::scalar_text(&super::evaluate(context, width).await?, &Default::default())?;
     Ok(Some(Hypertable { time, bucket_width, ..Hypertable::default() }))
+}
+
+/// Returns the number of columns of the first `items` of a query. Only the planner knows how many a `*` stands for.
+async fn count_columns(context: &StatementContext, query: &Query, items: &[SelectItem]) -> Result<usize> {
+    let is_star = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+    if !items.iter().any(is_star) {
+        return Ok(items.len());
+    }
+    let name = match items.last() {
+        Some(SelectItem::ExprWithAlias { alias, .. }) => syntax::build::fold_ident(alias),
+        _ => "time_bucket".to_owned(),
+    };
+    let planned = Box::pin(context.plan(query, &[])).await?;
+    Ok(planned.columns.iter().take_while(|column| column.name != name).count() + 1)
 }
 
 /// Runs any other statement about streams or materialized views.

@@ -212,6 +212,12 @@ impl Relation {
         properties!(self, Dialect).next()
     }
 
+    /// Returns the name in [`Property::TimeZone`].
+    #[must_use]
+    pub fn time_zone(&self) -> Option<&String> {
+        properties!(self, TimeZone).next()
+    }
+
     /// Returns the times of [`Property::Cuts`].
     #[must_use]
     pub fn cuts(&self) -> &[i64] {

@@ -60,12 +60,14 @@ pub enum Property {
     Total((ColumnId, Total)),
     /// The dialect of the session that defined this function or materialized view.
     Dialect(Dialect),
-    /// The times, in microseconds, at which rows of this continuous aggregate's source were cut off.
+    /// For each bucket of this continuous aggregate that has lost some of its rows, a time within it, in microseconds.
     Cuts(Vec<i64>),
     /// The chunks and further options of a hypertable or continuous aggregate.
     HypertableOptions(crate::chunk::HypertableOptions),
     /// A numeric column of this time series was widened, so its rows may be stored in several types.
     Widened,
+    /// The zone in which this continuous aggregate converts times, if its query does so.
+    TimeZone(String),
 }
 
 impl Property {
@@ -82,6 +84,7 @@ impl Property {
             Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) | Self::Widened => {
                 feature_level::RELEASE_1_1
             }
+            Self::TimeZone(_) => feature_level::RELEASE_1_2,
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -107,7 +110,7 @@ impl Property {
                 Vec::new()
             }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
-            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
+            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) | Self::TimeZone(_) => Vec::new(),
         }
     }
 

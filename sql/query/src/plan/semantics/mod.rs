@@ -7,5 +7,6 @@ pub(crate) mod lateral;
 mod local_frames;
 pub(crate) mod nested;
 pub(crate) mod outer_aggregates;
+pub(crate) mod pinned_zone;
 pub(super) mod range_frames;
 pub(crate) mod sequence_calls;
