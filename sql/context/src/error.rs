@@ -107,7 +107,46 @@ fn from_not_implemented(message: &str) -> Error {
             () => error!(FeatureNotSupported, "an expression of the query is not supported in its place"),
         };
     }
-    Error::new(SqlState::FeatureNotSupported, clean_message(message))
+    if has("only support Literal types") {
+        return error!(FeatureNotSupported, "this argument of a window function must be a constant");
+    }
+    unsupported_form(message)
+}
+
+/// Returns error 0A000 for a refusal of the engine that has no translation.
+fn unsupported_form(message: &str) -> Error {
+    error!(FeatureNotSupported, "this form of the statement is not supported").with_detail(clean_message(message))
+}
+
+/// Returns an error with the engine's message. One that names Arrow's types becomes the detail of a plainer one.
+fn from_engine_message(state: SqlState, message: &str) -> Error {
+    const ENGINE_WORDS: [&str; 14] = [
+        "Utf8",
+        "Int8",
+        "Int16",
+        "Int32",
+        "Int64",
+        "Float32",
+        "Float64",
+        "Decimal128",
+        "Decimal256",
+        "Date32",
+        "Timestamp(",
+        "Interval(",
+        "List(",
+        "Struct(",
+    ];
+    if !ENGINE_WORDS.iter().any(|word| message.contains(word)) {
+        return Error::new(state, clean_message(message));
+    }
+    let summary = match state {
+        SqlState::FeatureNotSupported => "this operation is not supported for these types",
+        SqlState::UndefinedFunction => "no function or operator accepts arguments of these types",
+        SqlState::DatatypeMismatch => "the types of the values do not match",
+        SqlState::NumericValueOutOfRange => "value out of range",
+        _ => "the value is not valid for this operation",
+    };
+    Error::new(state, summary).with_detail(clean_message(message))
 }
 
 /// Returns error 0A000 for a correlated subquery that cannot be planned.
@@ -151,10 +190,8 @@ fn from_arrow(error: &ArrowError) -> Error {
             error!(NumericValueOutOfRange, "value out of range")
         }
         ArrowError::ComputeError(message) if message.contains("regex parse error") => invalid_regex(message),
-        ArrowError::InvalidArgumentError(message) => {
-            Error::new(SqlState::InvalidParameterValue, clean_message(message))
-        }
-        ArrowError::NotYetImplemented(message) => Error::new(SqlState::FeatureNotSupported, clean_message(message)),
+        ArrowError::InvalidArgumentError(message) => from_engine_message(SqlState::InvalidParameterValue, message),
+        ArrowError::NotYetImplemented(message) => unsupported_form(message),
         other => Error::internal(other),
     }
 }
@@ -162,14 +199,14 @@ fn from_arrow(error: &ArrowError) -> Error {
 fn from_cast_message(message: &str) -> Error {
     let time = ["imestamp", "Date", "date", "Time", "Interval", "interval"].iter().any(|word| message.contains(word));
     if message.contains("Can't cast value") || message.contains("out of range") || message.contains("overflow") {
-        return Error::new(SqlState::NumericValueOutOfRange, clean_message(message));
+        return from_engine_message(SqlState::NumericValueOutOfRange, message);
     }
     let state = if time { SqlState::InvalidDatetimeFormat } else { SqlState::InvalidTextRepresentation };
     // Arrow's message is "Cannot cast string 'x' to value of Int32 type".
     if let Some((text, kind)) = parse_cast_message(message) {
         return Error::new(state, format!("invalid input syntax for type {kind}: \"{text}\""));
     }
-    Error::new(state, clean_message(message))
+    from_engine_message(state, message)
 }
 
 fn parse_cast_message(message: &str) -> Option<(&str, &'static str)> {
@@ -233,7 +270,7 @@ fn from_plan_message(message: &str) -> Error {
     // DataFusion wraps the argument type errors of our own functions in more text.
     if let Some((_, own)) = message.split_once("External error: ") {
         let own = own.split_once(". No function matches").map_or(own, |(own, _)| own);
-        return Error::new(SqlState::UndefinedFunction, clean_message(own));
+        return from_engine_message(SqlState::UndefinedFunction, own);
     }
     if has("must be part of GROUP BY") || has("must appear in the GROUP BY") || has("GROUP BY clause or") {
         return Error::new(SqlState::GroupingError, translate_grouping_message(message));
@@ -262,10 +299,12 @@ fn from_plan_message(message: &str) -> Error {
         SqlState::UndefinedParameter
     } else if any(&types) {
         SqlState::DatatypeMismatch
+    } else if any(&["nsupported", "not support", "not implemented", "only support"]) {
+        return unsupported_form(message);
     } else {
-        SqlState::SyntaxError
+        return error!(SyntaxError, "the statement is not valid").with_detail(clean_message(message));
     };
-    Error::new(state, translate_plan_message(message))
+    from_engine_message(state, &translate_plan_message(message))
 }
 
 /// Returns the error for an aggregate function in a clause that does not allow one.
@@ -282,6 +321,7 @@ fn from_clause_message(message: &str) -> Option<Error> {
         () if has("Aggregate function calls cannot be nested") => {
             error!(GroupingError, "aggregate function calls cannot be nested")
         }
+        () if has("Too many columns! The subquery") => error!(SyntaxError, "subquery must return only one column"),
         () if has("negative count not allowed") => error!(SubstringError, "negative substring length not allowed"),
         () if has("LIMIT must be >= 0") => error!(InvalidRowCountInLimit, "LIMIT must not be negative"),
         () if has("OFFSET must be >=0") => error!(InvalidRowCountInOffset, "OFFSET must not be negative"),
@@ -357,6 +397,8 @@ fn translate_plan_message(message: &str) -> String {
 fn translate_grouping_message(message: &str) -> String {
     let column = message.split('"').nth(1).map(strip_name_suffix);
     match column {
+        // An UPDATE selects this column beside its new values.
+        Some(column) if column.ends_with("_rowid") => "aggregate functions are not allowed in UPDATE".to_owned(),
         Some(column) => {
             format!("column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function")
         }
@@ -384,7 +426,7 @@ fn from_execution_message(message: &str) -> Error {
     } else {
         SqlState::InvalidParameterValue
     };
-    Error::new(state, clean_message(message))
+    from_engine_message(state, message)
 }
 
 /// Returns a column or table name as the user wrote it. Query rewriting makes names unique by appending the character

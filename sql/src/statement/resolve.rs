@@ -56,6 +56,11 @@ impl ResolvedObject {
     }
 }
 
+/// Returns the error for an INSERT, UPDATE or DELETE whose target is a view.
+pub(crate) fn view_write_error(view: &str) -> model::Error {
+    model::error!(FeatureNotSupported, "writing through view \"{view}\" is not supported")
+}
+
 /// Returns the database that contains `name`.
 ///
 /// # Errors

@@ -7,7 +7,21 @@ use syntax::visit::any_table;
 
 use crate::tables::context::PlanContext;
 
-const MISSING_FUNCTIONS: [&str; 2] = ["array_fill", "pg_column_size"];
+const MISSING_FUNCTIONS: [&str; 13] = [
+    "array_fill",
+    "network",
+    "normalize",
+    "pg_last_xact_replay_timestamp",
+    "pg_size_bytes",
+    "plainto_tsquery",
+    "set_byte",
+    "set_masklen",
+    "setseed",
+    "to_regproc",
+    "to_regrole",
+    "to_tsquery",
+    "to_tsvector",
+];
 
 /// Returns 0A000 in place of `error`, if the name in its message exists with another meaning.
 pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanContext) -> Error {

@@ -112,6 +112,9 @@ pub(crate) async fn run_insert(
     bound: &BoundParameters<'_>,
 ) -> Result<Outcome> {
     reject_unsupported_clauses(&insert)?;
+    if super::name_parameter::has_name_parameter(&insert) {
+        return Err(error!(FeatureNotSupported, "a parameter cannot be the table name of an INSERT in this place"));
+    }
     if context.settings().has_safe_defaults() {
         insert.targets.iter().try_for_each(check_row_lengths)?;
     }
@@ -144,10 +147,16 @@ pub(crate) async fn run_insert(
     }
     let evaluated = evaluate_cells(context, &insert, bound).await?;
     let settings = Arc::new(context.value_settings());
+    let warnings = context.warnings.clone();
     let mut evaluate = |expr: &Expr, column: &model::schema::Column| match parameter_number(expr) {
         Some(n) => bound.cell(n, column, &settings),
         None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
-            Some(value) => scalar_to_cell(value, column, &settings),
+            Some(value) => {
+                if column.data_type == model::DataType::Date && value.data_type().is_integer() && !value.is_null() {
+                    warnings.add(format!("{expr} is stored as {value} days since 1970; write the date in quotes"));
+                }
+                scalar_to_cell(value, column, &settings)
+            }
             None => {
                 Err(error!(FeatureNotSupported, "expression \"{expr}\" is not supported at this position of an INSERT"))
             }
@@ -223,7 +232,7 @@ pub(super) async fn resolve_insert_tables(context: &StatementContext, names: &[T
             .await?;
         }
         let TableOrView::Table(table) = found.object else {
-            return Err(error!(WrongObjectType, "cannot insert into view \"{}\"", name.name).at(name.position));
+            return Err(resolve::view_write_error(&name.name).at(name.position));
         };
         let resolved = table_with_rules(context, &found.database, table);
         tables.insert(name, resolved);

@@ -9,7 +9,7 @@ use sqlparser::ast::SelectItem;
 use super::Authorizer;
 use super::column_reads::ColumnFinder;
 
-use crate::statement::resolve::ResolvedObject;
+use crate::statement::resolve::{ResolvedObject, TableOrView, view_write_error};
 use crate::statement::stream_checks::{check_final_windows, given_keys};
 use crate::values::group_by_database;
 use sql_context::access::{Need, tags};
@@ -25,6 +25,9 @@ pub(crate) const fn modification_need(statement: &Modification) -> Need {
 impl Authorizer<'_> {
     /// Checks SELECT for an UPDATE or DELETE that reads its table.
     pub(crate) async fn check_modification(&self, statement: &Modification, found: &mut ResolvedObject) -> Result<()> {
+        if let TableOrView::View(view) = &found.object {
+            return Err(view_write_error(&view.name));
+        }
         let mut finder = ColumnFinder::new(self.context, found.relation()?, statement.table.qualifier());
         if has_wildcard(&statement.returning)
             || Statement::Modify(statement.clone().into()).visit_trees(&mut finder).is_break()
