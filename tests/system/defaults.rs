@@ -34,6 +34,11 @@ async fn statements_with_the_safe_defaults() {
 }
 
 #[tokio::test]
+async fn likely_mistakes_run_with_a_warning() {
+    check_statements(include_str!("mistakes.txt"), 2).await;
+}
+
+#[tokio::test]
 async fn collectors_rest_and_imports_follow_the_defaults() {
     for (setting, tables, hour, keep) in
         [("defaults=1", 1, "T00", "KEEP 3650;"), ("defaults=2", 2, "T09", "KEEP 36500;")]

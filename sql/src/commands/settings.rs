@@ -40,6 +40,9 @@ pub(crate) async fn set_setting(
     }
     context.settings.update(|settings| settings.set_list(name, values, local))?;
     values.into_iter().flatten().for_each(|value| warn_about_isolation(context, name, value));
+    if name == "session_replication_role" && values.is_some_and(|values| values == ["replica"]) {
+        context.warn("01000", "session_replication_role has no effect: foreign keys are still checked");
+    }
     Ok("SET".to_owned())
 }
 

@@ -133,12 +133,17 @@ impl Session {
         let command = Arc::clone(&self.context.text);
         let mut parameters: Vec<_> =
             types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect();
-        // Errors in the statement are reported by EXECUTE, because its tables need not exist until then.
-        if text.contains('$')
-            && let Ok(parsed) = self.context.parse_one(&text)
-            && let Ok(prepared) = self.prepare(parsed, &types).await
-        {
-            parameters = prepared.parameters;
+        // An error in the statement is only a warning, because its tables need not exist until EXECUTE.
+        let prepared = match self.context.parse_one(&text) {
+            Ok(parsed) => self.prepare(parsed, &types).await,
+            Err(error) => Err(error),
+        };
+        match prepared {
+            Ok(prepared) if text.contains('$') => parameters = prepared.parameters,
+            Ok(_) => {}
+            Err(error) => {
+                self.context.warn("01000", &format!("the statement cannot run yet: {}", error.fields().message))
+            }
         }
         self.statements.insert(&name, &text, &types, &parameters, Some(command))?;
         Ok("PREPARE".to_owned())

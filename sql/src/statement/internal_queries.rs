@@ -55,7 +55,7 @@ impl StatementContext {
 
     /// Runs an internal query and streams its rows.
     pub(crate) async fn stream_internal(&self, select: ast::Select, parameters: Vec<ScalarValue>) -> Result<RowStream> {
-        self.stream_in_context(select, parameters, self.plan_context()).await
+        self.stream_in_context(select, parameters, without_warnings(self.plan_context())).await
     }
 
     /// Runs an internal query in the given planning context and streams its rows.
@@ -69,6 +69,12 @@ impl StatementContext {
         let planned = self.planner.plan_query(&query, context, &[]).await?;
         Ok(self.planner.execute(&planned, parameters).await?.1)
     }
+}
+
+/// Returns the context for a query that the user did not write. Its times are numbers, which is no mistake.
+pub(crate) fn without_warnings(mut planning: Arc<PlanContext>) -> Arc<PlanContext> {
+    Arc::make_mut(&mut planning).warnings = None;
+    planning
 }
 
 /// Parses an internal SELECT, which the caller can modify before running it.

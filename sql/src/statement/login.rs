@@ -98,6 +98,7 @@ impl StatementContext {
             objects: Arc::default(),
             notices: notices.collect(),
             notices_at_skip: None,
+            warnings: Default::default(),
             now_us: None,
             has_warned_of_rounding: false,
             text: Arc::from(""),

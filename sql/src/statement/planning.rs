@@ -27,6 +27,7 @@ impl StatementContext {
         context.changed_rows.clone_from(&self.steps.results);
         if let Some(RefreshedView { owner: user, database, settings }) = self.steps.refreshed_view.clone() {
             let dialect = settings.snapshot();
+            context.timezone = dialect.zone();
             context.double_division = dialect.double_division();
             context.tdengine_functions = dialect.tdengine_functions();
             context.tdengine_results = dialect.tdengine_results();
@@ -55,6 +56,7 @@ impl StatementContext {
         context.tdengine_functions = settings.tdengine_functions();
         context.tdengine_results = settings.tdengine_results();
         context.has_safe_defaults = settings.has_safe_defaults();
+        context.warnings = (!settings.is_tdengine_dialect()).then(|| self.warnings.clone());
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();

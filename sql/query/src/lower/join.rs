@@ -73,7 +73,11 @@ impl Lowering<'_> {
                     None => JoinConstraint::Using(shared.iter().map(name).collect()),
                 };
             }
-            JoinConstraint::None => {}
+            JoinConstraint::None if matches!(kind, JoinOperator::CrossJoin(_)) => {}
+            JoinConstraint::None => self.context.warn_of_mistake(
+                "a JOIN without ON or USING pairs all rows of both sides; if that is meant, write CROSS JOIN"
+                    .to_owned(),
+            ),
         }
         match kind {
             JoinOperator::Semi(_) | JoinOperator::LeftSemi(_) | JoinOperator::Anti(_) | JoinOperator::LeftAnti(_) => {

@@ -309,7 +309,7 @@ impl Planner {
         parameters: Vec<Option<FieldRef>>,
         query: &ast::Query,
     ) -> Result<LogicalPlan> {
-        let mut provider = provider::StatementProvider::new(state, &lowered.tables, context);
+        let mut provider = provider::StatementProvider::new(state, lowered, context);
         provider.expr_planners.insert(0, Arc::new(workarounds::duplicates::DistinctNames::default()));
         let options = ParserOptions {
             parse_float_as_decimal: true,
@@ -331,6 +331,7 @@ impl Planner {
         });
         let place = |fault| error_position::to_positioned_error(fault, query);
         let plan = plan
+            .and_then(|plan| semantics::pinned_zone::apply(plan, context))
             .and_then(outer_aggregates::lift)
             .and_then(|plan| coerce::totals::convert_operands(plan, context))
             .and_then(lateral::flatten)
@@ -341,7 +342,7 @@ impl Planner {
         let now =
             context.embeds_now().then(|| ScalarValue::TimestampMicrosecond(Some(context.now()), Some("UTC".into())));
         fill::insert_nodes(plan, &lowered.fills, now.map(datafusion::logical_expr::lit).as_ref())
-            .and_then(|plan| coerce::canonical_text::cast_assigned_addresses(plan, context))
+            .and_then(|plan| coerce::canonical_text::cast_assigned_texts(plan, context))
             .and_then(sequence_calls::preserve_calls)
             .map_err(from_datafusion)
     }

@@ -1,7 +1,7 @@
 //! All inputs of planning other than the statement itself. They are collected in one value, so that planning is a pure
 //! function.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,6 +22,7 @@ use super::layout::LayoutCache;
 use super::table::{RelationTable, RelationTableArgs};
 use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;
+use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
 /// The timestamp precision of the tables that a statement reads.
@@ -118,10 +119,33 @@ pub(crate) fn is_write_target(name: &ObjectName) -> bool {
 /// The facts that the planner records about SQL whose text or result is to be stored.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// The strings that were read as times in the session's zone.
-    pub times: HashSet<String>,
+    /// The strings that were read as dates or times, each with its type.
+    pub times: HashMap<String, PgType>,
+    /// Whether the query converts between instants and local times in the session's zone.
+    pub reads_zone: bool,
     /// The outputs that are sums or averages of integers, by their index.
     pub totals: HashMap<usize, Total>,
+}
+
+/// The warnings of code that cannot change the session, such as the planner. A repeated one is kept once.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Arc<Mutex<BTreeSet<String>>>);
+
+impl Warnings {
+    /// Adds a warning, unless there are many already. Nobody takes those of a background job.
+    pub fn add(&self, message: String) {
+        const WARNINGS_MAX: usize = 16;
+        let mut messages = self.0.lock();
+        if messages.len() < WARNINGS_MAX {
+            messages.insert(message);
+        }
+    }
+
+    /// Removes and returns the warnings.
+    #[must_use]
+    pub fn take(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.0.lock())
+    }
 }
 
 /// The session state on which planning depends.
@@ -155,6 +179,10 @@ pub struct PlanContext {
     pub(crate) embeds_now: Arc<AtomicBool>,
     /// Present if the caller has asked for them.
     pub(crate) findings: Option<Arc<Mutex<Findings>>>,
+    /// Receives the warnings about likely mistakes. TDengine's dialects have none.
+    pub warnings: Option<Warnings>,
+    /// Whether planning has warned. Such a plan is not reused, so that every run warns.
+    pub(crate) has_warned: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
     pub user: String,
     /// How the privileges on the tables are checked.
@@ -214,6 +242,8 @@ impl PlanContext {
             now_us,
             embeds_now: Arc::default(),
             findings: None,
+            warnings: None,
+            has_warned: Arc::default(),
             user: "root".into(),
             read_access: ReadAccess::Checked,
             backend: 0,
@@ -307,7 +337,23 @@ impl PlanContext {
             overlay: HashMap::new(),
             text: Arc::from(""),
             embeds_now: Arc::default(),
+            warnings: None,
             ..self.clone()
+        }
+    }
+
+    /// Warns about SQL that PostgreSQL would refuse, and whose meaning here is probably not the intended one.
+    pub(crate) fn warn_of_mistake(&self, message: String) {
+        if let Some(warnings) = &self.warnings {
+            self.has_warned.store(true, Ordering::Relaxed);
+            warnings.add(message);
+        }
+    }
+
+    /// Adds a string that is read as a date or time to the findings.
+    pub(crate) fn record_time(&self, text: &str, pg_type: PgType) {
+        if let Some(findings) = &self.findings {
+            findings.lock().times.insert(text.to_owned(), pg_type);
         }
     }
 
@@ -418,6 +464,8 @@ impl PlanContext {
             assigned_outputs,
             embeds_now: _,
             findings: _,
+            warnings: _,
+            has_warned: _,
             user,
             read_access,
             backend: _,

@@ -122,6 +122,11 @@ async fn alter_one(
         widen_column(&mut after, &Column { compression: new.compression.clone(), ..old.clone() }, new.data_type)?;
         return Box::pin(store_widened(context, &found.database, &relation, after)).await;
     }
+    if matches!(&change, RelationChange::RenameColumn(_, name) | RelationChange::RenameTag(_, name) if name == "tbname")
+    {
+        context
+            .warn("01000", "tbname is also the name of a row's table, so queries that use it will fail as ambiguous");
+    }
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
     let change = match change {
         RelationChange::RenameColumn(id, name)
@@ -303,5 +308,6 @@ fn set_tags_as_using(
         ttl_days: 0,
         comment: String::new(),
         hidden_tags: Vec::new(),
+        name_parameter: None,
     }
 }

@@ -147,7 +147,7 @@ async fn add_series_rows(
     {
         return returning.push(&columns);
     }
-    let mut planning = context.plan_context();
+    let mut planning = crate::statement::internal_queries::without_warnings(context.plan_context());
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);

@@ -26,8 +26,10 @@ pub use nan::normalize_nan;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
-pub use time::{TimestampConverter, check_epoch_number, midnight, now, parse_timestamp, round_nanos, today};
-pub(crate) use time::{is_in_1970, is_rounded};
+pub(crate) use time::is_rounded;
+pub use time::{
+    TimestampConverter, check_epoch_number, is_in_1970, midnight, now, parse_timestamp, round_nanos, today,
+};
 
 /// The session and statement state that affects how a literal is interpreted.
 #[derive(Clone, Copy, Debug)]

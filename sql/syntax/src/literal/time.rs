@@ -137,7 +137,9 @@ pub(super) fn parse_non_key_timestamp(text: &str, precision: Precision, reading:
     }
 }
 
-pub(crate) fn is_in_1970(ticks: i64, precision: Precision) -> bool {
+/// Returns whether a time falls in 1970, as a number does that was counted in a coarser unit.
+#[must_use]
+pub fn is_in_1970(ticks: i64, precision: Precision) -> bool {
     (0..365 * DAY_SECONDS * precision.ticks_per_second()).contains(&ticks)
 }
 

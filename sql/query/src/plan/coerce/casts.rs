@@ -17,6 +17,7 @@ use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::numeric::parse_literal;
+use sql_functions::pg::time::ranges::find_range_constructor;
 use sql_functions::pg::{
     as_timestamp, conversion, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
 };
@@ -187,7 +188,7 @@ impl Coercer<'_> {
                 return self.to_timestamptz(*cast.expr, unit);
             }
             if from == Some(DataType::Date32) {
-                let naive = self.cast_keeping_infinity(*cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
+                let naive = cast_keeping_infinity(self, *cast.expr, DataType::Timestamp(TimeUnit::Microsecond, None));
                 return self.to_timestamptz(naive, TimeUnit::Microsecond);
             }
         }
@@ -196,25 +197,14 @@ impl Coercer<'_> {
             let own = self.context.timezone.arrow_name();
             if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
                 // A plain cast would only drop the zone, and leave the time in UTC.
-                return self.cast_keeping_infinity(self.at_session_zone(*cast.expr), to);
+                return cast_keeping_infinity(self, self.at_session_zone(*cast.expr), to);
             }
         }
         let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
         if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
-            return self.cast_keeping_infinity(*cast.expr, to);
+            return cast_keeping_infinity(self, *cast.expr, to);
         }
         Expr::Cast(cast)
-    }
-
-    /// Casts a date or timestamp to another date or time type, preserving `infinity`.
-    pub(super) fn cast_keeping_infinity(&self, expr: Expr, to: DataType) -> Expr {
-        let is_column = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..));
-        let is_stored_date = is_column && self.arrow_type(&expr) == Some(DataType::Date32);
-        if is_stored_date || may_be_infinite(&expr) {
-            conversion(expr, PgType::from_arrow(&to), to)
-        } else {
-            cast_to(expr, to)
-        }
     }
 
     /// Converts `expr` from type `from` to type `to`. The conversion must be an implicit one.
@@ -252,7 +242,9 @@ impl Coercer<'_> {
         if from.arrow.is_string() && to.arrow.is_string() {
             return Ok(expr);
         }
-        if rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
+        // Arrow would not split a difference of times into days and hours.
+        let splits_days = matches!((&from.arrow, &to.arrow), (DataType::Duration(_), DataType::Interval(_)));
+        if splits_days || rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
             return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
@@ -288,11 +280,18 @@ impl Coercer<'_> {
                         if *unit == TimeUnit::Nanosecond && !has_nanos { TimeUnit::Microsecond } else { *unit };
                     return self.timestamp_literal(text, finest, zone);
                 }
-                if to.pg == PgType::TIMESTAMP
+                let is_local_time = matches!(to.pg, PgType::TIMESTAMP | PgType::DATE);
+                if is_local_time
                     && ["now", "today", "tomorrow", "yesterday"].contains(&text.trim().to_ascii_lowercase().as_str())
                 {
                     let instant = self.timestamp_literal(text, TimeUnit::Microsecond, &Arc::from("UTC"))?;
                     return Ok(cast_to(self.at_session_zone(instant), to.arrow.clone()));
+                }
+                if is_local_time {
+                    self.context.record_time(text, to.pg);
+                }
+                if let Some(constructor) = find_range_constructor(&to.arrow) {
+                    return Ok(constructor.call(vec![Expr::Literal(value, metadata)]));
                 }
                 if to.pg == PgType::NUMERIC
                     && let Some(number) = parse_literal(text)
@@ -306,8 +305,11 @@ impl Coercer<'_> {
                 {
                     return Ok(Expr::Literal(array, metadata));
                 }
-                let read =
+                let mut read =
                     decode(to.pg, false, text.as_bytes(), &self.context.value_settings()).map_err(to_datafusion)?;
+                if to.arrow == DataType::Timestamp(TimeUnit::Microsecond, None) {
+                    super::times::round_to_micros(&mut read);
+                }
                 // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
                 // still valid.
                 let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
@@ -325,6 +327,17 @@ impl Coercer<'_> {
             }
             other => Ok(other),
         }
+    }
+}
+
+/// Casts a date or timestamp to another date or time type, preserving `infinity`.
+pub(super) fn cast_keeping_infinity(coercer: &Coercer<'_>, expr: Expr, to: DataType) -> Expr {
+    let is_column = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..));
+    let is_stored_date = is_column && coercer.arrow_type(&expr) == Some(DataType::Date32);
+    if is_stored_date || may_be_infinite(&expr) {
+        conversion(expr, PgType::from_arrow(&to), to)
+    } else {
+        cast_to(expr, to)
     }
 }
 

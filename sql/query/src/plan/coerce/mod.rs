@@ -34,9 +34,12 @@ mod keys;
 mod labels;
 mod lists;
 mod local_buckets;
+mod mistakes;
 mod operators;
 mod ordered_text;
 mod padding;
+mod periods;
+mod provisional_times;
 mod recursion;
 mod sets;
 mod ticks;
@@ -170,7 +173,11 @@ impl ExprPlanner for EarlyCoercion {
             BinaryOperator::And => Operator::And,
             BinaryOperator::Or => Operator::Or,
             BinaryOperator::AtArrow | BinaryOperator::ArrowAt | BinaryOperator::PGOverlap => {
-                return Coercer { schema, context: &self.0 }.plan_containment(raw);
+                let rewriter = Coercer { schema, context: &self.0 };
+                return match periods::plan_range_operator(&rewriter, &raw)? {
+                    Some(test) => Ok(PlannerResult::Planned(test)),
+                    None => rewriter.plan_containment(raw),
+                };
             }
             _ => return Ok(PlannerResult::Original(raw)),
         };
@@ -198,7 +205,7 @@ impl ExprPlanner for EarlyCoercion {
         {
             return Ok(PlannerResult::Planned(deferred));
         }
-        if let Some(deferred) = rewriter.defer_time_operator(&raw.left, op, &raw.right) {
+        if let Some(deferred) = provisional_times::defer_time_operator(&rewriter, &raw.left, op, &raw.right) {
             return Ok(PlannerResult::Planned(deferred));
         }
         // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
@@ -208,6 +215,16 @@ impl ExprPlanner for EarlyCoercion {
         }
         Ok(PlannerResult::Planned(rewriter.coerce_binary(raw.left, op, raw.right)?))
     }
+}
+
+/// Removes the markers that have hidden the strings in `greatest` or `least` from DataFusion.
+fn reveal_strings(mut expr: Expr) -> Expr {
+    if let Expr::ScalarFunction(call) = &mut expr
+        && crate::compat::signatures::is_extreme(call.name())
+    {
+        call.args = std::mem::take(&mut call.args).into_iter().map(sets::remove_marker).collect();
+    }
+    expr
 }
 
 /// Narrows an integer literal to `int4` if it fits, as in PostgreSQL.
@@ -257,7 +274,8 @@ struct Coercer<'a> {
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
-            let expr = self.canonicalize_operands(self.decode_hex_operands(self.compare_by_keys(expr)?)?)?;
+            let expr = self.compare_by_keys(reveal_strings(expr))?;
+            let expr = self.canonicalize_operands(self.decode_hex_operands(expr)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
                     let operated = self.coerce_binary(*binary.left, binary.op, *binary.right)?;
@@ -290,7 +308,7 @@ impl Coercer<'_> {
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
-                    self.sum_as_intervals(&name, &mut call.params.args);
+                    provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -335,24 +353,30 @@ impl Coercer<'_> {
         expr
     }
 
-    /// Adds the strings to the findings that a function will read as times in the session's zone.
+    /// Adds the strings to the findings that a function will read as times.
     fn record_time_arguments(&self, call: &ScalarFunction) {
-        let Some(findings) = &self.context.findings else { return };
-        let has_instant =
-            || call.args.iter().any(|arg| matches!(self.arrow_type(arg), Some(DataType::Timestamp(_, Some(_)))));
-        if call.name() == "pg_timestamptz"
-            || matches!(call.name(), "pg_series" | "time_bucket" | "age" | "timediff") && has_instant()
-        {
-            findings
-                .lock()
-                .times
-                .extend(call.args.iter().filter_map(|arg| Some(arg.as_literal()?.try_as_str()??.to_owned())));
+        if self.context.findings.is_none() {
+            return;
         }
+        let time_type = |arrow: DataType| match datafusion::common::utils::base_type(&arrow) {
+            time @ DataType::Timestamp(..) => Some(PgType::from_arrow(&time)),
+            _ => None,
+        };
+        let (times, pg_type) = match (call.name(), call.args.as_slice()) {
+            ("pg_timestamptz", times) | ("timezone", [_, times @ ..]) => (times, Some(PgType::TIMESTAMPTZ)),
+            ("pg_series", times) => (times, self.arrow_type(&Expr::ScalarFunction(call.clone())).and_then(time_type)),
+            ("time_bucket" | "age" | "timediff", times) => {
+                (times, times.iter().find_map(|time| time_type(self.arrow_type(time)?)))
+            }
+            _ => return,
+        };
+        let texts = times.iter().filter_map(|time| time.as_literal()?.try_as_str()?);
+        texts.zip(pg_type.into_iter().cycle()).for_each(|(text, pg_type)| self.context.record_time(text, pg_type));
     }
 
     fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
-        self.sum_as_intervals(call.fun.name(), &mut call.params.args);
+        provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
@@ -401,14 +425,8 @@ impl Coercer<'_> {
             let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
         }
-        if call.name() == "pg_typeof"
-            && let [of] = call.args.as_slice()
-            && let Some(of) = self.declared_type(of)
-        {
-            let metadata = [(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into();
-            let metadata = FieldMetadata::new(metadata);
-            let oid = if of.is_unknown() { PgType::UNKNOWN.oid } else { of.pg.oid };
-            return Ok(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)));
+        if let Some(answer) = inquire_about_type(self, &call) {
+            return Ok(answer);
         }
         if let Some(read) = self.coerce_json_call(&call)?.or_else(|| self.cast_constant_numeric(&call)) {
             return Ok(read);
@@ -438,7 +456,7 @@ impl Coercer<'_> {
         if matches!(call.name(), "__query_start" | "__query_end") {
             return self.coerce_range_bounds(call);
         }
-        if let Some(subtraction) = self.resume_time_subtraction(&call)? {
+        if let Some(subtraction) = provisional_times::resume_time_subtraction(self, &call)? {
             return Ok(subtraction);
         }
         if call.name() == COMPARED_ARRAY {
@@ -446,6 +464,9 @@ impl Coercer<'_> {
         }
         if call.name() == "pg_any" {
             return self.coerce_any(call);
+        }
+        if let Some(period) = periods::coerce_period_call(self, &call)? {
+            return Ok(period);
         }
         if let Some(chosen) = self.coerce_selection_call(&call)? {
             return Ok(chosen);
@@ -455,13 +476,40 @@ impl Coercer<'_> {
             None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],
             None => return self.coerce_arguments(call),
         };
-        let mut args = call.args.into_iter();
-        let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
-        steps
-            .iter()
-            .filter_map(|step| operators::operator_of(step))
-            .zip(args)
-            .try_fold(first, |left, (op, right)| self.coerce_binary(left, op, right))
+        coerce_operator_chain(self, &steps, call.args)
+    }
+}
+
+/// Coerces the operators in `steps`, each of which stands between two of `args`, from left to right.
+fn coerce_operator_chain(
+    coercer: &Coercer<'_>,
+    steps: &[Arc<datafusion::logical_expr::ScalarUDF>],
+    args: Vec<Expr>,
+) -> Result<Expr> {
+    let mut args = args.into_iter();
+    let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
+    steps
+        .iter()
+        .filter_map(|step| operators::operator_of(step))
+        .zip(args)
+        .try_fold(first, |left, (op, right)| coercer.coerce_binary(left, op, right))
+}
+
+/// Rewrites the calls that need the type which PostgreSQL gives their argument. Returns `None` for other calls.
+fn inquire_about_type(coercer: &Coercer<'_>, call: &ScalarFunction) -> Option<Expr> {
+    match (call.name(), call.args.as_slice()) {
+        ("pg_typeof", [value]) => {
+            let declared = coercer.declared_type(value)?;
+            let oid = if declared.is_unknown() { PgType::UNKNOWN.oid } else { declared.pg.oid };
+            let metadata = FieldMetadata::new([(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into());
+            Some(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)))
+        }
+        // An integer literal is planned as a bigint.
+        ("pg_column_size", [value]) if coercer.arrow_type(value)? == DataType::Int64 => {
+            let is_integer = coercer.declared_type(value)?.pg == PgType::INT4;
+            is_integer.then(|| call.func.call(vec![cast_to(value.clone(), DataType::Int32)]))
+        }
+        _ => None,
     }
 }
 

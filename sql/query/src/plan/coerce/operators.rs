@@ -3,6 +3,7 @@
 //!
 //! Start reading at [`Coercer::coerce_binary`].
 
+mod categories;
 mod timestamps;
 
 use std::sync::Arc;
@@ -190,8 +191,14 @@ impl Coercer<'_> {
     }
 
     fn coerce_comparison(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
-        let (mut left, left_type) = left;
-        let (mut right, right_type) = right;
+        let (mut left, mut left_type) = left;
+        let (mut right, mut right_type) = right;
+        if left.as_literal().is_none() && times::round_for_column(&mut right, &left_type.arrow, self.context) {
+            right_type = self.expr_type(&right).unwrap_or(right_type);
+        } else if right.as_literal().is_none() && times::round_for_column(&mut left, &right_type.arrow, self.context) {
+            left_type = self.expr_type(&left).unwrap_or(left_type);
+        }
+
         let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
         if zoned(&left_type) || zoned(&right_type) {
             let mismatch = |left: &ExprType, right: &ExprType| undefined_operator(left, operator_symbol(op), right);
@@ -232,31 +239,7 @@ impl Coercer<'_> {
             let of = |expr| call(interval_compare::length_function(), vec![expr]);
             return Ok(binary(of(left), op, of(right)));
         }
-        match (category(left_type.pg), category(right_type.pg)) {
-            _ if let Some(to) = super::times::common_time_type(&left_type, &right_type) => {
-                Ok(binary(self.convert(left, &left_type, &to)?, op, self.convert(right, &right_type, &to)?))
-            }
-            ('N', 'N') => {
-                let [left, right] = self.unify_numbers([(left, left_type), (right, right_type)])?;
-                Ok(binary(left, op, right))
-            }
-            ('D', 'D') if left_type.pg != right_type.pg => {
-                match common_type("", &[left_type.clone(), right_type.clone()]) {
-                    Ok(to) => {
-                        let (left, right) =
-                            (self.convert(left, &left_type, &to)?, self.convert(right, &right_type, &to)?);
-                        Ok(binary(left, op, right))
-                    }
-                    Err(_) => Err(undefined_operator(&left_type, &op.to_string(), &right_type)),
-                }
-            }
-            ('D', 'N') if self.has_coarser_ticks(&left) => self.coerce_binary(self.at_session_zone(left), op, right),
-            ('N', 'D') if self.has_coarser_ticks(&right) => self.coerce_binary(left, op, self.at_session_zone(right)),
-            // DataFusion compares ticks with timestamps, and the types that PostgreSQL does not have.
-            ('D', 'N') | ('N', 'D') | ('U', _) | (_, 'U') => Ok(binary(left, op, right)),
-            (a, b) if a == b => Ok(binary(left, op, right)),
-            _ => Err(undefined_operator(&left_type, operator_symbol(op), &right_type)),
-        }
+        categories::compare_by_category(self, (left, left_type), op, (right, right_type))
     }
 
     /// Converts two numbers to one type: double if either is a float, and otherwise a numeric that holds both. Two
@@ -403,8 +386,10 @@ impl Coercer<'_> {
             }
             return Ok(call(difference(), vec![left, right]));
         }
+        if [left_type.pg, right_type.pg].contains(&PgType::INET) {
+            return Err(to_datafusion(error!(FeatureNotSupported, "arithmetic on inet is not supported")));
+        }
         let known = |of: &ExprType| !matches!(category(of.pg), 'U' | 'A');
-
         if known(&left_type) && known(&right_type) {
             return Err(undefined_operator(&left_type, operator_symbol(op), &right_type));
         }
@@ -466,6 +451,7 @@ impl Coercer<'_> {
     /// Builds an expression such as `ts + 1000`, which shifts a timestamp by a number of ticks.
     fn tick_arithmetic(&self, left: Expr, op: Operator, ticks: Expr, unit: TimeUnit) -> Expr {
         let tick = self.shift_nanos(&left, unit);
+        super::mistakes::check_shift(self, &left, &ticks, tick);
         let length = match as_integer_literal(&ticks).and_then(|ticks| ticks.checked_mul(tick)) {
             Some(nanos) => Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None),
             None => call(&TICK_INTERVAL, vec![ticks, Expr::Literal(tick.into(), None)]),
@@ -503,7 +489,12 @@ impl Coercer<'_> {
     /// Coerces BETWEEN. It stays a single predicate if the bounds convert to the operand's type, and becomes two
     /// comparisons otherwise.
     pub(super) fn coerce_between(&self, between: Between) -> Result<Expr> {
-        let Between { expr, negated, low, high } = between;
+        let Between { expr, negated, mut low, mut high } = between;
+        if let Some(column_type @ DataType::Timestamp(..)) = self.arrow_type(&expr) {
+            for bound in [&mut low, &mut high] {
+                times::round_for_column(bound, &column_type, self.context);
+            }
+        }
         let types = [self.expr_type(&expr), self.expr_type(&low), self.expr_type(&high)];
         let [Some(expr_type), Some(low_type), Some(high_type)] = types else {
             return Ok(Expr::Between(Between::new(expr, negated, low, high)));

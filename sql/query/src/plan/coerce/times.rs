@@ -9,7 +9,7 @@ use model::{Precision, error};
 
 use crate::plan::types::ExprType;
 use crate::tables::PlanContext;
-use syntax::literal::{LiteralContext, midnight};
+use syntax::literal::{LiteralContext, midnight, round_nanos};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, instant_nanos, unit_nanos};
 
@@ -33,6 +33,22 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
         }
         _ => false,
     }
+}
+
+/// Rounds a time with nanoseconds to microseconds, as INSERT does, if it is compared with a column that has none. A row
+/// is then found by the parameter that it was written with. Returns whether the time has changed.
+pub(super) fn round_for_column(time: &mut Expr, column_type: &DataType, context: &PlanContext) -> bool {
+    let is_coarser = matches!(column_type, DataType::Timestamp(unit, _) if *unit != TimeUnit::Nanosecond);
+    let Expr::Literal(value, _) = time else { return false };
+    is_coarser && context.precision() != Precision::Nano && round_to_micros(value)
+}
+
+/// Returns whether the value had nanoseconds.
+pub(super) fn round_to_micros(value: &mut ScalarValue) -> bool {
+    let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value else { return false };
+    let micros = round_nanos(i128::from(*nanos), 6) / 1000;
+    *value = ScalarValue::TimestampMicrosecond(Some(micros as i64), zone.take());
+    true
 }
 
 /// Converts a timestamp literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if that
@@ -106,9 +122,7 @@ pub fn parse_instant(text: &str, context: &PlanContext) -> model::Result<i128> {
             _ => {}
         }
     }
-    if let Some(findings) = &context.findings {
-        findings.lock().times.insert(text.to_owned());
-    }
+    context.record_time(text, PgType::TIMESTAMPTZ);
     let value = decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &context.value_settings())?;
     instant_nanos(&value).ok_or_else(|| out_of_range(text))
 }

@@ -139,7 +139,10 @@ async fn drop_indexes(context: &mut StatementContext, names: &[TableName], optio
         let notices = context.notices.len();
         for name in names {
             let Some((database, table)) = find_table(context, name).await? else {
-                skip_missing(context, name);
+                match options.if_exists {
+                    true => skip_missing(context, name),
+                    false => warn_skipped(context, &format!("index \"{}\" does not exist", name.name)),
+                }
                 continue;
             };
             let mut editor = TableEditor::open(context, &database, &table).await?;

@@ -11,59 +11,19 @@ use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::Precision;
 
-use super::{binary, call, is_comparison, undefined_operator};
+use super::{binary, call, undefined_operator};
 use crate::plan::coerce::times::{self, INFINITY_NANOS, out_of_range};
-use crate::plan::coerce::{Coercer, as_integer_literal, cast_to, parse_instant};
+use crate::plan::coerce::{Coercer, as_integer_literal, cast_to, mistakes, parse_instant};
 use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::time::datetime_ops::DatetimeOperator;
-use sql_functions::pg::{as_timestamp, conversion, difference, zone_function};
+use sql_functions::pg::{as_timestamp, zone_function};
 use sql_functions::window::from_ticks;
 use syntax::literal::{self, LiteralContext};
-use syntax::pgtype::PgType;
 use syntax::pgvalue::{TimeZone, timestamp_scalar, unit_nanos};
 
 impl Coercer<'_> {
-    /// Plans a subtraction or comparison of times without converting an operand, or returns `None` for other operators.
-    /// While the SQL is being planned, a CASE or UNION of times with and without a zone lacks its final type.
-    pub(in crate::plan::coerce) fn defer_time_operator(&self, left: &Expr, op: Operator, right: &Expr) -> Option<Expr> {
-        let is_timestamp = |operand: &Expr| matches!(self.arrow_type(operand), Some(DataType::Timestamp(..)));
-        let is_text = |operand: &Expr| operand.as_literal().is_some_and(|value| value.try_as_str().flatten().is_some());
-        let is_time = |operand: &Expr| {
-            !matches!(operand, Expr::Placeholder(_))
-                && (is_timestamp(operand) || is_text(operand) || self.arrow_type(operand) == Some(DataType::Date32))
-        };
-        let has_timestamp = is_timestamp(left) || is_timestamp(right);
-        if self.context.tdengine_functions || !has_timestamp || !is_time(left) || !is_time(right) {
-            return None;
-        }
-        match op {
-            Operator::Minus => Some(call(difference(), vec![left.clone(), right.clone()])),
-            _ => is_comparison(op).then(|| binary(left.clone(), op, right.clone())),
-        }
-    }
-
-    /// Converts the operands of a subtraction that [`Self::defer_time_operator`] has planned. Returns `None` for other
-    /// calls.
-    pub(in crate::plan::coerce) fn resume_time_subtraction(&self, call: &ScalarFunction) -> Result<Option<Expr>> {
-        match call.args.as_slice() {
-            [left, right] if call.name() == difference().name() && self.arrow_type(left) != self.arrow_type(right) => {
-                self.coerce_binary(left.clone(), Operator::Minus, right.clone()).map(Some)
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Makes `sum` and `avg` add differences of times as intervals, so that two times 20 hours are not a day and 16.
-    pub(in crate::plan::coerce) fn sum_as_intervals(&self, function: &str, arguments: &mut [Expr]) {
-        if let ("sum" | "avg", [length]) = (function, arguments)
-            && let Some(DataType::Duration(_)) = self.arrow_type(length)
-        {
-            *length = conversion(std::mem::take(length), PgType::INTERVAL, PgType::INTERVAL.arrow());
-        }
-    }
-
     /// Converts `expr` for a comparison with `anchor`. If `anchor` is a timestamp with time zone, a string or a number
     /// becomes a timestamp too.
     pub(in crate::plan::coerce) fn coerce_time_operand(&self, anchor: &Expr, expr: Expr) -> Result<Expr> {
@@ -79,6 +39,7 @@ impl Coercer<'_> {
         mismatch: impl FnOnce(&ExprType, &ExprType) -> datafusion::common::DataFusionError,
     ) -> Result<Expr> {
         let Some(DataType::Timestamp(unit, Some(zone))) = self.arrow_type(anchor) else { return Ok(expr) };
+        mistakes::check_compared_number(self, anchor, &expr);
         let tick_unit = self.tick_unit(anchor, unit);
         let to_literal = |ticks: i64| {
             let ticks = ticks.saturating_mul(unit_nanos(tick_unit) / unit_nanos(unit));
@@ -115,9 +76,10 @@ impl Coercer<'_> {
                 Ok(self.fold_time_arithmetic(&expr).unwrap_or(expr))
             }
             Some(ExprType { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
-            Some(ExprType { arrow: DataType::Date32, .. }) => {
-                Ok(self.to_timestamptz(self.cast_keeping_infinity(expr, DataType::Timestamp(unit, None)), unit))
-            }
+            Some(ExprType { arrow: DataType::Date32, .. }) => Ok(self.to_timestamptz(
+                crate::plan::coerce::casts::cast_keeping_infinity(self, expr, DataType::Timestamp(unit, None)),
+                unit,
+            )),
             Some(other) => {
                 let anchor = ExprType::from_arrow(DataType::Timestamp(unit, Some(zone)));
                 Err(mismatch(&anchor, &other))
