@@ -6,6 +6,8 @@ mod comparison;
 mod latest;
 mod parameters;
 mod report;
+mod rollups;
+mod scripts;
 mod writes;
 
 use std::cell::RefCell;

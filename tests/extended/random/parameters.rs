@@ -1,4 +1,4 @@
-//! Tests that statements with untyped parameters are described, answered and stored as in PostgreSQL.
+//! Tests that statements with parameters are described, answered and stored as in PostgreSQL.
 
 use tests::raw::{self, RawClient};
 use tests::{Server, grammar};
@@ -11,9 +11,9 @@ use super::{
 };
 
 /// Returns the described types of the parameters, and then the rows that the statement returns or leaves in `w`.
-fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryResult {
+fn run_statement(client: &mut RawClient, sql: &str, types: &[u32], values: &[&str]) -> QueryResult {
     let messages = [
-        raw::parse("", sql, &[]),
+        raw::parse("", sql, types),
         raw::describe(b'S', ""),
         raw::bind("", "", values),
         raw::execute("", 0),
@@ -38,8 +38,14 @@ fn run_statement(client: &mut RawClient, sql: &str, values: &[&str]) -> QueryRes
     Ok(lines)
 }
 
+/// Returns the types of the parameters in a result of [`run_statement`].
+fn parse_types(result: &QueryResult) -> Vec<u32> {
+    let description = result.as_ref().map_or("", |lines| &lines[0]);
+    description.split(' ').filter_map(|word| word.parse().ok()).collect()
+}
+
 #[tokio::test]
-async fn untyped_parameters() {
+async fn declared_and_untyped_parameters() {
     let (server, postgres) =
         (Server::start_temporary(&with_partitions(2)).await, start_postgres(super::list_ordinary_statements).await);
     // All statements share one database: that of this seed, whose rows are partly flushed.
@@ -63,12 +69,17 @@ async fn untyped_parameters() {
         let [ours, oracle] = &mut clients;
         let defaults = format!("SET defaults = {}", choose_defaults(seed));
         ours.query(&defaults);
-        let expected = run_statement(oracle, &sql, &values).or_else(|_| {
+        let expected = run_statement(oracle, &sql, &[], &values).or_else(|_| {
             sql = cast_sql;
-            run_statement(oracle, &sql, &values)
+            run_statement(oracle, &sql, &[], &values)
         });
-        let verdict = compare_results(&run_statement(ours, &sql, &values), &expected);
-        report.record(&format!("SEED={seed} {defaults}; {zone};\n{sql}; -- {values:?}"), vec![("postgres", verdict)]);
+
+        // The plan of a write is reused from its third run on.
+        let types = if seed % 4 == 3 { parse_types(&expected) } else { Vec::new() };
+        let runs = if sql.starts_with("INSERT") || sql.starts_with("UPDATE") { 4 } else { 1 };
+        let check_run = |_| ("postgres", compare_results(&run_statement(ours, &sql, &types, &values), &expected));
+        let verdicts = (0..runs).map(check_run).collect();
+        report.record(&format!("SEED={seed} {defaults}; {zone};\n{sql}; -- {types:?} {values:?}"), verdicts);
     }
     report.finish();
 }

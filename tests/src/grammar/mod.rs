@@ -13,6 +13,7 @@ mod json;
 mod parameters;
 mod queries;
 pub mod schema;
+pub mod scripts;
 mod series;
 mod sources;
 pub mod stored;
