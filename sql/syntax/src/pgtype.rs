@@ -100,6 +100,16 @@ impl PgType {
     /// `daterange`.
     pub const DATERANGE: Self = Self { oid: 3912, name: "daterange", len: -1, array: 3913, element: 0 };
 
+    /// All range types.
+    pub const RANGES: [Self; 3] = [Self::TSRANGE, Self::TSTZRANGE, Self::DATERANGE];
+
+    /// Returns the type of the bounds, if this is a range type.
+    #[must_use]
+    pub fn range_bound(self) -> Option<Self> {
+        let position = Self::RANGES.iter().position(|range| *range == self)?;
+        Some([Self::TIMESTAMP, Self::TIMESTAMPTZ, Self::DATE][position])
+    }
+
     /// Returns the type of a range of `time_type`.
     #[must_use]
     pub const fn range_over(time_type: &DataType) -> Self {

@@ -57,8 +57,8 @@ pub(super) fn bind_dialect(context: &StatementContext, database: &Database) -> O
 /// Returns a spelling of a date or time, or of an array or range of them, that every session reads as this one reads
 /// `text`. Returns `None` if `text` is such a spelling already, or is not of this type.
 pub(crate) fn bind_time(context: &StatementContext, text: &str, pg_type: PgType) -> Option<String> {
-    if pg_type == PgType::TSTZRANGE {
-        let bounds = RangeText::parse(text).ok()?.map_bounds(|bound| bind_time(context, bound, PgType::TIMESTAMPTZ));
+    if let Some(bound_type) = pg_type.range_bound() {
+        let bounds = RangeText::parse(text).ok()?.map_bounds(|bound| bind_time(context, bound, bound_type));
         return Some(bounds.to_string());
     }
     let pg_type = if text.starts_with('{') { pg_type.array_type()? } else { pg_type };
@@ -75,7 +75,14 @@ pub(crate) fn bind_time(context: &StatementContext, text: &str, pg_type: PgType)
     scalar_text(&read(own.time_zone, own.date_order)?, &Default::default()).ok()?
 }
 
-/// Binds the times in a default. `time_type` is the type of its column or parameter, if that is a date or time.
+/// Returns the type of date or timestamp that `pg_type` is, or of which it is an array.
+pub(super) fn find_time_type(pg_type: PgType) -> Option<PgType> {
+    [PgType::TIMESTAMPTZ, PgType::TIMESTAMP, PgType::DATE]
+        .into_iter()
+        .find(|time| [pg_type.oid, pg_type.element].contains(&time.oid))
+}
+
+/// Binds the times in a default. `time_type` is what [`find_time_type`] returns for its column or parameter.
 pub(super) fn bind_default(context: &StatementContext, text: &str, time_type: Option<PgType>) -> Result<String> {
     let results = parse_expression(text).map(|default| list_result_positions(&default)).unwrap_or_default();
     map_string_literals(text, |literal, place| {
@@ -89,6 +96,7 @@ fn list_result_positions(expr: &Expr) -> Vec<u32> {
     let results = match expr {
         Expr::Value(value) => return vec![value.span.start.column as u32],
         Expr::Nested(inner) => vec![&**inner],
+        Expr::Array(array) => array.elem.iter().collect(),
         Expr::Case { conditions, else_result, .. } => {
             conditions.iter().map(|branch| &branch.result).chain(else_result.as_deref()).collect()
         }

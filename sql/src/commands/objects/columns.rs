@@ -53,12 +53,8 @@ impl SequenceBinder<'_> {
         if let Some(own) = self.table.sequence_of(self.column()) {
             self.table.put_sequence(own);
         }
-        let column_type = match self.column().data_type {
-            model::DataType::Timestamp | model::DataType::TimestampTz(_) => Some(PgType::TIMESTAMPTZ),
-            model::DataType::LocalTimestamp(_) => Some(PgType::TIMESTAMP),
-            model::DataType::Date => Some(PgType::DATE),
-            _ => None,
-        };
+        let (pg_type, _) = PgType::from_column_type(self.column().data_type);
+        let column_type = super::binding::find_time_type(pg_type);
         let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
         default.iter().for_each(|text| self.warn_of_column_reference(text));
         self.table.columns[self.at].default.clone_from(&default);

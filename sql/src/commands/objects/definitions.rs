@@ -200,8 +200,7 @@ async fn create_function(
     function.body =
         super::binding::bind_own_sequences(context, &database, &bind_times(context, &name.name, &function).await?)?;
     for parameter in &mut function.parameters {
-        let time_type = type_by_sql_name(&parameter.data_type)
-            .filter(|known| matches!(known.name, "timestamptz" | "timestamp" | "date"));
+        let time_type = type_by_sql_name(&parameter.data_type).and_then(super::binding::find_time_type);
         parameter.default =
             parameter.default.as_ref().map(|text| bind_default(context, text, time_type)).transpose()?;
     }

@@ -99,8 +99,25 @@ pub fn map_string_literals(
         // After a precision, the zone may still follow.
         () if is(at, "TIMESTAMP") && !is(at + 4, "WITH") => Some(PgType::TIMESTAMP),
         () if is(at, "DATE") => Some(PgType::DATE),
+        () if is(at, "TSRANGE") => Some(PgType::TSRANGE),
+        () if is(at, "DATERANGE") => Some(PgType::DATERANGE),
         () => is(at, "TSTZRANGE").then_some(PgType::TSTZRANGE),
     };
+
+    // The strings of `ARRAY['…', '…']::date[]` have the type of the cast.
+    let mut element_types = vec![None; tokens.len()];
+    for start in (0..tokens.len()).filter(|at| is(*at, "ARRAY")) {
+        let is_in_list = |token: &&TokenWithSpan| {
+            let is_punctuation = matches!(token.token, Token::LBracket | Token::RBracket | Token::Comma);
+            is_punctuation || matches!(token.token, Token::SingleQuotedString(_)) || is_word(token, "NULL")
+        };
+        let end = start + 1 + tokens[start + 1..].iter().take_while(is_in_list).count();
+        let is_cast = tokens.get(end).is_some_and(|next| next.token == Token::DoubleColon)
+            || is(end, "AS") && is(start.wrapping_sub(2), "CAST");
+        if is_cast && tokens[end - 1].token == Token::RBracket {
+            element_types[start..end].fill(read_type(end + 1));
+        }
+    }
 
     let mut edits = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
@@ -110,7 +127,7 @@ pub fn map_string_literals(
             || tokens.get(at + 1).is_some_and(|next| next.token == Token::DoubleColon);
         let prefix_words = if is(at.wrapping_sub(1), "ZONE") { 4 } else { 1 };
         let prefix = at.checked_sub(prefix_words).filter(|first| !is(first + 1, "AT")).and_then(read_type);
-        let time_type = prefix.or_else(|| read_type(at + 2).filter(|_| is_cast));
+        let time_type = prefix.or_else(|| read_type(at + 2).filter(|_| is_cast)).or(element_types[at]);
         let position = token.span.start.column as u32;
         if let Some(new) = replace(literal, LiteralPlace { position, time_type }) {
             edits.push((token.span.start.column - 1, token.span.end.column - 1, quote_standard_literal(&new)));

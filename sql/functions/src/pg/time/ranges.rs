@@ -138,7 +138,7 @@ fn build(call: &Call<'_>, args: &[ArrayRef], time_type: PgType) -> Result<ArrayR
     let ranges: model::Result<Vec<_>> = match args {
         [ranges] if bound_type(ranges.data_type()).is_some() => return Ok(Arc::clone(ranges)),
         [texts] => {
-            let settings = ValueSettings { time_zone: call.zone()?, ..ValueSettings::default() };
+            let settings = crate::pg::casts::text::value_settings(call)?;
             let parse = |text| parse_range(text, time_type, &settings);
             cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect()
         }
