@@ -184,3 +184,11 @@ async fn transaction_writes_are_buffered_until_commit() {
     assert_eq!(sqlstate(&client, "SELECT 1").await, "25P02");
     client.batch_execute("ROLLBACK").await.expect("rolled back");
 }
+
+#[tokio::test]
+async fn parameter_of_a_range_type_is_refused_by_name() {
+    let (_server, client) = start_connected().await;
+    let types = [tokio_postgres::types::Type::TSTZ_RANGE];
+    let error = client.prepare_typed("SELECT now() <@ $1", &types).await.expect_err("a refusal");
+    assert_eq!(error.as_db_error().unwrap().message(), "a parameter cannot have the type tstzrange");
+}

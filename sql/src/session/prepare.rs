@@ -146,6 +146,10 @@ impl Session {
 
     /// Does the work of [`Session::prepare`] without allocating a future.
     pub(super) async fn prepare_parsed(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
+        if let Some(range) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
+            let error = model::error!(FeatureNotSupported, "a parameter cannot have the type {}", range.name);
+            return Err(error.with_hint(format!("Pass the bounds, as in {}($1, $2).", range.name)));
+        }
         // Drivers send a network as a cidr, which has the formats of an inet.
         const CIDR_OID: u32 = 650;
         let types: &[u32] =
