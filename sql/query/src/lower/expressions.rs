@@ -50,7 +50,11 @@ impl<'w> ExprLowerer<'w, '_> {
             None if self.env.outer_tables.iter().any(|table| table.column(&word.value).is_some()) => {
                 Expr::Identifier(word)
             }
-            None => Expr::Value(Value::SingleQuotedString(word.value).with_span(word.span)),
+            None => {
+                let message = format!("{word} is read as a string, because no column has this name");
+                self.lowering.context.warn_of_mistake(message);
+                Expr::Value(Value::SingleQuotedString(word.value).with_span(word.span))
+            }
         }
     }
 
