@@ -331,6 +331,14 @@ impl Coercer<'_> {
 
     fn coerce_nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
         let own = args.first().and_then(|first| self.expr_type(first)).map(|of| of.arrow);
+        // A date or local time is compared as an instant, but keeps its type.
+        if let (Some(time_type @ (DataType::Date32 | DataType::Timestamp(_, None))), [time, other]) = (&own, &args[..])
+            && self.arrow_type(other).is_some_and(|other| other.is_temporal() && other != *time_type)
+            && !time.is_volatile()
+        {
+            let is_equal = self.coerce_binary(time.clone(), Operator::Eq, other.clone())?;
+            return datafusion::logical_expr::when(is_equal.is_not_true(), time.clone()).end();
+        }
         let args = self.unify_nullif_arguments(args)?;
         let floats = args.iter().all(|arg| self.is_float(arg));
         let result = call(if floats { float_nullif() } else { general }, args);

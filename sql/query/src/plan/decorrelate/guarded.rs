@@ -52,9 +52,21 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
         is_division_or_cast(part) && !has_subquery(part) && part.exists(is_checked).unwrap_or(false)
     };
     let wrap = |expr: Expr, guard: &Expr, is_inside: bool| {
-        expr.transform_down(|part| match is_protected(&part) && !(is_inside && part.any_column_refs()) {
-            true => Ok(Transformed::new(when(guard.clone(), part).end()?, true, TreeNodeRecursion::Jump)),
-            false => Ok(Transformed::no(part)),
+        let guard_value = |value: Expr| when(guard.clone(), value).end();
+        let guard_outer_value = |leaf: Expr| match &leaf {
+            Expr::OuterReferenceColumn(_, column) if checked.contains(column) => {
+                guard_value(leaf).map(Transformed::yes)
+            }
+            _ => Ok(Transformed::no(leaf)),
+        };
+        expr.transform_down(|part| {
+            let guarded = match is_protected(&part) {
+                false => return Ok(Transformed::no(part)),
+                // The subquery's own columns stay outside the guard, which then depends only on the outer row.
+                true if is_inside && part.any_column_refs() => part.transform_up(guard_outer_value)?,
+                true => Transformed::yes(guard_value(part)?),
+            };
+            Ok(Transformed::new(guarded.data, guarded.transformed, TreeNodeRecursion::Jump))
         })
     };
     let outer_guard = guard.clone().transform_up(|part| match &part {
