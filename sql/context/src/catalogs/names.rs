@@ -104,8 +104,7 @@ pub fn column_type(of: DataType) -> (PgType, i32) {
 
 /// Returns the type that a column or an expression with this OID has.
 fn find_type(oid: u32) -> Option<PgType> {
-    let ranges = [PgType::TSRANGE, PgType::TSTZRANGE, PgType::DATERANGE];
-    PgType::from_oid(oid).or_else(|| ranges.into_iter().find(|range| range.oid == oid))
+    PgType::from_oid(oid).or_else(|| PgType::RANGES.into_iter().find(|range| range.oid == oid))
 }
 
 /// Returns the SQL name of a type as PostgreSQL's `format_type(oid, typmod)` does. `typmod` encodes a length or
@@ -372,7 +371,7 @@ impl OidNames for CatalogContext {
         match kind {
             PgType::REGCLASS => relation_name_by_oid(self, oid),
             PgType::REGTYPE => find_type(oid)
-                .map(|of| format_type(of.oid, Some(-1)))
+                .map(|known| format_type(known.oid, None))
                 .or_else(|| super::pg::user_objects::format_type(self, oid)),
             PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),
             PgType::REGNAMESPACE => schema_name(self, oid).map(quote_ident),

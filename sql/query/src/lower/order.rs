@@ -51,6 +51,22 @@ fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -
     any_expr(key, is_hidden) || grouped && aggregates_in(key).iter().any(|call| is_shadowed(call, items, scope, false))
 }
 
+/// Returns the positions of the outputs that are named like an input column which a set's expansion carries along, as
+/// in `SELECT unnest(a), upper(g) AS g`. DataFusion cannot tell the two apart.
+fn list_hidden_outputs(items: &[SelectItem], scope: &Scope) -> Vec<usize> {
+    let outputs = || items.iter().enumerate().filter_map(|(at, item)| Some((at, as_aliased_expr(item)?)));
+    if !outputs().any(|(_, (value, _))| contains_set_returning(value)) {
+        return Vec::new();
+    }
+    let hides_input = |value: &Expr, alias: &Ident| {
+        let is_that_input = column_ident(value).is_some_and(|name| fold_ident(name) == alias.value);
+        !is_that_input
+            && !contains_set_returning(value)
+            && scope.items.iter().any(|table| table.column(&alias.value).is_some())
+    };
+    outputs().filter(|(_, (value, alias))| hides_input(value, alias)).map(|(at, _)| at).collect()
+}
+
 /// Returns whether a key refers to an output column, by name or position.
 fn is_output(key: &Expr, outs: &[QueryColumn]) -> bool {
     match key {
@@ -120,11 +136,13 @@ impl Lowering<'_> {
     ///
     /// The keys become extra columns of the inner SELECT. The outer one returns only the original columns, `outs`.
     pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
+        let hidden_outputs = list_hidden_outputs(&parts.select.projection, scope);
         let by_keys = match &parts.select.distinct {
             None => false,
             Some(Distinct::On(_)) => true,
             // With plain DISTINCT, all sort keys are already in the select list.
-            Some(_) => return,
+            Some(_) if hidden_outputs.is_empty() => return,
+            Some(_) => false,
         };
         let items = std::mem::take(&mut parts.select.projection);
         let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
@@ -143,14 +161,21 @@ impl Lowering<'_> {
             && parts.order_by.is_some()
             && !parts.order_exprs().iter().any(|key| reads_set(key, &items));
         parts.select.projection = items;
-        if !apart && !keeps_sets {
+        if !apart && !keeps_sets && hidden_outputs.is_empty() {
             return;
         }
         let mut rows = std::mem::replace(parts.select, build::empty_select());
         parts.order_exprs().into_iter().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
-        if let Some(Distinct::On(mut keys)) = rows.distinct.take() {
+        if let Some(Distinct::On(mut keys)) = rows.distinct.take_if(|_| by_keys) {
             keys.iter_mut().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
             parts.select.distinct = Some(Distinct::On(keys));
+        }
+        let mut inner_names: Vec<String> = outs.iter().map(|out| out.name.clone()).collect();
+        for at in hidden_outputs {
+            inner_names[at] = self.unique_name("output");
+            if let SelectItem::ExprWithAlias { alias, .. } = &mut rows.projection[at] {
+                *alias = Ident::with_quote('"', &inner_names[at]);
+            }
         }
         if keeps_sets && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
             let (position, number) = (self.unique_name("position"), build::over("row_number", vec![], vec![], vec![]));
@@ -161,8 +186,11 @@ impl Lowering<'_> {
                 ..build::empty_select()
             };
         }
-        parts.select.projection =
-            outs.iter().map(|out| build::aliased_item(build::column(&out.name), &out.name)).collect();
+        parts.select.projection = inner_names
+            .iter()
+            .zip(outs)
+            .map(|(name, out)| build::aliased_item(build::column(name), &out.name))
+            .collect();
         parts.select.from = build::from(build::derived(build::query(rows), &self.unique_name("sorted")));
     }
 }
