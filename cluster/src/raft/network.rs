@@ -103,6 +103,8 @@ pub(crate) struct ReplicaConnection {
     witness_caught_up_at: Option<Instant>,
     /// Whether this connection is used only for heartbeats.
     heartbeats_only: bool,
+    /// Whether the replica did not answer the last append.
+    has_failed: bool,
 }
 
 impl RaftNetworkFactory<Types> for ConnectionFactory {
@@ -115,6 +117,7 @@ impl RaftNetworkFactory<Types> for ConnectionFactory {
             member: member.clone(),
             witness_caught_up_at: None,
             heartbeats_only: false,
+            has_failed: false,
         }
     }
 
@@ -146,6 +149,30 @@ impl ReplicaConnection {
             }
             Err(error) => Err(Unreachable::new(&error)),
         }
+    }
+
+    /// Sends an append without its entries, if the last one has failed. Returns the outcome if this one fails too.
+    ///
+    /// A dnode refuses appends while it starts. Repeating large ones would fill a narrow link, so that it could never
+    /// reach the mnodes and finish starting.
+    async fn probe_after_failure(
+        &self,
+        rpc: &mut AppendEntriesRequest<Types>,
+    ) -> Option<Result<Response, crate::peers::Unreachable>> {
+        if !self.has_failed || rpc.entries.is_empty() {
+            return None;
+        }
+        let entries = std::mem::take(&mut rpc.entries);
+        let probe = self.build_message(rpc);
+        rpc.entries = entries;
+
+        let answer = self.shared.network.call(&self.member.endpoint, probe.into()).await;
+        (!matches!(answer, Ok(Response::Raft(_)))).then_some(answer)
+    }
+
+    fn build_message(&self, rpc: &AppendEntriesRequest<Types>) -> Heartbeat {
+        let append = encode_append(rpc, self.shared.read_lease, self.shared.holds.first_needed());
+        Heartbeat { group: self.shared.group, replica: self.replica, append }
     }
 
     /// Returns whether the entry after `last`, the next that a follower needs, has been purged from the leader's log.
@@ -198,14 +225,14 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             let faults = self.shared.network.link_faults();
             self.shared.gate.set_link_fault(self.replica, faults.get(&self.member.endpoint));
         }
-        let append = encode_append(&rpc, self.shared.read_lease, self.shared.holds.first_needed());
         let is_urgent =
             !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.shared.waking.load(Ordering::Acquire);
-        let message = Heartbeat { group: self.shared.group, replica: self.replica, append };
-        let answer = match is_urgent {
-            true => self.shared.network.call(&self.member.endpoint, message.into()).await,
-            false => self.shared.network.send_heartbeat(&self.member.endpoint, message).await,
+        let answer = match self.probe_after_failure(&mut rpc).await {
+            Some(failure) => failure,
+            None if is_urgent => self.shared.network.call(&self.member.endpoint, self.build_message(&rpc).into()).await,
+            None => self.shared.network.send_heartbeat(&self.member.endpoint, self.build_message(&rpc)).await,
         };
+        self.has_failed = !matches!(answer, Ok(Response::Raft(_)));
         match &answer {
             Ok(Response::Raft(_)) => self.shared.gate.set_stopped(self.replica, false),
             // A heartbeat also fails if the replica is only busy.

@@ -272,6 +272,12 @@ fn nothing_is_lost_in_a_cluster() {
     simulate_all(Kind::Cluster);
 }
 
+/// In this history, two vgroups have large entries for a dnode that restarts behind the narrowest link.
+#[test]
+fn dnode_starts_although_large_entries_wait_for_it() {
+    simulate_seeds(Kind::Cluster, 7322..7323);
+}
+
 #[test]
 fn nothing_is_lost_in_a_pair() {
     simulate_all(Kind::Pair);
