@@ -152,13 +152,15 @@ impl Readings {
 
 /// Loads 2 GiB at full speed, and compacts them while writes go on at two thirds of that. Returns that lower rate.
 async fn measure_compact(arguments: &Arguments, replicas: usize) -> (f64, Vec<Figure>) {
-    let (readings, size) = (Readings::start(arguments, replicas, "512MiB").await, 2.0 * arguments.scale);
+    let readings = Readings::start(arguments, replicas, "512MiB").await;
+    let size = 2.0 * arguments.scale;
     let begun = Instant::now();
     readings.load(size * ROWS_PER_GIB).await;
     let full_rate = readings.rows.get() as f64 / begun.elapsed().as_secs_f64();
     let rate = full_rate * 2.0 / 3.0;
 
-    let (admin, is_done) = (readings.cluster.connect().await, Cell::new(false));
+    let admin = readings.cluster.connect().await;
+    let is_done = Cell::new(false);
     let compact = async {
         let begun = Instant::now();
         admin.run(&format!("COMPACT DATABASE {DATABASE}")).await;
@@ -176,7 +178,8 @@ async fn measure_compact(arguments: &Arguments, replicas: usize) -> (f64, Vec<Fi
 }
 
 async fn measure_growth(arguments: &Arguments, replicas: usize, rate: f64) -> Figure {
-    let (readings, size) = (Readings::start(arguments, replicas, "2GiB").await, 10.0 * arguments.scale);
+    let readings = Readings::start(arguments, replicas, "2GiB").await;
+    let size = 10.0 * arguments.scale;
     let longest = readings.write_until(rate, || readings.rows.get() as f64 >= size * ROWS_PER_GIB).await;
     readings.check_count().await;
     record(format!("the longest write at that rate, up to {size} GiB, s"), longest.as_secs_f64())
