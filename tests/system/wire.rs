@@ -186,9 +186,16 @@ async fn transaction_writes_are_buffered_until_commit() {
 }
 
 #[tokio::test]
-async fn parameter_of_a_range_type_is_refused_by_name() {
-    let (_server, client) = start_connected().await;
-    let types = [tokio_postgres::types::Type::TSTZ_RANGE];
-    let error = client.prepare_typed("SELECT now() <@ $1", &types).await.expect_err("a refusal");
-    assert_eq!(error.as_db_error().unwrap().message(), "a parameter cannot have the type tstzrange");
+async fn parameter_of_a_range_type_is_untyped_and_gets_a_warning() {
+    use tests::raw::{RawClient, bind, execute, parse, sync};
+
+    const TSTZRANGE_OID: u32 = 3910;
+    let (server, client) = start_connected().await;
+    run(&client, "CREATE TABLE periods (id int, period text)").await;
+    let insert = parse("", "INSERT INTO periods VALUES (1, $1)", &[TSTZRANGE_OID]);
+    let messages = [insert, bind("", "", &["[2026-01-01,)"]), execute("", 0), sync()];
+
+    let answers = RawClient::connect(server.port, "postgres").exchange(&messages.concat()).join("\n");
+    assert!(answers.contains("warning 01000 a tstzrange parameter is read as if it had no type"), "{answers}");
+    assert_eq!(column(&client, "SELECT period FROM periods").await, ["[2026-01-01,)"]);
 }

@@ -146,10 +146,6 @@ impl Session {
 
     /// Does the work of [`Session::prepare`] without allocating a future.
     pub(super) async fn prepare_parsed(&mut self, parsed: ParsedStatement, types: &[u32]) -> Result<PreparedStatement> {
-        if let Some(range) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
-            let error = model::error!(FeatureNotSupported, "a parameter cannot have the type {}", range.name);
-            return Err(error.with_hint(format!("Pass the bounds, as in {}($1, $2).", range.name)));
-        }
         // Drivers send a network as a cidr, which has the formats of an inet.
         const CIDR_OID: u32 = 650;
         let types: &[u32] =
@@ -159,6 +155,10 @@ impl Session {
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
         crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
+        if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
+            let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
+            self.context.warn("01000", &message);
+        }
         let mut parsed = match &parsed.statement {
             Statement::CachedQuery => match self.context.plans.match_cached_plan(&self.context).await? {
                 Some(matched) => {
