@@ -28,6 +28,24 @@ struct WatchedLeader {
     unreachable_since: Option<Instant>,
 }
 
+impl WatchedLeader {
+    /// Returns how far this replica is into its cycle, which has one `period` of ignoring and two of listening.
+    fn find_phase(&self, period: Duration) -> Option<Duration> {
+        let millis = self.unreachable_since?.elapsed().as_millis() % (3 * period).as_millis();
+        Some(Duration::from_millis(millis as u64))
+    }
+
+    /// Starts a new cycle, so that this replica ignores the leader at the same time as a candidate.
+    ///
+    /// A replica that can campaign listens for one period first. Two of them could otherwise take turns forever.
+    fn align_with_candidate(&mut self, period: Duration, can_campaign: bool) {
+        let earliest_phase = if can_campaign { 2 * period } else { period };
+        if self.find_phase(period).is_some_and(|phase| phase >= earliest_phase) {
+            self.unreachable_since = Some(Instant::now());
+        }
+    }
+}
+
 impl Group {
     /// Returns whether this replica ignores a message from the leader that has this vote.
     pub(super) fn ignores_leader(&self, vote: Vote) -> bool {
@@ -43,7 +61,7 @@ impl Group {
             leader.unreachable_since = None;
             return false;
         }
-        let since = *leader.unreachable_since.get_or_insert_with(|| {
+        leader.unreachable_since.get_or_insert_with(|| {
             tracing::warn!(group = %self.id, "the leader cannot be reached: electing another");
             Instant::now()
         });
@@ -52,8 +70,17 @@ impl Group {
         let awaits_witness = !is_witness(self.replica) && self.voters().into_iter().any(is_witness);
         let delay = if awaits_witness { self.lease } else { Duration::ZERO };
         let period = self.lease * IGNORED_LEASES;
-        let phase = since.elapsed().as_millis() % (3 * period).as_millis();
-        (delay.as_millis()..period.as_millis()).contains(&phase)
+        leader.find_phase(period).is_some_and(|phase| (delay..period).contains(&phase))
+    }
+
+    /// Notes that `candidate` wants to replace the leader.
+    ///
+    /// Replicas notice a fault at different times. Their periods of ignoring the leader might then never overlap.
+    pub(super) fn note_candidate(&self, candidate: u64) {
+        let mut watched = self.leader_watch.0.lock();
+        if let Some(leader) = watched.as_mut().filter(|leader| leader.vote.leader_id.node_id != candidate) {
+            leader.align_with_candidate(self.lease * IGNORED_LEASES, !is_witness(self.replica));
+        }
     }
 
     /// Returns whether this replica refuses its vote to `candidate`, because it is the leader that it ignores.
@@ -76,5 +103,24 @@ impl Group {
         find_failed_check(&leader.vote.leader_id.node_id) > Some(leader.first_heard_at)
             && voters.contains(&self.replica)
             && 2 * reachable > voters.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listening_replica_joins_a_candidate() {
+        let period = Duration::from_secs(4 * 60);
+        let cases = [(3, false, 3), (5, false, 0), (5, true, 5), (9, true, 0), (13, true, 1)];
+        for (minutes, can_campaign, expected) in cases {
+            let since = Instant::now() - Duration::from_secs(minutes * 60);
+            let vote = Vote::new_committed(1, 1);
+            let mut leader = WatchedLeader { vote, first_heard_at: since, unreachable_since: Some(since) };
+
+            leader.align_with_candidate(period, can_campaign);
+            assert_eq!(leader.find_phase(period).unwrap().as_secs() / 60, expected, "after {minutes} minutes");
+        }
     }
 }

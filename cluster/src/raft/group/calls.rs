@@ -134,6 +134,7 @@ impl Group {
         let order = self.read_lease.lock_if_expired().await;
         let is_led =
             request.leadership_transfer_from != Some(own) && (order.is_none() || self.quiescence.has_live_leader());
+        self.note_candidate(request.vote.leader_id.node_id);
         let is_ignored = self.ignores_candidate(request.vote.leader_id.node_id);
         if is_led || is_ignored || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
             return Ok(VoteResponse::new(own, None, false));

@@ -278,6 +278,12 @@ fn dnode_starts_although_large_entries_wait_for_it() {
     simulate_seeds(Kind::Cluster, 7322..7323);
 }
 
+/// In this history, the witness sends no request of its own to a leader with a wrong MTU.
+#[test]
+fn idle_witness_helps_to_replace_an_unreachable_leader() {
+    simulate_seeds(Kind::Cluster, 7436..7437);
+}
+
 #[test]
 fn nothing_is_lost_in_a_pair() {
     simulate_all(Kind::Pair);

@@ -77,6 +77,8 @@ struct NetworkState {
     bandwidth: Option<u64>,
     busy_until: BTreeMap<(usize, usize, u8), u64>,
     services: BTreeMap<usize, Weak<dyn Service>>,
+    /// What each dnode knows about its links.
+    links: BTreeMap<usize, Arc<Links>>,
 }
 
 impl SimulatedNetwork {
@@ -93,18 +95,21 @@ impl SimulatedNetwork {
             bandwidth: None,
             busy_until: BTreeMap::new(),
             services: BTreeMap::new(),
+            links: BTreeMap::new(),
         })))
     }
 
     /// Returns the network interface for the dnode with this number.
     pub(super) fn interface(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
         let (caller, lanes) = (RwLock::default(), Lanes::default());
+        let links = Arc::new(Links::default());
+        self.0.lock().links.insert(own, Arc::clone(&links));
         Arc::new(SimulatedInterface {
             network: self.clone(),
             own,
             caller,
             lanes,
-            links: Links::default(),
+            links,
             trace: trace.clone(),
             ledger: ledger.clone(),
         })
@@ -245,6 +250,10 @@ impl SimulatedNetwork {
         let Some(relay) = &route.relay else { return self.call(from, route.endpoint, size, work).await };
         let (network, relay_number, target) = (self.clone(), dnode_number(relay), route.endpoint.to_owned());
         let forward = move |_| {
+            // A real relay also checks its own link.
+            if size.0 == Lane::Probes {
+                network.0.lock().links[&relay_number].suspect(&target);
+            }
             async move {
                 let with_size = move |service| work(service).map(|(done, bytes)| ((done, bytes), bytes)).boxed();
                 match network.call(relay_number, &target, size, with_size).await {
@@ -296,7 +305,7 @@ struct SimulatedInterface {
     own: usize,
     caller: RwLock<Caller>,
     lanes: Lanes,
-    links: Links,
+    links: Arc<Links>,
     trace: Trace,
     ledger: Ledger,
 }
