@@ -520,7 +520,7 @@ impl Planner {
     }
 
     /// Returns the logical plan with `values` substituted for its parameters.
-    pub fn bind_parameters(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<LogicalPlan> {
+    pub fn bind_parameters(&self, planned: &PlannedQuery, mut values: Vec<ScalarValue>) -> Result<LogicalPlan> {
         let (given, wanted) = (values.len(), planned.parameters.len());
         if given != wanted {
             fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");
@@ -530,6 +530,9 @@ impl Planner {
         }
         if values.is_empty() {
             return Ok(planned.plan.clone());
+        }
+        if !planned.needs_nanoseconds() {
+            values.iter_mut().for_each(coerce::times::round_to_micros);
         }
         let mut plan = planned.plan.clone();
         if values

@@ -156,7 +156,7 @@ impl PlanTemplate {
         if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
-        // Only coercion rounds a time for the column that it is compared with.
+        // Such times are rounded when a query is planned from scratch.
         let has_nanos = values.iter().any(|value| matches!(value, ScalarValue::TimestampNanosecond(..)));
         if has_nanos && self.planned.context.precision() != model::Precision::Nano {
             return None;

@@ -257,6 +257,10 @@ impl RelationTable {
         &self.relation
     }
 
+    pub(crate) fn database(&self) -> &Database {
+        &self.database
+    }
+
     pub(crate) fn plane(&self) -> &Arc<dyn DataPlane> {
         &self.plane
     }

@@ -32,10 +32,7 @@ const CHUNK_VALUES: usize = 1024;
 
 impl Coercer<'_> {
     /// Coerces `x IN (…)`, and converts a long list to a set.
-    pub(super) fn coerce_in_list(&self, mut list: InList) -> Result<Expr> {
-        if let Some(column_type @ DataType::Timestamp(..)) = self.arrow_type(&list.expr) {
-            list.list.iter_mut().for_each(|time| _ = super::times::round_for_column(time, &column_type, self.context));
-        }
+    pub(super) fn coerce_in_list(&self, list: InList) -> Result<Expr> {
         let mut list = match self.compare_elements(self.unify_list(list)?)? {
             Expr::InList(list) => list,
             other => return Ok(other),

@@ -43,7 +43,7 @@ mod provisional_times;
 mod recursion;
 mod sets;
 mod ticks;
-mod times;
+pub(super) mod times;
 pub(super) mod totals;
 mod unify;
 mod zeros;

@@ -191,14 +191,8 @@ impl Coercer<'_> {
     }
 
     fn coerce_comparison(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
-        let (mut left, mut left_type) = left;
-        let (mut right, mut right_type) = right;
-        if left.as_literal().is_none() && times::round_for_column(&mut right, &left_type.arrow, self.context) {
-            right_type = self.expr_type(&right).unwrap_or(right_type);
-        } else if right.as_literal().is_none() && times::round_for_column(&mut left, &right_type.arrow, self.context) {
-            left_type = self.expr_type(&left).unwrap_or(left_type);
-        }
-
+        let (mut left, left_type) = left;
+        let (mut right, right_type) = right;
         let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
         if zoned(&left_type) || zoned(&right_type) {
             let mismatch = |left: &ExprType, right: &ExprType| undefined_operator(left, operator_symbol(op), right);
@@ -489,12 +483,7 @@ impl Coercer<'_> {
     /// Coerces BETWEEN. It stays a single predicate if the bounds convert to the operand's type, and becomes two
     /// comparisons otherwise.
     pub(super) fn coerce_between(&self, between: Between) -> Result<Expr> {
-        let Between { expr, negated, mut low, mut high } = between;
-        if let Some(column_type @ DataType::Timestamp(..)) = self.arrow_type(&expr) {
-            for bound in [&mut low, &mut high] {
-                times::round_for_column(bound, &column_type, self.context);
-            }
-        }
+        let Between { expr, negated, low, high } = between;
         let types = [self.expr_type(&expr), self.expr_type(&low), self.expr_type(&high)];
         let [Some(expr_type), Some(low_type), Some(high_type)] = types else {
             return Ok(Expr::Between(Between::new(expr, negated, low, high)));

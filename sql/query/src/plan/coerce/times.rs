@@ -35,20 +35,12 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
     }
 }
 
-/// Rounds a time with nanoseconds to microseconds, as INSERT does, if it is compared with a column that has none. A row
-/// is then found by the parameter that it was written with. Returns whether the time has changed.
-pub(super) fn round_for_column(time: &mut Expr, column_type: &DataType, context: &PlanContext) -> bool {
-    let is_coarser = matches!(column_type, DataType::Timestamp(unit, _) if *unit != TimeUnit::Nanosecond);
-    let Expr::Literal(value, _) = time else { return false };
-    is_coarser && context.precision() != Precision::Nano && round_to_micros(value)
-}
-
-/// Returns whether the value had nanoseconds.
-pub(super) fn round_to_micros(value: &mut ScalarValue) -> bool {
-    let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value else { return false };
-    let micros = round_nanos(i128::from(*nanos), 6) / 1000;
-    *value = ScalarValue::TimestampMicrosecond(Some(micros as i64), zone.take());
-    true
+/// Rounds a time with nanoseconds to microseconds, as INSERT does.
+pub(in crate::plan) fn round_to_micros(value: &mut ScalarValue) {
+    if let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value {
+        let micros = round_nanos(i128::from(*nanos), 6) / 1000;
+        *value = ScalarValue::TimestampMicrosecond(Some(micros as i64), zone.take());
+    }
 }
 
 /// Converts a timestamp literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if that
