@@ -156,6 +156,8 @@ async fn measure_compact(arguments: &Arguments, replicas: usize) -> (f64, Vec<Fi
     let size = 2.0 * arguments.scale;
     let begun = Instant::now();
     readings.load(size * ROWS_PER_GIB).await;
+    // A rate is sustained only if compaction keeps up with it.
+    readings.settle().await;
     let full_rate = readings.rows.get() as f64 / begun.elapsed().as_secs_f64();
     let rate = full_rate * 2.0 / 3.0;
 
@@ -170,7 +172,7 @@ async fn measure_compact(arguments: &Arguments, replicas: usize) -> (f64, Vec<Fi
     let (duration, longest) = tokio::join!(compact, readings.write_until(rate, || is_done.get()));
     readings.check_count().await;
     let figures = vec![
-        record("rows a second at full speed", full_rate),
+        record("rows a second at full speed, including their compaction", full_rate),
         record(format!("COMPACT of {size} GiB at two thirds of that, with 512 MiB, s"), duration.as_secs_f64()),
         record("the longest write meanwhile, s", longest.as_secs_f64()),
     ];
