@@ -317,6 +317,7 @@ impl Header {
         numbers: &mut NumberBuffer<T>,
     ) -> Result<(), Corrupt> {
         debug_assert!(T::supports(column.data_type));
+        count_decoded(&rows);
         codec::decode_numbers(column.location.slice(chunk)?, self.rows, rows, numbers)
     }
 
@@ -327,6 +328,7 @@ impl Header {
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<codec::CodedTexts, Corrupt> {
+        count_decoded(&rows);
         codec::CodedTexts::decode(column.location.slice(chunk)?, self.rows, rows)
     }
 
@@ -369,8 +371,13 @@ impl Header {
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<(ArrayRef, Option<BooleanBuffer>), Corrupt> {
+        count_decoded(&rows);
         codec::decode_column(column.location.slice(chunk)?, column.data_type, self.precision, self.rows, rows)
     }
+}
+
+fn count_decoded(rows: &Range<usize>) {
+    metrics::counter!("storage_decoded_values_total").increment(rows.len() as u64);
 }
 
 fn take_columns(reader: &mut Reader<'_>, chunks: u16, wanted: Option<&[ColumnId]>) -> Result<Vec<ColumnMeta>, Corrupt> {
