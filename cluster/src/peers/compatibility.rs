@@ -12,7 +12,7 @@ use model::command::{ApplyOutcome, Rejection};
 use model::connection::{CancelScope, Connection, State};
 use model::lock::{LeaseId, Lock, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::options::DatabaseOptions;
-use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series};
+use model::scan::{KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, ValueTest};
 use model::schema::{Column, Relation, RelationKind};
 use model::write::Effect;
 use model::{ColumnId, DataType, DatabaseId, DnodeId, Suid, TimeRange, Value, VgroupId, error};
@@ -273,6 +273,20 @@ fn scans() -> Vec<ScanRequest> {
     vec![ScanRequest::Rows(rows.clone()), ScanRequest::Keyed(KeyedRequest { rows, columns: vec![ColumnId(1)], keys })]
 }
 
+fn value_tests() -> Vec<ValueTest> {
+    let values = || vec![Value::Int(-5), Value::Int(300)];
+    vec![
+        ValueTest::Range,
+        ValueTest::Indexed,
+        ValueTest::OneOf(values().into()),
+        ValueTest::NoneOf(values()),
+        ValueTest::Null,
+        ValueTest::Outside(vec![TimeRange { min: -5, max: 9 }]),
+        ValueTest::Extreme { is_greatest: true, keys: vec![ColumnId(1)] },
+        ValueTest::IndexedOneOf(values().into()),
+    ]
+}
+
 fn samples() -> BTreeMap<String, Sample> {
     let mut all: BTreeMap<String, Sample> = BTreeMap::new();
     let changes = changes()
@@ -295,8 +309,11 @@ fn samples() -> BTreeMap<String, Sample> {
     let scans = scans()
         .into_iter()
         .map(|scan| (message_name("ScanRequest", &scan), encode(&scan), reencode::<ScanRequest> as _));
+    let tests = value_tests()
+        .into_iter()
+        .map(|test| (message_name("ValueTest", &test), encode(&test), reencode::<ValueTest> as _));
     for (name, bytes, again) in
-        changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied).chain(scans)
+        changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied).chain(scans).chain(tests)
     {
         assert!(all.insert(name.clone(), (bytes.to_vec(), again)).is_none(), "{name} twice");
     }

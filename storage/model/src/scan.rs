@@ -20,7 +20,7 @@ use crate::write::Overlay;
 
 mod filter;
 
-pub use filter::{ColumnFilter, ValueTest};
+pub use filter::{ColumnFilter, ValueSet, ValueTest};
 
 /// A stream of record batches that ends after the last batch or the first error. Dropping the stream cancels the scan.
 pub type RowStream = Pin<Box<dyn Stream<Item = Result<RecordBatch>> + Send>>;
@@ -265,12 +265,26 @@ impl RowsRequest {
             .fold(TimeRange::ALL, TimeRange::intersect)
     }
 
-    /// Returns the columns and the values of the conditions with [`ValueTest::Indexed`], if there are any.
+    /// Returns the number of keys that the indexed conditions give together, if there are any such conditions.
     #[must_use]
-    pub fn find_indexed_key(&self) -> Option<(Vec<ColumnId>, Vec<Value>)> {
-        let parts = self.conditions.iter().filter(|condition| condition.test == ValueTest::Indexed);
-        let key: (Vec<_>, Vec<_>) = parts.filter_map(|part| Some((part.column, part.min.clone()?))).unzip();
-        (!key.0.is_empty()).then_some(key)
+    pub fn count_indexed_keys(&self) -> Option<usize> {
+        let lists = self.conditions.iter().filter(|part| part.is_indexed()).filter_map(ColumnFilter::list_values);
+        lists.map(<[Value]>::len).reduce(usize::saturating_mul)
+    }
+
+    /// Returns the columns of the indexed conditions, and every combination of their values.
+    #[must_use]
+    pub fn list_indexed_keys(&self) -> Option<(Vec<ColumnId>, Vec<Vec<Value>>)> {
+        let mut columns = Vec::new();
+        let mut keys = vec![Vec::new()];
+        for part in self.conditions.iter().filter(|part| part.is_indexed()) {
+            let values = part.list_values()?;
+            let extend_key =
+                |key: Vec<Value>| values.iter().map(move |value| [&key[..], std::slice::from_ref(value)].concat());
+            keys = keys.into_iter().flat_map(extend_key).collect();
+            columns.push(part.column);
+        }
+        (!columns.is_empty()).then_some((columns, keys))
     }
 
     /// Returns the schema of the result. All columns are nullable except the key, the table name and the sid.

@@ -1,10 +1,14 @@
 //! Conditions on one column, which vgroups evaluate.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ColumnId, TimeRange, Value};
+
+/// The most values of a list that EXPLAIN shows.
+const SHOWN_VALUES_MAX: usize = 16;
 
 /// A condition on one column. NULL fails it, unless its test says otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,7 +33,7 @@ pub enum ValueTest {
     /// A range of one value. Such conditions together give a key, which the vgroup may look up in an index.
     Indexed,
     /// `value IN (…)`.
-    OneOf(Vec<Value>),
+    OneOf(ValueSet),
     /// `value NOT IN (…)`.
     NoneOf(Vec<Value>),
     /// `value IS NULL`.
@@ -44,6 +48,35 @@ pub enum ValueTest {
         /// The columns that form the groups. Their types pass [`crate::aggregate::supports_grouping`].
         keys: Vec<ColumnId>,
     },
+    /// Like `Indexed` for several values. Requires [`crate::feature_level::RELEASE_1_2`].
+    IndexedOneOf(ValueSet),
+}
+
+/// Values of one type, in ascending order and without repetitions.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Vec<Value>")]
+pub struct ValueSet(Arc<[Value]>);
+
+impl From<Vec<Value>> for ValueSet {
+    fn from(mut values: Vec<Value>) -> Self {
+        values.sort_by(|left, right| left.partial_cmp(right).unwrap_or(std::cmp::Ordering::Equal));
+        values.dedup();
+        Self(values.into())
+    }
+}
+
+impl std::ops::Deref for ValueSet {
+    type Target = [Value];
+
+    fn deref(&self) -> &[Value] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for ValueSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
 }
 
 impl ColumnFilter {
@@ -65,14 +98,17 @@ impl ColumnFilter {
         Self::between(column, Some(Value::Int(range.min)), Some(Value::Int(range.max)))
     }
 
-    /// Returns the range of a filter whose bounds are signed integers or times.
+    /// Returns the range of a filter whose bounds or values are signed integers or times.
     #[must_use]
-    pub const fn integer_range(&self) -> Option<TimeRange> {
+    pub fn integer_range(&self) -> Option<TimeRange> {
         match (&self.min, &self.max) {
             (Some(Value::Int(min)), Some(Value::Int(max))) => Some(TimeRange { min: *min, max: *max }),
             (Some(Value::Int(min)), None) => Some(TimeRange { min: *min, max: i64::MAX }),
             (None, Some(Value::Int(max))) => Some(TimeRange { min: i64::MIN, max: *max }),
-            _ => None,
+            _ => match self.list_values()? {
+                [Value::Int(min), .., Value::Int(max)] => Some(TimeRange { min: *min, max: *max }),
+                _ => None,
+            },
         }
     }
 
@@ -80,6 +116,34 @@ impl ColumnFilter {
     #[must_use]
     pub const fn accepts_null(&self) -> bool {
         matches!(self.test, ValueTest::Null | ValueTest::Outside(_) | ValueTest::Extreme { .. })
+    }
+
+    /// Returns a filter for a list of values.
+    #[must_use]
+    pub fn one_of(column: ColumnId, values: Vec<Value>) -> Self {
+        let values = ValueSet::from(values);
+        match &*values {
+            [value] => Self::equal_to(column, value),
+            _ => Self::new(column, ValueTest::OneOf(values)),
+        }
+    }
+
+    /// Returns the values that pass, in ascending order, if the filter lists them.
+    #[must_use]
+    pub fn list_values(&self) -> Option<&[Value]> {
+        match &self.test {
+            ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => Some(values),
+            ValueTest::Range | ValueTest::Indexed if self.min == self.max => {
+                self.min.as_ref().map(std::slice::from_ref)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether the vgroup may look the filter's values up in an index.
+    #[must_use]
+    pub const fn is_indexed(&self) -> bool {
+        matches!(self.test, ValueTest::Indexed | ValueTest::IndexedOneOf(_))
     }
 
     /// Returns a filter for the range of one value.
@@ -94,7 +158,10 @@ impl fmt::Display for ColumnFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.test {
             ValueTest::Range | ValueTest::Indexed => write!(f, "in [{:?}, {:?}]", self.min, self.max),
-            ValueTest::OneOf(values) => write!(f, "is one of {values:?}"),
+            ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => match values.len() {
+                ..=SHOWN_VALUES_MAX => write!(f, "is one of {values:?}"),
+                count => write!(f, "is one of {count} values"),
+            },
             ValueTest::NoneOf(values) => write!(f, "is none of {values:?}"),
             ValueTest::Null => write!(f, "is null"),
             ValueTest::Outside(ranges) => write!(f, "is outside {ranges:?}"),

@@ -183,6 +183,9 @@ impl<'a> ColumnView<'a> {
         match self {
             Self::AllNull if condition.accepts_null() => BooleanBuffer::new_set(rows),
             Self::AllNull => BooleanBuffer::new_unset(rows),
+            Self::Longs(longs, valid) if let Some(values) = filter::as_long_list(condition) => {
+                filter::mask_listed_integers(values, longs, valid)
+            }
             Self::Longs(longs, valid) => {
                 filter::apply_test(condition, rows, valid, |range| filter::mask_signed(range, longs))
             }

@@ -1,5 +1,6 @@
 //! Evaluates one condition on a column exactly: for a whole block from its statistics, or otherwise row by row.
 
+use std::cmp::Ordering::Less;
 use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, AsArray};
@@ -9,6 +10,7 @@ use model::{DataType, Value};
 
 use crate::block::{ColumnMeta, Header};
 use crate::codec::{CodedTexts, native_values};
+use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::kernels::test_values;
 use crate::vnode::read::view::is_less;
 
@@ -33,17 +35,18 @@ impl BlockMatch {
 
 /// Evaluates a condition against a block's statistics. An absent cell counts as NULL.
 pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch {
-    let match_any = |values: &[Value]| {
-        values
-            .iter()
-            .map(|value| match_range(header, &ColumnFilter::equal_to(filter.column, value)))
-            .max()
-            .unwrap_or(BlockMatch::None)
-    };
+    let match_value = |value: &Value| match_range(header, &ColumnFilter::equal_to(filter.column, value));
     match &filter.test {
         ValueTest::Range | ValueTest::Indexed => match_range(header, filter),
-        ValueTest::OneOf(values) => match_any(values),
-        ValueTest::NoneOf(values) => match_any(values).negate().min(match_range(header, filter)),
+        ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => {
+            // If any value is within the block's bounds, then so is the first that is not below them.
+            let least = header.column(filter.column).and_then(|column| column.statistics.min.as_ref());
+            let first = least.map_or(0, |least| values.partition_point(|value| is_less(value, least)));
+            values.get(first).or(values.last()).map_or(BlockMatch::None, match_value)
+        }
+        ValueTest::NoneOf(values) => {
+            values.iter().map(|value| match_value(value).negate()).fold(match_range(header, filter), Ord::min)
+        }
         ValueTest::Null => match_range(header, filter).negate(),
         ValueTest::Outside(ranges) => ranges
             .iter()
@@ -86,6 +89,15 @@ fn same_kind(a: &Value, b: &Value) -> bool {
 /// Returns a bitmap of the cells that satisfy a condition. NaN is greater than every number.
 pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType) -> BooleanBuffer {
     let valid = cells.nulls().map(|nulls| nulls.inner());
+    if let Some(values) = as_long_list(filter) {
+        if data_type.is_text() {
+            let texts = cells.as_string::<i32>();
+            return mask_members(texts.len(), valid, |row| texts.value(row), |text| has_text(values, text.as_bytes()));
+        }
+        if let ColumnView::Longs(longs, _) = ColumnView::from_array(&widen_to_i64(cells, data_type)) {
+            return mask_listed_integers(values, longs, valid);
+        }
+    }
     apply_test(filter, cells.len(), valid, |filter| match data_type {
         DataType::Bool => {
             let [of_false, of_true] = [false, true]
@@ -112,6 +124,44 @@ pub(crate) fn mask(filter: &ColumnFilter, cells: &ArrayRef, data_type: DataType)
     })
 }
 
+/// Returns the values of a list that is faster to search than to compare with a column one by one.
+pub(crate) fn as_long_list(filter: &ColumnFilter) -> Option<&[Value]> {
+    const COMPARED_VALUES_MAX: usize = if cfg!(test) { 1 } else { 8 };
+    filter.list_values().filter(|values| values.len() > COMPARED_VALUES_MAX)
+}
+
+/// Returns a bitmap of the integers that are among the ascending `values`.
+pub(crate) fn mask_listed_integers(values: &[Value], all: &[i64], valid: Option<&BooleanBuffer>) -> BooleanBuffer {
+    let to_integer = |value: &Value| match value {
+        Value::Int(number) => Some(*number),
+        Value::UInt(number) => i64::try_from(*number).ok(),
+        _ => None,
+    };
+    let numbers: Vec<i64> = values.iter().filter_map(to_integer).collect();
+    mask_members(all.len(), valid, |row| all[row], |number| numbers.binary_search(&number).is_ok())
+}
+
+/// Returns a bitmap of the valid cells for which `is_member` holds. It is called once for equal neighbours.
+fn mask_members<T: Copy + PartialEq>(
+    rows: usize,
+    valid: Option<&BooleanBuffer>,
+    read_cell: impl Fn(usize) -> T,
+    is_member: impl Fn(T) -> bool,
+) -> BooleanBuffer {
+    let mut previous = None;
+    let members = BooleanBuffer::collect_bool(rows, |row| match (read_cell(row), previous) {
+        (cell, Some((known, verdict))) if cell == known => verdict,
+        (cell, _) => previous.insert((cell, is_member(cell))).1,
+    });
+    valid.into_iter().fold(members, |members, valid| &members & valid)
+}
+
+/// Returns whether a text is among the ascending `values`.
+fn has_text(values: &[Value], text: &[u8]) -> bool {
+    let compare = |value: &Value| if let Value::Text(listed) = value { listed.as_bytes().cmp(text) } else { Less };
+    values.binary_search_by(compare).is_ok()
+}
+
 /// Evaluates a condition on `rows` cells. `mask_range` evaluates a range, and may return anything for NULL.
 pub(crate) fn apply_test(
     filter: &ColumnFilter,
@@ -127,7 +177,7 @@ pub(crate) fn apply_test(
     let apply_valid = |found: BooleanBuffer| valid.into_iter().fold(found, |found, valid| &found & valid);
     let found = match &filter.test {
         ValueTest::Range | ValueTest::Indexed => mask_range(filter),
-        ValueTest::OneOf(values) => mask_any(values),
+        ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => mask_any(values),
         ValueTest::NoneOf(values) => !&mask_any(values),
         ValueTest::Null => return valid.map_or_else(|| BooleanBuffer::new_unset(rows), |valid| !valid),
         ValueTest::Outside(ranges) => {
@@ -146,7 +196,7 @@ pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBu
     };
     match &filter.test {
         ValueTest::Range | ValueTest::Indexed => texts.test(|text| matches_text(filter, text)),
-        ValueTest::OneOf(values) => texts.test(|text| is_among(values, text)),
+        ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => texts.test(|text| has_text(values, text)),
         ValueTest::NoneOf(values) => texts.test(|text| !is_among(values, text)),
         ValueTest::Null => !&texts.test(|_| true),
         ValueTest::Outside(_) | ValueTest::Extreme { .. } => unreachable!("these tests are only for times"),

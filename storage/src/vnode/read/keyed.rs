@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering;
 
 use arrow::array::{Array, ArrayRef};
 use model::TimeRange;
-use model::scan::ColumnFilter;
+use model::scan::{ColumnFilter, ValueTest};
 
 use crate::halt::Halt;
 use crate::kv::cache_only;
 use crate::vnode::read::filter::{BlockMatch, match_header};
 use crate::vnode::read::key_set::{KeySet, hash_rows};
+use crate::vnode::read::overlap::Overlap;
 use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{Cells, ScanSpec, Segment, SeriesFilter};
@@ -136,7 +137,7 @@ impl KeySearch<'_> {
                 && run.cache.has_key_index_room(bytes)
         };
         let needs_index = has_many_blocks || (!blocks.is_empty() && (is_small || is_frequent()));
-        if needs_index && self.index_bytes + bytes <= run.cache.key_index_capacity() {
+        if needs_index && self.may_build_index(run, bytes) {
             return self.search_run_index(run, rows, &run.cache.reserve_key_index(id, bytes));
         }
         if has_many_blocks {
@@ -151,6 +152,15 @@ impl KeySearch<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether an index of `bytes` may be built for a run.
+    fn may_build_index(&self, run: &Run, bytes: usize) -> bool {
+        // A list, such as the keys of a join, must neither fetch a whole cold run nor evict what constraints use.
+        if self.scan_conditions.iter().any(|part| matches!(part.test, ValueTest::IndexedOneOf(_))) {
+            return run.cold().is_none() && run.cache.has_key_index_room(bytes);
+        }
+        self.index_bytes + bytes <= run.cache.key_index_capacity()
     }
 
     /// Returns whether the scan's other conditions leave few of `blocks`, or each of a sample of them has the key.
@@ -176,7 +186,9 @@ impl KeySearch<'_> {
     }
 
     fn search_block(&mut self, run: &Run, block: &Block) -> Result<(), Halt> {
-        if let Some(segment) = read_block(run, block, !self.conditions.is_empty(), &self.spec, &self.conditions)? {
+        // Each version proposes its own rows, so the block is read as if it were alone.
+        let overlap = if self.conditions.is_empty() { Overlap::Unknown } else { Overlap::None };
+        if let Some(segment) = read_block(run, block, &overlap, &self.spec, &self.conditions)? {
             self.search_segment(&segment);
         }
         Ok(())
@@ -185,7 +197,14 @@ impl KeySearch<'_> {
     /// Returns false if the block's header proves that it has no rows to propose.
     fn may_have_keys(&self, block: &Block) -> bool {
         let mut written = self.bounds.iter().filter(|bounds| block.header.column(bounds.column).is_some()).peekable();
-        written.peek().is_some() && !written.any(|bounds| statistics_exclude(block, &self.spec, bounds))
+        let lacks_values = |part: &ColumnFilter| {
+            part.is_indexed()
+                && block.header.column(part.column).is_some()
+                && match_header(&block.header, part) == BlockMatch::None
+        };
+        written.peek().is_some()
+            && !written.any(|bounds| statistics_exclude(block, &self.spec, bounds))
+            && !self.scan_conditions.iter().any(lacks_values)
     }
 
     /// Searches the index of a run with `rows` rows, after building it if `slot` is empty.

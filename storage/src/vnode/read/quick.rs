@@ -72,7 +72,7 @@ impl Vnode {
         else {
             return false;
         };
-        if request.find_indexed_key().is_some()
+        if request.count_indexed_keys().is_some_and(|keys| keys <= SERIES_MAX)
             || request.order == Order::TimeDescending && request.limit == Some(1) && request.conditions.is_empty()
         {
             return true;

@@ -139,11 +139,11 @@ impl Vnode {
         (input, keys)
     }
 
-    /// Like [`Self::prepare_scan`], but skips rows by an index if the conditions give a key that few rows have.
+    /// Like [`Self::prepare_scan`], but skips rows by an index if the conditions give keys that few rows have.
     pub(super) fn prepare_indexed_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
         let mut input = self.prepare_scan(request, point);
-        if let Some((columns, key)) = request.find_indexed_key() {
-            let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: [key].into() });
+        if let Some((columns, keys)) = request.list_indexed_keys() {
+            let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: keys.into() });
             input.ranges = Some(find_candidates(&input, &keys, &request.conditions)?.ranges.into());
         }
         Ok(input)

@@ -164,6 +164,19 @@ fn lookups_match_scans_over_random_histories() {
                     bench.scan(ScanRequest::Rows(request.rows.clone()))
                 });
                 assert_eq!(indexed, scanned);
+
+                let tests: [fn(_) -> _; 2] = [ValueTest::OneOf, ValueTest::IndexedOneOf];
+                let [scanned, indexed] = tests.map(|test| {
+                    let list_values = |at: usize| {
+                        let values = request.keys.iter().map(|key| key[at].clone());
+                        values.filter(|value| *value != Value::Null).collect::<Vec<_>>()
+                    };
+                    let parts = request.columns.iter().enumerate();
+                    request.rows.conditions =
+                        parts.map(|(at, id)| ColumnFilter::new(*id, test(list_values(at).into()))).collect();
+                    bench.scan(ScanRequest::Rows(request.rows.clone()))
+                });
+                assert_eq!(indexed, scanned);
             }
         }
     }

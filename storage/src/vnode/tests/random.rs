@@ -373,7 +373,8 @@ fn check_conditions(
         vec![a(int(1000), None)],
         vec![a(int(-5), int(500))],
         vec![a(int(30), None), a(None, int(29))],
-        vec![ColumnFilter::new(ColumnId(2), ValueTest::OneOf(vec![text(""), text("a")]))],
+        vec![ColumnFilter::new(ColumnId(2), ValueTest::OneOf(vec![text("a"), text("")].into()))],
+        vec![ColumnFilter::one_of(ColumnId(1), (0..100).rev().step_by(3).map(Value::Int).collect())],
         vec![
             ColumnFilter::new(ColumnId(2), ValueTest::NoneOf(vec![text("")])),
             ColumnFilter::new(ColumnId(1), ValueTest::Null),
@@ -417,9 +418,10 @@ pub(super) fn satisfies(filters: &[ColumnFilter], line: &[String]) -> bool {
     filters.iter().all(|filter| {
         let cell = &line[usize::from(filter.column.0) + 1];
         let value = cell.parse().map_or_else(|_| Value::Text(cell.clone()), Value::Float);
+        let integer = cell.parse().map_or(Value::Null, Value::Int);
         match &filter.test {
             ValueTest::Null => cell == "-",
-            ValueTest::OneOf(values) => values.contains(&value),
+            ValueTest::OneOf(values) => values.contains(&value) || values.contains(&integer),
             ValueTest::NoneOf(values) => cell != "-" && !values.contains(&value),
             _ => cell
                 .parse()
