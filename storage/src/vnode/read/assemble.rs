@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, StringArray, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray, UInt32Array, new_null_array};
 use arrow::buffer::{BooleanBuffer, Buffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::DataType as Arrow;
 
@@ -13,7 +13,7 @@ use crate::vnode::write::memtable::{as_type, if_any_set};
 
 /// The minimum average length of consecutive row ranges for which a merge's output is copied range by range. Below it,
 /// rows are copied one by one.
-const SPAN_ROWS_MIN: usize = 8;
+const SPAN_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
 
 impl MergedRows {
     /// Calls `visit` for the merged rows in output order, passing an input batch (segment) and a range of rows in it.
@@ -101,11 +101,32 @@ impl MergedRows {
             return None;
         }
         let part = |item: &Item| {
-            let Item::Span { segment, start, len } = *item else { return None };
-            let segment = &self.segments[segment as usize];
-            let cells =
-                segment.columns[at].as_ref().filter(|cells| cells.absent.is_none() && segment.is_in_row_order())?;
-            Some(as_type(&cells.values.slice(start as usize, len as usize), &wanted.arrow))
+            let values = match *item {
+                Item::Span { segment, start, len } => {
+                    let segment = &self.segments[segment as usize];
+                    let cells = segment.columns[at].as_ref().filter(|cells| cells.absent.is_none())?;
+                    if segment.is_in_row_order() {
+                        cells.values.slice(start as usize, len as usize)
+                    } else {
+                        let positions = (start..start + len).map(|row| segment.cell(row as usize) as u32);
+                        arrow::compute::take(&cells.values, &UInt32Array::from_iter_values(positions), None).ok()?
+                    }
+                }
+                Item::Merged { start, len } => {
+                    let mut versions = self.merged[start as usize..(start + len) as usize].iter();
+                    versions.find_map(|(segment, row)| {
+                        let segment = &self.segments[*segment as usize];
+                        let cells = segment.columns[at].as_ref()?;
+                        let cell = segment.cell(*row as usize);
+                        cells
+                            .absent
+                            .as_ref()
+                            .is_none_or(|absent| !absent.value(cell))
+                            .then(|| cells.values.slice(cell, 1))
+                    })?
+                }
+            };
+            Some(as_type(&values, &wanted.arrow))
         };
         self.items.iter().map(part).collect()
     }
@@ -187,7 +208,7 @@ pub(crate) fn per_series<E>(sids: &[u32], values: impl FnOnce(&[u32]) -> Result<
     for (at, run) in runs().enumerate() {
         indices.extend(std::iter::repeat_n(at as u32, run.len()));
     }
-    let indices = arrow::array::UInt32Array::from(indices);
+    let indices = UInt32Array::from(indices);
     Ok(arrow::compute::take(&values, &indices, None).expect("every index refers to a distinct sid"))
 }
 

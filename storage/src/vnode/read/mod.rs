@@ -10,6 +10,7 @@ pub(crate) mod keyed;
 pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;
+pub(crate) mod overlap;
 pub(crate) mod overlay;
 pub(crate) mod parts;
 pub(crate) mod predicate_pushdown;

@@ -3,7 +3,8 @@
 //! A block is *disjoint* if no other run, memtable row or tombstone overlaps its rows. Such a block is filtered while
 //! it is read: by the statistics in its header if they suffice, and otherwise by decoding the columns of the
 //! conditions. Of the other columns, only the vectors with matching rows are decoded. The matches of consecutive blocks
-//! are returned together. Rows that must be merged first are filtered after the merge.
+//! are returned together. A block of which a few rows have newer versions is read in the same way, but keeps those
+//! rows. Rows that must be merged first are filtered after the merge.
 //!
 //! Start reading at [`MatchCollector::add_block`].
 
@@ -26,8 +27,9 @@ use crate::vnode::read::cells::{CellBuffer, ColumnView};
 use crate::vnode::read::filter::{self, BlockMatch, match_header};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::merge::{BATCH_BYTES, Source};
+use crate::vnode::read::overlap::{Overlap, RowPlace};
 use crate::vnode::read::readahead::ReadaheadBuffer;
-use crate::vnode::read::segment::{self, ChunkCache, ScanColumn, ScanSpec, Segment, wanted_ranges};
+use crate::vnode::read::segment::{self, ChunkCache, ScanColumn, ScanSpec, Segment, wanted_ranges, wanted_series};
 use crate::vnode::read::selection::{RowSelection, SelectionBuilder};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::write::memtable::Versions;
@@ -87,6 +89,13 @@ impl Conditions {
         }
     }
 
+    /// Returns those of `conditions` that test one of `columns`. The caller tests them again.
+    pub(crate) fn for_columns(conditions: &[ColumnFilter], columns: &[ScanColumn]) -> Self {
+        let place =
+            |filter: &ColumnFilter| Some((columns.iter().position(|own| own.id == filter.column)?, filter.clone()));
+        Self { list: conditions.iter().filter_map(place).collect(), ..Self::default() }
+    }
+
     /// Returns the bounds of `keys` for a scan of their column. A key of several columns gets none, because different
     /// versions of a row can supply its parts.
     pub(crate) fn for_key(keys: &KeySet) -> Self {
@@ -124,20 +133,20 @@ impl Conditions {
     }
 }
 
-/// A merge input that reads the blocks of one run file in order. It filters a block by the scan's conditions right away
-/// if no other data or tombstone overlaps it. Other blocks are passed on unfiltered.
+/// A merge input that reads the blocks of one run file in order. It filters a block by the scan's conditions right
+/// away,
+/// unless its overlap is unknown.
 pub(crate) struct FilteringSource {
     run: Arc<Run>,
-    blocks: std::vec::IntoIter<(Arc<Block>, bool)>,
+    blocks: std::vec::IntoIter<(Arc<Block>, Overlap)>,
     collector: MatchCollector,
 }
 
 impl FilteringSource {
-    /// Creates a merge input that reads `blocks` of `run`. A block's flag is true if it may be filtered before the
-    /// merge, because no other data or tombstone overlaps it.
+    /// Creates a merge input that reads `blocks` of `run`.
     pub(crate) fn new(
         run: Arc<Run>,
-        blocks: Vec<(Arc<Block>, bool)>,
+        blocks: Vec<(Arc<Block>, Overlap)>,
         wanted: &Arc<ScanSpec>,
         conditions: &Arc<Conditions>,
     ) -> Self {
@@ -151,14 +160,14 @@ impl Source for FilteringSource {
         Some((sid, key.max(self.collector.wanted.range.min)))
     }
 
-    /// Returns the next batch of rows. Blocks that overlap no other data are filtered, and their matches share a batch.
-    /// Any other block is returned by itself, unfiltered. `None` means that the examined blocks yielded no rows.
+    /// Returns the next batch of rows. The matches of filtered blocks share a batch. Any other block is
+    /// returned by itself. `None` means that the examined blocks yielded no rows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for _ in 0..BLOCKS_PER_STEP {
-            let Some((block, alone)) = self.blocks.as_slice().first().cloned() else { break };
-            if alone {
+            let Some((block, overlap)) = self.blocks.as_slice().first().cloned() else { break };
+            if let Some(updates) = overlap.list_updates() {
                 let next = self.blocks.as_slice()[1..].iter().map(|(block, _)| &**block);
-                self.collector.add_block(&self.run, &block, next)?;
+                self.collector.add_block(&self.run, &block, updates, next)?;
                 self.blocks.next();
                 if self.collector.keys.len() >= ROWS_PER_STEP || self.collector.bytes() >= BATCH_BYTES {
                     break;
@@ -176,24 +185,23 @@ impl Source for FilteringSource {
     }
 }
 
-/// Reads the rows of a block that are in the series and time range of `wanted`, or returns `None` if there are none. If
-/// `alone` is true, no other data overlaps the block, and the rows are also filtered by `conditions`.
+/// Reads the rows of a block that are in the series and time range of `wanted`, or returns `None` if there are none.
+/// The
+/// rows that are known to have no other version are also filtered by `conditions`.
 pub(crate) fn read_block(
     run: &Run,
     block: &Block,
-    alone: bool,
+    overlap: &Overlap,
     wanted: &Arc<ScanSpec>,
     conditions: &Arc<Conditions>,
 ) -> Result<Option<Arc<Segment>>, Halt> {
-    if !alone {
-        return run.read(block, wanted);
-    }
+    let Some(updates) = overlap.list_updates() else { return run.read(block, wanted) };
     let mut decider = MatchCollector::new(wanted, conditions);
-    decider.add_block(run, block, std::iter::empty())?;
+    decider.add_block(run, block, updates, std::iter::empty())?;
     Ok(decider.finish())
 }
 
-/// Accumulates the rows that satisfy a scan's conditions, from blocks that overlap no other rows or tombstones.
+/// Accumulates the rows that satisfy a scan's conditions or have newer versions, from blocks with a known overlap.
 struct MatchCollector {
     wanted: Arc<ScanSpec>,
     conditions: Arc<Conditions>,
@@ -203,7 +211,10 @@ struct MatchCollector {
     /// The series id of each matching row collected so far.
     sids: Vec<u32>,
     keys: Vec<i64>,
+    /// A version that is older than those of all other sources.
     version: u64,
+    /// Whether some rows have newer versions, so that the conditions are still to be applied.
+    has_updates: bool,
     columns: Vec<SelectionBuilder>,
 }
 
@@ -216,27 +227,38 @@ impl MatchCollector {
             cells: wanted.columns.iter().map(|_| CellBuffer::default()).collect(),
             sids: Vec::new(),
             keys: Vec::new(),
-            version: 0,
+            version: u64::MAX,
+            has_updates: false,
             columns: wanted.columns.iter().map(|want| SelectionBuilder::new(want.arrow.clone())).collect(),
         }
     }
 
-    /// Collects the rows of `block` that satisfy the conditions. Blocks must be added in sort order. `next` lists the
-    /// blocks that will probably be added next, for readahead.
-    fn add_block<'a>(&mut self, run: &Run, block: &Block, next: impl Iterator<Item = &'a Block>) -> Result<(), Halt> {
+    /// Collects the rows of `block` that satisfy the conditions or are among `updates`. Blocks must be added in sort
+    /// order. `next` lists the blocks that will probably be added next, for readahead.
+    fn add_block<'a>(
+        &mut self,
+        run: &Run,
+        block: &Block,
+        updates: &[RowPlace],
+        next: impl Iterator<Item = &'a Block>,
+    ) -> Result<(), Halt> {
         let header = &block.header;
-        if self.conditions.exclude(header) {
+        if updates.is_empty() && self.conditions.exclude(header) {
             return Ok(());
         }
         self.ahead.prefetch(run, block, next)?;
         let mut reading = BlockReader { run, block, ahead: &self.ahead, chunks: ChunkCache::default() };
         let wanted = &self.wanted;
         let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
-        let keys = if whole { None } else { Some(reading.keys(wanted.range)?) };
+        let keys = if whole && updates.is_empty() { None } else { Some(reading.keys(wanted.range)?) };
         let ranges = wanted_ranges(header, keys.as_ref(), wanted);
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
         let span = first.start..last.end;
-        let mut mask = ranges_to_mask(&ranges, &span);
+
+        // Only the rows that have one version can be judged here.
+        let updated = keys.as_ref().filter(|_| !updates.is_empty());
+        let updated = updated.map(|keys| mask_places(updates, wanted_series(header, Some(keys), wanted), keys, &span));
+        let settled = updated.iter().fold(ranges_to_mask(&ranges, &span), |mask, updated| &mask & &!updated);
         let mut decoded = vec![false; wanted.columns.len()];
         let mut decoder = ColumnDecoder {
             reading: &mut reading,
@@ -245,15 +267,13 @@ impl MatchCollector {
             decoded: &mut decoded,
             span: span.clone(),
         };
-        let matches = decoder.apply_conditions(&self.conditions, mask.clone())?;
-        if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| matches.count_set_bits() > 0) {
-            mask = decoder.select_end_rows(end_rows, &matches)?;
-        } else if self.conditions.is_exact || matches.count_set_bits() * 100 < span.len() * UNSELECTIVE_PERCENT {
-            mask = matches;
-        }
+        let mask =
+            updated.iter().fold(decoder.select_rows(&self.conditions, settled)?, |mask, updated| &mask | updated);
         if mask.count_set_bits() == 0 {
             return Ok(());
         }
+        self.has_updates |= updated.is_some();
+
         let parts = selected_vectors(&mask, &span);
         for (at, picked) in self.columns.iter_mut().enumerate() {
             let cells = &mut self.cells[at];
@@ -293,9 +313,7 @@ impl MatchCollector {
 
     /// Appends the series ids and keys of the matching rows.
     fn append_row_keys(&mut self, header: &Header, parts: &[RowSelection], keys: &Keys) {
-        if self.keys.is_empty() {
-            self.version = header.version_min;
-        }
+        self.version = self.version.min(header.version_min);
         for part in parts {
             part.copy_selected(&keys.slice(part.rows.clone()), part.rows.start, &mut self.keys);
             match &header.directory[..] {
@@ -313,9 +331,11 @@ impl MatchCollector {
         let column = |picked: &mut SelectionBuilder| Some(segment::Cells { values: picked.finish(), absent: None });
         let columns = self.columns.iter_mut().map(column).collect();
         let (sids, keys) = (std::mem::take(&mut self.sids), std::mem::take(&mut self.keys));
-        // One version suffices: versions are compared only between rows with the same sid and key, and no other source
-        // has these rows.
-        Some(Arc::new(Segment::from_matches(sids, keys, Versions::One(self.version), columns)))
+        // One version suffices: versions are compared only between rows with the same sid and key, and those of other
+        // sources are newer.
+        let mut segment = Segment::from_matches(sids, keys, Versions::One(self.version), columns);
+        segment.filtered = !std::mem::take(&mut self.has_updates);
+        Some(Arc::new(segment))
     }
 }
 
@@ -335,6 +355,17 @@ impl ColumnDecoder<'_, '_> {
             self.reading.cells(&self.columns[at], self.span.clone(), &mut self.cells[at])?;
         }
         Ok(self.cells[at].column())
+    }
+
+    /// Returns those of the `candidates` that the scan needs.
+    fn select_rows(&mut self, conditions: &Conditions, candidates: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
+        let matches = self.apply_conditions(conditions, candidates.clone())?;
+        let count = matches.count_set_bits();
+        match &conditions.end_rows {
+            Some(end_rows) if count > 0 => self.select_end_rows(end_rows, &matches),
+            _ if conditions.is_exact || count * 100 < self.span.len() * UNSELECTIVE_PERCENT => Ok(matches),
+            _ => Ok(candidates),
+        }
     }
 
     fn apply_conditions(&mut self, conditions: &Conditions, mut mask: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
@@ -429,6 +460,27 @@ impl BlockReader<'_> {
         let read = cells.read(&block.header, column, want, self.chunk(column.chunk())?, rows);
         read.map_err(|corrupt| run.corrupt(block.id, &corrupt))
     }
+}
+
+/// Returns a bitmap of the rows of `span` that are at one of the ascending `places`. `series` has the rows of each sid.
+fn mask_places(
+    places: &[RowPlace],
+    series: impl Iterator<Item = (u32, Range<usize>)>,
+    keys: &Keys,
+    span: &Range<usize>,
+) -> BooleanBuffer {
+    let mut bits = BooleanBufferBuilder::new(span.len());
+    bits.append_n(span.len(), false);
+    for (sid, rows) in series {
+        let later = &places[places.partition_point(|place| place.0 < sid)..];
+        for (_, key) in later.iter().take_while(|place| place.0 == sid) {
+            let row = keys.partition_point(rows.clone(), |other| other < *key);
+            if row < rows.end && keys.at(row) == *key {
+                bits.set_bit(row - span.start, true);
+            }
+        }
+    }
+    bits.finish()
 }
 
 /// Returns a bitmap of the rows of `span` that lie in one of `ranges`. The ranges must ascend from the start of `span`

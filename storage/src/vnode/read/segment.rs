@@ -15,6 +15,7 @@ use model::{ColumnId, DataType, Precision, TimeRange};
 use crate::block::{Header, KEYS_CHUNK, Keys};
 use crate::halt::Halt;
 use crate::kv::StoredValue;
+use crate::vnode::read::overlap::RowPlace;
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::runs::version_dictionary;
 use crate::vnode::tombstones::{StoredRow, Tombstones};
@@ -222,10 +223,10 @@ impl Segment {
         (self.sids[row], self.keys[row])
     }
 
-    /// Returns whether the sid and key of any row lie in `first..=last`.
-    pub(crate) fn has_between(&self, first: (u32, i64), last: (u32, i64)) -> bool {
-        let row = partition_point(self.rows(), |row| self.row_key(row) < first);
-        row < self.rows() && self.row_key(row) <= last
+    /// Returns the sid, key and version of the rows in `first..=last`.
+    pub(crate) fn list_versions(&self, first: RowPlace, last: RowPlace) -> impl Iterator<Item = (RowPlace, u64)> {
+        let rows = partition_point(self.rows(), |row| self.row_key(row) < first)..self.rows();
+        rows.map(|row| (self.row_key(row), self.versions.get(row))).take_while(move |(place, _)| *place <= last)
     }
 
     /// Returns whether two rows are versions of the same row.

@@ -3,12 +3,16 @@
 //! The first pass reads only the ranked column, from the most promising blocks on, and finds the value of the last row
 //! that is needed. The second is an ordinary scan with that threshold as a condition.
 //!
+//! The first pass may leave rows out, as it does the few updated rows of a block. That only lowers the threshold.
+//!
 //! Values are compared as *scores*: integers of which the greatest is the best.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::filter;
 use model::chunk::{ChunkSummary, chunk_ids};
 use model::scan::{ColumnFilter, Order, Ranking, RowsRequest};
 use model::schema::Column;
@@ -18,10 +22,11 @@ use crate::halt::Halt;
 use crate::vnode::BATCH_ROWS_MAX;
 use crate::vnode::bounds::RowBounds;
 use crate::vnode::read::cells::{ColumnView, integer_value, widen_to_i64};
-use crate::vnode::read::merge::SeriesMerge;
+use crate::vnode::read::merge::{MergedRows, SeriesMerge};
+use crate::vnode::read::overlap::{Overlap, RowPlace};
 use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::{RowsScan, ScanInput};
-use crate::vnode::read::segment::{ScanColumn, ScanSpec};
+use crate::vnode::read::segment::{Cells, ScanColumn, ScanSpec, Segment};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::runs::run::Block;
 
@@ -64,6 +69,7 @@ impl TopScan {
             ),
             chunks: chunks.unwrap_or_default(),
             merge: SeriesMerge::new(Vec::new()),
+            updates: Vec::new(),
             scores: Vec::new(),
             threshold: None,
             has_leading_null: false,
@@ -115,6 +121,8 @@ pub(super) struct ThresholdSearch {
     chunks: Vec<(i64, u32)>,
     /// The rows of the current step that overlap others, so that statistics say nothing about them.
     merge: SeriesMerge,
+    /// The ascending places of the rows that `merge` has only the newer versions of.
+    updates: Vec<RowPlace>,
     /// The best scores so far.
     scores: Vec<i64>,
     /// The worst of those, once there are enough.
@@ -130,6 +138,7 @@ impl ThresholdSearch {
         let mut rows = self.merge.next(BATCH_ROWS_MAX)?;
         if rows.rows > 0 || rows.paused {
             self.examined_rows += rows.rows;
+            self.remove_updates(&mut rows);
             rows.retain(
                 &self.conditions.mask(&self.spec, rows.rows, |at| rows.column(at, &self.spec.columns[at]).values),
             );
@@ -152,33 +161,65 @@ impl ThresholdSearch {
         Ok(!self.has_leading_null)
     }
 
-    /// Reads those disjoint blocks of a step that can raise the threshold, and prepares to merge its other rows.
-    fn start_step(&mut self, step: &Arc<ScanSpec>) -> Result<(), Halt> {
-        let (mut disjoint, mut overlapping) = (Vec::new(), Vec::new());
-        for (run, blocks) in self.input.view.marked_blocks(step, &[], &self.input.overlay.chunks)? {
-            self.examined_rows += blocks.len();
-            let (own, others): (Vec<_>, Vec<_>) = blocks.into_iter().partition(|(_, is_disjoint)| *is_disjoint);
-            disjoint.extend(own.into_iter().map(|(block, _)| (self.find_best_score(&block), Arc::clone(&run), block)));
-            overlapping.push((run, others.into_iter().map(|(block, _)| block).collect()));
+    /// Removes the rows of which a version is missing.
+    fn remove_updates(&mut self, rows: &mut MergedRows) {
+        if self.updates.is_empty() {
+            return;
         }
-        disjoint.sort_unstable_by_key(|(best, ..)| Reverse(*best));
-        for (best, run, block) in disjoint {
+        let places = rows.sids().into_iter().zip(rows.keys());
+        let is_update: BooleanBuffer = places.map(|place| self.updates.binary_search(&place).is_ok()).collect();
+        rows.retain(&!&is_update);
+    }
+
+    /// Reads those blocks of a step that need no merge and can raise the threshold, and prepares to merge the others.
+    fn start_step(&mut self, step: &Arc<ScanSpec>) -> Result<(), Halt> {
+        let mut candidates = Vec::new();
+        let mut overlapping = Vec::new();
+        self.updates.clear();
+        // No row may be left out if it could have a NULL that ranks first.
+        let ranked = self.request.relation.column_by_id(self.ranking.column).filter(|own| own.id != ColumnId::KEY);
+        let needs_updates = self.ranking.nulls_first && ranked.is_some_and(|column| column.nullable);
+        let needs_merge = |overlap: &Overlap| overlap.list_updates().is_none_or(|own| needs_updates && !own.is_empty());
+        for (run, mut blocks) in self.input.view.marked_blocks(step, &[], &self.input.overlay.chunks)? {
+            self.examined_rows += blocks.len();
+            for (block, overlap) in blocks.extract_if(.., |(_, overlap)| !needs_merge(overlap)) {
+                self.updates.extend(overlap.list_updates().unwrap_or_default());
+                candidates.push((self.find_best_score(&block), Arc::clone(&run), block, overlap));
+            }
+            overlapping.push((run, blocks));
+        }
+        self.updates.sort_unstable();
+
+        candidates.sort_unstable_by_key(|(best, ..)| Reverse(*best));
+        for (best, run, block, overlap) in candidates {
             // A block with the greatest score may hold a NULL.
             if self.has_leading_null || best < i64::MAX && Some(best) <= self.threshold {
                 break;
             }
             self.examined_rows += block.header.rows;
-            let Some(segment) = read_block(&run, &block, true, step, &self.conditions)? else { continue };
-            match self.ranking.column {
-                ColumnId::KEY => self.add_ordinals(segment.keys.iter().copied()),
-                _ => segment.columns[0].iter().for_each(|cells| self.add_values(&cells.values)),
+            if let Some(segment) = read_block(&run, &block, &overlap, step, &self.conditions)? {
+                self.add_segment(&segment);
             }
         }
-        self.merge = SeriesMerge::new(self.input.view.sources_of(overlapping, step, &self.input.overlay.chunks));
+
+        let sources = self.input.view.sources_of(overlapping, step, &self.conditions, &self.input.overlay.chunks);
+        self.merge = SeriesMerge::new(sources);
         Ok(())
     }
 
-    /// Returns a score that no row of a disjoint block exceeds.
+    /// Adds the rows of a filtered block, except those that another block has versions of.
+    fn add_segment(&mut self, segment: &Segment) {
+        let is_settled =
+            |row: usize| self.updates.is_empty() || self.updates.binary_search(&segment.row_key(row)).is_err();
+        let settled = BooleanBuffer::collect_bool(segment.rows(), is_settled);
+        if self.ranking.column == ColumnId::KEY {
+            return self.add_ordinals(settled.set_indices().map(|row| segment.keys[row]));
+        }
+        let Some(Cells { values, .. }) = &segment.columns[0] else { return };
+        self.add_values(&filter(values, &BooleanArray::from(settled)).expect("the mask has one bit for each value"));
+    }
+
+    /// Returns a score that no row of a block exceeds.
     fn find_best_score(&self, block: &Block) -> i64 {
         let Ranking { column, descending, nulls_first, .. } = self.ranking;
         if column == ColumnId::KEY {

@@ -8,9 +8,8 @@ use model::{ColumnId, Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
-use crate::vnode::keys::BlockId;
-use crate::vnode::read::filter::{BlockMatch, match_header};
 use crate::vnode::read::merge::Source;
+use crate::vnode::read::overlap::{Overlap, OverlapChecker};
 use crate::vnode::read::predicate_pushdown::{self, Conditions, FilteringSource};
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
 use crate::vnode::read::time_merge::LazySegment;
@@ -87,9 +86,8 @@ impl Inner {
     }
 }
 
-/// A run file and the blocks that a scan reads from it. A block's flag is true if no other data or tombstone overlaps
-/// it, so that it can be processed without a merge.
-type MarkedBlocks = (Arc<Run>, Vec<(Arc<Block>, bool)>);
+/// A run file and the blocks that a scan reads from it, each with what overlaps it.
+pub(crate) type MarkedBlocks = (Arc<Run>, Vec<(Arc<Block>, Overlap)>);
 
 /// The blocks that a scan reads from a run.
 pub(crate) type RunBlocks = (Arc<Run>, Vec<Arc<Block>>);
@@ -173,21 +171,26 @@ impl View {
     /// Returns the merge inputs for the scan `wanted`: one per run file and memtable chunk, each sorted by series id
     /// and key. Of two inputs that overlap, the older comes first.
     pub(crate) fn sources(&self, wanted: &Arc<ScanSpec>) -> Result<Vec<Box<dyn Source>>, Halt> {
-        Ok(self.sources_of(self.blocks(wanted)?, wanted, &[]))
+        let mut sources: Vec<Box<dyn Source>> = Vec::new();
+        for (run, blocks) in self.blocks(wanted)? {
+            sources.push(Box::new(RunSource { run, blocks: blocks.into_iter(), wanted: Arc::clone(wanted) }));
+        }
+        sources.extend(chunk_sources(&self.chunks, wanted));
+        Ok(sources)
     }
 
     /// Returns merge inputs that read `blocks`, the memtable, and the transaction's uncommitted rows `more`, in that
-    /// order.
+    /// order. They may omit rows that have only one version and fail `conditions`.
     pub(crate) fn sources_of(
         &self,
-        blocks: Vec<RunBlocks>,
+        blocks: Vec<MarkedBlocks>,
         wanted: &Arc<ScanSpec>,
+        conditions: &Arc<Conditions>,
         more: &[Arc<MemChunk>],
     ) -> Vec<Box<dyn Source>> {
         let mut sources: Vec<Box<dyn Source>> = Vec::new();
         for (run, blocks) in blocks {
-            let blocks = blocks.into_iter();
-            sources.push(Box::new(RunSource { run, blocks, wanted: Arc::clone(wanted) }));
+            sources.push(Box::new(FilteringSource::new(run, blocks, wanted, conditions)));
         }
         sources.extend(chunk_sources(&self.chunks, wanted));
         sources.extend(chunk_sources(more, wanted));
@@ -203,13 +206,7 @@ impl View {
         conditions: &Arc<Conditions>,
         more: &[Arc<MemChunk>],
     ) -> Result<Vec<Box<dyn Source>>, Halt> {
-        let mut sources: Vec<Box<dyn Source>> = Vec::new();
-        for (run, blocks) in self.prune_blocks(wanted, filters, conditions, more)? {
-            sources.push(Box::new(FilteringSource::new(run, blocks, wanted, conditions)));
-        }
-        sources.extend(chunk_sources(&self.chunks, wanted));
-        sources.extend(chunk_sources(more, wanted));
-        Ok(sources)
+        Ok(self.sources_of(self.prune_blocks(wanted, filters, conditions, more)?, wanted, conditions, more))
     }
 
     /// Returns the blocks that the scan `wanted` must read. A block is left out if it overlaps no other data and its
@@ -226,7 +223,7 @@ impl View {
             conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, wanted, filter))
         };
         for (_, blocks) in &mut all {
-            blocks.retain(|(block, is_alone)| !(*is_alone && is_excluded(block)));
+            blocks.retain(|(block, overlap)| !(overlap.is_disjoint() && is_excluded(block)));
         }
         Ok(all)
     }
@@ -249,19 +246,21 @@ impl View {
         let mut source = 0;
         // A merge by time often reads few of its blocks, so finding the disjoint ones pays only if they can be
         // filtered.
-        let unmarked = |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, false)).collect());
+        let unmarked =
+            |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, Overlap::Unknown)).collect());
         let marked = match filters.is_empty() && conditions.is_empty() {
             true => self.blocks(wanted)?.into_iter().map(unmarked).collect(),
             false => self.prune_blocks(wanted, filters, conditions, more)?,
         };
         for (run, blocks) in marked {
             source += 1;
-            for (block, alone) in blocks {
+            for (block, overlap) in blocks {
                 let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));
                 let (due, first_sid) = (due(block.keys()), block.sids().0);
                 // Here the blocks of one run meet each other, and with a composite key they can share a timestamp.
-                let alone = alone && !block.has_second_key();
-                let load = Box::new(move || predicate_pushdown::read_block(&run, &block, alone, &wanted, &conditions));
+                let overlap = if block.has_second_key() { Overlap::Unknown } else { overlap };
+                let load =
+                    Box::new(move || predicate_pushdown::read_block(&run, &block, &overlap, &wanted, &conditions));
                 pieces.push(LazySegment { key_bound: due, first_sid, source, load });
             }
         }
@@ -303,8 +302,7 @@ impl View {
         self.headers.find_blocks(run, self.suid, spec, &columns)
     }
 
-    /// Returns the blocks that may have rows for the scan `wanted`. Each has a flag that is true if no other data or
-    /// tombstone overlaps it, so that it needs no merge.
+    /// Returns the blocks that may have rows for the scan `wanted`. Each comes with what overlaps it.
     pub(crate) fn marked_blocks(
         &self,
         wanted: &ScanSpec,
@@ -327,12 +325,14 @@ impl View {
                 let mut kept = Vec::with_capacity(blocks.len());
                 for block in blocks {
                     let version = block.header.version_min.max(run.header.deletes_applied);
-                    let is_touched = wanted.may_hide_any(block.sids(), block.keys(), version);
-                    let is_disjoint = !is_touched && neighbours.is_disjoint(at, block)?;
-                    if is_disjoint
+                    let overlap = match wanted.may_hide_any(block.sids(), block.keys(), version) {
+                        true => Overlap::Unknown,
+                        false => neighbours.find_overlap(at, block)?,
+                    };
+                    if overlap.is_disjoint()
                         || !self.conditions.iter().any(|condition| neighbours.excludes(run, block, condition))
                     {
-                        kept.push((Arc::clone(block), is_disjoint));
+                        kept.push((Arc::clone(block), overlap));
                     }
                 }
                 marked.push((Arc::clone(run), kept));
@@ -364,102 +364,6 @@ impl View {
             }
         }
         Ok(all)
-    }
-}
-
-/// Determines which blocks are *disjoint*: no other source has rows that overlap theirs, and none of their own rows is
-/// stored as several unmerged versions. Only such a block can be answered from its statistics or read without a merge.
-/// The blocks of a run must be checked in order.
-struct OverlapChecker<'a> {
-    suid: Suid,
-    all: &'a [RunBlocks],
-    chunks: Vec<&'a Arc<MemChunk>>,
-    /// The index in `all` of the run file whose blocks are being checked.
-    run: usize,
-    /// For each run file, the index of the block at which the next overlap search starts. Earlier blocks end before the
-    /// block that was checked last, so they cannot overlap later ones.
-    next: Vec<usize>,
-    /// The keys of the scan. Other rows do not matter.
-    range: TimeRange,
-    /// For each run file, the block whose keys were read last, and those keys.
-    sparse: Vec<Option<(BlockId, Option<Arc<Segment>>)>>,
-}
-
-impl<'a> OverlapChecker<'a> {
-    fn new(
-        suid: Suid,
-        all: &'a [RunBlocks],
-        chunks: impl Iterator<Item = &'a Arc<MemChunk>>,
-        range: TimeRange,
-    ) -> Self {
-        Self {
-            suid,
-            all,
-            chunks: chunks.collect(),
-            run: 0,
-            next: vec![0; all.len()],
-            range,
-            sparse: vec![None; all.len()],
-        }
-    }
-
-    /// Returns whether no version of any row of `block` satisfies a condition, so that a correction of other columns
-    /// does not make every scan merge it.
-    fn excludes(&self, run: &Run, block: &Block, condition: &ColumnFilter) -> bool {
-        let (first, last) = (block.first(), block.last());
-        let fails = |block: &Block| match_header(&block.header, condition) == BlockMatch::None;
-        let all_fail = |(other, blocks): &RunBlocks| {
-            let later = &blocks[blocks.partition_point(|other| other.last() < first)..];
-            !run.may_share_rows(other, self.suid)
-                || later.iter().take_while(|other| other.first() <= last).all(|other| fails(other))
-        };
-        fails(block)
-            && self.all.iter().all(all_fail)
-            && !self.chunks.iter().any(|rows| rows.writes_between(condition.column, first, last))
-    }
-
-    /// Returns whether `block` can be read without a merge, because it holds the only version of each of its rows. `at`
-    /// is the index of its run file in `self.all`.
-    fn is_disjoint(&mut self, at: usize, block: &Block) -> Result<bool, Halt> {
-        let run = &self.all[at].0.header;
-        if run.layered && block.header.version_min < block.header.version_max {
-            return Ok(false);
-        }
-        if self.run != at {
-            self.run = at;
-            self.next.fill(0);
-        }
-        let (first, last, keys) = (block.first(), block.last(), block.keys().intersect(self.range));
-        let (first, last) = ((first.0, first.1.max(keys.min)), (last.0, last.1.min(keys.max)));
-        let others = self.all.iter().zip(&mut self.next).enumerate().filter(|(other, _)| *other != at);
-        for (index, ((run, blocks), next)) in others {
-            if !run.may_share_rows(&self.all[at].0, self.suid) {
-                continue;
-            }
-            let ends_before = |other: &Arc<Block>| other.last() < first;
-            // Usually the next block is the right one, so no search is needed.
-            if blocks.get(*next).is_some_and(ends_before) {
-                *next += 1;
-                if blocks.get(*next).is_some_and(ends_before) {
-                    *next += blocks[*next..].partition_point(ends_before);
-                }
-            }
-            let among = blocks[*next..].iter().take_while(|other| other.first() <= last);
-            for other in among.filter(|other| other.keys().overlaps(keys)) {
-                // A few updated or late rows make a block that spans many others without touching them.
-                if run.cold().is_some() || other.first() >= block.first() || other.last() <= block.last() {
-                    return Ok(false);
-                }
-                let (_, rows) = match &mut self.sparse[index] {
-                    Some(known) if known.0 == other.id => known,
-                    slot => slot.insert((other.id, run.read(other, &ScanSpec::for_keys(self.range))?)),
-                };
-                if rows.as_ref().is_some_and(|rows| rows.has_between(first, last)) {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(!self.chunks.iter().any(|chunk| chunk.key_range.overlaps(keys) && chunk.has_between(first, last)))
     }
 }
 

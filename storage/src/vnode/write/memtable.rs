@@ -202,9 +202,10 @@ impl MemChunk {
         Some(ranks)
     }
 
-    /// Returns whether the sid and key of any row lie in `first..=last`.
-    pub(crate) fn has_between(&self, first: (u32, i64), last: (u32, i64)) -> bool {
-        self.rows_from(first).next().is_some_and(|row| self.row_key(row) <= last)
+    /// Returns the sid, key and version of the rows in `first..=last`.
+    pub(crate) fn list_versions(&self, first: (u32, i64), last: (u32, i64)) -> impl Iterator<Item = ((u32, i64), u64)> {
+        let rows = self.rows_from(first).map(|row| (self.row_key(row), self.versions.get(row)));
+        rows.take_while(move |(place, _)| *place <= last)
     }
 
     /// Returns the indices of all versions of the row with this sid and key, oldest first.

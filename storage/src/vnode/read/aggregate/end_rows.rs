@@ -74,11 +74,11 @@ impl EndRowFilter {
     pub(crate) fn read_headers(&self, input: &ScanInput, spec: &ScanSpec, conditions: &Conditions) -> Result<(), Halt> {
         let mut steps = ScanSteps::new(spec.series.clone(), spec.range, Order::Any);
         while let Some(step) = steps.next(input, spec)? {
-            for (block, is_disjoint) in
+            for (block, overlap) in
                 input.view.marked_blocks(&step, &[], &input.overlay.chunks)?.into_iter().flat_map(|(_, blocks)| blocks)
             {
                 let is_whole = block.header.is_single_series() && step.range.intersect(block.keys()) == block.keys();
-                if is_disjoint && is_whole && conditions.include(&block.header) {
+                if overlap.is_disjoint() && is_whole && conditions.include(&block.header) {
                     self.compare_block(&block.header, |score, best| *best = score.max(*best));
                 }
             }

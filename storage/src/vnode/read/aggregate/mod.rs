@@ -37,6 +37,7 @@ use crate::vnode::read::aggregate::states::{AggregateStates, BlockSummary, Range
 use crate::vnode::read::aggregate::value_groups::ValueGroups;
 use crate::vnode::read::cells::{CellBuffer, ColumnView, widen_to_i64};
 use crate::vnode::read::merge::{MergedRows, SeriesMerge};
+use crate::vnode::read::predicate_pushdown::Conditions;
 use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::scan::{ScanInput, TableLookup};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
@@ -313,11 +314,11 @@ impl Aggregation {
         let mut together = Vec::new();
         for (run, blocks) in view.marked_blocks(&self.wanted, &[], more)? {
             let mut rest = Vec::new();
-            for (block, is_alone) in blocks {
-                if is_alone {
+            for (block, overlap) in blocks {
+                if overlap.is_disjoint() {
                     alone.push((Arc::clone(&run), block));
                 } else {
-                    rest.push(block);
+                    rest.push((block, overlap));
                 }
             }
             if !rest.is_empty() {
@@ -348,7 +349,8 @@ impl Aggregation {
         {
             self.disjoint_chunks = chunks.cloned().collect::<Vec<_>>().into_iter();
         } else {
-            self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, more));
+            let conditions = Arc::new(Conditions::for_columns(&self.request.rows.conditions, &self.wanted.columns));
+            self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, &conditions, more));
         }
         Ok(())
     }
@@ -404,6 +406,8 @@ impl Aggregation {
             if picks.rows > 0 {
                 rows += picks.rows;
                 self.aggregate_merged(&picks);
+            } else if picks.paused {
+                return Ok(StepOutcome::Pending);
             } else if let Some(chunk) = self.disjoint_chunks.next() {
                 self.merge = SeriesMerge::new(chunk_sources(&[chunk], &self.wanted).into_iter().collect());
             } else if let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? {
