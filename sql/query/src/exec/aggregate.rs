@@ -31,6 +31,7 @@ use super::boilerplate::plan_methods;
 use super::derived_groups::DerivedGroups;
 use super::encoding::{Decoder, Encoder, Portable, refuse};
 use super::join_filter::narrow_request;
+use super::late_conditions::Narrowing;
 use super::pass_through::PassThroughExec;
 use super::scan::{ScanTargets, VgroupScanExec, estimate_statistics};
 use super::snapshot_plane::SnapshotPlane;
@@ -60,7 +61,7 @@ pub struct VgroupAggregateExec {
     requests: Vec<(VgroupId, AggregateRequest)>,
     state_columns: Arc<[StateColumn]>,
     derived: Arc<DerivedGroups>,
-    /// The filters of the joins above, which can exclude tables.
+    /// The filters of the joins above, which can exclude groups.
     dynamic_filters: Vec<PhysicalExprRef>,
     /// The estimated number of rows before they are aggregated.
     estimate: Option<usize>,
@@ -112,27 +113,32 @@ impl VgroupAggregateExec {
         Self { dynamic_filters, ..self.clone() }
     }
 
-    /// Builds the request of one partition for the tables that have partners. Returns `None` if there are none.
-    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
+    /// Builds the request of one partition for the groups that have partners. Returns `None` if there are none.
+    fn build_request(
+        &self,
+        partition: usize,
+        context: &TaskContext,
+    ) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + use<> {
         let (vgroup, mut request) = self.requests[partition].clone();
-        let (plane, filters, columns) =
-            (Arc::clone(&self.plane), self.dynamic_filters.clone(), Arc::clone(&self.state_columns));
+        let to_output = |column: &StateColumn| match *column {
+            StateColumn::Column(at) if let Some(key) = request.series.get(at) => match *key {
+                SeriesKey::Tag(id) => Output::Tag(id),
+                SeriesKey::TableName => Output::TableName,
+                SeriesKey::Column(id) => Output::Column(id),
+            },
+            // No filter on this is used.
+            _ => Output::Sid,
+        };
+        let outputs = self.state_columns.iter().map(to_output).collect();
+        let mut narrowing = Narrowing::new(self.plane.as_ref(), Some(context), outputs);
+        narrowing.needs_exact_filters = true;
+
+        let plane = Arc::clone(&self.plane);
+        let filters = self.dynamic_filters.clone();
         async move {
             if !filters.is_empty() {
-                let to_output = |column: &StateColumn| match if let StateColumn::Column(at) = column {
-                    request.series.get(*at)
-                } else {
-                    None
-                } {
-                    Some(SeriesKey::Tag(id)) => Output::Tag(*id),
-                    Some(SeriesKey::TableName) => Output::TableName,
-                    // No filter on this is used.
-                    _ => Output::Sid,
-                };
-                let outputs: Vec<_> = columns.iter().map(to_output).collect();
-                let Some(rows) = narrow_request(plane.as_ref(), vgroup, request.rows, &filters, &outputs).await? else {
-                    return Ok(None);
-                };
+                let narrowed = narrow_request(plane.as_ref(), vgroup, request.rows, &filters, &narrowing).await?;
+                let Some(rows) = narrowed else { return Ok(None) };
                 request.rows = rows;
             }
             Ok(Some(ScanRequest::Aggregate(request)))
@@ -216,9 +222,7 @@ impl DisplayAs for VgroupAggregateExec {
         for (aggregate, filter) in &request.options.filters {
             write!(f, ", state {} where {} {filter}", aggregate + 1, name(filter.column))?;
         }
-        if request.rows.find_indexed_key().is_some() {
-            write!(f, ", keys=1")?;
-        }
+        request.rows.count_indexed_keys().iter().try_for_each(|keys| write!(f, ", keys={keys}"))?;
         self.derived.keys.iter().try_for_each(|key| write!(f, ", then by {key}"))?;
         self.derived.conditions.iter().try_for_each(|condition| write!(f, ", then where {condition}"))?;
         if let Some(newest) = request.newest {
@@ -258,7 +262,7 @@ impl ExecutionPlan for VgroupAggregateExec {
         let groups = vgroup_read::read_vgroup(
             Arc::clone(&self.plane),
             *vgroup,
-            self.build_request(partition),
+            self.build_request(partition, &context),
             &self.metrics,
             partition,
         );

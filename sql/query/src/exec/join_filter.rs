@@ -1,9 +1,9 @@
-//! Uses the build side of a hash join to restrict the tables and the time range that a scan of the other side reads.
+//! Uses the build side of a hash join to restrict the tables and the rows that a scan of the other side reads.
 //!
 //! A hash join reads its smaller side first and derives a filter for the larger side from it
 //! ([`DynamicFilterPhysicalExpr`]). The filter is known before the first row of the larger side is requested. The scan
-//! extracts the parts that let a vgroup skip rows: a key range, bounds on integer columns, and the tables whose tags
-//! and names satisfy the filter.
+//! extracts the parts that let a vgroup skip rows: [conditions on columns](super::late_conditions), and the tables
+//! whose tags and names satisfy the filter.
 //!
 //! The join still checks every row, so the extracted restrictions may be weaker than the filter, but never stronger.
 //!
@@ -18,50 +18,54 @@ use datafusion::common::cast::{as_boolean_array, as_uint32_array};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, Column, DynamicFilterPhysicalExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPhysicalExpr, Literal};
 use futures::TryStreamExt;
-use model::scan::{ColumnFilter, Output, RowsRequest, ScanRequest, Series, TagsRequest};
-use model::{ColumnId, DataPlane, Sid, TimeRange, Value, VgroupId};
+use model::scan::{Output, RowsRequest, ScanRequest, Series, TagsRequest};
+use model::{ColumnId, DataPlane, Sid, VgroupId};
 
+use super::late_conditions::{Narrowing, list_branches};
 use crate::tree::Tree;
-use sql_context::error::to_datafusion;
+use sql_context::error::{from_datafusion, to_datafusion};
 
 /// Returns `filter` if it is a dynamic filter, which a hash join fills in at run time after reading its build side.
 pub(super) fn as_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
 }
 
-/// Narrows a scan request to the tables and time range that can match in a hash join. Returns `None` if no row of the
-/// vgroup can match.
-///
-/// `awaited` holds the filters that the joins derived from their build sides. `outputs` maps the column indexes in
-/// those filters to stored columns and tags.
+/// Narrows a scan request to the tables and rows that can satisfy `predicates`, which may be the dynamic filters of
+/// joins. Returns `None` if no row of the vgroup can.
 pub(super) async fn narrow_request(
     plane: &dyn DataPlane,
     vgroup: VgroupId,
-    request: RowsRequest,
-    awaited: &[Arc<dyn PhysicalExpr>],
-    outputs: &[Output],
+    mut request: RowsRequest,
+    predicates: &[Arc<dyn PhysicalExpr>],
+    narrowing: &Narrowing,
 ) -> Result<Option<RowsRequest>> {
-    let mut request = request;
+    let outputs = &narrowing.outputs;
     let mut of_tables = Vec::new();
-    for filter in awaited {
-        let Some(filter) = filter.downcast_ref::<DynamicFilterPhysicalExpr>() else { continue };
-        let known = filter.current()?;
-        request.range = request.range.intersect(extract_time_range(&known, outputs));
-        if !request.relation.is_time_series() {
-            request.filters.extend(extract_bounds(&known, outputs));
-        }
+    for predicate in predicates {
+        let known = match predicate.downcast_ref::<DynamicFilterPhysicalExpr>() {
+            Some(filter) => filter.current()?,
+            None => Arc::clone(predicate),
+        };
+        narrowing.restrict(&mut request, &known);
         of_tables.extend(weaken_to_tag_predicate(&known, outputs)?);
     }
     if request.range.is_empty() {
         return Ok(None);
     }
+
     // Tables that exist only in an uncommitted transaction have no series ids yet.
     let Some(predicate) = of_tables.into_iter().reduce(and).filter(|_| request.overlay.is_empty()) else {
         return Ok(Some(request));
     };
+    if request.series == Series::All
+        && let Some(names) = narrowing.list_table_names(&predicate)
+    {
+        request.series = Series::Named(names.into());
+    }
+    let filters = narrowing.list_tag_filters(&predicate, &request);
     let (tags, predicate) = rewrite_for_tags(predicate, outputs)?;
     let tables = TagsRequest {
         relation: Arc::clone(&request.relation),
@@ -75,11 +79,19 @@ pub(super) async fn narrow_request(
     if predicate.exists(|part| Ok(part.data_type(&schema)?.is_floating()))? {
         return Ok(Some(request));
     }
-    let (sids, all) = select_tables(plane, vgroup, ScanRequest::Tags(tables), &predicate).await?;
+
+    let is_lookup = !filters.is_empty();
+    let tables = if is_lookup { ScanRequest::TagLookup(tables, filters.into()) } else { ScanRequest::Tags(tables) };
+    let (sids, all) = match select_tables(plane, vgroup, tables, &predicate).await.map_err(from_datafusion) {
+        Ok(selected) => selected,
+        // The predicate can fail for a table without rows, which the query never sees.
+        Err(error) if error.state().code().starts_with("22") => return Ok(Some(request)),
+        Err(error) => return Err(to_datafusion(error)),
+    };
     if sids.is_empty() {
         return Ok(None);
     }
-    if sids.len() < all {
+    if is_lookup || sids.len() < all {
         request.series = Series::Sids(sids.into());
     }
     Ok(Some(request))
@@ -134,32 +146,18 @@ fn weaken_to_tag_predicate(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> 
     if reads_only_tags(expr, outputs)? {
         return Ok(Some(Arc::clone(expr)));
     }
-    if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
-        let sides = || {
-            Ok::<_, _>((
-                weaken_to_tag_predicate(binary.left(), outputs)?,
-                weaken_to_tag_predicate(binary.right(), outputs)?,
-            ))
-        };
-        return match binary.op() {
-            Operator::And => sides().map(|(left, right)| left.into_iter().chain(right).reduce(and)),
-            Operator::Or => sides().map(|(left, right)| Some(or(left?, right?))),
-            _ => Ok(None),
-        };
+    if let Some(binary) = expr.downcast_ref::<BinaryExpr>().filter(|binary| *binary.op() == Operator::And) {
+        let left = weaken_to_tag_predicate(binary.left(), outputs)?;
+        let right = weaken_to_tag_predicate(binary.right(), outputs)?;
+        return Ok(left.into_iter().chain(right).reduce(and));
     }
-    // A CASE evaluates to one of its branches, so their disjunction covers it.
-    let Some(case) = expr.downcast_ref::<CaseExpr>() else { return Ok(None) };
-    let mut any: Option<Arc<dyn PhysicalExpr>> = None;
-    for result in case_results(case) {
-        let Some(result) = weaken_to_tag_predicate(result, outputs)? else { return Ok(None) };
-        any = any.into_iter().chain([result]).reduce(or);
-    }
-    // Without ELSE the CASE may also be NULL, which counts as false.
-    Ok(any)
-}
 
-fn case_results(case: &CaseExpr) -> impl Iterator<Item = &Arc<dyn PhysicalExpr>> {
-    case.when_then_expr().iter().map(|(_, result)| result).chain(case.else_expr())
+    let mut any = None;
+    for branch in list_branches(expr).unwrap_or_default() {
+        let Some(branch) = weaken_to_tag_predicate(branch, outputs)? else { return Ok(None) };
+        any = any.into_iter().chain([branch]).reduce(or);
+    }
+    Ok(any)
 }
 
 /// Returns whether a predicate reads only tags and table names.
@@ -199,71 +197,6 @@ fn rewrite_for_tags(expr: Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<(
     });
     let expr = expr.data()?;
     Ok((tags, expr))
-}
-
-/// Returns a time range that contains the timestamps of all rows that satisfy the predicate `expr`.
-fn extract_time_range(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> TimeRange {
-    let hull = |one: TimeRange, other: TimeRange| match (one.is_empty(), other.is_empty()) {
-        (true, _) => other,
-        (_, true) => one,
-        _ => TimeRange { min: one.min.min(other.min), max: one.max.max(other.max) },
-    };
-    if let Some(literal) = expr.downcast_ref::<Literal>() {
-        return if *literal.value() == ScalarValue::Boolean(Some(false)) { TimeRange::NONE } else { TimeRange::ALL };
-    }
-    if let Some(case) = expr.downcast_ref::<CaseExpr>() {
-        return case_results(case).map(|result| extract_time_range(result, outputs)).fold(TimeRange::NONE, hull);
-    }
-    let Some(binary) = expr.downcast_ref::<BinaryExpr>() else { return TimeRange::ALL };
-    let sides = || (extract_time_range(binary.left(), outputs), extract_time_range(binary.right(), outputs));
-    match binary.op() {
-        Operator::And => sides().0.intersect(sides().1),
-        Operator::Or => hull(sides().0, sides().1),
-        op => comparison_range(binary, *op, outputs).unwrap_or(TimeRange::ALL),
-    }
-}
-
-/// Returns the time range for a comparison such as `key >= literal`. Both sides have the same type, so the literal has
-/// the key's precision.
-fn comparison_range(binary: &BinaryExpr, op: Operator, outputs: &[Output]) -> Option<TimeRange> {
-    let column: &Column = binary.left().downcast_ref()?;
-    if outputs.get(column.index()) != Some(&Output::Column(ColumnId::KEY)) {
-        return None;
-    }
-    let literal: &Literal = binary.right().downcast_ref()?;
-    let tick = match literal.value() {
-        ScalarValue::TimestampMillisecond(Some(tick), _)
-        | ScalarValue::TimestampMicrosecond(Some(tick), _)
-        | ScalarValue::TimestampNanosecond(Some(tick), _) => *tick,
-        _ => return None,
-    };
-    Some(match op {
-        Operator::Eq => TimeRange { min: tick, max: tick },
-        Operator::GtEq => TimeRange { min: tick, max: i64::MAX },
-        Operator::LtEq => TimeRange { min: i64::MIN, max: tick },
-        _ => return None,
-    })
-}
-
-/// Returns the bounds that a predicate puts on integer columns other than the key.
-fn extract_bounds(predicate: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Vec<ColumnFilter> {
-    let to_bounds = |part: &Arc<dyn PhysicalExpr>| {
-        let binary: &BinaryExpr = part.downcast_ref()?;
-        let Output::Column(column) = *outputs.get(binary.left().downcast_ref::<Column>()?.index())? else {
-            return None;
-        };
-        let value = Some(Value::Int(match binary.right().downcast_ref::<Literal>()?.value() {
-            ScalarValue::Int32(Some(value)) => (*value).into(),
-            ScalarValue::Int64(Some(value)) if column != ColumnId::KEY => *value,
-            _ => return None,
-        }));
-        match binary.op() {
-            Operator::GtEq => Some(ColumnFilter::between(column, value, None)),
-            Operator::LtEq => Some(ColumnFilter::between(column, None, value)),
-            _ => None,
-        }
-    };
-    split_conjunction(predicate).into_iter().filter_map(to_bounds).collect()
 }
 
 /// Drops the rows of a scan that have no partner in a join, before they reach the aggregations and joins in between.

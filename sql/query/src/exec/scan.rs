@@ -35,7 +35,7 @@ use model::{ColumnId, DataPlane, TimeRange, Value, VgroupId};
 
 use super::boilerplate::plan_methods;
 use super::end_rows::{EndRows, SeriesEnd};
-use super::time_bounds::SubqueryBound;
+use super::late_conditions::Narrowing;
 use super::top_rows::TopRows;
 use super::{join_filter, rebatch, vgroup_read};
 use sql_context::memory::query_context;
@@ -51,12 +51,14 @@ pub struct VgroupScanExec {
     /// Filters that a hash join above the scan fills in after reading its build side. They let the scan skip tables and
     /// times that cannot match.
     dynamic_filters: Vec<Arc<dyn PhysicalExpr>>,
-    /// Time bounds whose values are known once the plan's scalar subqueries have run.
-    bounds: Vec<SubqueryBound>,
+    /// Conditions above the scan whose values are known only when it starts, such as the results of scalar subqueries.
+    late_conditions: Vec<Arc<dyn PhysicalExpr>>,
     /// The estimated number of rows, if the planner needs one.
     pub(super) estimate: Option<usize>,
     /// Whether the table is far larger than all others in the query.
     pub(crate) is_dominant: bool,
+    /// Whether the joins were ordered for a scan that returns only the best rows of the sort above them.
+    pub(crate) may_rank_below_joins: bool,
     /// The index of this scan among those of the logical plan. A cached plan uses it to give each scan its new tables
     /// and time range.
     number: usize,
@@ -103,10 +105,11 @@ impl VgroupScanExec {
             requests,
             projection: keep,
             dynamic_filters: Vec::new(),
-            bounds: Vec::new(),
+            late_conditions: Vec::new(),
             estimate: None,
             number: 0,
             is_dominant: false,
+            may_rank_below_joins: false,
             end_rows: None,
             top_rows: None,
             alternatives: Vec::new(),
@@ -138,20 +141,21 @@ impl VgroupScanExec {
         self.number
     }
 
-    /// Returns a copy of the scan whose time range is bounded by the scalar subqueries in `predicate`, the filter above
-    /// it. Returns `None` if there are no such bounds.
-    pub(crate) fn with_subquery_bounds(&self, predicate: &Arc<dyn PhysicalExpr>) -> Option<Self> {
-        let ScanRequest::Rows(rows @ RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
-        let find_bounds = |at: usize| {
-            let time = self.stored_column(at).filter(|own| own.data_type.is_timestamp())?;
-            Some(SubqueryBound::find_all(predicate, at, time.id, time.data_type.precision(rows.precision)))
-        };
-        let bounds: Vec<_> = (0..self.projection.len()).filter_map(find_bounds).flatten().collect();
-        (!bounds.is_empty()).then(|| Self { bounds, ..self.with_requests(self.requests.clone()) })
+    /// Returns a copy of the scan that may omit the rows which fail one of `conditions`. Returns `None` if it has a
+    /// limit, or requests no rows.
+    pub(crate) fn with_late_conditions(&self, conditions: Vec<Arc<dyn PhysicalExpr>>) -> Option<Self> {
+        let ScanRequest::Rows(RowsRequest { limit: None, .. }) = &self.requests.first()?.1 else { return None };
+        let mut scan = self.with_requests(self.requests.clone());
+        scan.late_conditions.extend(conditions);
+        Some(scan)
     }
 
-    pub(crate) fn with_top_rows(&self, top_rows: TopRows) -> Self {
-        Self { top_rows: Some(top_rows), ..self.clone() }
+    pub(crate) fn with_top_rows(&self, top_rows: Option<TopRows>) -> Self {
+        Self { top_rows, ..self.clone() }
+    }
+
+    pub(crate) fn top_rows(&self) -> Option<&TopRows> {
+        self.top_rows.as_ref()
     }
 
     pub(crate) fn with_alternatives(self, alternatives: Vec<ColumnFilter>) -> Self {
@@ -191,9 +195,10 @@ impl VgroupScanExec {
             requests,
             projection: self.projection.clone(),
             dynamic_filters: self.dynamic_filters.clone(),
-            bounds: self.bounds.clone(),
+            late_conditions: self.late_conditions.clone(),
             estimate: self.estimate,
             is_dominant: self.is_dominant,
+            may_rank_below_joins: self.may_rank_below_joins,
             number: self.number,
             end_rows: self.end_rows.clone(),
             top_rows: self.top_rows.clone(),
@@ -214,7 +219,7 @@ impl VgroupScanExec {
     ) -> BoxStream<'static, Result<RecordBatch>> {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let (schema, keep) = (self.schema(), self.projection.clone());
-        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition));
+        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition, ranking.is_some(), context));
         let alternatives = self.alternatives.clone();
         let request = request.map_ok(move |request| match (request, ranking) {
             (Some(ScanRequest::Rows(rows)), Some(ranking)) => Some(ScanRequest::Top(rows, ranking)),
@@ -232,8 +237,13 @@ impl VgroupScanExec {
         let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
         let is_plain =
             matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
-        let mut join_filters: Vec<_> =
-            self.dynamic_filters.iter().filter(|_| is_plain).map(join_filter::RowFilter::new).collect();
+        // The rows of a ranking are counted, so none may be dropped here.
+        let mut join_filters: Vec<_> = self
+            .dynamic_filters
+            .iter()
+            .filter(|_| is_plain && ranking.is_none())
+            .map(join_filter::RowFilter::new)
+            .collect();
         let batches = rows.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
@@ -251,36 +261,52 @@ impl VgroupScanExec {
         batches.boxed()
     }
 
-    /// Returns the vgroup and the request of one partition, narrowed by the subquery bounds.
+    /// Returns what each column of the output is, if the scan requests rows.
+    fn list_outputs(&self) -> Vec<Output> {
+        (0..self.projection.len()).map_while(|column| self.output(column)).collect()
+    }
+
+    /// Returns the vgroup and the request of one partition for another dnode, which cannot evaluate late conditions.
     fn bound_request(&self, partition: usize) -> (VgroupId, ScanRequest) {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
-            self.bounds.iter().for_each(|bound| bound.apply(rows));
+            let narrowing = Narrowing::new(self.plane.as_ref(), None, self.list_outputs());
+            self.late_conditions.iter().for_each(|condition| narrowing.restrict(rows, condition));
         }
         (vgroup, request)
     }
 
-    /// Builds the request of one partition, narrowed by the subquery bounds and dynamic filters. Returns `None` if
+    /// Builds the request of one partition, narrowed by the late conditions and dynamic filters. Returns `None` if
     /// there is nothing to read.
-    fn build_request(&self, partition: usize) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + 'static {
-        let (vgroup, request) = self.bound_request(partition);
-        let (plane, awaited) = (Arc::clone(&self.plane), self.dynamic_filters.clone());
+    fn build_request(
+        &self,
+        partition: usize,
+        is_ranked: bool,
+        context: &TaskContext,
+    ) -> impl Future<Output = Result<Option<ScanRequest>>> + Send + use<> {
+        let (vgroup, request) = self.requests[partition].clone();
+        let plane = Arc::clone(&self.plane);
+        let predicates = [&self.late_conditions[..], &self.dynamic_filters].concat();
+        let narrowing =
+            (!predicates.is_empty()).then(|| Narrowing::new(plane.as_ref(), Some(context), self.list_outputs()));
 
-        let outputs: Vec<Output> = (0..self.projection.len()).map_while(|column| self.output(column)).collect();
         async move {
+            let Some(mut narrowing) = narrowing else { return Ok(Some(request)) };
+            narrowing.needs_exact_filters = is_ranked;
             match request {
-                ScanRequest::Rows(rows) if !awaited.is_empty() => {
-                    let rows = join_filter::narrow_request(plane.as_ref(), vgroup, rows, &awaited, &outputs).await?;
+                ScanRequest::Rows(rows) => {
+                    let rows =
+                        join_filter::narrow_request(plane.as_ref(), vgroup, rows, &predicates, &narrowing).await?;
                     Ok(rows.map(ScanRequest::Rows))
                 }
                 // Narrow only the set of tables. With a different time range, a different row would be the oldest or
                 // newest.
-                ScanRequest::Aggregate(mut request) if !awaited.is_empty() => {
-                    let rows = &request.rows;
-                    let narrowed =
-                        join_filter::narrow_request(plane.as_ref(), vgroup, rows.clone(), &awaited, &rows.output)
-                            .await?;
-                    Ok(narrowed.map(|rows| {
+                ScanRequest::Aggregate(mut request) => {
+                    let rows = request.rows.clone();
+                    narrowing.outputs.clone_from(&rows.output);
+                    let rows =
+                        join_filter::narrow_request(plane.as_ref(), vgroup, rows, &predicates, &narrowing).await?;
+                    Ok(rows.map(|rows| {
                         request.rows.series = rows.series;
                         ScanRequest::Aggregate(request)
                     }))
@@ -366,7 +392,12 @@ impl VgroupScanExec {
         }
         let scan =
             Self::new(Arc::clone(&self.plane), self.table.clone(), requests, self.projection.clone(), self.schema());
-        Some(Self { bounds: self.bounds.clone(), alternatives: self.alternatives.clone(), number: self.number, ..scan })
+        Some(Self {
+            late_conditions: self.late_conditions.clone(),
+            alternatives: self.alternatives.clone(),
+            number: self.number,
+            ..scan
+        })
     }
 
     /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
@@ -395,7 +426,7 @@ impl VgroupScanExec {
             dynamic_filters: Vec::new(),
             alternatives: places.alternatives.clone(),
             plane: Arc::clone(&places.plane),
-            bounds: Vec::new(),
+            late_conditions: Vec::new(),
             ..self.with_requests(requests)
         })
     }
@@ -494,8 +525,8 @@ impl DisplayAs for VgroupScanExec {
                 describe_requests(f, requests)?;
                 if let ScanRequest::Keyed(keyed) = request {
                     write!(f, ", keys={}", keyed.keys.len())?;
-                } else if rows.find_indexed_key().is_some() {
-                    write!(f, ", keys=1")?;
+                } else if let Some(keys) = rows.count_indexed_keys() {
+                    write!(f, ", keys={keys}")?;
                 }
                 for filter in &rows.filters {
                     write!(f, ", {} {filter}", filter.column)?;
@@ -524,7 +555,7 @@ impl DisplayAs for VgroupScanExec {
                 if !self.alternatives.is_empty() {
                     write!(f, ", any of {} filters", self.alternatives.len())?;
                 }
-                if !self.bounds.is_empty() {
+                if !self.late_conditions.is_empty() {
                     write!(f, ", range from a subquery")?;
                 }
                 if !self.dynamic_filters.is_empty() {

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{AsArray, RecordBatch};
+use datafusion::arrow::datatypes::Int64Type;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricValue, MetricsSet};
 use futures::{Stream, StreamExt, TryStreamExt};
-use model::scan::ScanRequest;
-use model::{DataPlane, VgroupId};
+use model::scan::{ScanRequest, StatisticsRequest};
+use model::schema::Relation;
+use model::{DataPlane, TimeRange, VgroupId};
 
 use sql_context::error::to_datafusion;
 
@@ -72,4 +74,17 @@ pub(crate) fn collect_read_stats(vgroups: &[VgroupId], metrics: &MetricsSet) -> 
         }
     }
     all
+}
+
+/// Returns the number of a relation's tables in one vgroup, and an estimate of their rows in `range`.
+pub(crate) async fn fetch_statistics(
+    plane: &dyn DataPlane,
+    vgroup: VgroupId,
+    relation: Arc<Relation>,
+    range: TimeRange,
+) -> model::Result<(usize, usize)> {
+    let mut batches = plane.scan(vgroup, ScanRequest::Statistics(StatisticsRequest { relation, range })).await?;
+    let counts = batches.try_next().await?.ok_or_else(|| model::Error::internal("a vgroup sent no statistics"))?;
+    let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
+    Ok((count(0), count(1)))
 }

@@ -89,6 +89,7 @@ impl SharedStates {
             // A join on sparse integers is several times faster with an array than with a hash table.
             options.execution.perfect_hash_join_small_build_threshold = 1 << 17;
             options.execution.perfect_hash_join_min_key_density = 0.02;
+            options.optimizer.hash_join_inlist_pushdown_max_distinct_values = crate::exec::key_sets::KEYS_MAX;
             options.explain.show_statistics = false;
             // The logical plan knows which CASE branches are never taken, but the physical plan does not, so their
             // schemas can differ.

@@ -12,18 +12,17 @@ use model::scan::{ColumnFilter, ValueTest};
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Value};
 
-use super::filter::{as_boolean_test, to_column_value};
-
-/// The most values in a list. Each number takes a pass over its column.
-const LISTED_VALUES_MAX: usize = 16;
+use super::filter::as_boolean_test;
+use crate::exec::key_sets::{COMPARED_VALUES_MAX, KEYS_MAX, find_list_limit, to_column_value};
+use sql_functions::pg::arrays::any::in_set_values;
 
 /// The table that predicates refer to.
 #[derive(Clone, Copy)]
 pub(crate) struct ConditionBuilder<'a> {
     pub(crate) relation: &'a Relation,
     pub(crate) precision: Precision,
-    /// Whether conditions may be more than ranges of numbers and timestamps.
-    pub(crate) allows_all_tests: bool,
+    /// The feature level whose tests may be used.
+    pub(crate) level: u32,
 }
 
 impl<'a> ConditionBuilder<'a> {
@@ -35,18 +34,24 @@ impl<'a> ConditionBuilder<'a> {
             Expr::Between(Between { expr, negated: false, low, high }) => {
                 intersect(self.compare(expr, Operator::GtEq, low)?, self.compare(expr, Operator::LtEq, high)?)?
             }
-            Expr::InList(InList { expr, list, negated }) if list.len() <= LISTED_VALUES_MAX => {
-                let mut items = list
-                    .iter()
-                    .map(|item| self.compare(expr, if *negated { Operator::NotEq } else { Operator::Eq }, item));
+            Expr::InList(InList { expr, list, negated: true }) if list.len() <= COMPARED_VALUES_MAX => {
+                let mut items = list.iter().map(|item| self.compare(expr, Operator::NotEq, item));
                 let first = items.next()??;
-                items.try_fold(first, |all, next| if *negated { intersect(all, next?) } else { unite(all, next?) })?
+                items.try_fold(first, |all, next| intersect(all, next?))?
+            }
+            Expr::InList(InList { expr, list, negated: false }) if list.len() <= KEYS_MAX => {
+                self.unite(list.iter().map(|item| self.compare(expr, Operator::Eq, item)))?
+            }
+            Expr::ScalarFunction(call) => {
+                let (operand, list) = in_set_values(call).filter(|(_, list)| list.len() <= KEYS_MAX)?;
+                let read_item = |index| Some(Expr::Literal(ScalarValue::try_from_array(list, index).ok()?, None));
+                self.unite((0..list.len()).map(|index| self.compare(operand, Operator::Eq, &read_item(index)?)))?
             }
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
                 intersect(self.translate(left)?, self.translate(right)?)?
             }
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
-                unite(self.translate(left)?, self.translate(right)?)?
+                self.unite([left, right].into_iter().map(|operand| self.translate(operand)))?
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 self.compare(left, *op, right).or_else(|| self.compare(right, op.swap()?, left)).or_else(|| {
@@ -64,14 +69,31 @@ impl<'a> ConditionBuilder<'a> {
                 ColumnFilter::equal_to(self.find_column(name)?.id, &Value::Bool(value))
             }
         };
-        (self.allows_all_tests || condition.test == ValueTest::Range).then_some(condition)
+        (self.allows_all_tests() || condition.test == ValueTest::Range).then_some(condition)
+    }
+
+    const fn allows_all_tests(self) -> bool {
+        self.level >= model::feature_level::RELEASE_1_1
+    }
+
+    /// Combines lists of the allowed values of one column.
+    fn unite(self, mut lists: impl Iterator<Item = Option<ColumnFilter>>) -> Option<ColumnFilter> {
+        let first = lists.next()??;
+        let mut values = first.list_values()?.to_vec();
+        for list in lists {
+            values.extend_from_slice(list.filter(|list| list.column == first.column)?.list_values()?);
+        }
+
+        // The verdict must not depend on whether parameters happen to be equal.
+        let limit = find_list_limit(self.relation.column_by_id(first.column)?.data_type, self.level);
+        (values.len() <= limit.max(1)).then(|| ColumnFilter::one_of(first.column, values))
     }
 
     fn find_column(self, name: &str) -> Option<&'a Column> {
         let is_supported = |own: DataType| {
             supports_exact_filter(own)
                 || own.is_timestamp()
-                || self.allows_all_tests
+                || self.allows_all_tests()
                     && (own.is_plain_text()
                         || matches!(own, DataType::Bool | DataType::Date | DataType::Uuid | DataType::Inet))
         };
@@ -110,7 +132,7 @@ impl<'a> ConditionBuilder<'a> {
 fn intersect(left: ColumnFilter, right: ColumnFilter) -> Option<ColumnFilter> {
     match (left.test, right.test) {
         _ if left.column != right.column => None,
-        (ValueTest::NoneOf(some), ValueTest::NoneOf(more)) if some.len() + more.len() <= LISTED_VALUES_MAX => {
+        (ValueTest::NoneOf(some), ValueTest::NoneOf(more)) if some.len() + more.len() <= COMPARED_VALUES_MAX => {
             Some(ColumnFilter::new(left.column, ValueTest::NoneOf([some, more].concat())))
         }
         (ValueTest::Range, ValueTest::Range) => {
@@ -118,18 +140,6 @@ fn intersect(left: ColumnFilter, right: ColumnFilter) -> Option<ColumnFilter> {
         }
         _ => None,
     }
-}
-
-/// Combines two lists of allowed values.
-fn unite(left: ColumnFilter, right: ColumnFilter) -> Option<ColumnFilter> {
-    let list_values = |own: ColumnFilter| match (own.test, own.min) {
-        (ValueTest::OneOf(values), _) => Some(values),
-        (_, Some(value)) if own.max.as_ref() == Some(&value) && !matches!(value, Value::Bool(_)) => Some(vec![value]),
-        _ => None,
-    };
-    let column = Some(left.column).filter(|column| *column == right.column)?;
-    let values = [list_values(left)?, list_values(right)?].concat();
-    (values.len() <= LISTED_VALUES_MAX).then(|| ColumnFilter::new(column, ValueTest::OneOf(values)))
 }
 
 /// Converts the comparison of an integer column with a decimal, such as `i > 90.0` or `i <= 4.5`, to exact bounds.

@@ -18,10 +18,11 @@ use datafusion::logical_expr::utils::split_binary;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator};
 use model::aggregate::supports_exact_filter;
 use model::scan::ColumnFilter;
-use model::schema::{Column, Relation, RelationKind};
-use model::{ColumnId, DataType, Precision, TimeRange, Value};
+use model::schema::{Relation, RelationKind};
+use model::{ColumnId, Precision, TimeRange, Value};
 
 use super::conditions::ConditionBuilder;
+use crate::exec::key_sets::to_column_value;
 use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
 use crate::tree::Tree;
 use sql_functions::pg::arrays::any::{in_set_bounds, in_set_values};
@@ -347,55 +348,6 @@ fn comparison_bounds(filter: &Expr, relation: &Relation, precision: Precision) -
         _ => return None,
     };
     Some(ColumnFilter::between(column.id, min, max))
-}
-
-/// Converts a literal to the column's type. Returns `None` if that would change its value.
-pub(super) fn to_column_value(value: &ScalarValue, column: &Column, precision: Precision) -> Option<Value> {
-    let arrow = column.data_type.arrow(precision);
-    if value.is_null() || (value.data_type() != arrow && !same_kind(&value.data_type(), &arrow)) {
-        return None;
-    }
-    let exact = value.cast_to(&arrow).ok()?;
-    let back = exact.cast_to(&value.data_type()).ok()?;
-    if back.partial_cmp(value) != Some(Ordering::Equal) {
-        return None;
-    }
-    match exact {
-        ScalarValue::Int8(Some(n)) => Some(Value::Int(n.into())),
-        ScalarValue::Int16(Some(n)) => Some(Value::Int(n.into())),
-        ScalarValue::Int32(Some(n)) => Some(Value::Int(n.into())),
-        ScalarValue::Int64(Some(n)) => Some(Value::Int(n)),
-        ScalarValue::UInt8(Some(n)) => Some(Value::UInt(n.into())),
-        ScalarValue::UInt16(Some(n)) => Some(Value::UInt(n.into())),
-        ScalarValue::UInt32(Some(n)) => Some(Value::UInt(n.into())),
-        ScalarValue::UInt64(Some(n)) => Some(Value::UInt(n)),
-        ScalarValue::Float32(Some(n)) if !n.is_nan() => Some(Value::Float(n.into())),
-        ScalarValue::Float64(Some(n)) if !n.is_nan() => Some(Value::Float(n)),
-        ScalarValue::TimestampMillisecond(Some(n), _)
-        | ScalarValue::TimestampMicrosecond(Some(n), _)
-        | ScalarValue::Time64Microsecond(Some(n))
-        | ScalarValue::TimestampNanosecond(Some(n), _) => Some(Value::Int(n)),
-        ScalarValue::IntervalMonthDayNano(Some(value)) => {
-            Some(Value::Decimal(model::types::interval::length_nanos(value)))
-        }
-        ScalarValue::Date32(Some(days)) => Some(Value::Int(days.into())),
-        ScalarValue::Boolean(Some(yes)) => Some(Value::Bool(yes)),
-        ScalarValue::Decimal128(Some(unscaled), ..) => Some(Value::Decimal(unscaled)),
-        ScalarValue::Binary(Some(bytes)) => Some(Value::Bytes(bytes)),
-        ScalarValue::Utf8(Some(text)) if !matches!(column.data_type, DataType::Json | DataType::Jsonb) => {
-            Some(Value::Text(text))
-        }
-        _ => None,
-    }
-}
-
-fn same_kind(left: &Arrow, right: &Arrow) -> bool {
-    let text = |t: &Arrow| matches!(t, Arrow::Utf8 | Arrow::Utf8View | Arrow::LargeUtf8);
-    let time = |t: &Arrow| matches!(t, Arrow::Timestamp(_, Some(_)));
-    let local = |t: &Arrow| matches!(t, Arrow::Timestamp(_, None));
-    let decimal = |t: &Arrow| matches!(t, Arrow::Decimal128(..));
-    let alike = |kind: &dyn Fn(&Arrow) -> bool| kind(left) && kind(right);
-    alike(&Arrow::is_integer) || alike(&text) || alike(&time) || alike(&local) || alike(&decimal)
 }
 
 /// Removes the table qualifiers from all column references in `expr`.

@@ -7,18 +7,15 @@ use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
-use model::scan::{ColumnFilter, TagFilter, ValueTest};
+use model::scan::TagFilter;
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Value};
 
-use super::filter::{as_boolean_test, bind_sample_values, column_under_cast, to_column_value};
+use super::filter::{as_boolean_test, bind_sample_values, column_under_cast};
+use crate::exec::key_sets::{KEYS_MAX, TAG_VALUES_MAX, list_index_keys, to_column_value};
 use crate::exec::scan::KeyList;
 use sql_functions::pg::arrays::any::in_set_values;
 
-/// The maximum number of keys in one lookup. With more, the table is scanned.
-const LOOKUP_KEYS_MAX: usize = 1024;
-/// The maximum number of values in a lookup by tag. With more, every table is tested.
-const TAG_VALUES_MAX: usize = 128;
 /// The maximum length of a value in a lookup, in bytes. It bounds the size of the request.
 const VALUE_BYTES_MAX: usize = 1024;
 
@@ -37,18 +34,9 @@ impl<'a> LookupKey<'a> {
         Some(Self { columns: columns.iter().map(|id| relation.column_by_id(*id)).collect::<Option<_>>()?, precision })
     }
 
-    /// Returns the keys of a plain table, the most selective first: unique indexes, other indexes and foreign keys, and
-    /// then the first column of each.
+    /// Returns the keys of a plain table, the most selective first.
     pub(super) fn list(relation: &'a Relation, precision: Precision) -> Vec<Self> {
-        if relation.is_time_series() {
-            return Vec::new();
-        }
-        let mut indexes = relation.all_indexes();
-        indexes.sort_by_key(|index| !index.unique);
-        let foreign = relation.foreign_keys().map(|key| key.columns.clone());
-        let keys: Vec<Vec<ColumnId>> = indexes.iter().filter_map(|index| index.columns()).chain(foreign).collect();
-        let prefixes = keys.iter().filter(|columns| columns.len() > 1).map(|columns| &columns[..1]);
-        keys.iter().map(Vec::as_slice).chain(prefixes).filter_map(|ids| Self::new(relation, ids, precision)).collect()
+        list_index_keys(relation).iter().filter_map(|columns| Self::new(relation, columns, precision)).collect()
     }
 
     /// Returns whether `filter` limits a key column to a list of literals or parameters.
@@ -95,7 +83,7 @@ impl<'a> LookupKey<'a> {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
                 let mut patterns = self.patterns(left)?;
                 patterns.extend(self.patterns(right)?);
-                (patterns.len() <= LOOKUP_KEYS_MAX).then_some(patterns)
+                (patterns.len() <= KEYS_MAX).then_some(patterns)
             }
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
                 let (operand, value) = if left.as_literal().is_some() { (right, left) } else { (left, right) };
@@ -133,7 +121,7 @@ impl<'a> LookupKey<'a> {
         position: usize,
         values: impl ExactSizeIterator<Item = Option<ScalarValue>>,
     ) -> Option<Vec<KeyPattern>> {
-        if values.len() > LOOKUP_KEYS_MAX {
+        if values.len() > KEYS_MAX {
             return None;
         }
         let to_pattern = |value: Option<ScalarValue>| {
@@ -143,24 +131,6 @@ impl<'a> LookupKey<'a> {
         };
         values.filter(|value| !value.as_ref().is_some_and(ScalarValue::is_null)).map(to_pattern).collect()
     }
-}
-
-/// Marks the conditions that imply a single key which is not unique, and returns whether they do. The scan can then
-/// rank and aggregate like any other, and the vgroup decides whether the index helps.
-pub(super) fn mark_indexed(relation: &Relation, (columns, keys): &KeyList, conditions: &mut Vec<ColumnFilter>) -> bool {
-    let [key] = &keys[..] else { return false };
-    if *columns == relation.primary_key
-        || relation.indexes().any(|index| index.unique && index.columns().as_ref() == Some(columns))
-    {
-        return false;
-    }
-    let parts: Vec<_> = columns.iter().zip(key).map(|(column, value)| ColumnFilter::equal_to(*column, value)).collect();
-    let is_implied = parts.iter().all(|part| conditions.contains(part));
-    if is_implied {
-        conditions.retain(|condition| !parts.contains(condition));
-        conditions.extend(parts.into_iter().map(|part| ColumnFilter { test: ValueTest::Indexed, ..part }));
-    }
-    is_implied
 }
 
 /// Returns a filter for each of `tags` that `predicate` limits to a short list of values.
@@ -175,7 +145,7 @@ pub(super) fn extract_tag_filters(predicate: &Expr, tags: &[&Column], precision:
 
 /// Returns patterns that cover the keys that match both lists. If there would be too many, returns the shorter list.
 fn intersect(left: Vec<KeyPattern>, right: Vec<KeyPattern>) -> Vec<KeyPattern> {
-    if left.len() * right.len() > LOOKUP_KEYS_MAX {
+    if left.len() * right.len() > KEYS_MAX {
         return std::cmp::min_by_key(left, right, Vec::len);
     }
     let combine = |left: &KeyPattern, right: &KeyPattern| -> Option<KeyPattern> {

@@ -9,8 +9,7 @@ use std::fmt;
 use std::mem::Discriminant;
 use std::sync::Arc;
 
-use datafusion::arrow::array::AsArray;
-use datafusion::arrow::datatypes::{FieldRef, Int64Type, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::{TableProvider, TableType};
@@ -19,12 +18,10 @@ use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown};
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::{ExecutionPlan, PhysicalExpr};
-use futures::TryStreamExt;
 use model::access::TagCondition;
 use model::catalog::{Catalog, Database};
 use model::scan::{
-    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, StatisticsRequest, TagFilter,
-    TagsRequest,
+    ColumnFilter, KeyedRequest, Order, Output, RowsRequest, ScanRequest, Series, TagFilter, TagsRequest,
 };
 use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
@@ -38,7 +35,9 @@ use super::layout::{LayoutCache, TableLayout};
 use super::unique_tags::WindowKeys;
 use crate::exec::end_rows::EndRows;
 use crate::exec::join_filter;
+use crate::exec::key_sets::is_unique_key;
 use crate::exec::scan::{ScanTargets, VgroupScanExec};
+use crate::exec::vgroup_read::fetch_statistics;
 use sql_context::access::tags::select_series;
 use sql_context::asynchronous;
 use sql_context::catalogs::latest_catalog;
@@ -77,6 +76,8 @@ pub struct RelationTable {
     end_rows: Option<EndRows>,
     /// Set if only the newest or oldest rows of each device in a plain table are needed.
     extreme_times: Option<ColumnFilter>,
+    /// The limit of a sort above the joins, if its first key is a column of this scan.
+    ranked_rows: Option<usize>,
     /// The number that distinguishes this scan from the others in its plan.
     scan_number: usize,
     /// The catalog, which lists the relation's vgroups and maps table names to them.
@@ -143,6 +144,7 @@ impl RelationTable {
             tags_only: false,
             end_rows: None,
             extreme_times: None,
+            ranked_rows: None,
             scan_number: 0,
             catalog: Arc::clone(origin.catalog),
             database: Arc::clone(origin.database),
@@ -183,6 +185,15 @@ impl RelationTable {
     /// Returns a copy that may omit the rows that fail a [`model::scan::ValueTest::Extreme`].
     pub(crate) fn with_extreme_times(&self, filter: ColumnFilter) -> Self {
         Self { extreme_times: Some(filter), ..self.clone() }
+    }
+
+    /// Returns a copy of which a sort above the joins needs only about the best `rows`.
+    pub(crate) fn with_ranked_rows(&self, rows: usize) -> Self {
+        Self { ranked_rows: Some(rows), ..self.clone() }
+    }
+
+    pub(crate) fn ranked_rows(&self) -> Option<usize> {
+        self.ranked_rows
     }
 
     /// Returns whether the scan is restricted to the newest or oldest row of each table.
@@ -286,10 +297,10 @@ impl RelationTable {
         self.lookup_keys().iter().any(|key| key.extract_keys(filters).is_some())
     }
 
-    /// Returns the number of primary keys that `filters` list, if they do.
+    /// Returns the number of unique keys that `filters` list, if they do.
     pub(crate) fn count_unique_keys(&self, filters: &[Expr]) -> Option<usize> {
         let (columns, keys) = self.collect_restrictions(filters, self.now_us).keys?;
-        (columns == self.relation.primary_key).then(|| keys.len())
+        is_unique_key(&self.relation, &columns).then(|| keys.len())
     }
 
     /// Estimates the number of rows in the tables and the time range that `filters` select.
@@ -302,14 +313,8 @@ impl RelationTable {
 
     /// Determines how a scan of this table can use `filter`.
     pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
-        classify(
-            filter,
-            ConditionBuilder {
-                relation: &self.relation,
-                precision: self.precision,
-                allows_all_tests: self.allows_all_tests(),
-            },
-        )
+        let level = if self.exact_filters { self.catalog.level } else { 0 };
+        classify(filter, ConditionBuilder { relation: &self.relation, precision: self.precision, level })
     }
 
     pub(crate) fn allows_all_tests(&self) -> bool {
@@ -546,7 +551,7 @@ impl RelationTable {
         let estimated = state.config().get_extension::<EstimateRows>().is_some();
         let estimate = match &chosen.keys {
             _ if !estimated => None,
-            Some((columns, keys)) if *columns == self.relation.primary_key => Some(keys.len()),
+            Some((columns, keys)) if is_unique_key(&self.relation, columns) => Some(keys.len()),
             _ => self.estimate_rows(&targets, chosen.range).await?,
         };
         let mut keep: Vec<usize> = (0..wanted.len()).collect();
@@ -578,22 +583,10 @@ impl RelationTable {
         let mut scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema)
             .with_unique_tags(unique_tags)
             .with_alternatives(chosen.alternatives);
+        scan.may_rank_below_joins = self.ranked_rows.is_some();
         scan.is_dominant = state.config().get_extension::<DominantScan>().is_some_and(|own| own.0 == self.scan_number);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
-}
-
-/// Returns the number of a relation's tables in one vgroup, and an estimate of their rows in `range`.
-pub(crate) async fn fetch_statistics(
-    plane: &dyn DataPlane,
-    vgroup: VgroupId,
-    relation: Arc<Relation>,
-    range: TimeRange,
-) -> model::Result<(usize, usize)> {
-    let mut batches = plane.scan(vgroup, ScanRequest::Statistics(StatisticsRequest { relation, range })).await?;
-    let counts = batches.try_next().await?.ok_or_else(|| model::Error::internal("a vgroup sent no statistics"))?;
-    let count = |at: usize| counts.column(at).as_primitive::<Int64Type>().value(0) as usize;
-    Ok((count(0), count(1)))
 }
 
 impl TableProvider for RelationTable {

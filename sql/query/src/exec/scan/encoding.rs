@@ -51,7 +51,9 @@ impl Portable for VgroupScanExec {
             end_rows: from.take::<Option<_>>()?.map(|end| EndRows { end, shared_as: None }),
             dynamic_filters: from.take_exprs(schema)?,
             top_rows: from
-                .take_list(|from| Ok(TopRows { ranking: from.take()?, conditions: from.take_exprs(schema)? }))?
+                .take_list(|from| {
+                    Ok(TopRows { ranking: from.take()?, conditions: from.take_exprs(schema)?, cutoffs: None })
+                })?
                 .pop(),
             ..Self::new(
                 SnapshotPlane::attach(from.converter.plane(), snapshot),

@@ -11,6 +11,10 @@ const EQUALITY: f64 = 0.05;
 const OTHER_CONDITION: f64 = 0.35;
 /// The assumed number of groups for each row.
 const GROUPING: f64 = 0.25;
+/// The assumed number of elements in an array.
+const ARRAY_LENGTH: f64 = 10.0;
+/// A ranked scan counts as at least this many rows. A smaller table is read first, and its keys narrow the ranking.
+const RANKED_ROWS_MIN: f64 = 2000.0;
 
 /// The estimated result of a plan.
 #[derive(Clone)]
@@ -30,10 +34,13 @@ impl Estimate {
                 // Inexact conditions are repeated in a filter above the scan.
                 let exact = scan.filters.iter().filter(|filter| table.is_exact_column_filter(filter));
                 let whole = uniform(tables[table.scan_number()]);
-                let filtered = whole.rows * exact.map(selectivity).product::<f64>();
+                let ranked = table.ranked_rows().map_or(f64::MAX, |rows| RANKED_ROWS_MIN.max(rows as f64));
+                let filtered = ranked.min(whole.rows * exact.map(selectivity).product::<f64>());
                 Self { rows: table.count_unique_keys(&scan.filters).map_or(filtered, |keys| keys as f64), ..whole }
             }
             (LogicalPlan::Filter(filter), [input]) => input.with_rows(input.rows * selectivity(&filter.predicate)),
+            (LogicalPlan::Values(list), _) => uniform(list.values.len() as f64),
+            (LogicalPlan::Unnest(_), [input]) => uniform(input.rows * ARRAY_LENGTH),
             (LogicalPlan::SubqueryAlias(_), [input]) => input.clone(),
             (LogicalPlan::Sort(sort), [input]) => {
                 input.with_rows(sort.fetch.map_or(input.rows, |rows| input.rows.min(rows as f64)))

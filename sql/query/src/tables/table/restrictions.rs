@@ -2,13 +2,14 @@
 
 use datafusion::logical_expr::Expr;
 use datafusion::scalar::ScalarValue;
-use model::scan::{ColumnFilter, ValueTest};
+use model::scan::ColumnFilter;
 use model::{ColumnId, TimeRange, Value};
 
 use super::{NARROW_TABLES_MAX, RelationTable};
+use crate::exec::key_sets::{is_unique_key, mark_indexed};
 use crate::exec::scan::KeyList;
 use crate::tables::filter::ScanPredicate;
-use crate::tables::keys::{LookupKey, mark_indexed};
+use crate::tables::keys::LookupKey;
 
 /// The restrictions that the filters of a scan impose, grouped by kind.
 #[derive(PartialEq)]
@@ -86,16 +87,24 @@ impl RelationTable {
                 ScanPredicate::Alternatives(_) | ScanPredicate::Unsupported => {}
             }
         }
-        chosen
-            .keys
-            .take_if(|keys| self.allows_all_tests() && mark_indexed(&self.relation, keys, &mut chosen.conditions));
-        // The blocks of a few devices are found without an index, and such a scan can aggregate.
-        let is_listed = |id: &ColumnId| {
-            chosen.conditions.iter().any(|own| own.column == *id && matches!(own.test, ValueTest::OneOf(_)))
+        // A scan with listed values can rank and aggregate like any other. A lookup cannot, but is the fastest way to
+        // a few rows.
+        let is_listed =
+            |id: &ColumnId| chosen.conditions.iter().any(|own| own.column == *id && own.list_values().is_some());
+        let prefers_scan = |(columns, keys): &mut KeyList| {
+            let has_index_lists = self.catalog.level >= model::feature_level::RELEASE_1_2;
+            let are_devices = columns.iter().all(|id| self.relation.segments().contains(id));
+            !is_unique_key(&self.relation, columns)
+                && (keys.len() == 1 || has_index_lists || are_devices)
+                && columns.iter().all(is_listed)
         };
-        chosen
-            .keys
-            .take_if(|(columns, _)| columns.iter().all(|id| self.relation.segments().contains(id) && is_listed(id)));
+        if self.allows_all_tests() && self.use_keys {
+            chosen.keys.take_if(prefers_scan);
+            if chosen.keys.is_none() && self.is_plain() {
+                mark_indexed(&self.relation, &mut chosen.conditions, self.catalog.level);
+            }
+        }
+
         chosen.bounds.extend(self.extreme_times.clone());
         if self.relation.is_sharded() && chosen.names.is_none() {
             chosen.names = self.find_shard(&chosen.conditions).map(|shard| vec![self.relation.shard_series(shard)]);
