@@ -7,7 +7,9 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
 use super::asof_join;
 use super::rule_wrapper::{PhysicalRule, Rule, node_rule, plan_rule};
-use super::rules::{coalesce, memoize, pushdown, run_aggregates, spills, streaming_windows, widening_casts};
+use super::rules::{
+    coalesce, memoize, pushdown, range_joins, run_aggregates, spills, streaming_windows, widening_casts,
+};
 use super::runtime::planner_pool::CancellableRule;
 use super::workarounds::{
     duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_keys,
@@ -143,6 +145,7 @@ impl RuleSet {
         }
         rules
             .into_iter()
+            .map(range_joins::replace_after_selection)
             .map(offsets::fence_offsets)
             .map(false_orders::hide_false_orders)
             .map(merge_joins::keep_filters)

@@ -40,7 +40,10 @@ use super::rules::spills::{Strategy, has_hash_join};
 use super::runtime::batch_size::{apply_batch_size, pin_input_batches};
 use super::runtime::query_state::{QueryState, task_context};
 use super::{PlannedQuery, Planner};
+use crate::exec::range_join::RangeJoinExec;
+use crate::plan::rules::ranked_joins::RankedJoinExec;
 use crate::tables::PlanContext;
+use crate::tree::Tree;
 use execution::{Fallback, Setback};
 use lease::SlotPolicy;
 use placement::Placement;
@@ -156,10 +159,17 @@ impl Planner {
             "max_staleness reads from near replicas"
         } else if context.catalog.pending_vgroups().next().is_some() {
             "a vgroup is being split"
+        } else if plan.exists(|node| Ok(repeats_scans(node))).unwrap_or(true) {
+            "a join chooses the rows of its scan"
         } else {
             return ScanSizes::estimate(self.plane.as_ref(), logical, plan, tasks, rows_min).await;
         }))
     }
+}
+
+/// Returns whether an operator changes a scan below it while it runs, which it could not do on another dnode.
+fn repeats_scans(node: &Plan) -> bool {
+    node.is::<RankedJoinExec>() || node.downcast_ref::<RangeJoinExec>().is_some_and(RangeJoinExec::narrows_scan)
 }
 
 /// Returns a plan and its context with `rows` groups in each batch, or as they are for `None`.

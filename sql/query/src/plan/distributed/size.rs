@@ -13,9 +13,10 @@ use model::{DataPlane, Result, VgroupId};
 use super::Plan;
 use super::placement::{is_work, list_vgroups};
 use crate::exec::scan::VgroupScanExec;
+use crate::exec::vgroup_read::fetch_statistics;
 use crate::plan::runtime::tuning::MeasuredRows;
 use crate::plan::scans::{all_nodes, table_of};
-use crate::tables::table::{ASSUMED_TABLE_ROWS, NARROW_TABLES_MAX, fetch_statistics};
+use crate::tables::table::{ASSUMED_TABLE_ROWS, NARROW_TABLES_MAX};
 use crate::tree::Tree;
 
 /// A vgroup with this many tables of a relation stands for the others, since tables are spread by a hash.

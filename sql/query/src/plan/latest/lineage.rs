@@ -10,20 +10,20 @@ use sql_functions::pg::is_conversion;
 /// The plan operator and output column that produce a value, found by following a column reference down through
 /// projections, filters and joins.
 #[derive(Clone)]
-pub(super) struct ColumnOrigin<'p> {
-    pub(super) node: &'p LogicalPlan,
-    pub(super) column: usize,
+pub(in crate::plan) struct ColumnOrigin<'p> {
+    pub(in crate::plan) node: &'p LogicalPlan,
+    pub(in crate::plan) column: usize,
     /// The route down the plan tree to the operator that produces the column, as a child index per level. It
     /// distinguishes two uses of the same subplan.
     pub(super) path: Vec<usize>,
     /// Whether the column passes through an outer join that may add rows in which it is NULL.
-    pub(super) is_nullable: bool,
+    pub(in crate::plan) is_nullable: bool,
 }
 
 impl<'p> ColumnOrigin<'p> {
     /// Finds the operator and column that produce the value of `expr`, one of `node`'s own expressions. `path` locates
     /// `node` in the plan tree. Returns `None` unless `expr` just passes on a column's value.
-    pub(super) fn trace_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
+    pub(in crate::plan) fn trace_expr(node: &'p LogicalPlan, expr: &'p Expr, path: &[usize]) -> Option<Self> {
         let mut sides =
             node.inputs().into_iter().enumerate().filter(|(_, input)| match expr.column_refs().iter().next() {
                 Some(column) => input.schema().maybe_index_of_column(column).is_some(),
@@ -94,7 +94,7 @@ pub(super) fn locate_column(join: &Join, column: usize) -> Option<(usize, usize)
 }
 
 /// Returns the positions of a scan's output columns in its table.
-pub(super) fn list_positions(scan: &TableScan) -> Vec<usize> {
+pub(in crate::plan) fn list_positions(scan: &TableScan) -> Vec<usize> {
     scan.projection.clone().unwrap_or_else(|| (0..scan.projected_schema.fields().len()).collect())
 }
 

@@ -9,7 +9,7 @@
 //!
 //! Start reading at [`narrow_scans`].
 
-mod lineage;
+pub(super) mod lineage;
 mod ranking;
 mod self_join;
 

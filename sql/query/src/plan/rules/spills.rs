@@ -18,6 +18,8 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use sql_context::memory::PARTITIONS_MIN;
 
+use crate::exec::range_join::RangeJoinExec;
+
 /// A sort with a LIMIT (top-k) may hold at most 1/N of the total query memory, where N is this value. A larger one is
 /// replaced with a full sort, which can spill.
 const LIMIT_MEMORY_DIVISOR: usize = 16;
@@ -49,9 +51,9 @@ fn row_bytes(schema: &SchemaRef) -> usize {
     schema.fields().iter().map(|field| of(field.data_type())).sum()
 }
 
-/// Returns whether a plan has a hash join that could be replaced with a sort-merge join.
+/// Returns whether a plan has a hash or range join that could be replaced with a sort-merge join.
 pub(in crate::plan) fn has_hash_join(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware);
+    let is = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| !join.null_aware) || plan.is::<RangeJoinExec>();
     is || plan.children().into_iter().any(has_hash_join)
 }
 
