@@ -3,7 +3,10 @@
 //! The vgroup does not know the conditions above the scan. So it is asked for more and more of its best rows, until
 //! enough of them match. Each attempt starts afresh, so the rows that are passed on come from one snapshot.
 
-use arrow::array::RecordBatch;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::filter_record_batch;
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExprRef;
@@ -11,6 +14,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::ColumnId;
 use model::scan::{Ranking, cell_bytes};
+use parking_lot::Mutex;
+
+use super::ordinals::to_ordinals;
 
 /// The most rows that are ranked. For more, all rows are read.
 pub(crate) const RANKED_ROWS_MAX: usize = 1 << 18;
@@ -26,11 +32,62 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 pub(crate) struct TopRows {
     pub(crate) ranking: Ranking,
     pub(crate) conditions: Vec<PhysicalExprRef>,
+    /// Set if joins lie between the sort and the scan. The operator above them then repeats the scan.
+    pub(crate) cutoffs: Option<Arc<Cutoffs>>,
+}
+
+/// Records where the vgroups of one ranked scan have stopped.
+pub(crate) struct Cutoffs {
+    /// The position of the ranked column in the scan's output.
+    pub(crate) column: usize,
+    /// For each vgroup, the worst score that it has returned, or the least integer while it has omitted no row.
+    scores: Mutex<Vec<Arc<AtomicI64>>>,
+}
+
+impl Cutoffs {
+    pub(crate) fn new(column: usize) -> Arc<Self> {
+        Arc::new(Self { column, scores: Mutex::default() })
+    }
+
+    /// Returns the score down to which the scan has returned all rows, or `None` if it has omitted none. Forgets it.
+    pub(crate) fn take_threshold(&self) -> Option<i64> {
+        let scores = std::mem::take(&mut *self.scores.lock());
+        scores.iter().map(|score| score.load(Ordering::Acquire)).max().filter(|score| *score > i64::MIN)
+    }
+
+    fn observe(&self, batches: Batches, ranking: Ranking) -> Batches {
+        let cutoff = Arc::new(AtomicI64::new(i64::MIN));
+        self.scores.lock().push(Arc::clone(&cutoff));
+
+        let column = self.column;
+        let mut rows = 0;
+        let mut worst = i64::MAX;
+        let observe_batch = move |batch: Result<RecordBatch>| {
+            let batch = batch?;
+            rows += batch.num_rows();
+            worst = to_scores(batch.column(column), ranking)?.into_iter().fold(worst, i64::min);
+            if rows >= ranking.rows {
+                cutoff.store(worst, Ordering::Release);
+            }
+            Ok(batch)
+        };
+        batches.map(observe_batch).boxed()
+    }
+}
+
+/// Returns a *score* for each value, which is the greater the better the value ranks.
+pub(crate) fn to_scores(values: &ArrayRef, ranking: Ranking) -> Result<Vec<i64>> {
+    let null_score = if ranking.nulls_first { i64::MAX } else { i64::MIN };
+    let to_score = |ordinal: i64| if ranking.descending { ordinal } else { !ordinal };
+    Ok(to_ordinals(values)?.iter().map(|ordinal| ordinal.map_or(null_score, to_score)).collect())
 }
 
 impl TopRows {
     /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all.
     pub(super) async fn read(self, scan: impl Fn(Option<Ranking>) -> Batches) -> Result<Batches> {
+        if let Some(cutoffs) = &self.cutoffs {
+            return Ok(cutoffs.observe(scan(Some(self.ranking)), self.ranking));
+        }
         if self.conditions.is_empty() {
             return Ok(scan(Some(self.ranking)));
         }

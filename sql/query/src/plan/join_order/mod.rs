@@ -4,6 +4,7 @@
 
 mod estimate;
 mod graph;
+pub(super) mod ranked;
 
 use std::sync::Arc;
 
@@ -21,16 +22,17 @@ use graph::JoinGraph;
 
 /// The most rows for which all threads share one hash table. A single thread builds it.
 const SHARED_BUILD_ROWS_MAX: f64 = 1e6;
+/// The most rows that a join may hold or return, by estimate, in a plan that runs on one thread.
+const SMALL_JOIN_ROWS_MAX: f64 = 5000.0;
 
 /// Returns whether the size of each part of a plan can be estimated, and the sides of its joins chosen.
 pub(super) fn is_supported(plan: &LogicalPlan) -> bool {
-    use LogicalPlan::{Extension, RecursiveQuery, Unnest, Values};
+    use LogicalPlan::{Extension, RecursiveQuery};
     let is_mark_join = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Join(Join { join_type: JoinType::LeftMark | JoinType::RightMark, .. }))
     };
-    all_nodes(plan, |node| {
-        !matches!(node, Extension(_) | RecursiveQuery(_) | Unnest(_) | Values(_)) && !is_mark_join(node)
-    }) && !super::asof_join::has_asof_join(plan)
+    all_nodes(plan, |node| !matches!(node, Extension(_) | RecursiveQuery(_)) && !is_mark_join(node))
+        && !super::asof_join::has_asof_join(plan)
 }
 
 /// Rewrites the joins of an optimized plan. `tables` has the size of the table of each numbered scan.
@@ -41,6 +43,19 @@ pub(super) fn order_joins(state: &mut QueryState, plan: LogicalPlan, tables: &[f
         _ => true,
     }));
     Ok(plan)
+}
+
+/// Returns whether all joins of a plan have few rows. The keys of one side then select those of the other.
+pub(super) fn are_joins_small(plan: &LogicalPlan, tables: &[f64]) -> bool {
+    let is_small = |plan: &LogicalPlan| Estimate::of_plan(plan, tables).rows <= SMALL_JOIN_ROWS_MAX;
+    all_nodes(plan, |node| match node {
+        LogicalPlan::Join(join) => !join.on.is_empty() && is_small(node) && is_small(&join.left),
+        // The keys of a join may not reach the scans below these.
+        LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_) => {
+            node.inputs().into_iter().all(is_small)
+        }
+        _ => true,
+    })
 }
 
 fn reorder(plan: LogicalPlan, tables: &[f64]) -> Result<LogicalPlan> {

@@ -3,6 +3,8 @@
 pub(super) mod coalesce;
 pub(super) mod memoize;
 pub mod pushdown;
+pub(super) mod range_joins;
+pub(super) mod ranked_joins;
 pub(super) mod run_aggregates;
 pub(super) mod spills;
 pub(super) mod streaming_windows;

@@ -12,7 +12,7 @@
 
 mod filters;
 mod grouping;
-mod input;
+pub(super) mod input;
 mod joins;
 mod limit;
 
@@ -21,9 +21,11 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
 use datafusion::config::ConfigOptions;
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
+use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -37,10 +39,12 @@ use model::scan::{ColumnFilter, Output, Ranking, RowsRequest};
 use model::{ColumnId, DataType, TimeRange};
 
 use super::memoize::is_simple_partial;
+use super::ranked_joins::RankedJoinExec;
 use crate::exec::aggregate::{StateColumn, VgroupAggregateExec};
 use crate::exec::local_aggregate::WholeGroupsExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::plan::origin::replace_scan;
+use crate::tree::Tree;
 use sql_context::settings::Pushdown;
 
 /// The physical rule that pushes aggregations, limits and time bounds down into the scans of vgroups.
@@ -70,9 +74,17 @@ fn push_down(
             let input = limit::push_down_limit(sort, push_down(Arc::clone(sort.input()), None, pushdown)?)?;
             return replace_children_if_necessary(plan, vec![input]);
         }
+        if pushdown.limits
+            && let Some(ranked) = RankedJoinExec::insert_below(sort)?
+        {
+            plan = replace_children_if_necessary(Arc::clone(&plan), vec![ranked])?;
+        }
     } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
         let scan = filter.input().downcast_ref::<VgroupScanExec>().filter(|_| pushdown.limits);
-        if let Some(leaf) = scan.and_then(|scan| scan.with_subquery_bounds(filter.predicate())) {
+        let conditions = list_subquery_conditions(filter.predicate());
+        if let Some(leaf) =
+            scan.filter(|_| !conditions.is_empty()).and_then(|scan| scan.with_late_conditions(conditions))
+        {
             return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
         }
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
@@ -103,6 +115,14 @@ fn push_down(
     let plan = replace_children_if_necessary(plan, new)?;
     let whole = WholeGroupsExec::try_from_plan(plan.as_ref()).map(|whole| Arc::new(whole) as _);
     Ok(whole.unwrap_or(plan))
+}
+
+/// Returns the AND terms of a predicate that use the result of a scalar subquery, which runs before the scan.
+fn list_subquery_conditions(predicate: &Arc<dyn PhysicalExpr>) -> Vec<Arc<dyn PhysicalExpr>> {
+    let has_subquery = |part: &&Arc<dyn PhysicalExpr>| {
+        part.exists(|node| Ok(node.is::<ScalarSubqueryExpr>())).unwrap_or(false) && !is_volatile(part)
+    };
+    split_conjunction(predicate).into_iter().filter(has_subquery).cloned().collect()
 }
 
 /// Moves a partial aggregation into the vgroups, or below its joins. Otherwise tells its scan the reason, for EXPLAIN.

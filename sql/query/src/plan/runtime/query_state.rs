@@ -43,6 +43,8 @@ pub(crate) struct QueryState {
     shared: Arc<SessionState>,
     config: SessionConfig,
     props: ExecutionProps,
+    /// Whether the session wants stages for queries of any size.
+    prefers_stages: bool,
 }
 
 impl QueryState {
@@ -70,7 +72,7 @@ impl QueryState {
         let now = DateTime::from_timestamp_micros(context.now_us).unwrap_or_default();
         let mut props = ExecutionProps::new().with_query_execution_start_time(now);
         props.config_options = Some(Arc::clone(config.options()));
-        Self { shared: Arc::clone(shared), config, props }
+        Self { shared: Arc::clone(shared), config, props, prefers_stages: context.distributed_rows_min == Some(0) }
     }
 
     /// Makes scans estimate their row counts, which determine the side that a join holds in memory.
@@ -120,6 +122,19 @@ impl QueryState {
     /// Returns false if the session has `optimizer = off`.
     pub(crate) fn is_optimizing(&self) -> bool {
         self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.optimizer)
+    }
+
+    /// Returns whether a scan below joins may return only the best rows of the sort above them.
+    pub(crate) fn may_rank_below_joins(&self) -> bool {
+        self.config.options().extensions.get::<Pushdown>().is_some_and(|own| own.optimizer && own.limits && own.joins)
+    }
+
+    pub(crate) const fn prefers_stages(&self) -> bool {
+        self.prefers_stages
+    }
+
+    pub(crate) fn has_single_partition(&self) -> bool {
+        self.config.target_partitions() == 1
     }
 
     fn edit_options(&mut self, edit: impl FnOnce(&mut ConfigOptions)) {

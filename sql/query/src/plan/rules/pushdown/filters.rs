@@ -43,7 +43,8 @@ pub(super) fn translate_filter(
     scan: &VgroupScanExec,
     rows: &RowsRequest,
 ) -> Option<Vec<ColumnFilter>> {
-    let builder = ConditionBuilder { relation: &rows.relation, precision: rows.precision, allows_all_tests: true };
+    let level = scan.plane().catalog().level;
+    let builder = ConditionBuilder { relation: &rows.relation, precision: rows.precision, level };
     split_conjunction(predicate).into_iter().map(|part| builder.translate(&to_logical(part, scan, rows)?)).collect()
 }
 

@@ -18,16 +18,16 @@ use crate::tree::Tree as _;
 const NODES_MAX: usize = 200;
 
 /// The input of an aggregation, in terms of the columns of a scan.
-pub(super) struct ScanInput<'a> {
-    pub(super) scan: &'a VgroupScanExec,
+pub(crate) struct ScanInput<'a> {
+    pub(crate) scan: &'a VgroupScanExec,
     /// The conditions that the vgroups do not evaluate.
-    pub(super) other_conditions: Vec<Arc<dyn PhysicalExpr>>,
+    pub(crate) other_conditions: Vec<Arc<dyn PhysicalExpr>>,
     /// The expression for each column, if there is a projection.
     columns: Option<Vec<Arc<dyn PhysicalExpr>>>,
 }
 
 impl<'a> ScanInput<'a> {
-    pub(super) fn find(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Self> {
+    pub(crate) fn find(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Self> {
         if let Some(scan) = plan.downcast_ref() {
             return Some(Self { scan, other_conditions: Vec::new(), columns: None });
         }
@@ -52,14 +52,14 @@ impl<'a> ScanInput<'a> {
     }
 
     /// Returns the request of each vgroup, if all can be replaced with aggregations.
-    pub(super) fn list_requests(&self) -> Option<Vec<(VgroupId, &'a RowsRequest)>> {
+    pub(crate) fn list_requests(&self) -> Option<Vec<(VgroupId, &'a RowsRequest)>> {
         // The `filters` of a request are inexact, and rely on a filter above the scan.
         let is_exact = |rows: &RowsRequest| !self.other_conditions.is_empty() || rows.filters.is_empty();
         self.scan.unlimited_requests().filter(|requests| requests.iter().all(|(_, rows)| is_exact(rows)))
     }
 
     /// Rewrites an expression over this input as one over the scan. Returns `None` if that is volatile or large.
-    pub(super) fn inline(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
+    pub(crate) fn inline(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
         let replace = |part: Arc<dyn PhysicalExpr>| {
             Ok(match part.downcast_ref::<Column>().zip(self.columns.as_ref()) {
                 Some((column, columns)) => Transformed::yes(Arc::clone(&columns[column.index()])),

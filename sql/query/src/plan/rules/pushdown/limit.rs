@@ -47,5 +47,5 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
         && rows.limit.is_none()
         && limit <= RANKED_ROWS_MAX
         && scan.plane().catalog().level >= model::feature_level::TOP_ROWS)
-        .then(|| scan.with_top_rows(TopRows { ranking, conditions }))
+        .then(|| scan.with_top_rows(Some(TopRows { ranking, conditions, cutoffs: None })))
 }
