@@ -112,6 +112,13 @@ struct PhysicalPlanCache {
     disabled: bool,
 }
 
+impl PhysicalPlanCache {
+    fn remove_expired(&mut self) -> &Self {
+        self.plans.retain(|plan| !plan.has_expired());
+        self
+    }
+}
+
 impl std::fmt::Debug for PlanTemplate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Template({})", self.plan.display())
@@ -146,6 +153,11 @@ impl PlanTemplate {
     #[must_use]
     pub fn matches_catalog(&self, context: &PlanContext) -> bool {
         self.planned.dependencies.hold_in(&context.catalog)
+    }
+
+    /// Returns whether the plan has joins whose order follows the sizes of their tables.
+    fn follows_sizes(&self) -> bool {
+        has_join(&self.plan) && !has_narrowed_scan(&self.plan)
     }
 
     /// Binds `values` into the predicates of each scan. Returns `None` if the plan is not valid for these values, for
@@ -306,16 +318,14 @@ impl Planner {
         let values = &append_derived(values, derived.as_ref())?;
         let plan = Session::optimize(&state, &plan).and_then(number_scans).ok()?;
         let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
-        let keeps_physical = match scans.first() {
+        let is_supported = match scans.first() {
             None => {
                 inline::has_cheap_expressions(&planned.plan)
                     && planned.plan.inputs().iter().all(|input| matches!(input, LogicalPlan::EmptyRelation(_)))
             }
             Some(scan) if is_simple => scan.table.reads_stored_rows(),
             Some(_) => has_narrowed_scan(&plan),
-        };
-        // The order of other joins follows the sizes of their tables, so it is chosen for each execution.
-        let is_supported = keeps_physical || (has_join(&plan) && super::join_order::is_supported(&plan));
+        } || has_join(&plan) && super::join_order::is_supported(&plan);
         if !is_supported || !has_only_bindable_parameters(&plan) {
             return None;
         }
@@ -333,7 +343,7 @@ impl Planner {
             is_simple,
             time_offsets: Vec::new(),
             derived,
-            cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: !keeps_physical }),
+            cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: false }),
         })
     }
 
@@ -425,7 +435,8 @@ impl Planner {
         context: &PlanContext,
         snapshots: &QuerySnapshots,
     ) -> DataFusionResult<PlanInstance> {
-        let (cache, mut targets) = (template.cache.lock().clone(), None);
+        let mut cache = template.cache.lock().remove_expired().clone();
+        let mut targets = None;
         if let Some(first) = cache.plans.first() {
             let targets =
                 targets.insert(template.find_targets(&first.state, filters, child, context, snapshots).await?);
@@ -446,6 +457,12 @@ impl Planner {
             plan = map_tables(plan, |table| table.with_child(name))?;
         }
         let plan = Box::pin(tune_plan(&mut state, snapshots.bind_plan(plan)?)).await?;
+        if template.follows_sizes() && !state.has_single_partition() {
+            // A large join can afford to be ordered for each execution.
+            cache.disabled = true;
+            template.cache.lock().disabled = true;
+        }
+
         let (planner, state, mut root) = (state.query_planner(), Arc::new(state), None);
         if let Some(targets) = targets.filter(|_| !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX) {
             let root = root.insert(planner.create_physical_plan(&plan, &*state).await?);

@@ -27,8 +27,8 @@ pub(crate) struct MeasuredRows(pub(crate) f64);
 
 /// Returns the plan to execute, and sets its options in `state`.
 ///
-/// A plan that reads only a few tables of one relation, or only one row of each table, gets a single partition. Passing
-/// its rows between threads would take longer than reading them.
+/// A plan that reads only a few tables of one relation, or only one row of each table, or whose joins are small, gets a
+/// single partition. Passing its rows between threads would take longer than reading them.
 pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Result<LogicalPlan> {
     if let Some(keys) = find_window_keys(&plan).filter(|_| state.is_optimizing() && !has_narrowed_scan(&plan)) {
         state.set_window_keys(keys);
@@ -45,6 +45,8 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
     if !has_join(&plan) {
         return Ok(plan);
     }
+
+    let plan = if state.may_rank_below_joins() { join_order::ranked::mark_ranked_scans(plan)? } else { plan };
     if state.is_optimizing()
         && !has_narrowed_scan(&plan)
         && join_order::is_supported(&plan)
@@ -52,12 +54,19 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
     {
         let total: f64 = tables.iter().sum();
         state.set_measured_rows(MeasuredRows(total));
+        let mut plan = number_scans(plan)?;
         if tables.iter().any(|rows| *rows >= REORDERED_ROWS_MIN) {
             if let Some(number) = tables.iter().position(|rows| *rows >= total * DOMINANT_SHARE) {
                 state.set_dominant_scan(number);
             }
-            return join_order::order_joins(state, number_scans(plan)?, &tables);
+            plan = join_order::order_joins(state, plan, &tables)?;
+        } else {
+            state.enable_row_estimates();
         }
+        if join_order::are_joins_small(&plan, &tables) && !state.prefers_stages() {
+            state.use_single_partition();
+        }
+        return Ok(plan);
     }
     state.enable_row_estimates();
     Ok(plan)

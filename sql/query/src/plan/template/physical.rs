@@ -2,6 +2,7 @@
 //! filter.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -40,6 +41,9 @@ use crate::plan::workarounds::false_constants::hide_equations;
 use crate::tables::filter::{has_parameter, without_qualifiers};
 use crate::tree::Tree;
 
+/// The time after which joins are ordered again, because their tables may have grown.
+const JOIN_ORDER_LIFETIME: Duration = Duration::from_secs(1);
+
 /// The data that one execution of a template reads.
 pub(super) struct TemplateTargets {
     /// The targets of each scan, or `None` if it has nothing to read.
@@ -69,6 +73,7 @@ pub(super) struct CachedPhysicalPlan {
     limits: Vec<(usize, ScalarValue)>,
     /// The predicate of the plan's only filter, if it has parameters.
     predicate: Option<Expr>,
+    expires_at: Option<Instant>,
     pub(super) state: Arc<QueryState>,
     tasks: Arc<TaskContext>,
 }
@@ -96,7 +101,12 @@ impl CachedPhysicalPlan {
         let runs_inline = narrow && inline::is_light(&template.plan, &root);
         let short = if narrow && template.is_simple { ShortExec::try_from_plan(&root) } else { None };
         let root = short.map_or(root, |short| Arc::new(short));
-        Some(Self { root, narrow, runs_inline, empty_scans, limits, predicate, state, tasks })
+        let expires_at = template.follows_sizes().then(|| Instant::now() + JOIN_ORDER_LIFETIME);
+        Some(Self { root, narrow, runs_inline, empty_scans, limits, predicate, expires_at, state, tasks })
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.expires_at.is_some_and(|time| time <= Instant::now())
     }
 
     /// Returns a runnable copy for other values and targets, or `None` if they need another plan.
@@ -187,7 +197,7 @@ fn find_lookup_predicate(template: &PlanTemplate, root: &Arc<dyn ExecutionPlan>)
     let is_lookup = matches!(&*filter.input, LogicalPlan::TableScan(_))
         && match scan.requests() {
             [(_, model::scan::ScanRequest::Rows(rows))] => {
-                rows.find_indexed_key().is_some() && scan.unlimited_requests().is_some()
+                rows.count_indexed_keys().is_some() && scan.unlimited_requests().is_some()
             }
             requests => matches!(requests, [(_, model::scan::ScanRequest::Keyed(_))]),
         };
