@@ -65,6 +65,7 @@ mod s3;
 mod schema_changes;
 mod schemas;
 mod secrets;
+mod selective_costs;
 mod series_queries;
 mod session;
 mod session_termination;

@@ -16,7 +16,7 @@ use std::ops::Range;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::http::metric;
 use tests::fixtures::site::Site;
-use tests::grammar::{self, Query, dashboards, schema};
+use tests::grammar::{self, Query, dashboards, schema, selective};
 use tests::postgres::Postgres;
 use tests::{Options, Server};
 use tokio_postgres::Client;
@@ -220,6 +220,20 @@ async fn hypertable_queries() {
 #[tokio::test]
 async fn stored_queries() {
     check_queries_on(grammar::stored::list_statements, &with_partitions(2), read_seeds(400), grammar::stored::generate)
+        .await;
+}
+
+#[tokio::test]
+async fn selective_queries() {
+    let Range { start, end } = read_seeds(600);
+    let middle = end - (end - start) / 4;
+    let options = with_partitions(2).set("query_batch_rows=500");
+    check_queries_on(selective::list_statements, &options, start..middle, selective::generate).await;
+
+    let cluster = Cluster::start_with(3, |_| options.clone()).await;
+    let coordinator = &cluster.servers[1];
+    load_databases(coordinator, selective::list_statements, &(middle..end), None).await;
+    check_server(coordinator, "distributed_rows_min = 0", selective::list_statements, middle..end, selective::generate)
         .await;
 }
 

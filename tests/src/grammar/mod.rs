@@ -14,6 +14,7 @@ mod parameters;
 mod queries;
 pub mod schema;
 pub mod scripts;
+pub mod selective;
 mod series;
 mod sources;
 pub mod stored;
