@@ -36,12 +36,13 @@ pub(crate) enum Mode {
     Small,
     Tpch,
     Dashboards,
+    Selective,
     Functions,
     Lines,
     Streams,
 }
 
-const MODES: [(&str, Mode); 31] = [
+const MODES: [(&str, Mode); 32] = [
     ("suite", Mode::Suite),
     ("ingest", Mode::Ingest),
     ("disorder", Mode::Disorder),
@@ -70,6 +71,7 @@ const MODES: [(&str, Mode); 31] = [
     ("small", Mode::Small),
     ("tpch", Mode::Tpch),
     ("dashboards", Mode::Dashboards),
+    ("selective", Mode::Selective),
     ("functions", Mode::Functions),
     ("lines", Mode::Lines),
     ("streams", Mode::Streams),
@@ -111,6 +113,7 @@ bench [MODE] [OPTIONS]
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
   dashboards    the same for the queries of Grafana, BI tools and analysts, on super tables and hypertables
+  selective     joins, pages and writes that need few rows, next to PostgreSQL and on a tenth of the history
   functions     lists the scalar functions and casts that take more than 500 ns a row
   streams       what a stream costs ingest, its delay, a late row, and memory while it fills --days of history
   walks         window functions, DIFF and joins by time on one core with 256 MiB, next to DuckDB

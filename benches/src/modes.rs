@@ -23,6 +23,7 @@ pub(crate) mod plain;
 pub(crate) mod points;
 pub(crate) mod recovery;
 pub(crate) mod scan;
+pub(crate) mod selective;
 pub(crate) mod size;
 pub(crate) mod small;
 pub(crate) mod split;

@@ -97,6 +97,7 @@ fn query_modes_finish() {
         ("hypertables --rows 2000 --hosts 4 --hours 1 --instances 1", "All engines gave the same answers"),
         ("functions --rows 10", "a_numeric::float8"),
         ("streams --hosts 10 --days 2 --form binary --instances 1", "one late row"),
+        ("selective --rows 50000 --instances 1", "All engines gave the same answers"),
         ("keys --rows 2000 --instances 1", "large / small"),
         ("memory --hosts 30 --hours 1 --form binary", "join with itself"),
     ]);
