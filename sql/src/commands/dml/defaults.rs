@@ -3,7 +3,6 @@
 //! This works on columns of rows, for INSERT … VALUES, INSERT … SELECT and COPY alike. A value that a row gives
 //! explicitly is kept, even if it is NULL.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int64Array, UInt32Array};
@@ -95,7 +94,7 @@ fn check_call_order(
     for column in filled.iter().filter(|_| !sequences.is_empty()) {
         let depends_on_order = match default_sequence(database, relation, column)? {
             Some(sequence) => sequences.contains(&sequence.key()),
-            None => calls_any(&mut default_expression(database, relation, column)?, &SEQUENCE_FUNCTIONS),
+            None => uses_sequence(&default_expression(database, relation, column)?),
         };
         if depends_on_order {
             let name = &column.name;
@@ -218,7 +217,7 @@ pub(super) fn expand_sequence_defaults(
         return Ok(());
     };
     let Some(table) = PlainTable::find(catalog, relation.suid)
-        .filter(|_| rows.iter_mut().flat_map(|row| &mut row.values).any(|value| calls_any(value, &SEQUENCE_READERS)))
+        .filter(|_| rows.iter().flat_map(|row| &row.values).any(|value| calls_any(value, &SEQUENCE_READERS)))
     else {
         return Ok(());
     };
@@ -257,14 +256,14 @@ pub(super) fn expand_sequence_defaults(
     Ok(())
 }
 
-fn calls_any(value: &mut ast::Expr, functions: &[&str]) -> bool {
-    let found = syntax::visit::visit_expressions_mut(value, |part| match part {
-        ast::Expr::Function(call)
-            if functions.contains(&call.name.to_string().to_ascii_lowercase().trim_start_matches("pg_catalog.")) =>
-        {
-            ControlFlow::Break(())
-        }
-        _ => ControlFlow::Continue(()),
-    });
-    found.is_break()
+/// Returns whether an expression advances or reads a sequence.
+pub(super) fn uses_sequence(value: &ast::Expr) -> bool {
+    calls_any(value, &SEQUENCE_FUNCTIONS)
+}
+
+fn calls_any(value: &ast::Expr, functions: &[&str]) -> bool {
+    syntax::visit::any_expr(value, |part| {
+        matches!(part, ast::Expr::Function(call)
+            if functions.contains(&call.name.to_string().to_ascii_lowercase().trim_start_matches("pg_catalog.")))
+    })
 }

@@ -12,20 +12,18 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::future::BoxFuture;
 use model::lock::LockMode;
 use model::scan::cell_bytes;
-use model::schema::property::IndexKey;
 use model::schema::{Column, Relation, Table};
 use model::{Error, Result, error, fail};
 use sqlparser::ast::Expr;
-use syntax::pgvalue::decode;
 
+use super::conflict_target::{choose_arbiters, normalize};
 use super::insert::{InsertTables, write_complete_rows};
 use super::inserted_rows::resolve_returning;
-use super::returning::reserve;
+use super::returning::{Returning, reserve};
 use super::row_editor::RowEditor;
 use super::row_locker::RowLocker;
 use super::target_query::{assigned_columns, assigned_values, infer_assigned_parameters, resolve_assignments};
 use crate::commands::admin::remote_wal::await_remote_wal;
-use crate::commands::objects::binding::bind_time;
 use crate::statement::StatementContext;
 use crate::statement::constraints::keys::{KeyConstraint, KeySet};
 use crate::statement::constraints::rows::check_rows;
@@ -34,17 +32,16 @@ use crate::statement::plan_cache::generated::visit_assigned_literals;
 use crate::statement::plan_cache::select_lists::{SelectList, evaluate_rows};
 use crate::statement::resolve::ResolvedObject;
 use crate::statement::row_query::{RowQuery, collect_batch, numbered_items};
-use crate::values::{BoundParameters, Outcome, Parameter, declared_or_text};
+use crate::values::{BoundParameters, Outcome, Parameter, Rows, declared_or_text};
 use sql_context::plain_table::{PlainTable, row_values};
 use sql_query::plan::PlannedQuery;
 use sql_query::plan::template::literal_type::LiteralType;
 use sql_query::tables::changed_rows::ROW_NUMBER;
 use syntax::build;
 use syntax::insert::{InsertBatch, TableResolver};
-use syntax::parser::parse_expression;
 use syntax::pgtype::PgType;
 use syntax::statement::{ConflictTarget, Insert, OnConflict};
-use syntax::visit::{any_expr, for_each_expr_mut};
+use syntax::visit::any_expr;
 
 /// The name under which DO UPDATE reads the proposed row.
 const EXCLUDED: &str = "excluded";
@@ -89,51 +86,34 @@ pub(super) fn run<'a>(
     bound: &'a BoundParameters<'a>,
 ) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
-        let (found, mut returning) = resolve_returning(context, insert).await?;
+        let (found, returning) = resolve_returning(context, insert).await?;
         let upsert =
             Upsert::new(context, insert, &found)?.ok_or_else(|| Error::internal("ON CONFLICT needs a plain table"))?;
-        let (table, reserved) = (&upsert.table, context.planner.memory().query_reservation("the rows of ON CONFLICT"));
-        reserve(&reserved, batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum())?;
-        let proposed =
-            batches.into_iter().map(|batch| table.rows_from_write(&batch.rows)).collect::<Result<Vec<_>>>()?;
-        let proposed = concat_batches(&table.row_schema(), &proposed).map_err(Error::internal)?;
-        check_rows(context, table, &proposed, None).await?;
-        let decision = upsert.decide(context, &proposed, &reserved).await?;
-        let mut editor = RowEditor::new(context, table.clone(), assigned_columns(&upsert.assignments));
-        let (updated, origins) = upsert.update(context, &proposed, &decision, &mut editor, bound).await?;
-        let mut outcome = Outcome::Command(format!("INSERT 0 {}", decision.inserted.len() + origins.len()));
-        if !insert.returning.is_empty() {
-            let mut order: Vec<_> = decision.inserted.iter().map(|row| (0, *row)).collect();
-            order.extend((0..origins.len()).map(|row| (1, row)));
-            order.sort_unstable_by_key(|(batch, row)| if *batch == 0 { *row } else { origins[*row] });
-            let rows = interleave_record_batch(&[&proposed, &updated], &order).map_err(Error::internal)?;
-            returning.push_upserted(row_values(&rows), |row| order[row].0 == 1)?;
-            outcome = Outcome::Rows(returning.evaluate(context, bound, "INSERT 0").await?);
-        }
-        if !origins.is_empty() {
-            context.transaction.begin_single_statement();
-            editor.write(context).await?;
-        }
-        if decision.inserted.is_empty() {
-            if origins.is_empty() {
-                await_remote_wal(context, &insert.targets[0].table).await?;
-            }
-            return Ok(outcome);
-        }
-        write_complete_rows(context, vec![table.rows_to_write(&take_rows(&proposed, decision.inserted)?, None)])
-            .await?;
-        Ok(outcome)
+        let proposed = upsert.collect_rows(batches)?;
+        let written = upsert.write(context, &proposed, returning, bound).await?;
+        let tag = || Outcome::Command(format!("INSERT 0 {}", written.positions.len()));
+        Ok(written.returned.map_or_else(tag, Outcome::Rows))
     })
 }
 
+/// The proposed rows that an INSERT has inserted, or used for an update.
+pub(super) struct WrittenRows {
+    /// Their positions among the proposed rows, ascending.
+    pub(super) positions: Vec<usize>,
+    /// The result of RETURNING, with one row for each position.
+    pub(super) returned: Option<Rows>,
+}
+
 /// An ON CONFLICT clause, resolved in its table.
-struct Upsert<'a> {
+pub(super) struct Upsert<'a> {
+    insert: &'a Insert,
     table: PlainTable,
     qualifier: &'a str,
     /// The unique indexes on which a conflict is handled. DO UPDATE has exactly one.
     arbiters: Vec<KeyConstraint>,
     assignments: Vec<(Column, Expr)>,
     condition: &'a Option<Expr>,
+    reserved: MemoryReservation,
 }
 
 /// The fate of the proposed rows, by their positions.
@@ -146,25 +126,96 @@ struct Decision {
 
 impl<'a> Upsert<'a> {
     /// Returns `None` unless the table is a plain one.
-    fn new(context: &StatementContext, insert: &'a Insert, found: &ResolvedObject) -> Result<Option<Self>> {
+    pub(super) fn new(context: &StatementContext, insert: &'a Insert, found: &ResolvedObject) -> Result<Option<Self>> {
         let (Some(table), Some(clause)) = (found.plain_table(), &insert.on_conflict) else { return Ok(None) };
-        let (target, assignments) = (&insert.targets[0], resolve_assignments(&clause.assignments, found)?);
+        let target = &insert.targets[0];
         let qualifier = target.alias.as_ref().unwrap_or(&target.table.name);
+        let assignments = resolve_assignments(&clause.assignments, found)?;
         let arbiters = choose_arbiters(context, &table, &clause.target)?;
-        Ok(Some(Self { table, qualifier, arbiters, assignments, condition: &clause.condition }))
+        let reserved = context.planner.memory().query_reservation("the rows of ON CONFLICT");
+        Ok(Some(Self { insert, table, qualifier, arbiters, assignments, condition: &clause.condition, reserved }))
     }
 
-    /// Finds the conflicts, and takes the locks that keep the decision valid.
-    async fn decide(
+    /// Returns the proposed rows as one batch, and reserves the memory for their processing.
+    pub(super) fn collect_rows(&self, batches: Vec<InsertBatch>) -> Result<RecordBatch> {
+        let bytes = batches.iter().map(|batch| 2 * batch.rows.bytes() + ROW_BYTES * batch.rows.rows()).sum();
+        reserve(&self.reserved, bytes)?;
+        let proposed = batches.into_iter().map(|batch| self.table.rows_from_write(&batch.rows));
+        concat_batches(&self.table.row_schema(), &proposed.collect::<Result<Vec<_>>>()?).map_err(Error::internal)
+    }
+
+    /// Returns the hash of each row's key if DO UPDATE must not meet a key twice, and otherwise nothing.
+    pub(super) async fn hash_updated_keys(
         &self,
         context: &StatementContext,
         proposed: &RecordBatch,
-        reserved: &MemoryReservation,
-    ) -> Result<Decision> {
+    ) -> Result<Vec<Option<u128>>> {
+        if self.assignments.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self.arbiters[0].compute(context, proposed).await?.hashes)
+    }
+
+    /// Returns whether DO UPDATE may change the value of a unique key.
+    pub(super) fn may_change_keys(&self) -> bool {
+        // ORMs assign every column, including those of the key on which the two rows are equal.
+        let arbiter_columns = self.arbiters.first().and_then(|arbiter| arbiter.index.columns()).unwrap_or_default();
+        let changes = self.assignments.iter().filter(|(column, value)| {
+            !(arbiter_columns.contains(&column.id) && is_proposed_value(&column.name, value))
+        });
+        let mut changed: Vec<_> = changes.map(|(column, _)| column.id).collect();
+        if !changed.is_empty() {
+            changed.extend(self.table.relation.generated_columns().map(|generated| generated.column));
+        }
+
+        let unique_keys = KeyConstraint::list(&self.table).into_iter().filter(|key| key.foreign.is_none());
+        unique_keys.flat_map(|key| key.input_columns()).any(|column| changed.contains(&column))
+    }
+
+    /// Inserts the proposed rows, or updates the rows with which they conflict.
+    pub(super) async fn write(
+        &self,
+        context: &mut StatementContext,
+        proposed: &RecordBatch,
+        mut returning: Returning<'_>,
+        bound: &BoundParameters<'_>,
+    ) -> Result<WrittenRows> {
+        check_rows(context, &self.table, proposed, None).await?;
+        let decision = self.decide(context, proposed).await?;
+        let mut editor = RowEditor::new(context, self.table.clone(), assigned_columns(&self.assignments));
+        let (updated, origins) = self.update(context, proposed, &decision, &mut editor, bound).await?;
+
+        // Each written row is in batch 0 if it is new and in batch 1 if it was updated. They keep the proposed order.
+        let find_position = |(batch, row): &(usize, usize)| if *batch == 0 { *row } else { origins[*row] };
+        let mut order: Vec<_> = decision.inserted.iter().map(|row| (0, *row)).collect();
+        order.extend((0..origins.len()).map(|row| (1, row)));
+        order.sort_unstable_by_key(find_position);
+        let mut written = WrittenRows { positions: order.iter().map(find_position).collect(), returned: None };
+        if !self.insert.returning.is_empty() {
+            let rows = interleave_record_batch(&[proposed, &updated], &order).map_err(Error::internal)?;
+            returning.push_upserted(row_values(&rows), |row| order[row].0 == 1)?;
+            written.returned = Some(returning.evaluate(context, bound, "INSERT 0").await?);
+        }
+
+        if !origins.is_empty() {
+            context.transaction.begin_single_statement();
+            editor.write(context).await?;
+        }
+        if !decision.inserted.is_empty() {
+            let inserted = self.table.rows_to_write(&take_rows(proposed, decision.inserted)?, None);
+            write_complete_rows(context, vec![inserted]).await?;
+        } else if origins.is_empty() {
+            await_remote_wal(context, &self.insert.targets[0].table).await?;
+        }
+        Ok(written)
+    }
+
+    /// Finds the conflicts, and takes the locks that keep the decision valid.
+    async fn decide(&self, context: &StatementContext, proposed: &RecordBatch) -> Result<Decision> {
         let (mut hashes, mut sets) = (Vec::new(), Vec::new());
         for arbiter in &self.arbiters {
             let (keys, mut set) = (arbiter.compute(context, proposed).await?, KeySet::default());
-            set.add(&keys, &|_| true, reserved)?;
+            set.add(&keys, &|_| true, &self.reserved)?;
             set.sort();
             hashes.push(keys.hashes);
             sets.push(set);
@@ -173,7 +224,7 @@ impl<'a> Upsert<'a> {
         'attempt: loop {
             let decision = match self.assignments.is_empty() {
                 true => self.skip_conflicts(context, proposed, &hashes, &sets).await?,
-                false => self.lock_conflicts(context, &hashes[0], &sets[0], reserved).await?,
+                false => self.lock_conflicts(context, &hashes[0], &sets[0]).await?,
             };
             for ((arbiter, hashes), set) in self.arbiters.iter().zip(&hashes).zip(&sets) {
                 let mut new = set.subset(decision.inserted.iter().filter_map(|row| hashes[*row]).collect());
@@ -231,14 +282,13 @@ impl<'a> Upsert<'a> {
         context: &StatementContext,
         hashes: &[Option<u128>],
         keys: &KeySet,
-        reserved: &MemoryReservation,
     ) -> Result<Decision> {
         let mut locker = RowLocker::new(context, self.table.clone()).await?;
         let (batches, found) = loop {
             let (mut batches, mut found) = (Vec::new(), Vec::new());
             let mut scan = self.arbiters[0].find_rows(context, keys).await?;
             while let Some((rows, keys)) = scan.next().await? {
-                reserve(reserved, 2 * cell_bytes(&rows))?;
+                reserve(&self.reserved, 2 * cell_bytes(&rows))?;
                 locker.add(&rows, rows.num_columns() - 1)?;
                 found.extend(keys.hashes);
                 batches.push(rows);
@@ -374,91 +424,13 @@ fn affected_twice() -> Error {
         .with_hint("Remove the rows with repeated keys from the statement.")
 }
 
+/// Returns whether `value` is `excluded.name`.
+fn is_proposed_value(name: &str, value: &Expr) -> bool {
+    matches!(value, Expr::CompoundIdentifier(parts) if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]))
+}
+
 fn has_parameter(expr: &Expr) -> bool {
     any_expr(expr, build::is_placeholder)
-}
-
-/// Returns the unique indexes that a conflict target stands for.
-fn choose_arbiters(
-    context: &StatementContext,
-    table: &PlainTable,
-    target: &ConflictTarget,
-) -> Result<Vec<KeyConstraint>> {
-    let mut unique = KeyConstraint::list(table).into_iter().filter(|key| key.index.unique);
-    let arbiters = match target {
-        ConflictTarget::Any => unique.collect(),
-        ConflictTarget::Constraint(name) => vec![unique.find(|key| key.index.name == *name).ok_or_else(|| {
-            error!(UndefinedObject, "constraint \"{name}\" for table \"{}\" does not exist", table.relation.name)
-        })?],
-        ConflictTarget::Keys(keys, predicate) => {
-            // An index has its times in UTC. A session in another zone cannot match them exactly.
-            let in_utc = |text: &str| bind_time(context, text, PgType::TIMESTAMPTZ);
-            let any_time = |text: &str| {
-                decode(PgType::TIMESTAMPTZ, false, text.as_bytes(), &Default::default()).ok().map(|_| String::new())
-            };
-            let matches = |key: &KeyConstraint, rewrite: StringRewrite<'_>| {
-                matches_target(key, keys, predicate.as_deref(), rewrite) == Ok(true)
-            };
-            let matching = unique.filter(|key| matches(key, &any_time) || matches(key, &in_utc));
-            vec![matching.min_by_key(|key| (key.index.predicate.is_some(), !matches(key, &in_utc))).ok_or_else(
-                || {
-                    error!(
-                        InvalidColumnReference,
-                        "there is no unique constraint matching the ON CONFLICT specification"
-                    )
-                },
-            )?]
-        }
-    };
-    if arbiters.iter().any(KeyConstraint::is_deferrable) {
-        fail!(ObjectNotInPrerequisiteState, "ON CONFLICT does not support deferrable unique constraints");
-    }
-    Ok(arbiters)
-}
-
-/// Returns the form in which a string constant is compared, if that is another.
-type StringRewrite<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// Returns whether an index has exactly these keys, and whether `predicate` has all conditions of a partial index.
-fn matches_target(
-    unique: &KeyConstraint,
-    keys: &[Expr],
-    predicate: Option<&Expr>,
-    rewrite: StringRewrite<'_>,
-) -> Result<bool> {
-    let normalize = |expr: &Expr| {
-        let text = normalize(expr);
-        let rewritten =
-            text.contains('\'').then(|| syntax::parser::map_string_literals(&text, |literal, _| rewrite(literal)));
-        rewritten.and_then(Result::ok).unwrap_or(text)
-    };
-    let to_text = |key: &IndexKey| match key {
-        IndexKey::Column(id) => {
-            Ok(normalize(&build::column(&unique.table.relation.columns[unique.table.position(*id)?].name)))
-        }
-        IndexKey::Expression(text) => parse_expression(text).map(|expr| normalize(&expr)),
-    };
-    let conditions =
-        |expr: Option<&Expr>| expr.into_iter().flat_map(build::conjuncts).map(normalize).collect::<BTreeSet<_>>();
-    let required = unique.index.predicate.as_deref().map(parse_expression).transpose()?;
-    let indexed = unique.index.keys.iter().map(to_text).collect::<Result<BTreeSet<_>>>()?;
-    Ok(indexed == keys.iter().map(normalize).collect()
-        && conditions(required.as_ref()).is_subset(&conditions(predicate)))
-}
-
-/// Formats an expression without its differences in quoting, qualifiers, parentheses and casts to text.
-fn normalize(expr: &Expr) -> String {
-    let mut expr = expr.clone();
-    for_each_expr_mut(&mut expr, |part| match part {
-        Expr::Nested(inner) | Expr::Cast { expr: inner, data_type: sqlparser::ast::DataType::Text, .. } => {
-            *part = build::take(inner)
-        }
-        Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),
-        Expr::CompoundIdentifier(names) => *part = build::column(&build::fold_ident(&names[names.len() - 1])),
-        Expr::Function(call) => call.name = vec![build::ident(&build::fold_name_parts(&call.name).concat())].into(),
-        _ => {}
-    });
-    expr.to_string()
 }
 
 /// Accepts only the clause that describes what every INSERT does in a time series.
@@ -478,10 +450,6 @@ fn check_time_series_clause(insert: &Insert, clause: &OnConflict, relation: &Rel
         .map(|(name, _)| name)
         .filter(|name| key.iter().all(|part| part.name != **name))
         .collect();
-    let takes_new_value = |(name, value): &(String, Expr)| {
-        matches!(value, Expr::CompoundIdentifier(parts)
-            if parts.iter().map(build::fold_ident).eq([EXCLUDED, name]))
-    };
     let ConflictTarget::Keys(target, None) = &clause.target else { return Err(unsupported()) };
     let target: Vec<_> =
         target.iter().map(normalize).filter(|part| *part != normalize(&build::column("tbname"))).collect();
@@ -489,7 +457,7 @@ fn check_time_series_clause(insert: &Insert, clause: &OnConflict, relation: &Rel
         && key.iter().all(|part| target.contains(&normalize(&build::column(&part.name))))
         && clause.condition.is_none()
         && inserted == assigned
-        && clause.assignments.iter().all(takes_new_value)
+        && clause.assignments.iter().all(|(name, value)| is_proposed_value(name, value))
     {
         return Ok(());
     }
