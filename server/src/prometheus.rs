@@ -69,7 +69,7 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 39] = [
+const COUNTERS: [(&str, &str); 40] = [
     ("marigraph_cold_read_requests_total", "Requests for pages of cold storage."),
     ("marigraph_cold_read_bytes_total", "Bytes requested from cold storage."),
     ("marigraph_cold_cache_hits_total", "Pages of cold storage that were read from the cache on disk."),
@@ -102,6 +102,7 @@ const COUNTERS: [(&str, &str); 39] = [
     ),
     ("marigraph_optimizer_runs_total", "Runs of the query optimizer."),
     ("marigraph_query_handoffs_total", "Plans that ran on the query threads, and not on their connection's task."),
+    ("marigraph_pg_batched_executions_total", "Executions of prepared INSERTs that ran as part of a batch."),
     ("marigraph_allocations_total", "Memory allocations of the process."),
     ("storage_decoded_values_total", "Values that scans and compactions have decoded from blocks."),
     ("storage_memtable_examined_rows_total", "Rows in memtables that scans have examined."),

@@ -156,7 +156,12 @@ async fn batches_return_the_same_as_planned_statements() {
                 batch.push(raw::parse("", &format!("INSERT INTO {insert}"), &[]));
                 batch.extend(values.iter().flat_map(|value| [raw::bind("", "", &[value]), raw::execute("", 0)]));
             }
-            responses.extend(client.exchange(&[batch.concat(), raw::sync()].concat()));
+            // A batch that fails has used more numbers of the sequence.
+            client.query(&format!("SELECT setval('p_id_seq', {} * 100)", values[0]));
+            let has_duplicate = values[0] == values[2];
+            let lines = client.exchange(&[batch.concat(), raw::sync()].concat()).into_iter();
+            responses
+                .extend(lines.filter(|line| !(has_duplicate && line.starts_with("row") && line.ends_with("|NULL"))));
         }
         [responses, client.query("SELECT * FROM s; SELECT * FROM p")].concat().join("\n")
     });

@@ -117,6 +117,19 @@ pub(crate) trait WireSession: Send {
     fn try_execute_sync(&mut self, _prepared: &Self::Prepared, _parameters: &[Parameter]) -> Option<Result<Outcome>> {
         None
     }
+    /// Returns the most executions that [`WireSession::execute_batch`] takes, or 0 if the statement allows no batches.
+    fn batch_limit(_prepared: &Self::Prepared) -> usize {
+        0
+    }
+    /// Executes a prepared statement once for each list of parameters. Returns `None`, without an effect, if the caller
+    /// must use [`WireSession::execute`] for each.
+    fn execute_batch<'a>(
+        &'a mut self,
+        _prepared: &'a Self::Prepared,
+        _executions: Vec<Vec<Parameter>>,
+    ) -> BoxFuture<'a, Result<Option<Vec<Outcome>>>> {
+        Box::pin(async { Ok(None) })
+    }
     /// Prepares a statement without parameters and runs it.
     fn run_once(&mut self, parsed: Self::Parsed) -> BoxFuture<'_, Result<Outcome>> {
         Box::pin(async move {

@@ -3,7 +3,7 @@
 //! Start reading at [`Connection::run`]. The simple query protocol is here, and the extended one is in
 //! [`super::extended`].
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use model::notification::{Inbox, Notification};
@@ -60,6 +60,9 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     /// The command tag of the last INSERT, while the tags of its batch are unchecked. Drivers expect an error in its
     /// place, and not at Sync.
     held_completion: Option<String>,
+    /// An entry for each of the next Execute messages that a batch has covered: its outcome, or `None` if the batch
+    /// has failed and it must run by itself.
+    pub(super) batch_outcomes: VecDeque<Option<Outcome>>,
     /// The time at which the connection is closed for being idle. `None` if there is no idle timeout, or if the client
     /// has sent data since the last ReadyForQuery.
     idle_deadline: Option<Instant>,
@@ -95,6 +98,7 @@ where
             implicit: false,
             skipping: false,
             held_completion: None,
+            batch_outcomes: VecDeque::new(),
             idle_deadline: None,
         };
         connection.apply_charset();
@@ -325,6 +329,7 @@ where
         self.stop_timer(Err(error.state()));
         self.audit(|auditor, session| auditor.fail(session, error.state()));
         self.session.fail();
+        self.batch_outcomes.clear();
         self.queue_notices();
         self.output.put_error(error);
     }

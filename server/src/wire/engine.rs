@@ -128,6 +128,18 @@ impl WireSession for Session {
         Self::try_execute_sync(self, prepared, parameters)
     }
 
+    fn batch_limit(prepared: &Arc<PreparedStatement>) -> usize {
+        prepared.batch_limit()
+    }
+
+    fn execute_batch<'a>(
+        &'a mut self,
+        prepared: &'a Arc<PreparedStatement>,
+        executions: Vec<Vec<Parameter>>,
+    ) -> BoxFuture<'a, Result<Option<Vec<Outcome>>>> {
+        Self::execute_batch(self, prepared, executions)
+    }
+
     fn run_once(&mut self, parsed: ParsedStatement) -> BoxFuture<'_, Result<Outcome>> {
         Self::run_once(self, parsed)
     }

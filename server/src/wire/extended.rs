@@ -2,7 +2,8 @@
 //!
 //! A statement runs at the first Execute of its portal, and rows beyond `max_rows` wait in the portal. A pipeline is
 //! one implicit transaction up to Sync. As an exception, a single Execute that is immediately followed by Sync commits
-//! by itself. That is cheaper, and reports a failed commit before CommandComplete.
+//! by itself. That is cheaper, and reports a failed commit before CommandComplete. Consecutive executions of one INSERT
+//! can run as a batch (see [`Connection::start_batch`]).
 
 use std::sync::Arc;
 
@@ -39,6 +40,42 @@ pub(crate) struct Statement<S: WireSession> {
     text: String,
     /// The text for the statistics.
     normalized: Option<Arc<StatementText>>,
+}
+
+impl<S: WireSession> Statement<S> {
+    /// Checks a Bind message for this statement, which is called `name`, and takes its parameters.
+    fn read_parameters(&self, name: &str, bind: &mut Bind, charset: Charset) -> Result<Vec<Parameter>> {
+        let given = bind.parameters.len();
+        let wanted = self.description.parameters.len();
+        let formats = &bind.parameter_format_codes;
+        check_formats(formats, given, "parameter", || format!("{given} parameters"))?;
+        if given != wanted {
+            fail!(
+                ProtocolViolation,
+                "bind message supplies {given} parameters, but prepared statement \"{name}\" requires {wanted}"
+            );
+        }
+        if let Some(columns) = &self.description.columns {
+            let describe_columns = || format!("query has {} columns", columns.len());
+            check_formats(&bind.result_column_format_codes, columns.len(), "result", describe_columns)?;
+        }
+
+        let to_parameter = |(at, value): (usize, Option<Bytes>)| {
+            let binary = is_binary(formats, at);
+            let value = match value {
+                Some(value) if charset != Charset::Utf8 => {
+                    Some(match ValueKind::classify(self.description.parameters[at], binary) {
+                        ValueKind::Text => Bytes::from(charset.decode(&value)?.into_owned()),
+                        ValueKind::Bytes => value,
+                        ValueKind::TextArray => return Err(text_arrays_unsupported()),
+                    })
+                }
+                value => value,
+            };
+            Ok(Parameter { value, binary })
+        };
+        std::mem::take(&mut bind.parameters).into_iter().enumerate().map(to_parameter).collect()
+    }
 }
 
 /// A prepared statement with bound parameters, and the state of its execution.
@@ -189,37 +226,8 @@ where
         Ok(self.bind_to(statement, &name, bind)?)
     }
 
-    fn bind_to(&mut self, statement: Arc<Statement<S>>, statement_name: &str, bind: Bind) -> Result<()> {
-        let (given, wanted) = (bind.parameters.len(), statement.description.parameters.len());
-        let formats = &bind.parameter_format_codes;
-        check_formats(formats, given, "parameter", || format!("{given} parameters"))?;
-        if given != wanted {
-            fail!(
-                ProtocolViolation,
-                "bind message supplies {given} parameters, but prepared statement \"{statement_name}\" requires \
-                 {wanted}"
-            );
-        }
-        if let Some(columns) = &statement.description.columns {
-            let of = || format!("query has {} columns", columns.len());
-            check_formats(&bind.result_column_format_codes, columns.len(), "result", of)?;
-        }
-        let charset = self.input.charset;
-        let value = |(at, value): (usize, Option<Bytes>)| {
-            let binary = is_binary(formats, at);
-            let value = match value {
-                Some(value) if charset != Charset::Utf8 => {
-                    Some(match ValueKind::classify(statement.description.parameters[at], binary) {
-                        ValueKind::Text => Bytes::from(charset.decode(&value)?.into_owned()),
-                        ValueKind::Bytes => value,
-                        ValueKind::TextArray => return Err(text_arrays_unsupported()),
-                    })
-                }
-                value => value,
-            };
-            Ok(Parameter { value, binary })
-        };
-        let parameters = bind.parameters.into_iter().enumerate().map(value).collect::<Result<_>>()?;
+    fn bind_to(&mut self, statement: Arc<Statement<S>>, statement_name: &str, mut bind: Bind) -> Result<()> {
+        let parameters = statement.read_parameters(statement_name, &mut bind, self.input.charset)?;
         let name = bind.portal_name.unwrap_or_default();
         if !name.is_empty() && (self.portals.contains_key(&name) || self.session.cursor(&name).is_some()) {
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
@@ -401,10 +409,15 @@ where
         }
         // A portal runs only once, so its parameters can be moved out.
         let parameters = std::mem::take(&mut portal.parameters);
-        let session = &mut self.session;
-        let outcome = match self.guard.run_sync(|| session.try_execute_sync(prepared, &parameters)) {
-            Some(outcome) => outcome?,
-            None => self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?,
+        if self.batch_outcomes.is_empty() && S::batch_limit(prepared) > 1 {
+            self.start_batch(&statement, prepared, &parameters).await?;
+        }
+        let outcome = match self.batch_outcomes.pop_front().flatten() {
+            Some(outcome) => outcome,
+            None => match self.guard.run_sync(|| self.session.try_execute_sync(prepared, &parameters)) {
+                Some(outcome) => outcome?,
+                None => self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?,
+            },
         };
         match outcome {
             Outcome::Rows(rows) => {
@@ -425,5 +438,50 @@ where
             }
         }
         Ok(())
+    }
+
+    /// Runs the execution with the parameters `first` together with those that follow it in the input, and queues
+    /// their outcomes. Their messages are then handled as usual. Running ahead is safe, because they all belong to one
+    /// transaction, which any error aborts.
+    async fn start_batch(
+        &mut self,
+        statement: &Arc<Statement<S>>,
+        prepared: &S::Prepared,
+        first: &[Parameter],
+    ) -> Result<(), WireError> {
+        let following = self.peek_parameters(statement, S::batch_limit(prepared) - 1);
+        if following.is_empty() {
+            return Ok(());
+        }
+        let executions: Vec<_> = std::iter::once(first.to_vec()).chain(following).collect();
+        let count = executions.len();
+        match self.guard.run(&mut self.input, self.session.execute_batch(prepared, executions)).await? {
+            Some(outcomes) => {
+                metrics::counter!("marigraph_pg_batched_executions_total").increment(count as u64);
+                self.batch_outcomes.extend(outcomes.into_iter().map(Some));
+            }
+            None => self.batch_outcomes.resize_with(count, || None),
+        }
+        Ok(())
+    }
+
+    /// Returns the parameters of up to `limit` executions of `statement` that come next, each in the unnamed portal.
+    fn peek_parameters(&self, statement: &Arc<Statement<S>>, limit: usize) -> Vec<Vec<Parameter>> {
+        let is_statement = |name: &str| {
+            let number = self.session.stored_statement(name).map_or(0, |stored| stored.number);
+            number == statement.number && self.statements.get(name).is_some_and(|known| Arc::ptr_eq(known, statement))
+        };
+        let mut messages = self.input.peek_executions().filter(|message| !matches!(message, Message::Describe(_)));
+        let read_execution = || {
+            let (Message::Bind(mut bind), Message::Execute(execute)) = (messages.next()?, messages.next()?) else {
+                return None;
+            };
+            let name = bind.statement_name.take().unwrap_or_default();
+            if bind.portal_name.is_some() || execute.name.is_some() || !is_statement(&name) {
+                return None;
+            }
+            statement.read_parameters(&name, &mut bind, self.input.charset).ok()
+        };
+        std::iter::from_fn(read_execution).take(limit).collect()
     }
 }

@@ -132,6 +132,18 @@ impl<R: AsyncRead + Unpin> Input<R> {
         self.buffer.starts_with(b"S\0\0\0\x04")
     }
 
+    /// Returns the Bind, Describe and Execute messages that come next and have arrived whole, without consuming them.
+    pub(crate) fn peek_executions(&self) -> impl Iterator<Item = Message> {
+        let mut rest = &self.buffer[..];
+        std::iter::from_fn(move || {
+            let kind = *rest.first().filter(|kind| matches!(kind, b'B' | b'D' | b'E'))?;
+            let length = u32::from_be_bytes(*rest[1..].first_chunk::<4>()?) as usize;
+            let body = rest.get(5..=length).filter(|_| length <= LARGE_MESSAGE_BYTES)?;
+            rest = &rest[length + 1..];
+            decode(kind, BytesMut::from(body), self.charset).ok()
+        })
+    }
+
     /// Returns whether the buffer has no unprocessed bytes.
     pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty()

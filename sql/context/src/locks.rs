@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
@@ -38,6 +39,16 @@ pub struct SessionLocks {
     advisory: Mutex<AdvisoryLocks>,
     /// The release of the last transaction's locks.
     last_release: Mutex<Release>,
+    is_waiting_forbidden: AtomicBool,
+}
+
+/// Makes the lock requests of a session fail instead of wait, until it is dropped.
+pub struct NoWaitGuard(Arc<SessionLocks>);
+
+impl Drop for NoWaitGuard {
+    fn drop(&mut self) {
+        self.0.is_waiting_forbidden.store(false, Ordering::Relaxed);
+    }
 }
 
 #[derive(Default)]
@@ -67,13 +78,21 @@ impl SessionLocks {
             transaction,
             advisory,
             last_release,
+            is_waiting_forbidden: AtomicBool::new(false),
         })
+    }
+
+    /// Gives all requests the policy NOWAIT, for the lifetime of the guard.
+    pub fn forbid_waiting(self: &Arc<Self>) -> NoWaitGuard {
+        self.is_waiting_forbidden.store(true, Ordering::Relaxed);
+        NoWaitGuard(Arc::clone(self))
     }
 
     /// Returns the policy of a request that waits for at most `lock_timeout`, or not at all.
     pub fn policy(&self, waits: bool) -> WaitPolicy {
         let millis = self.settings.snapshot().get("lock_timeout").and_then(|millis| millis.parse().ok());
         let limit = millis.filter(|millis| *millis > 0).map(Duration::from_millis);
+        let waits = waits && !self.is_waiting_forbidden.load(Ordering::Relaxed);
         if waits { WaitPolicy::Wait(limit) } else { WaitPolicy::NoWait }
     }
 

@@ -86,13 +86,19 @@ impl Session {
         parameters: Vec<Parameter>,
     ) -> BoxFuture<'a, Result<Outcome>> {
         Box::pin(async move {
-            self.context.plans.start_timer();
-            await_definitions(&*self.context.engine.plane, &prepared.parsed.statement).await?;
-            self.context.check_role(&prepared.parsed.statement)?;
-            self.reject_if_aborted(&prepared.parsed.statement)?;
-            self.begin_statement(&prepared.parsed);
+            self.admit_execution(prepared).await?;
             self.run_prepared(prepared, parameters, false).await
         })
+    }
+
+    /// Checks that the session may run a prepared statement now, and begins it.
+    pub(super) async fn admit_execution(&mut self, prepared: &PreparedStatement) -> Result<()> {
+        self.context.plans.start_timer();
+        await_definitions(&*self.context.engine.plane, &prepared.parsed.statement).await?;
+        self.context.check_role(&prepared.parsed.statement)?;
+        self.reject_if_aborted(&prepared.parsed.statement)?;
+        self.begin_statement(&prepared.parsed);
+        Ok(())
     }
 
     /// A synchronous fast path of [`Session::execute`] for a prepared INSERT that follows other such INSERTs in a

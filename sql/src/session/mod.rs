@@ -3,6 +3,7 @@
 //! The server drives a session: it calls [`Session::prepare`] and [`Session::execute`] for each parsed
 //! statement. This module does not deal with sockets or protocol messages. Start reading at [`Session::execute`].
 
+mod batch;
 mod block;
 mod block_variables;
 mod compound;

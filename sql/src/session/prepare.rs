@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::NamedStatement;
 use super::{Session, compound};
+use crate::commands::dml::batch::allows_batches;
 use crate::commands::dml::inserted_rows::describe_insert;
 use crate::commands::dml::merge;
 use crate::commands::dml::name_parameter::{convert_to_tbname, has_name_parameter};
@@ -19,15 +20,15 @@ use crate::commands::rights::authorize;
 use crate::commands::settings::setting_columns;
 use crate::commands::show::show_columns;
 use crate::commands::streams;
-use crate::statement::LONG_MESSAGE_BYTES;
 use crate::statement::plan_cache::reuse::{PlanCell, PreparedStatement};
 use crate::statement::plan_cache::statements::StatementKey;
 use crate::statement::txn::read_only::await_definitions;
+use crate::statement::{LONG_MESSAGE_BYTES, StatementContext};
 use crate::values::{Description, TransactionStatus, declared_or_text};
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::PgType;
-use syntax::statement::{ParsedStatement, ParserOptions, Statement};
+use syntax::statement::{Insert, ParsedStatement, ParserOptions, Statement};
 
 /// The size in bytes from which parsing a message needs a permit from [`HUGE_PARSE_PERMITS`]. This limits memory use,
 /// because tokens take about a hundred times as much memory as the text.
@@ -164,7 +165,14 @@ impl Session {
                 Some(matched) => {
                     let columns = Some(matched.cached.template.columns());
                     let plan = PlanCell::from_match(matched);
-                    return Ok(PreparedStatement { parsed, parameters: Vec::new(), columns, insert: None, plan });
+                    return Ok(PreparedStatement {
+                        parsed,
+                        parameters: Vec::new(),
+                        columns,
+                        insert: None,
+                        batch: None,
+                        plan,
+                    });
                 }
                 None => {
                     let parsed = self.context.parse_one(&parsed.text)?;
@@ -183,13 +191,13 @@ impl Session {
                 .map_err(|error| shift_position(error, parsed.offset))?;
             let (parameters, columns) = (planned.parameters.clone(), Some(Arc::clone(&planned.columns)));
             let plan = PlanCell::from_plan(planned);
-            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, batch: None, plan });
         }
         if let Statement::Modify(modification) = &parsed.statement {
             let plan = PlanCell::default();
             let described = Box::pin(describe_modification(&self.context, modification, types, &plan)).await;
             let (parameters, columns) = described.map_err(|error| shift_position(error, parsed.offset))?;
-            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, plan });
+            return Ok(PreparedStatement { parsed, parameters, columns, insert: None, batch: None, plan });
         }
         if let Statement::Insert(insert) = &mut parsed.statement
             && has_name_parameter(insert)
@@ -198,11 +206,11 @@ impl Session {
         }
         let (parameters, columns) =
             self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;
-        let insert = match &parsed.statement {
-            Statement::Insert(insert) => InsertTemplate::from_insert(insert).map(Arc::new),
-            _ => None,
+        let (insert, batch) = match &parsed.statement {
+            Statement::Insert(insert) => build_templates(&self.context, insert, !parameters.is_empty()).await,
+            _ => (None, None),
         };
-        Ok(PreparedStatement { parsed, parameters, columns, insert, plan: PlanCell::default() })
+        Ok(PreparedStatement { parsed, parameters, columns, insert, batch, plan: PlanCell::default() })
     }
 
     async fn describe_statement(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<Description> {
@@ -249,4 +257,19 @@ impl Session {
             _ => Ok((declared_or_text(&given), None)),
         }
     }
+}
+
+/// Returns the templates of an INSERT: one for single executions, and one for batches.
+async fn build_templates(
+    context: &StatementContext,
+    insert: &Insert,
+    has_parameters: bool,
+) -> (Option<Arc<InsertTemplate>>, Option<Arc<InsertTemplate>>) {
+    let is_upsert = insert.on_conflict.is_some();
+    if is_upsert && !has_parameters {
+        return (None, None);
+    }
+    let Some(template) = InsertTemplate::from_insert(insert).map(Arc::new) else { return (None, None) };
+    let is_batched = has_parameters && Box::pin(allows_batches(context, insert, &template)).await;
+    ((!is_upsert).then(|| Arc::clone(&template)), is_batched.then_some(template))
 }

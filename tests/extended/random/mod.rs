@@ -2,6 +2,7 @@
 //!
 //! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
 
+mod batches;
 mod comparison;
 mod latest;
 mod parameters;

@@ -1,7 +1,9 @@
 //! Statements that write rows (INSERT, UPDATE, DELETE, MERGE), with the defaults and conversions that apply to them.
 
+pub(crate) mod batch;
 pub(crate) mod bulk_write;
 pub(crate) mod cascade;
+mod conflict_target;
 pub(crate) mod copy;
 pub(crate) mod defaults;
 mod duplicates;

@@ -174,7 +174,7 @@ async fn find_returned_columns(
     Ok(returned.filter(|returned| returned.columns.iter().all(|column| *column < width)))
 }
 
-fn append_rows(
+pub(super) fn append_rows(
     buffer: &mut InsertBuffer,
     at: usize,
     bound: &BoundParameters<'_>,

@@ -35,8 +35,17 @@ pub struct PreparedStatement {
     /// For a simple INSERT, a precompiled form that turns parameter values into rows without
     /// walking the AST.
     pub(crate) insert: Option<Arc<syntax::insert::template::InsertTemplate>>,
+    /// The template of an INSERT whose executions can run as a batch.
+    pub(crate) batch: Option<Arc<syntax::insert::template::InsertTemplate>>,
     /// The query plan, kept so that executions can reuse it. It is empty if the statement is not a query.
     pub(crate) plan: PlanCell,
+}
+
+impl PreparedStatement {
+    /// Returns the most executions that can run as one batch, or 0 if the statement allows no batches.
+    pub fn batch_limit(&self) -> usize {
+        self.batch.as_ref().map_or(0, |template| super::select_lists::COMPILED_ROWS_MAX / template.count_rows())
+    }
 }
 
 /// The planning results that are kept for a prepared statement.

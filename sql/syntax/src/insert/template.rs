@@ -85,8 +85,8 @@ impl InsertTemplate {
         self.columns.as_ref().map_or(at < self.width, |listed| listed.iter().any(|column| column.name == name))
     }
 
-    /// Builds the template of an INSERT. Returns `None` if the statement has literals or clauses
-    /// that only the general path supports.
+    /// Builds the template of an INSERT. Returns `None` if the statement has literals or clauses that only the general
+    /// path supports. The template only builds rows, so ON CONFLICT is left to the caller.
     pub fn from_insert(insert: &Insert) -> Option<Self> {
         let [target] = insert.targets.as_slice() else { return None };
         let (InsertSource::Values(values), None) = (&target.source, target.overriding) else { return None };
@@ -97,7 +97,7 @@ impl InsertTemplate {
                 || !insert.returning.is_empty()
                 || !using.values.iter().all(super::is_literal)
         });
-        if insert.on_conflict.is_some() || has_options {
+        if has_options {
             return None;
         }
         let name = crate::build::text(&target.table.name);
@@ -157,6 +157,11 @@ impl InsertTemplate {
         };
         let tags = choose(tags, &relation.tags).filter(|tags| tags.len() == *count)?;
         Some([vec![to_name("tbname")], tags, choose(&self.columns, &relation.columns)?].concat())
+    }
+
+    /// Returns the number of rows of one execution.
+    pub fn count_rows(&self) -> usize {
+        self.rows.len()
     }
 
     /// Returns PostgreSQL's command tag for one execution of this INSERT, such as `INSERT 0 3`.

@@ -1,0 +1,75 @@
+//! Runs a batch of executions under a savepoint, so that they can run again one by one if any of them fails.
+
+use futures::future::BoxFuture;
+use model::Result;
+use syntax::statement::Statement;
+
+use super::Session;
+use super::tick_parameters::convert_tick_parameters;
+use crate::commands::dml::batch::run_batch;
+use crate::commands::dml::prepared_insert::flush_pending_rows;
+use crate::commands::rights::authorize;
+use crate::statement::plan_cache::reuse::PreparedStatement;
+use crate::statement::txn::isolation::choose_snapshot;
+use crate::values::{BoundParameters, Outcome, Parameter};
+
+/// A name that no client can write.
+const SAVEPOINT: &str = "\0batch";
+
+impl Session {
+    /// Executes a prepared statement once for each list of parameters, in the open transaction. There may be up to
+    /// [`PreparedStatement::batch_limit`] lists.
+    ///
+    /// Returns `None`, without an effect, if the caller must use [`Session::execute`] for each list instead. That is
+    /// also how an error reaches the execution that has caused it.
+    ///
+    /// # Errors
+    ///
+    /// An error that the first execution would have had before it wrote anything.
+    pub fn execute_batch<'a>(
+        &'a mut self,
+        prepared: &'a PreparedStatement,
+        executions: Vec<Vec<Parameter>>,
+    ) -> BoxFuture<'a, Result<Option<Vec<Outcome>>>> {
+        Box::pin(async move {
+            let statement = &prepared.parsed.statement;
+            self.admit_execution(prepared).await?;
+            self.context.begin_data_access(statement)?;
+            self.context.locks.take_last_release().await;
+            choose_snapshot(&mut self.context, statement).await?;
+            authorize(&self.context, statement).await?;
+            flush_pending_rows(&mut self.context).await?;
+
+            self.context.transaction.enter_inline_block();
+            self.run_transaction_control(Statement::Savepoint(SAVEPOINT.to_owned())).await?;
+            let outcomes = Box::pin(try_batch(self, prepared, executions)).await;
+            if outcomes.is_none() {
+                self.context.steps = Default::default();
+                self.run_transaction_control(Statement::RollbackTo(SAVEPOINT.to_owned())).await?;
+            }
+            self.run_transaction_control(Statement::Release(SAVEPOINT.to_owned())).await?;
+            self.context.transaction.leave_inline_block();
+            Ok(outcomes)
+        })
+    }
+}
+
+async fn try_batch(
+    session: &mut Session,
+    prepared: &PreparedStatement,
+    mut executions: Vec<Vec<Parameter>>,
+) -> Option<Vec<Outcome>> {
+    let context = &mut session.context;
+    let (Statement::Insert(insert), Some(template)) = (&prepared.parsed.statement, &prepared.batch) else {
+        return None;
+    };
+    for parameters in &mut executions {
+        convert_tick_parameters(context, prepared, parameters).ok()?;
+    }
+    let types = &prepared.parameters;
+    let executions: Vec<_> = executions.iter().map(|values| BoundParameters { values, types }).collect();
+
+    // Clients sort their rows to avoid deadlocks, but a batch locks in another order. So it never waits for a lock.
+    let _no_waiting = context.locks.forbid_waiting();
+    run_batch(context, insert, template, &executions).await.ok()
+}
