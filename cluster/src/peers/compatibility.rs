@@ -284,6 +284,7 @@ fn value_tests() -> Vec<ValueTest> {
         ValueTest::Outside(vec![TimeRange { min: -5, max: 9 }]),
         ValueTest::Extreme { is_greatest: true, keys: vec![ColumnId(1)] },
         ValueTest::IndexedOneOf(values().into()),
+        ValueTest::FoldedRange,
     ]
 }
 

@@ -25,7 +25,7 @@ pub struct ColumnFilter {
 }
 
 /// The kind of comparison in a [`ColumnFilter`]. All but `Range` need [`crate::feature_level::RELEASE_1_1`]. The
-/// inexact filters of a request allow only `Range` and `Extreme`.
+/// inexact filters of a request allow only `Range`, `Extreme` and `FoldedRange`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ValueTest {
     /// `min <= value <= max`.
@@ -50,6 +50,9 @@ pub enum ValueTest {
     },
     /// Like `Indexed` for several values. Requires [`crate::feature_level::RELEASE_1_2`].
     IndexedOneOf(ValueSet),
+    /// A text that is in the range once its letters are lowercase, or that is not ASCII. It is only an inexact filter,
+    /// for an index on `lower` or `upper`. Requires [`crate::feature_level::RELEASE_1_2`].
+    FoldedRange,
 }
 
 /// Values of one type, in ascending order and without repetitions.
@@ -162,6 +165,7 @@ impl fmt::Display for ColumnFilter {
                 ..=SHOWN_VALUES_MAX => write!(f, "is one of {values:?}"),
                 count => write!(f, "is one of {count} values"),
             },
+            ValueTest::FoldedRange => write!(f, "in [{:?}, {:?}] in any case", self.min, self.max),
             ValueTest::NoneOf(values) => write!(f, "is none of {values:?}"),
             ValueTest::Null => write!(f, "is null"),
             ValueTest::Outside(ranges) => write!(f, "is outside {ranges:?}"),

@@ -15,6 +15,7 @@ use crate::hash::table_hash;
 use crate::id::{ColumnId, DnodeId};
 use crate::schema::{Column, Relation};
 use crate::shard::Placement;
+use crate::types::DataType;
 
 /// One property of a relation. New variants go at the end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -387,6 +388,19 @@ impl Relation {
         let mut indexes: Vec<Index> = self.implicit_primary_key().into_iter().chain(self.indexes().cloned()).collect();
         indexes.sort_by_key(|index| !index.primary);
         indexes
+    }
+
+    /// Returns whether an index can give ranges of a column and its order. That of a hypertable gives neither, because
+    /// it would have to be built for every chunk.
+    #[must_use]
+    pub fn has_ordered_index(&self, id: ColumnId) -> bool {
+        let is_ordered = |data_type: DataType| data_type.is_plain_text() || crate::scan::Ranking::supports(data_type);
+        let is_first_key = self.primary_key.first() == Some(&id)
+            || self.indexes().any(|index| index.keys.first() == Some(&IndexKey::Column(id)));
+        is_first_key
+            && !self.is_time_series()
+            && self.hypertable().is_none()
+            && self.column_by_id(id).is_some_and(|column| is_ordered(column.data_type))
     }
 
     /// Returns the unique indexes, starting with the primary key.

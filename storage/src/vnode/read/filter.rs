@@ -53,7 +53,7 @@ pub(crate) fn match_header(header: &Header, filter: &ColumnFilter) -> BlockMatch
             .map(|range| match_range(header, &ColumnFilter::within(filter.column, *range)).negate())
             .min()
             .unwrap_or(BlockMatch::All),
-        ValueTest::Extreme { .. } => BlockMatch::All,
+        ValueTest::Extreme { .. } | ValueTest::FoldedRange => BlockMatch::All,
     }
 }
 
@@ -184,7 +184,7 @@ pub(crate) fn apply_test(
             let mask_inside = |range| apply_valid(mask_range(&ColumnFilter::within(filter.column, range)));
             return !&ranges.iter().fold(BooleanBuffer::new_unset(rows), |any, range| &any | &mask_inside(*range));
         }
-        ValueTest::Extreme { .. } => return BooleanBuffer::new_set(rows),
+        ValueTest::Extreme { .. } | ValueTest::FoldedRange => return BooleanBuffer::new_set(rows),
     };
     apply_valid(found)
 }
@@ -199,6 +199,7 @@ pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBu
         ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => texts.test(|text| has_text(values, text)),
         ValueTest::NoneOf(values) => texts.test(|text| !is_among(values, text)),
         ValueTest::Null => !&texts.test(|_| true),
+        ValueTest::FoldedRange => texts.test(|_| true),
         ValueTest::Outside(_) | ValueTest::Extreme { .. } => unreachable!("these tests are only for times"),
     }
 }

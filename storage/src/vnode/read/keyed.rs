@@ -20,12 +20,12 @@ use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{Cells, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::read::view::{View, statistics_exclude};
-use crate::vnode::runs::key_index::{IndexColumns, IndexSlot, KeyIndex};
+use crate::vnode::runs::key_index::{IndexColumns, IndexForm, IndexSlot, KeyIndex};
 use crate::vnode::runs::run::{Block, Run};
 use crate::vnode::write::memtable::{MemChunk, as_type};
 
 /// A large run needs no index if its statistics leave at most this many blocks, as they do for ascending keys.
-const SEARCHED_BLOCKS_MAX: usize = 4;
+pub(super) const SEARCHED_BLOCKS_MAX: usize = 4;
 /// Indexing this many rows takes about as long as one such search. Once the searches of a run have cost as much as its
 /// index would, it gets one if no other index has to be evicted.
 const ROWS_PER_LOOKUP: usize = 1024;
@@ -38,7 +38,7 @@ const ROW_GAP_MAX: i64 = if cfg!(test) { 2 } else { 1024 };
 const DEVICE_GAP_MAX: i64 = 1 << 16;
 
 /// A key that more than one in this many rows has is in nearly every vector of a run.
-const ROWS_PER_COMMON_KEY: usize = if cfg!(test) { 4 } else { 512 };
+pub(super) const ROWS_PER_COMMON_KEY: usize = if cfg!(test) { 4 } else { 512 };
 
 /// The result of a search for keys.
 #[derive(Default)]
@@ -79,8 +79,14 @@ pub(crate) fn find_candidates(
         search.search_chunk(chunk, false);
     }
     let mut found = search.found;
-    found.ranges.sort_unstable_by_key(|range| range.min);
-    found.ranges.dedup_by(|next, previous| {
+    join_ranges(&mut found.ranges);
+    Ok(found)
+}
+
+/// Sorts ranges of row ids, and joins those that are near each other.
+pub(super) fn join_ranges(ranges: &mut Vec<TimeRange>) {
+    ranges.sort_unstable_by_key(|range| range.min);
+    ranges.dedup_by(|next, previous| {
         let gap = if model::chunk::segment_hash_of(next.min) == 0 { ROW_GAP_MAX } else { DEVICE_GAP_MAX };
         let is_near = next.min <= previous.max.saturating_add(gap);
         if is_near {
@@ -88,7 +94,22 @@ pub(crate) fn find_candidates(
         }
         is_near
     });
-    Ok(found)
+}
+
+/// Returns the index in `slot`, after building it if the slot is empty.
+pub(super) fn load_index(
+    slot: &IndexSlot,
+    build: impl FnOnce() -> Result<Arc<KeyIndex>, Halt>,
+) -> Result<Arc<KeyIndex>, Halt> {
+    // Another thread may be building the index.
+    if slot.try_lock().is_none_or(|slot| slot.is_none()) {
+        cache_only::check_may_block()?;
+    }
+    let mut slot = slot.lock();
+    match slot.clone() {
+        Some(index) => Ok(index),
+        None => Ok(Arc::clone(slot.insert(build()?))),
+    }
 }
 
 /// The state of [`find_candidates`].
@@ -112,7 +133,7 @@ impl KeySearch<'_> {
     fn search_run(&mut self, run: &Run) -> Result<(), Halt> {
         let Some((rows, _)) = run.relation_size(self.view.suid) else { return Ok(()) };
         let rows = rows as usize;
-        let id = (run.cache_id, self.view.suid, Arc::clone(&self.index_columns));
+        let id = (run.cache_id, self.view.suid, Arc::clone(&self.index_columns), IndexForm::Hashed);
         if let Some(slot) = run.cache.find_key_index(&id) {
             return self.search_run_index(run, rows, &slot);
         }
@@ -210,16 +231,7 @@ impl KeySearch<'_> {
     /// Searches the index of a run with `rows` rows, after building it if `slot` is empty.
     fn search_run_index(&mut self, run: &Run, rows: usize, slot: &IndexSlot) -> Result<(), Halt> {
         self.index_bytes += KeyIndex::bytes_for(rows);
-        // Another thread may be building the index.
-        if slot.try_lock().is_none_or(|slot| slot.is_none()) {
-            cache_only::check_may_block()?;
-        }
-        let mut slot = slot.lock();
-        let index = match slot.clone() {
-            Some(index) => index,
-            None => Arc::clone(slot.insert(self.build_run_index(run, rows)?)),
-        };
-        drop(slot);
+        let index = load_index(slot, || self.build_run_index(run, rows))?;
         let common = (rows / ROWS_PER_COMMON_KEY).max(ROWS_PER_COMMON_KEY);
         if !self.scan_conditions.is_empty() && index.find(self.keys.hashes()).nth(common).is_some() {
             self.found.ranges.push(run.header.key_range);

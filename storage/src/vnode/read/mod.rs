@@ -10,6 +10,7 @@ pub(crate) mod keyed;
 pub(crate) mod last_cache;
 pub(crate) mod layers;
 pub(crate) mod merge;
+mod ordered;
 pub(crate) mod overlap;
 pub(crate) mod overlay;
 pub(crate) mod parts;

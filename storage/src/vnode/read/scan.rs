@@ -21,12 +21,13 @@ use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::keyed::find_candidates;
 use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge};
+use crate::vnode::read::ordered;
 use crate::vnode::read::overlay::{self, OverlayData};
 use crate::vnode::read::predicate_pushdown::Conditions;
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::read::time_merge::TimeMerge;
-use crate::vnode::read::top::TopScan;
+use crate::vnode::read::top;
 use crate::vnode::read::view::View;
 use crate::vnode::series::source::{TableSource, read_column};
 use crate::vnode::series::{self, SeriesList, TableAttribute};
@@ -64,7 +65,7 @@ impl Vnode {
                 Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &alternatives))
             }
             ScanRequest::Top(request, ranking) => {
-                Box::new(TopScan::new(self.prepare_indexed_scan(&request, point)?, request, ranking))
+                top::start_scan(self.prepare_indexed_scan(&request, point)?, request, ranking)?
             }
             ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])),
             ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)),
@@ -139,12 +140,14 @@ impl Vnode {
         (input, keys)
     }
 
-    /// Like [`Self::prepare_scan`], but skips rows by an index if the conditions give keys that few rows have.
+    /// Like [`Self::prepare_scan`], but skips rows by an index if few have the keys or the range that are wanted.
     pub(super) fn prepare_indexed_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
         let mut input = self.prepare_scan(request, point);
         if let Some((columns, keys)) = request.list_indexed_keys() {
             let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: keys.into() });
             input.ranges = Some(find_candidates(&input, &keys, &request.conditions)?.ranges.into());
+        } else {
+            input.ranges = ordered::find_in_range(&input, request)?.map(Into::into);
         }
         Ok(input)
     }

@@ -19,29 +19,42 @@ use model::schema::Column;
 use model::{ColumnId, TimeRange, Value};
 
 use crate::halt::Halt;
-use crate::vnode::BATCH_ROWS_MAX;
 use crate::vnode::bounds::RowBounds;
 use crate::vnode::read::cells::{ColumnView, integer_value, widen_to_i64};
 use crate::vnode::read::merge::{MergedRows, SeriesMerge};
+use crate::vnode::read::ordered;
 use crate::vnode::read::overlap::{Overlap, RowPlace};
 use crate::vnode::read::predicate_pushdown::{Conditions, read_block};
 use crate::vnode::read::scan::{RowsScan, ScanInput};
 use crate::vnode::read::segment::{Cells, ScanColumn, ScanSpec, Segment};
 use crate::vnode::read::steps::ScanSteps;
 use crate::vnode::runs::run::Block;
+use crate::vnode::{BATCH_ROWS_MAX, Batches};
 
 /// The number of rows after which the first pass yields, so that it can be cancelled.
 const YIELD_AFTER_ROWS: usize = if cfg!(test) { 50 } else { 1 << 20 };
 
-/// A running [`model::scan::ScanRequest::Top`].
-pub(super) enum TopScan {
+/// Starts a [`model::scan::ScanRequest::Top`], with an ordered index if that is faster.
+pub(super) fn start_scan(input: ScanInput, request: RowsRequest, ranking: Ranking) -> Result<Batches, Halt> {
+    if let Some(batches) = ordered::read_best_rows(&input, &request, ranking)? {
+        return Ok(Box::new(batches.into_iter().map(Ok)));
+    }
+    // Only an index can rank text.
+    if request.relation.column_by_id(ranking.column).is_some_and(|column| column.data_type.is_text()) {
+        return Ok(Box::new(RowsScan::new(input, request, None, &[])));
+    }
+    Ok(Box::new(TopScan::new(input, request, ranking)))
+}
+
+/// The two passes.
+enum TopScan {
     Searching(Box<ThresholdSearch>),
     Reading(Box<RowsScan>),
     Failed,
 }
 
 impl TopScan {
-    pub(super) fn new(input: ScanInput, request: RowsRequest, ranking: Ranking) -> Self {
+    fn new(input: ScanInput, request: RowsRequest, ranking: Ranking) -> Self {
         let ranked = request.relation.column_by_id(ranking.column).filter(|column| column.id != ColumnId::KEY);
         let chunks = ranked
             .filter(|column| !request.relation.is_time_series() && RowBounds::supports(column.data_type))
@@ -109,7 +122,7 @@ impl Iterator for TopScan {
 }
 
 /// The first pass.
-pub(super) struct ThresholdSearch {
+struct ThresholdSearch {
     input: ScanInput,
     request: RowsRequest,
     ranking: Ranking,
@@ -307,7 +320,7 @@ fn rank_chunks(input: &ScanInput, column: &Column, ranking: Ranking) -> Vec<(i64
     chunks
 }
 
-fn float_to_ordinal(value: f64) -> i64 {
+pub(super) fn float_to_ordinal(value: f64) -> i64 {
     if value.is_nan() { i64::MAX } else { flip_negative(value.to_bits().cast_signed()) }
 }
 

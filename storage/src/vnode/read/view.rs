@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::scan::ColumnFilter;
+use model::scan::{ColumnFilter, ValueTest};
 use model::types::Value;
 use model::{ColumnId, Suid, TimeRange};
 
@@ -378,7 +378,7 @@ pub(crate) fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &Colu
     let same = now
         .is_none_or(|now| now.data_type == column.data_type || (now.data_type.is_text() && column.data_type.is_text()));
     let statistics = &column.statistics;
-    if !same || !statistics.is_complete() || statistics.nan {
+    if !same || !statistics.is_complete() || statistics.nan || filter.test == ValueTest::FoldedRange {
         return false;
     }
     if statistics.count == 0 {

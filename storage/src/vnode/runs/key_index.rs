@@ -1,9 +1,11 @@
-//! Hash indexes on the key columns of plain tables, and their cache.
+//! Indexes on the key columns of plain tables, and their cache.
 //!
-//! An index covers one immutable run or memtable chunk. It is built at first use and never stored. It only proposes
-//! rows, which may have been updated or deleted since, or have another key with the same hash.
+//! An index covers one immutable run or memtable chunk. It is built at first use and never stored. It maps a *code* of
+//! each key to its row: a hash, or a number that keeps the order of the keys. It only proposes rows, which may have
+//! been updated or deleted since, or have another key with the same code.
 
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use lru::LruCache;
@@ -11,6 +13,7 @@ use model::{ColumnId, DataType, Suid};
 use parking_lot::Mutex;
 
 use crate::vnode::runs::header_cache::CacheId;
+use crate::vnode::runs::key_scale::KeyScale;
 
 /// The bytes charged for each cached index in addition to its entries.
 const INDEX_OVERHEAD: usize = 256;
@@ -21,25 +24,36 @@ const ID_GAP_MAX: u64 = 1 << 20;
 /// The indexed columns, with the types in which their values were hashed. Changing a type requires a new index.
 pub(crate) type IndexColumns = Arc<[(ColumnId, DataType)]>;
 
+/// The way in which an index turns keys into codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum IndexForm {
+    Hashed,
+    Ordered,
+    /// Ordered, after ASCII letters were made lowercase.
+    Folded,
+}
+
 /// Identifies the index of one relation in one run.
-pub(crate) type IndexId = (CacheId, Suid, IndexColumns);
+pub(crate) type IndexId = (CacheId, Suid, IndexColumns, IndexForm);
 
 /// Holds an index once it is built. The builder holds the lock, so that concurrent lookups do not repeat its work.
 pub(crate) type IndexSlot = Mutex<Option<Arc<KeyIndex>>>;
 
-/// Maps the hashes of keys to row ids.
+/// Maps the codes of keys to row ids.
 #[derive(Debug)]
 pub(crate) struct KeyIndex {
     pub(crate) columns: IndexColumns,
+    /// Gives the codes of an ordered index. A hashed one has an empty scale.
+    pub(crate) scale: KeyScale,
     /// The first offset and the first id of each stretch of nearby row ids. Offsets skip the gaps between stretches.
     stretches: Vec<(u64, i64)>,
     /// The offset of each entry, until the index is finished.
     offsets: Vec<u64>,
-    /// The low bits of an entry, which hold the row's offset. The other bits hold the hash.
+    /// The low bits of an entry, which hold the row's offset. The other bits hold the code.
     offset_mask: u64,
     entries: Vec<u64>,
-    /// The rows that have only some of the key columns here. Their keys are unknown, so they are always proposed.
-    partial_rows: Vec<i64>,
+    /// The rows without a code, such as those that have only some of the key columns here. They are always proposed.
+    pub(crate) partial_rows: Vec<i64>,
 }
 
 impl KeyIndex {
@@ -51,12 +65,13 @@ impl KeyIndex {
     /// Creates an empty index for up to `rows` rows.
     pub(crate) fn new(columns: IndexColumns, rows: usize) -> Self {
         let [offsets, entries] = [rows; 2].map(Vec::with_capacity);
-        Self { columns, stretches: Vec::new(), offsets, offset_mask: 0, entries, partial_rows: Vec::new() }
+        let scale = KeyScale::default();
+        Self { columns, scale, stretches: Vec::new(), offsets, offset_mask: 0, entries, partial_rows: Vec::new() }
     }
 
-    /// Adds a row. `hash` is `None` if the row has only some of the key columns.
-    pub(crate) fn add(&mut self, row_id: i64, hash: Option<u64>) {
-        let Some(hash) = hash else { return self.partial_rows.push(row_id) };
+    /// Adds a row. `code` is `None` if its key is unknown.
+    pub(crate) fn add(&mut self, row_id: i64, code: Option<u64>) {
+        let Some(code) = code else { return self.partial_rows.push(row_id) };
         let last = self.offsets.last().copied().unwrap_or(0);
         let continued =
             self.stretches.last().and_then(|(offset, id)| offset.checked_add_signed(row_id.checked_sub(*id)?));
@@ -65,7 +80,7 @@ impl KeyIndex {
             last + 1
         });
         self.offsets.push(offset);
-        self.entries.push(hash);
+        self.entries.push(code);
     }
 
     /// Sorts the index for searching, after all rows have been added.
@@ -83,16 +98,26 @@ impl KeyIndex {
 
     /// Returns the ids of the rows whose keys may have one of `hashes`.
     pub(crate) fn find(&self, hashes: impl Iterator<Item = u64>) -> impl Iterator<Item = i64> {
-        let entries = hashes.flat_map(|hash| {
-            let (first, last) = (hash & !self.offset_mask, hash | self.offset_mask);
-            let start = self.entries.partition_point(|entry| *entry < first);
-            self.entries[start..].iter().take_while(move |entry| **entry <= last)
-        });
-        let row_ids = entries.map(|entry| entry & self.offset_mask).map(|offset| {
-            let (start, id) = self.stretches[self.stretches.partition_point(|(start, _)| *start <= offset) - 1];
-            id.wrapping_add_unsigned(offset - start)
-        });
-        row_ids.chain(self.partial_rows.iter().copied())
+        let entries = hashes.flat_map(|hash| self.find_entries(&self.widen(hash, hash)));
+        entries.map(|entry| self.read_row_id(*entry)).chain(self.partial_rows.iter().copied())
+    }
+
+    /// Extends a range of codes by those that the entries cannot tell from its ends.
+    pub(crate) const fn widen(&self, min: u64, max: u64) -> RangeInclusive<u64> {
+        (min & !self.offset_mask)..=(max | self.offset_mask)
+    }
+
+    /// Returns the entries in a widened range of codes, in ascending order. An entry is itself such a code.
+    pub(crate) fn find_entries<'a>(&'a self, codes: &RangeInclusive<u64>) -> &'a [u64] {
+        let rest = &self.entries[self.entries.partition_point(|entry| entry < codes.start())..];
+        &rest[..rest.partition_point(|entry| entry <= codes.end())]
+    }
+
+    /// Returns the id of the row that an entry proposes.
+    pub(crate) fn read_row_id(&self, entry: u64) -> i64 {
+        let offset = entry & self.offset_mask;
+        let (start, id) = self.stretches[self.stretches.partition_point(|(start, _)| *start <= offset) - 1];
+        id.wrapping_add_unsigned(offset - start)
     }
 }
 

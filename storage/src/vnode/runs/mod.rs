@@ -9,6 +9,7 @@ pub(crate) mod header_cache;
 pub(crate) mod headers;
 pub(crate) mod index;
 pub(crate) mod key_index;
+pub(crate) mod key_scale;
 pub(crate) mod policy;
 pub(crate) mod rate_limit;
 pub(crate) mod reservations;

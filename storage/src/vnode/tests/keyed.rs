@@ -1,11 +1,13 @@
 //! Tests that lookups by key return the same rows as a scan, and that they read little.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use model::command::{Chunk, Operation, Target};
-use model::scan::{ColumnFilter, KeyedRequest, Order, ScanRequest, ValueTest};
+use model::scan::{ColumnFilter, KeyedRequest, Order, Ranking, RowsRequest, ScanRequest, ValueTest};
 use model::schema::RelationKind;
+use model::schema::property::{Index, IndexKey, Property};
 use model::write::{Change, Keys, RowBatch, TableRef};
 use model::{ColumnId, DataType, Suid, TimeRange, Value};
 use rand::rngs::StdRng;
@@ -253,4 +255,87 @@ fn frequent_lookups_of_an_ascending_key_get_an_index() {
     bench.vnode().flush().expect("flush");
     let lookups: Vec<_> = (0..5).map(|number| measure(&bench, &[1], number * 500)).collect();
     assert_eq!((lookups[0], lookups[4]), ((1, 1, 1), (0, 1, 1)));
+}
+
+/// Returns a request for a table whose three columns have indexes.
+fn request_with_indexes() -> RowsRequest {
+    let mut request = lookup(&[], &[]).rows;
+    let indexes = (1..=3).map(|id| Index { keys: vec![IndexKey::Column(ColumnId(id))], ..Index::default() });
+    Arc::make_mut(&mut request.relation).properties.extend(indexes.map(Property::Index));
+    request
+}
+
+fn read_cell(row: &[String], column: u16) -> Option<Value> {
+    let text = Some(&row[usize::from(column) + 1]).filter(|text| *text != "-")?;
+    // NaN is the greatest number.
+    let to_number = |number: f64| Value::Float(if number.is_nan() { f64::INFINITY } else { number.min(f64::MAX) });
+    Some(if column == 2 { Value::Text(text.clone()) } else { to_number(text.parse().unwrap()) })
+}
+
+#[test]
+fn ordered_indexes_match_scans_over_random_histories() {
+    let mut narrowed = 0;
+    for seed in 0..9 {
+        println!("seed {seed}");
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let column = 1 + seed as u16 % 3;
+        let draw_rows = |rng: &mut StdRng, count: usize| -> Vec<[Cell; 3]> {
+            let draw_row = |_| {
+                let number = rng.random_range(-300..300);
+                let mut row = [Cell::Int(number), Cell::Text(format!("key {number}")), Cell::Float(number.into())];
+                if rng.random_bool(0.3) {
+                    row[rng.random_range(0..3)] = if rng.random_bool(0.5) { Cell::Absent } else { Cell::Null };
+                }
+                row
+            };
+            (0..count).map(draw_row).collect()
+        };
+        let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+        insert(&mut bench, &draw_rows(rng, 900));
+        for _ in 0..25 {
+            let row_ids: Vec<i64> = (0..40).map(|_| rng.random_range(1..=900)).collect();
+            match rng.random_range(0..10) {
+                0 => insert(&mut bench, &draw_rows(rng, 40)),
+                1..4 => update(&mut bench, row_ids.clone(), &draw_rows(rng, 40)),
+                4 => delete(&mut bench, &row_ids),
+                5 => bench.vnode().compact().expect("compact"),
+                _ => bench.vnode().flush().map(drop).expect("flush"),
+            }
+
+            let mut indexed = request_with_indexes();
+            if rng.random_bool(0.3) {
+                indexed.overlay = random_overlay(rng, &row_ids);
+            }
+            let first = rng.random_range(-300..300);
+            let [min, max] = [first, first + 9].map(|number| match column {
+                1 => Value::Int(number),
+                2 => Value::Text(format!("key {number}")),
+                _ => Value::Float(number as f64),
+            });
+            let range = ColumnFilter::between(ColumnId(column), Some(min), Some(max));
+            for conditions in [vec![range], Vec::new()] {
+                indexed.conditions = conditions;
+                let all = bench.scan(ScanRequest::Rows(RowsRequest {
+                    relation: lookup(&[], &[]).rows.relation,
+                    ..indexed.clone()
+                }));
+                assert_eq!(bench.scan(ScanRequest::Rows(indexed.clone())), all);
+
+                // The result of a ranking has enough rows, and all that rank before any of them.
+                let descending = rng.random_bool(0.5);
+                let ranking = Ranking { column: ColumnId(column), descending, nulls_first: false, rows: 5 };
+                let top = bench.scan(ScanRequest::Top(indexed.clone(), ranking));
+                let ranks_before =
+                    |left: &[String], right: &[String]| match [left, right].map(|row| read_cell(row, column)) {
+                        [Some(left), Some(right)] => left == right || (left > right) == descending,
+                        [left, _] => left.is_some(),
+                    };
+                let expected = all.iter().filter(|row| top.iter().any(|kept| kept == *row || ranks_before(row, kept)));
+                assert_eq!(top.iter().collect::<BTreeSet<_>>(), expected.collect());
+                assert!(top.len() >= all.len().min(5));
+                narrowed += usize::from(column == 2 && top.len() < all.len());
+            }
+        }
+    }
+    assert!(narrowed > 30, "only {narrowed} rankings of text used the index");
 }
