@@ -1,6 +1,7 @@
 //! Times queries that need few rows next to PostgreSQL with its natural indexes, and compares the answers.
 
 use tests::fixtures::selective::{Dataset, SelectiveQuery};
+use tests::raw;
 
 use crate::arguments::Arguments;
 use crate::cpu::measure_ms;
@@ -8,10 +9,26 @@ use crate::data::Dialect;
 use crate::report::Report;
 use crate::results::QueryResult;
 use crate::servers::{BenchSubject, DATABASE, MarigraphServer, connect_postgres, start_postgres};
+use crate::wire::WireClient;
 
 const DEVICES: usize = 500;
 /// The time that is added to both sides of a ratio, because no client sees less.
 const NETWORK_MS: f64 = 1.0;
+/// The executions between two Sync messages.
+const BATCH_ROWS: usize = 250;
+/// The name, the columns and the statement of each kind of batch.
+const BATCHES: [(&str, &str, &str); 2] = [
+    (
+        "upserts",
+        "key int PRIMARY KEY, value float8",
+        "INSERT INTO batched VALUES ($1, $2) ON CONFLICT (key) DO UPDATE SET value = excluded.value",
+    ),
+    (
+        "INSERTs with a SERIAL key",
+        "id serial PRIMARY KEY, key int, value float8",
+        "INSERT INTO batched (key, value) VALUES ($1, $2) RETURNING id",
+    ),
+];
 
 /// Runs the mode. Returns false if answers differ.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
@@ -49,10 +66,38 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         let worst = ratios.iter().copied().fold(f64::MAX, f64::min);
         report.line(&format!("Queries {kind}: a geometric mean of {mean:.2}, and {worst:.2} at worst."));
     }
+    compare_batches([&ours, &peer], arguments, report).await;
     if are_equal {
         report.line("All engines gave the same answers.");
     }
     are_equal
+}
+
+/// Reports the CPU time of batches of single-row INSERTs, sent as pgjdbc sends them.
+async fn compare_batches(subjects: [&BenchSubject; 2], arguments: &Arguments, report: &mut Report) {
+    let mut rows = Vec::new();
+    for (name, table, insert) in BATCHES {
+        let mut times = Vec::new();
+        for subject in subjects {
+            subject.run(&format!("DROP TABLE IF EXISTS batched; CREATE TABLE batched ({table})")).await;
+            let mut wire = WireClient::connect(subject.port, subject.database()).await;
+            wire.exchange(&[raw::parse("insert", insert, &[]), raw::sync()].concat()).await;
+
+            // Half of the keys of a batch were in the previous one.
+            let mut first_key = 0;
+            let send_batch = async || {
+                first_key += BATCH_ROWS / 2;
+                let executions = (first_key..first_key + BATCH_ROWS).flat_map(|key| {
+                    [raw::bind("", "insert", &[&key.to_string(), "1.5"]), raw::describe(b'P', ""), raw::execute("", 0)]
+                });
+                wire.exchange(&executions.chain([raw::sync()]).flatten().collect::<Vec<_>>()).await;
+            };
+            times.push(measure_ms(subject.pid, 5 * arguments.instances, send_batch).await * 1e3 / BATCH_ROWS as f64);
+        }
+        let figures = [times[0], times[1], times[1] / times[0]].map(|figure| format!("{figure:.2}"));
+        rows.push([name.to_owned()].into_iter().chain(figures).collect());
+    }
+    report.table(&["batch", "Marigraph, µs a row", "PostgreSQL, µs a row", "ratio"], &rows);
 }
 
 async fn load(subject: BenchSubject, dataset: Dataset) -> BenchSubject {

@@ -10,7 +10,14 @@ const TABLES: &str = "
     CREATE TABLE readings (ts timestamptz NOT NULL, device text, seq int, temp float8, energy int);
     CREATE TABLE customers (id int PRIMARY KEY, email text UNIQUE);
     CREATE TABLE orders (id int PRIMARY KEY, customer int, placed timestamptz, status text, total int);
-    CREATE INDEX ON orders (customer)";
+    CREATE INDEX ON orders (customer);
+    CREATE INDEX ON orders (total);
+    CREATE TABLE parcels (id int PRIMARY KEY, code text COLLATE \"C\" NOT NULL,
+                          email text COLLATE \"C\", weight float8);
+    CREATE INDEX ON parcels (code);
+    CREATE INDEX ON parcels (email);
+    CREATE INDEX ON parcels (lower(email));
+    CREATE INDEX ON parcels (weight)";
 const OUR_TABLES: &str = "
     SELECT create_hypertable('readings', 'ts', chunk_time_interval => interval '3 days');
     ALTER TABLE readings SET (timescaledb.compress, timescaledb.compress_segmentby = 'device');
@@ -34,6 +41,8 @@ const SMALL_TABLES: &str = "
 const UPDATES: &str = "
     UPDATE orders SET status = 'open', total = total + 9000 WHERE id % 150 = 0;
     UPDATE orders SET status = NULL, customer = 3 WHERE id % 410 = 0;
+    UPDATE parcels SET code = 'P-0' || id, email = upper(email), weight = -weight WHERE id % 700 = 0;
+    DELETE FROM parcels WHERE code < 'P-004' AND id % 3 = 0;
     UPDATE readings SET temp = temp + 50, energy = NULL WHERE seq % 101 = 0;
     UPDATE readings SET ts = ts + interval '6 days 1 second' WHERE seq % 1499 = 0";
 
@@ -52,6 +61,11 @@ pub fn list_statements(is_postgres: bool) -> [Vec<String>; 2] {
                 "INSERT INTO orders SELECT n, nullif(n * 7919 % 2600, 7),
                  timestamptz '2026-01-01Z' + n / 3 * interval '3 min',
                  CASE WHEN n % 9 = 0 THEN 'open' ELSE 'paid' END, nullif(n * 104729 % 9973, 5) {numbers}"
+            ),
+            format!(
+                "INSERT INTO parcels SELECT 3 * n + copy, 'P-' || substr(md5((n + copy / 2)::text), 1, 5),
+                 CASE WHEN n % 997 = 0 THEN '€' ELSE 'User' END || nullif(n * 7919 % 9973, 5) || '@Example.com',
+                 nullif((3 * n + copy) * 7919 % 30011, 7) / 8.0::float8 {numbers}, generate_series(0, 2) c (copy)"
             ),
         ]
     };

@@ -122,7 +122,8 @@ impl<'a> ConditionBuilder<'a> {
             (Operator::Eq, value) => Some(ColumnFilter::equal_to(column.id, &value)),
             (_, Value::Bool(_)) => None,
             (Operator::NotEq, value) => Some(ColumnFilter::new(column.id, ValueTest::NoneOf(vec![value]))),
-            (_, Value::Text(_)) => None,
+            (_, Value::Text(_)) if self.level < model::feature_level::RELEASE_1_2 => None,
+            (_, Value::Text(_)) if !self.relation.has_ordered_index(column.id) => None,
             (op, value) => inclusive_bounds(op, value).map(|(min, max)| ColumnFilter::between(column.id, min, max)),
         }
     }
@@ -210,12 +211,13 @@ fn inclusive_bounds(op: Operator, value: Value) -> Option<(Option<Value>, Option
     })
 }
 
-/// Returns the next larger number if `up` is set, and the next smaller one otherwise. Returns `None` if there is none.
+/// Returns the next larger value if `up` is set, and the next smaller one otherwise. Returns `None` if there is none.
 fn adjacent_value(value: Value, up: bool) -> Option<Value> {
     Some(match value {
         Value::Int(value) => Value::Int(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
         Value::UInt(value) => Value::UInt(if up { value.checked_add(1)? } else { value.checked_sub(1)? }),
         Value::Float(value) if value.is_finite() => Value::Float(if up { value.next_up() } else { value.next_down() }),
+        Value::Text(text) if up => Value::Text(text + "\0"),
         _ => return None,
     })
 }

@@ -22,6 +22,7 @@ use model::schema::{Relation, RelationKind};
 use model::{ColumnId, Precision, TimeRange, Value};
 
 use super::conditions::ConditionBuilder;
+use super::text_bounds::find_text_bounds;
 use crate::exec::key_sets::to_column_value;
 use crate::exec::time_bounds::{EMPTY_RANGE, comparison_to_range};
 use crate::tree::Tree;
@@ -98,7 +99,7 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
             return ScanPredicate::ImpliedBounds(ColumnFilter::within(time.id, range));
         }
     }
-    if let Some(bounds) = inexact_bounds(filter, relation, precision) {
+    if let Some(bounds) = find_text_bounds(filter, conditions).or_else(|| inexact_bounds(filter, relation, precision)) {
         return ScanPredicate::InexactBounds(bounds);
     }
     list_alternatives(filter, conditions).map_or(ScanPredicate::Unsupported, ScanPredicate::Alternatives)

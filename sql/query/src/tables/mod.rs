@@ -14,6 +14,7 @@ pub(crate) mod query_size;
 pub mod real_time;
 pub mod system;
 pub mod table;
+mod text_bounds;
 pub(crate) mod unique_tags;
 
 pub use context::{FollowerRead, PlanContext};

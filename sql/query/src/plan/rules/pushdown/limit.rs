@@ -7,8 +7,8 @@ use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort::SortExec;
-use model::ColumnId;
 use model::scan::{Output, Ranking, ScanRequest};
+use model::{ColumnId, feature_level};
 use sql_functions::pg::NORMALIZE_FLOAT;
 
 use super::input::ScanInput;
@@ -34,18 +34,19 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
         return None;
     };
     let (descending, conditions) = (first.options.descending, input.other_conditions.clone());
+    let level = scan.plane().catalog().level;
     let is_useful = match column {
         ColumnId::KEY if sort.expr().len() == 1 && conditions.is_empty() => {
             return scan.with_time_order(descending, Some(limit));
         }
         ColumnId::KEY => true,
         // Filters skip blocks too, and probably more of them.
-        _ => rows.filters.is_empty() && Ranking::supports(rows.relation.column_by_id(column)?.data_type),
+        _ if !rows.filters.is_empty() => false,
+        _ if Ranking::supports(rows.relation.column_by_id(column)?.data_type) => true,
+        // Without an index, each attempt to find enough matches would read all rows.
+        _ => rows.relation.has_ordered_index(column) && conditions.is_empty() && level >= feature_level::RELEASE_1_2,
     };
     let ranking = Ranking { column, descending, nulls_first: first.options.nulls_first, rows: limit };
-    (is_useful
-        && rows.limit.is_none()
-        && limit <= RANKED_ROWS_MAX
-        && scan.plane().catalog().level >= model::feature_level::TOP_ROWS)
+    (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX && level >= feature_level::TOP_ROWS)
         .then(|| scan.with_top_rows(Some(TopRows { ranking, conditions, cutoffs: None })))
 }
