@@ -23,7 +23,7 @@ use crate::commands::objects;
 use crate::statement::{StatementContext, resolve};
 use crate::values::group_by_database;
 use sql_context::access::Need;
-use syntax::pgtype::PgType;
+use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::numeric::DisplayScale;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
@@ -58,6 +58,13 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
     }
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
+    if context.value_settings().postgres_values && relation_kind(context, &create)? == RelationKind::Plain {
+        create
+            .columns
+            .iter_mut()
+            .zip(planned.columns.iter())
+            .for_each(|(column, output)| keep_text_type(column, output));
+    }
     let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
     let stores_totals = relation_kind(context, &create)? == RelationKind::Plain
         && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
@@ -93,6 +100,17 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error);
     }
     Ok(format!("SELECT {count}"))
+}
+
+/// Gives a column the type CHAR(n) or VARCHAR of its output, because those compare differently from TEXT. A VARCHAR
+/// does not keep its length, so it accepts all that TEXT would.
+fn keep_text_type(column: &mut Column, output: &OutputColumn) {
+    // A type modifier exceeds the length by four.
+    match (output.pg_type, u32::try_from(output.typmod - 4)) {
+        (PgType::BPCHAR, Ok(length @ 1..)) => column.data_type = DataType::Char(length),
+        (PgType::VARCHAR, _) => column.data_type = DataType::CharacterVarying(DataType::UNLIMITED),
+        _ => {}
+    }
 }
 
 /// Returns what the types of a query's columns do not show: which of them are enums or totals.

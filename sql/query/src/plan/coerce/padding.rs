@@ -64,10 +64,23 @@ impl Coercer<'_> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}
             Expr::ScalarFunction(call) if matches!(call.name(), "pg_text" | "length" | "character_length") => {}
+            // Unlike the other lengths, this one counts the padding.
+            Expr::ScalarFunction(call) if call.name() == "octet_length" && self.context.postgres_values => {
+                if !self.context.tdengine_functions {
+                    call.args = call.args.drain(..).map(|text| self.with_padding(text)).collect();
+                }
+                return Ok(expr);
+            }
             Expr::Between(_) | Expr::InList(_) => {}
             Expr::InSubquery(test) => {
                 let rows = Arc::clone(&test.subquery.subquery);
-                if matches!(&rows.schema().fields()[..], [field] if is_padded(field)) {
+                let [field] = &rows.schema().fields()[..] else { return Ok(expr) };
+                let row_type = Some(PgType::from_field(field)).filter(|_| field.data_type().is_string());
+                let meets_char = self.context.postgres_values && self.char_field(&test.expr).is_some();
+                if row_type == Some(PgType::BPCHAR) {
+                    *test.expr = self.trim_operand(std::mem::take(&mut *test.expr));
+                }
+                if is_padded(field) || meets_char && row_type == Some(PgType::VARCHAR) {
                     let texts = rows.schema().columns().into_iter().map(Expr::Column).map(unpad).collect();
                     test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(texts, rows)?));
                 }

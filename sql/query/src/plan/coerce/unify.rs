@@ -184,9 +184,14 @@ impl Coercer<'_> {
         exprs.into_iter().zip(&types).map(|(expr, of)| self.convert(expr, of, &to)).collect()
     }
 
-    /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric.
+    /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric or a CHAR(n).
     pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
         for (left, right) in keys {
+            if self.expr_type(left) != self.expr_type(right)
+                && let Expr::BinaryExpr(equal) = self.ignore_padding(left.clone().eq(right.clone()))?
+            {
+                (*left, *right) = (*equal.left, *equal.right);
+            }
             if [&*left, &*right]
                 .iter()
                 .any(|key| self.arrow_type(key).is_some_and(|of| of.is_decimal() || matches!(of, DataType::Time64(_))))

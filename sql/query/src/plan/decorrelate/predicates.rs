@@ -18,12 +18,14 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, when,
+    BinaryExpr, Expr, ExprSchemable, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery,
+    binary_expr, lit, when,
 };
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::single_element_function;
+use syntax::pgtype::PgType;
 
 /// Expands the IN, ANY, ALL and EXISTS subqueries of `plan` that DataFusion would evaluate incorrectly, at every level.
 ///
@@ -230,10 +232,12 @@ impl SubqueryRewriter {
         let extreme = |of: fn(Expr) -> Expr| {
             aggregate_subquery(query, vec![of(only_column(query))], |columns| columns[0].clone())
         };
+        // The extreme of a VARCHAR is a TEXT, whose trailing spaces would count.
+        let has_extremes = !self.meets_char_with_varchar(&expr, query);
         let found = match op {
-            Operator::Lt | Operator::LtEq => binary_expr(expr.clone(), op, extreme(max)?),
-            Operator::Gt | Operator::GtEq => binary_expr(expr.clone(), op, extreme(min)?),
-            Operator::NotEq => {
+            Operator::Lt | Operator::LtEq if has_extremes => binary_expr(expr.clone(), op, extreme(max)?),
+            Operator::Gt | Operator::GtEq if has_extremes => binary_expr(expr.clone(), op, extreme(min)?),
+            Operator::NotEq if has_extremes => {
                 let (least, most) = (extreme(min)?, extreme(max)?);
                 binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, most))
             }
@@ -255,6 +259,13 @@ impl SubqueryRewriter {
             .when(state.eq(lit(0_i64)), lit(false))
             .when(unknown, Expr::Literal(ScalarValue::Boolean(None), None))
             .otherwise(lit(false))
+    }
+
+    /// Returns whether one of `expr` and the rows of `query` is a CHAR(n), and the other a VARCHAR.
+    fn meets_char_with_varchar(&self, expr: &Expr, query: &Subquery) -> bool {
+        let Ok((_, operand)) = expr.to_field(&self.schema) else { return false };
+        let types = [&operand, query.subquery.schema().field(0)].map(|field| PgType::from_field(field));
+        types.contains(&PgType::BPCHAR) && types.contains(&PgType::VARCHAR)
     }
 
     /// Builds `EXISTS (SELECT FROM (…) WHERE x op value)`.
