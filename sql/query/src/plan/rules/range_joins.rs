@@ -28,6 +28,7 @@ use crate::exec::ordinals::has_ordinals;
 use crate::exec::range_join::{MatchColumns, RangeJoin, RangeJoinExec, ScanAccess};
 use crate::exec::top_rows::RANKED_ROWS_MAX;
 use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
+use crate::plan::semantics::guards::remove_guards;
 use crate::tree::Tree;
 use best_rows::{BestRows, Demand};
 
@@ -65,6 +66,8 @@ struct JoinParts<'a> {
     join_type: JoinType,
     keys: &'a [(PhysicalExprRef, PhysicalExprRef)],
     filter: Option<&'a JoinFilter>,
+    /// The AND terms of the filter, without their guards. They may fail for rows that the filter rejects.
+    terms: Vec<PhysicalExprRef>,
     /// The source of each output column.
     columns: Vec<ColumnIndex>,
 }
@@ -91,7 +94,9 @@ impl<'a> JoinParts<'a> {
         let is_supported = !matches!(join_type, JoinType::LeftMark | JoinType::RightMark)
             && plan.fetch().is_none()
             && !filter.is_some_and(|filter| is_volatile(filter.expression()));
-        (has_exact_keys && is_supported).then_some(Self { plan, join_type, keys, filter, columns })
+        let condition = filter.map(|filter| remove_guards(filter.expression())).transpose().ok()?;
+        let terms = condition.iter().flat_map(split_conjunction).cloned().collect();
+        (has_exact_keys && is_supported).then_some(Self { plan, join_type, keys, filter, terms, columns })
     }
 
     fn to_range_join(&self, best_rows: Option<&BestRows>, pushdown: Pushdown) -> Option<RangeJoinExec> {
@@ -118,8 +123,7 @@ impl<'a> JoinParts<'a> {
         let (left_keys, right_keys) = self.keys.iter().cloned().unzip();
         let mut left = MatchColumns { keys: left_keys, ..MatchColumns::default() };
         let mut right = MatchColumns { keys: right_keys, ..MatchColumns::default() };
-        let parts = self.filter.map(|filter| split_conjunction(filter.expression())).unwrap_or_default();
-        for (outer, op, inner) in parts.into_iter().filter_map(|part| self.split_comparison(part)) {
+        for (outer, op, inner) in self.terms.iter().filter_map(|term| self.split_comparison(term)) {
             match op {
                 Operator::Lt | Operator::LtEq if left.lower.is_none() => {
                     (left.lower, right.upper) = (Some(outer), Some(inner))
@@ -194,8 +198,9 @@ impl<'a> JoinParts<'a> {
                 ColumnIndex { side: JoinSide::Left, index } => to_outer(column.name(), index),
                 ColumnIndex { index, .. } => input.inline(&(Arc::new(Column::new(column.name(), index)) as _)),
             };
-            conditions
-                .extend(split_conjunction(&replace_columns(filter.expression(), to_source)?).into_iter().cloned());
+            for term in &self.terms {
+                conditions.push(replace_columns(term, to_source)?);
+            }
         }
         Some(conditions)
     }
