@@ -631,9 +631,10 @@ impl ExecutionPlan for VgroupScanExec {
         let batches = match self.top_rows.clone() {
             Some(top_rows) => {
                 let scan = self.clone();
-                futures::stream::once(top_rows.read(move |ranking| scan.read_rows(partition, ranking, &context)))
-                    .try_flatten()
-                    .boxed()
+                let ranked = Some(Output::Column(top_rows.ranking.column));
+                let position = (0..output.fields().len()).find(|index| self.output(*index) == ranked);
+                let rows = top_rows.read(position, move |ranking| scan.read_rows(partition, ranking, &context));
+                futures::stream::once(rows).try_flatten().boxed()
             }
             None => self.read_rows(partition, None, &context),
         };

@@ -10,6 +10,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::filter_record_batch;
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_expr::utils::collect_columns;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::ColumnId;
@@ -83,15 +84,26 @@ pub(crate) fn to_scores(values: &ArrayRef, ranking: Ranking) -> Result<Vec<i64>>
 }
 
 impl TopRows {
-    /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all.
-    pub(super) async fn read(self, scan: impl Fn(Option<Ranking>) -> Batches) -> Result<Batches> {
+    /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all. Its output has the ranked
+    /// column at `position`.
+    pub(super) async fn read(
+        self,
+        position: Option<usize>,
+        scan: impl Fn(Option<Ranking>) -> Batches,
+    ) -> Result<Batches> {
         if let Some(cutoffs) = &self.cutoffs {
             return Ok(cutoffs.observe(scan(Some(self.ranking)), self.ranking));
         }
         if self.conditions.is_empty() {
             return Ok(scan(Some(self.ranking)));
         }
-        let mut requested = self.ranking.rows.max(ROWS_PER_MATCH) * ROWS_PER_MATCH;
+
+        // Conditions on the ranked column usually continue from the previous page, and then most rows match.
+        let reads_ranked_column =
+            |condition| collect_columns(condition).iter().any(|read| Some(read.index()) == position);
+        let usual_rows = self.ranking.rows.max(ROWS_PER_MATCH) * ROWS_PER_MATCH;
+        let is_paging = self.conditions.iter().all(reads_ranked_column);
+        let mut requested = if is_paging { 2 * self.ranking.rows.max(1) } else { usual_rows };
         'attempts: while requested <= RANKED_ROWS_MAX {
             let mut batches = scan(Some(Ranking { rows: requested, ..self.ranking })).fuse();
             let (mut held, mut held_bytes, mut matches, mut rows) = (Vec::new(), 0, 0, 0);
@@ -113,10 +125,10 @@ impl TopRows {
                 return Ok(futures::stream::iter(held).chain(batches).boxed());
             }
             // Unlike the newest rows, the greatest values can be in every block.
-            if matches == 0 && self.ranking.column != ColumnId::KEY {
+            if matches == 0 && self.ranking.column != ColumnId::KEY && requested >= usual_rows {
                 break;
             }
-            requested = rows.saturating_mul(4 * self.ranking.rows) / (matches + 1);
+            requested = usual_rows.max(rows.saturating_mul(4 * self.ranking.rows) / (matches + 1));
         }
         Ok(scan(None))
     }

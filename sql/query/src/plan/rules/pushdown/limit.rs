@@ -7,7 +7,7 @@ use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort::SortExec;
-use model::scan::{Output, Ranking, ScanRequest};
+use model::scan::{Output, Ranking, ScanRequest, ValueTest};
 use model::{ColumnId, feature_level};
 use sql_functions::pg::NORMALIZE_FLOAT;
 
@@ -41,10 +41,14 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
         }
         ColumnId::KEY => true,
         // Filters skip blocks too, and probably more of them.
-        _ if !rows.filters.is_empty() => false,
-        _ if Ranking::supports(rows.relation.column_by_id(column)?.data_type) => true,
-        // Without an index, each attempt to find enough matches would read all rows.
-        _ => rows.relation.has_ordered_index(column) && conditions.is_empty() && level >= feature_level::RELEASE_1_2,
+        _ if Ranking::supports(rows.relation.column_by_id(column)?.data_type) => rows.filters.is_empty(),
+        // Only an index can rank text. It starts at the filters' bounds, which must cover most of the conditions.
+        _ => {
+            rows.relation.has_ordered_index(column)
+                && level >= feature_level::RELEASE_1_2
+                && rows.filters.iter().all(|filter| filter.column == column && filter.test == ValueTest::Range)
+                && (conditions.is_empty() || !rows.filters.is_empty())
+        }
     };
     let ranking = Ranking { column, descending, nulls_first: first.options.nulls_first, rows: limit };
     (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX && level >= feature_level::TOP_ROWS)
