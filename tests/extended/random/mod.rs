@@ -1,6 +1,6 @@
 //! Tests that random queries return the same rows as in PostgreSQL 15, and as with `optimizer = off`.
 //!
-//! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE` and `JOBS`.
+//! CONTRIBUTING.md describes the variables `SEED`, `STATEMENTS`, `ORACLE`, `JOBS` and `OLD`.
 
 mod batches;
 mod comparison;
@@ -13,6 +13,7 @@ mod writes;
 
 use std::cell::RefCell;
 use std::ops::Range;
+use std::path::PathBuf;
 
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::http::metric;
@@ -231,11 +232,19 @@ async fn selective_queries() {
     let options = with_partitions(2).set("query_batch_rows=500");
     check_queries_on(selective::list_statements, &options, start..middle, selective::generate).await;
 
-    let cluster = Cluster::start_with(3, |_| options.clone()).await;
-    let coordinator = &cluster.servers[1];
-    load_databases(coordinator, selective::list_statements, &(middle..end), None).await;
-    check_server(coordinator, "distributed_rows_min = 0", selective::list_statements, middle..end, selective::generate)
-        .await;
+    // With another release as the first dnode, the cluster stays at its feature level.
+    let old = std::env::var_os("OLD").map(PathBuf::from);
+    let choose_options = |dnode| {
+        let mut options = options.clone();
+        options.binary = old.clone().filter(|_| dnode == 0);
+        options
+    };
+    let cluster = Cluster::start_with(3, choose_options).await;
+    load_databases(&cluster.servers[1], selective::list_statements, &(middle..end), None).await;
+    for coordinator in cluster.servers[usize::from(old.is_none())..2].iter().rev() {
+        let setting = "distributed_rows_min = 0";
+        check_server(coordinator, setting, selective::list_statements, middle..end, selective::generate).await;
+    }
 }
 
 #[tokio::test]
