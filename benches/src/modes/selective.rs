@@ -66,11 +66,31 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         let worst = ratios.iter().copied().fold(f64::MAX, f64::min);
         report.line(&format!("Queries {kind}: a geometric mean of {mean:.2}, and {worst:.2} at worst."));
     }
+    compare_with_compacted(&ours, dataset, arguments, report).await;
     compare_batches([&ours, &peer], arguments, report).await;
     if are_equal {
         report.line("All engines gave the same answers.");
     }
     are_equal
+}
+
+/// Reports what the updated rows cost the queries of one table, by timing them before and after a compaction.
+async fn compare_with_compacted(ours: &BenchSubject, dataset: Dataset, arguments: &Arguments, report: &mut Report) {
+    let mut queries = dataset.list_queries();
+    queries.retain(|query| query.sql.contains(" FROM orders ") && !query.sql.contains("JOIN"));
+    let mut updated_times = Vec::new();
+    for query in &queries {
+        updated_times.push(measure(ours, query, arguments).await);
+    }
+
+    ours.flush_and_compact().await;
+    let mut rows = Vec::new();
+    for (query, updated_ms) in queries.into_iter().zip(updated_times) {
+        let compacted_ms = measure(ours, &query, arguments).await;
+        let figures = [updated_ms, compacted_ms, updated_ms / compacted_ms].map(|figure| format!("{figure:.2}"));
+        rows.push([query.name].into_iter().chain(figures).collect());
+    }
+    report.table(&["query", "with updated rows, ms", "compacted, ms", "factor"], &rows);
 }
 
 /// Reports the CPU time of batches of single-row INSERTs, sent as pgjdbc sends them.
