@@ -121,6 +121,10 @@ pub(crate) trait WireSession: Send {
     fn batch_limit(_prepared: &Self::Prepared) -> usize {
         0
     }
+    /// Returns whether an execution of `other` can join a batch of `prepared`.
+    fn shares_batches(_prepared: &Self::Prepared, _other: &Self::Prepared) -> bool {
+        false
+    }
     /// Executes a prepared statement once for each list of parameters. Returns `None`, without an effect, if the caller
     /// must use [`WireSession::execute`] for each.
     fn execute_batch<'a>(

@@ -132,6 +132,10 @@ impl WireSession for Session {
         prepared.batch_limit()
     }
 
+    fn shares_batches(prepared: &Arc<PreparedStatement>, other: &Arc<PreparedStatement>) -> bool {
+        Arc::ptr_eq(prepared, other) || prepared.shares_batches(other)
+    }
+
     fn execute_batch<'a>(
         &'a mut self,
         prepared: &'a Arc<PreparedStatement>,

@@ -410,7 +410,7 @@ where
         // A portal runs only once, so its parameters can be moved out.
         let parameters = std::mem::take(&mut portal.parameters);
         if self.batch_outcomes.is_empty() && S::batch_limit(prepared) > 1 {
-            self.start_batch(&statement, prepared, &parameters).await?;
+            self.start_batch(prepared, &parameters).await?;
         }
         let outcome = match self.batch_outcomes.pop_front().flatten() {
             Some(outcome) => outcome,
@@ -443,13 +443,8 @@ where
     /// Runs the execution with the parameters `first` together with those that follow it in the input, and queues
     /// their outcomes. Their messages are then handled as usual. Running ahead is safe, because they all belong to one
     /// transaction, which any error aborts.
-    async fn start_batch(
-        &mut self,
-        statement: &Arc<Statement<S>>,
-        prepared: &S::Prepared,
-        first: &[Parameter],
-    ) -> Result<(), WireError> {
-        let following = self.peek_parameters(statement, S::batch_limit(prepared) - 1);
+    async fn start_batch(&mut self, prepared: &S::Prepared, first: &[Parameter]) -> Result<(), WireError> {
+        let following = self.peek_parameters(prepared, S::batch_limit(prepared) - 1);
         if following.is_empty() {
             return Ok(());
         }
@@ -465,11 +460,12 @@ where
         Ok(())
     }
 
-    /// Returns the parameters of up to `limit` executions of `statement` that come next, each in the unnamed portal.
-    fn peek_parameters(&self, statement: &Arc<Statement<S>>, limit: usize) -> Vec<Vec<Parameter>> {
-        let is_statement = |name: &str| {
+    /// Returns the parameters of up to `limit` executions of `prepared` that come next, each in the unnamed portal.
+    fn peek_parameters(&self, prepared: &S::Prepared, limit: usize) -> Vec<Vec<Parameter>> {
+        let find_statement = |name: &str| {
             let number = self.session.stored_statement(name).map_or(0, |stored| stored.number);
-            number == statement.number && self.statements.get(name).is_some_and(|known| Arc::ptr_eq(known, statement))
+            let statement = self.statements.get(name).filter(|statement| statement.number == number)?;
+            S::shares_batches(prepared, statement.prepared.as_ref()?).then_some(statement)
         };
         let mut messages = self.input.peek_executions().filter(|message| !matches!(message, Message::Describe(_)));
         let read_execution = || {
@@ -477,10 +473,10 @@ where
                 return None;
             };
             let name = bind.statement_name.take().unwrap_or_default();
-            if bind.portal_name.is_some() || execute.name.is_some() || !is_statement(&name) {
+            if bind.portal_name.is_some() || execute.name.is_some() {
                 return None;
             }
-            statement.read_parameters(&name, &mut bind, self.input.charset).ok()
+            find_statement(&name)?.read_parameters(&name, &mut bind, self.input.charset).ok()
         };
         std::iter::from_fn(read_execution).take(limit).collect()
     }

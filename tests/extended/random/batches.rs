@@ -131,3 +131,17 @@ async fn batch_waits_for_locks_in_the_order_of_its_executions() {
     assert_eq!(responses.iter().filter(|line| *line == "complete INSERT 0 1").count(), 99, "{responses:?}");
     assert_eq!(first.query("SELECT count(*) FROM t WHERE n = 2")[1], "row 50");
 }
+
+#[tokio::test]
+async fn only_equal_statements_share_a_batch() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    client.query("CREATE TABLE t (id serial, n int)");
+    let statements = [("a", "$1"), ("b", "$1"), ("c", "$1 + 10")];
+    let prepare = |(name, value)| raw::parse(name, &format!("INSERT INTO t (n) VALUES ({value})"), &[INTEGER]);
+    let execute = |(name, _)| [raw::bind("", name, &["1"]), raw::execute("", 0)].concat();
+    client.exchange(&[statements.map(prepare).concat(), statements.map(execute).concat(), raw::sync()].concat());
+
+    assert_eq!(client.query("SELECT array_agg(n ORDER BY id) FROM t")[1], "row {1,1,11}");
+    assert_eq!(metric(&server, "marigraph_pg_batched_executions_total") as u64, 2);
+}

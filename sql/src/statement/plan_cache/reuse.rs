@@ -46,6 +46,11 @@ impl PreparedStatement {
     pub fn batch_limit(&self) -> usize {
         self.batch.as_ref().map_or(0, |template| super::select_lists::COMPILED_ROWS_MAX / template.count_rows())
     }
+
+    /// Returns whether `other` is the same INSERT. pgbench prepares a statement again for each place in a pipeline.
+    pub fn shares_batches(&self, other: &Self) -> bool {
+        self.parsed.text == other.parsed.text && self.parameters == other.parameters && self.batch == other.batch
+    }
 }
 
 /// The planning results that are kept for a prepared statement.
