@@ -57,7 +57,8 @@ impl Inner {
     /// Chooses the run that needs the least disk space among those that are due, which frees space for the others.
     fn pick_single_run(&self, bytes_max: u64, is_due: impl Fn(&Run) -> bool) -> Option<CompactionChoice> {
         let runs = self.runs.values().flat_map(|runs| runs.iter().enumerate());
-        let due = runs.filter(|(_, run)| !self.reservations.is_reserved(run) && is_due(run));
+        let is_free = |run: &Run| !self.reservations.is_reserved(run) && !self.reservations.is_claimed(run);
+        let due = runs.filter(|(_, run)| is_free(run) && is_due(run));
         let (at, run) = due.min_by_key(|(_, run)| self.live_bytes(run))?;
         let choice = CompactionChoice {
             bucket: run.bucket,

@@ -18,7 +18,7 @@ use crate::vnode::runs::choice::CompactionChoice;
 use crate::vnode::runs::compaction::Compaction;
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::rate_limit::URGENT_PERCENT;
-use crate::vnode::runs::reservations::Claim;
+use crate::vnode::runs::reservations::{Claim, StopSignal};
 use crate::vnode::runs::rewrite::MergeInput;
 use crate::vnode::runs::run::{Run, RunHeader};
 use crate::vnode::runs::run_writer::RunWriter;
@@ -43,6 +43,7 @@ pub(in crate::vnode) struct CompactionJob {
     horizon: u64,
     /// The runs of the bucket that earlier compactions replaced, and that may still be on disk.
     retired: Vec<u32>,
+    stop_signal: StopSignal,
 }
 
 impl Vnode {
@@ -97,11 +98,9 @@ impl Vnode {
         }
     }
 
-    /// Compacts the runs that a bucket has now into one run without deleted rows. Other compactions of these runs end
-    /// first.
+    /// Compacts the runs that a bucket has now into one run without deleted rows.
     pub(in crate::vnode) fn compact_bucket(&self, bucket: i32, requester: &Requester) -> Result<(), Halt> {
-        let _permit = requester.acquire_permit(self)?;
-        let _open = self.changing_runs.read_recursive();
+        // The claim comes first, because it stops the automatic compaction of the bucket, which may hold the permit.
         let claim = {
             let mut inner = self.inner.write();
             let Some(newest) = inner.runs.get(&bucket).and_then(|runs| runs.last()) else { return Ok(()) };
@@ -109,9 +108,14 @@ impl Vnode {
             inner.reservations.add_claim(claim);
             claim
         };
-        let job = self.reserve_claimed_runs(claim, requester);
+
+        let permit = requester.acquire_permit(self);
+        let _open = self.changing_runs.read_recursive();
+        let job = permit.and_then(|permit| Ok((permit, self.reserve_claimed_runs(claim, requester)?)));
         self.inner.write().reservations.remove_claim(claim);
-        job?.map_or(Ok(()), |job| self.run_job(job, requester))
+
+        let (_permit, job) = job?;
+        job.map_or(Ok(()), |job| self.run_job(job, requester))
     }
 
     /// Waits until no other job has any of the claimed runs, and reserves them. Returns `None` if none is left.
@@ -122,7 +126,7 @@ impl Vnode {
             let runs = inner.runs.get(&claim.bucket).map_or(&[][..], |runs| &runs[..claim.count_runs(runs)]);
             if runs.iter().all(|run| !inner.reservations.is_reserved(run)) {
                 let choice = (!runs.is_empty()).then(|| inner.pick_oldest_runs(claim.bucket, runs.len()));
-                return Ok(choice.map(|choice| self.reserve_runs(&mut inner, choice)));
+                return Ok(choice.map(|choice| self.reserve_runs(&mut inner, choice, None)));
             }
             drop(inner);
             std::thread::park_timeout(POLL_INTERVAL);
@@ -137,16 +141,21 @@ impl Vnode {
             true => inner.pick_by_deleted_rows(bytes_max),
             false => inner.pick_due(&self.options, bytes_max),
         };
-        Some(self.reserve_runs(&mut inner, choice?))
+        Some(self.reserve_runs(&mut inner, choice?, Some(StopSignal::default())))
     }
 
-    fn reserve_runs(&self, inner: &mut Inner, choice: CompactionChoice) -> CompactionJob {
+    fn reserve_runs(
+        &self,
+        inner: &mut Inner,
+        choice: CompactionChoice,
+        stop_signal: Option<StopSignal>,
+    ) -> CompactionJob {
         let live_bytes = inner.count_input_bytes(&choice);
         let CompactionChoice { bucket, range, tier, is_final } = choice;
         let runs = inner.runs[&bucket][range].to_vec();
         let number = inner.next_run;
         inner.next_run += 1;
-        inner.reservations.reserve((bucket, number), &runs);
+        inner.reservations.reserve((bucket, number), &runs, stop_signal.clone());
         self.update_run_counts(inner);
         CompactionJob {
             bucket,
@@ -158,14 +167,16 @@ impl Vnode {
             horizon: inner.durable_horizon,
             retired: inner.retired.iter().filter(|run| run.bucket == bucket).map(|run| run.number).collect(),
             input: inner.select_live_rows(runs),
+            stop_signal: stop_signal.unwrap_or_default(),
         }
     }
 
-    /// Executes a job, and releases its runs.
+    /// Executes a job, and releases its runs. It is no error if a claim on these runs stops it.
     pub(in crate::vnode) fn run_job(&self, job: CompactionJob, requester: &Requester) -> Result<(), Halt> {
         let _critical = supervisor::CriticalSection::enter("compaction");
         let _span = tracing::warn_span!(parent: None, "compaction", vnode = %self.dir.display()).entered();
-        let throttle = Throttle::new(&self.weak_self.upgrade().ok_or(Halt::Closed)?, requester, job.live_bytes);
+        let vnode = self.weak_self.upgrade().ok_or(Halt::Closed)?;
+        let throttle = Throttle::new(vnode, requester, job.live_bytes, job.stop_signal.clone());
         self.metrics.record_compaction_start();
         let started = Instant::now();
         let made = self.merge_runs(&job, &throttle);
@@ -179,6 +190,9 @@ impl Vnode {
             // Count the blocks of deleted rows as done, although they were not read.
             let bytes: u64 = job.input.runs.iter().map(|run| run.bytes()).sum();
             compaction.finish_bucket(bytes.saturating_sub(throttle.read_bytes()));
+        }
+        if matches!(made, Err(Halt::Closed)) && job.stop_signal.is_raised() {
+            return requester.check_running(self);
         }
         self.halt_if_fatal(made).map(drop)
     }

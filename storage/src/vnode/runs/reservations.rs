@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::vnode::Inner;
 use crate::vnode::runs::run::Run;
@@ -22,6 +23,18 @@ struct Reservation {
     output: u32,
     bucket: i32,
     inputs: Vec<u32>,
+    /// Only an automatic compaction has one. Nobody waits for its result, so a claim may stop it.
+    stop_signal: Option<StopSignal>,
+}
+
+/// Tells an automatic compaction that its output would be rewritten at once, because its bucket was claimed.
+#[derive(Clone, Default)]
+pub(crate) struct StopSignal(Arc<AtomicBool>);
+
+impl StopSignal {
+    pub(crate) fn is_raised(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
 }
 
 /// All runs of a bucket up to a version. Automatic compactions do not merge them, but go on with newer ones.
@@ -39,8 +52,9 @@ impl Claim {
 }
 
 impl Reservations {
-    pub(crate) fn reserve(&mut self, (bucket, output): (i32, u32), runs: &[Arc<Run>]) {
-        self.jobs.push(Reservation { output, bucket, inputs: runs.iter().map(|run| run.number).collect() });
+    pub(crate) fn reserve(&mut self, (bucket, output): (i32, u32), runs: &[Arc<Run>], stop_signal: Option<StopSignal>) {
+        let inputs = runs.iter().map(|run| run.number).collect();
+        self.jobs.push(Reservation { output, bucket, inputs, stop_signal });
     }
 
     pub(crate) fn release(&mut self, output: u32) {
@@ -51,12 +65,21 @@ impl Reservations {
         self.jobs.iter().any(|job| job.bucket == run.bucket && job.inputs.contains(&run.number))
     }
 
+    pub(crate) fn is_claimed(&self, run: &Run) -> bool {
+        self.claims.iter().any(|claim| claim.bucket == run.bucket && run.header.version_max <= claim.version)
+    }
+
+    /// Claims all runs that a bucket has now, and stops their automatic compactions.
     pub(crate) fn add_claim(&mut self, claim: Claim) {
+        let jobs = self.jobs.iter().filter(|job| job.bucket == claim.bucket);
+        for signal in jobs.filter_map(|job| job.stop_signal.as_ref()) {
+            signal.0.store(true, Ordering::Release);
+        }
         self.claims.push(claim);
     }
 
     pub(crate) fn remove_claim(&mut self, claim: Claim) {
-        if let Some(index) = self.claims.iter().position(|own| *own == claim) {
+        if let Some(index) = self.claims.iter().position(|other| *other == claim) {
             self.claims.swap_remove(index);
         }
     }

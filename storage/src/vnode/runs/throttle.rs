@@ -12,6 +12,7 @@ use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::runs::compaction::Compaction;
 use crate::vnode::runs::rate_limit::Load;
+use crate::vnode::runs::reservations::StopSignal;
 use crate::vnode::runs::scheduler::CompactionPermit;
 
 /// The interval at which a waiting compaction checks whether it should stop or speed up.
@@ -70,6 +71,7 @@ impl Requester {
 pub(crate) struct Throttle {
     vnode: Arc<Vnode>,
     requester: Requester,
+    stop_signal: StopSignal,
     input_bytes: u64,
     read_bytes: AtomicU64,
     /// The value of `read_bytes` from which the next loan is allowed.
@@ -77,12 +79,26 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn new(vnode: &Arc<Vnode>, requester: &Requester, input_bytes: u64) -> Arc<Self> {
-        let (read_bytes, next_loan) = Default::default();
-        Arc::new(Self { vnode: Arc::clone(vnode), requester: requester.clone(), input_bytes, read_bytes, next_loan })
+    pub(super) fn new(
+        vnode: Arc<Vnode>,
+        requester: &Requester,
+        input_bytes: u64,
+        stop_signal: StopSignal,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            vnode,
+            requester: requester.clone(),
+            stop_signal,
+            input_bytes,
+            read_bytes: AtomicU64::new(0),
+            next_loan: AtomicU64::new(0),
+        })
     }
 
     fn check_running(&self) -> Result<(), Halt> {
+        if self.stop_signal.is_raised() {
+            return Err(Halt::Closed);
+        }
         self.requester.check_running(&self.vnode)
     }
 

@@ -119,6 +119,28 @@ fn compact_waits_for_reserved_runs_and_leaves_newer_ones_to_others() {
 }
 
 #[test]
+fn compact_stops_the_automatic_compaction_whose_output_it_would_rewrite() {
+    let env = StorageEnv::in_memory();
+    let vnode = open(Path::new("/memory/vnode"), &env);
+    (0..7).for_each(|_| write_run(&vnode, 1));
+    let permit = env.scheduler().acquire_permit(|| false).unwrap();
+    let job = vnode.reserve_due_runs(u64::MAX).unwrap();
+    write_run(&vnode, 1);
+    std::thread::scope(|scope| {
+        scope.spawn(|| vnode.compact().unwrap());
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
+        while !vnode.inner.read().list_free_stretches(0).is_empty() && std::time::Instant::now() < deadline {
+            std::thread::yield_now();
+        }
+        vnode.run_job(job, &Requester::Caller).unwrap();
+        let outcome = (count_runs(&vnode), vnode.reserve_due_runs(u64::MAX).is_some());
+        drop(permit);
+        assert_eq!(outcome, (8, false), "the job has stopped, and does not begin again");
+    });
+    assert_eq!((count_runs(&vnode), all_of(&vnode, SUID).len()), (1, 8));
+}
+
+#[test]
 fn close_waits_for_a_running_compaction() {
     let vnode = open(Path::new("/memory/vnode"), &StorageEnv::in_memory());
     write_run(&vnode, 1);
