@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use futures::StreamExt as _;
+use tests::fixtures::cluster::Cluster;
 use tests::fixtures::statements::run;
 use tests::{Options, Server, column, ensure, eventually, sqlstate, wait_until};
 use tokio_postgres::Client;
@@ -142,4 +143,20 @@ async fn compact_can_be_monitored_and_killed() {
     run(&admin, "DROP DATABASE space").await;
     compact.await.expect("the session goes on").expect_err("its database is gone");
     wait_for_size_below(&folder.path().join("vnode"), 100_000, "DROP DATABASE").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compact_works_on_all_replicas_of_a_vgroup_at_once() {
+    let cluster = Cluster::start_with(3, |_| Options::default().set("merge_bytes_per_second=4000")).await;
+    let client = create_database(&cluster.servers[0], "VGROUPS 1 REPLICA 3 DURATION 5 KEEP 36500").await;
+    let compacting = cluster.servers[0].connect("space").await;
+    let compact = tokio::spawn(async move { compacting.batch_execute("COMPACT DATABASE space").await });
+    let working = "SELECT count(*) FROM information_schema.ins_compact_details WHERE bytes_done > 0";
+    tests::wait_for(&client, working, 3).await;
+
+    let id = column(&client, "SHOW COMPACTS").await.remove(0);
+    run(&client, &format!("KILL COMPACT {id}")).await;
+    let ended = compact.await.expect("the session goes on").expect_err("it was ended");
+    assert_eq!(ended.code().map(|code| code.code()), Some("57014"));
+    wait_until("all replicas stop", async || column(&client, "SHOW COMPACTS").await.is_empty()).await;
 }

@@ -66,7 +66,7 @@ impl MaintenanceService {
         Ok(Reply::Done)
     }
 
-    /// Runs COMPACT DATABASE, one vnode at a time. Dropping the future stops it.
+    /// Runs COMPACT DATABASE, one vgroup at a time. Dropping the future stops it.
     pub(crate) async fn compact_database(&self, id: DatabaseId, range: model::TimeRange) -> Result<Reply> {
         let catalog = self.context.catalog();
         let database = find_database(&catalog, id)?;
@@ -74,25 +74,31 @@ impl MaintenanceService {
         if let Some(other) = running.iter().find(|other| other.database == id) {
             return Err(already_compacting(other.id));
         }
-        let (own, now) = (self.context.dnode(), self.context.world.clock.now_ms());
-        let number = self.vnodes.compactions.next_id(own);
-        let mut vnodes: Vec<(VgroupId, DnodeId)> = Vec::new();
-        for vgroup in &database.vgroups {
-            vnodes.extend(catalog.vgroups[vgroup].vnodes().map(|replica| (*vgroup, replica.dnode)));
-        }
+
         // Register the local vnodes now, so that SHOW COMPACTS lists them before their turn comes.
-        let mut held = Vec::new();
-        for (vgroup, _) in vnodes.iter().filter(|(_, dnode)| *dnode == own) {
-            held.push(self.vnodes.compactions.register((number, *vgroup), id, range, now)?);
-        }
-        for (vgroup, dnode) in vnodes {
-            if dnode == own {
-                self.vnodes.compact(number, vgroup, range).await?;
-            } else {
-                self.context
-                    .request_maintenance(&catalog, dnode, Request::Compact { id: number, vgroup, range })
-                    .await?;
+        let local_dnode = self.context.dnode();
+        let now_ms = self.context.world.clock.now_ms();
+        let number = self.vnodes.compactions.next_id(local_dnode);
+        let mut guards = Vec::new();
+        for vgroup in &database.vgroups {
+            if catalog.vgroups[vgroup].vnodes().any(|replica| replica.dnode == local_dnode) {
+                guards.push(self.vnodes.compactions.register((number, *vgroup), id, range, now_ms)?);
             }
+        }
+
+        // The replicas of a vgroup work at the same time. In turn, each would also rewrite all rows that had arrived
+        // while it waited.
+        let catalog = &catalog;
+        let compact_replica = |vgroup: VgroupId, dnode: DnodeId| async move {
+            if dnode == local_dnode {
+                return self.vnodes.compact(number, vgroup, range).await;
+            }
+            self.context.request_maintenance(catalog, dnode, Request::Compact { id: number, vgroup, range }).await
+        };
+        for vgroup in &database.vgroups {
+            let replicas = catalog.vgroups[vgroup].vnodes();
+            let compactions: Vec<_> = replicas.map(|replica| compact_replica(*vgroup, replica.dnode)).collect();
+            join_all(compactions).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(Reply::Done)
     }
