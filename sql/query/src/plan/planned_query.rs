@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::logical_expr::LogicalPlan;
-use model::{DataPlane, Result};
+use model::{DataPlane, Precision, Result};
 
 use super::dependencies::PlanDependencies;
 use super::scans::all_tables;
@@ -37,17 +37,13 @@ pub struct PlannedQuery {
 impl PlannedQuery {
     /// Returns whether the query may read or write times with nanoseconds. Otherwise its parameters are rounded.
     pub(super) fn needs_nanoseconds(&self) -> bool {
-        let is_nano = |database: &model::catalog::Database| database.options.precision == model::Precision::Nano;
         let reads_nanos = |node: &LogicalPlan| {
-            matches!(node, LogicalPlan::TableScan(scan)
-                if super::scans::table_of(scan).is_some_and(|table| is_nano(table.database())))
+            let LogicalPlan::TableScan(scan) = node else { return false };
+            super::scans::table_of(scan).is_some_and(|table| table.database().options.precision == Precision::Nano)
         };
-        // The query of an INSERT does not know the database of its target.
-        let has_unknown_target = !self.context.assigned_outputs.is_empty() && !self.context.has_write_target();
-
-        self.context.precision() == model::Precision::Nano
+        self.context.precision() == Precision::Nano
+            || self.context.target_precision == Some(Precision::Nano)
             || crate::tree::PlanTree::any_node(&self.plan, reads_nanos)
-            || has_unknown_target && self.context.catalog.databases.values().any(|database| is_nano(database))
     }
 
     /// Returns whether other statements may reuse the plan. It must depend only on the stored tables that it reads, and

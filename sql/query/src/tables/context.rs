@@ -164,6 +164,8 @@ pub struct PlanContext {
     pub(crate) integer_outputs: Vec<usize>,
     /// The indexes of the query's outputs that will be written to columns of any type.
     pub(crate) assigned_outputs: Vec<usize>,
+    /// The timestamp precision of the database into which the query's rows are inserted.
+    pub(crate) target_precision: Option<Precision>,
     /// The value of `search_path`. `pg_catalog` is always searched.
     pub search_path: SearchPath,
     /// The value of `TimeZone`, used for calendar windows and for times without a zone.
@@ -235,6 +237,7 @@ impl PlanContext {
             table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
             assigned_outputs: Vec::new(),
+            target_precision: None,
             search_path: SearchPath::default(),
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
@@ -398,6 +401,12 @@ impl PlanContext {
         self
     }
 
+    /// Returns this context for a query whose rows are inserted into a database with this timestamp precision.
+    pub fn with_target_precision(mut self: Arc<Self>, precision: Precision) -> Arc<Self> {
+        Arc::make_mut(&mut self).target_precision = Some(precision);
+        self
+    }
+
     /// Records that the first `count` outputs of the query are written to columns, whose types are not known here.
     pub fn set_assigned_outputs(&mut self, count: usize) {
         self.assigned_outputs = (0..count).collect();
@@ -462,6 +471,7 @@ impl PlanContext {
             table_precision: _,
             integer_outputs,
             assigned_outputs,
+            target_precision,
             embeds_now: _,
             findings: _,
             warnings: _,
@@ -488,6 +498,7 @@ impl PlanContext {
         *database == other.database
             && *integer_outputs == other.integer_outputs
             && *assigned_outputs == other.assigned_outputs
+            && *target_precision == other.target_precision
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order

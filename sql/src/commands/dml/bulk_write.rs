@@ -12,7 +12,7 @@ use super::defaults::fill_defaults;
 use super::duplicates::{duplicate_counter, report_duplicates};
 use super::ignored_input;
 use super::insert::InsertTables;
-use super::query_rows::convert_query_rows;
+use super::query_rows::{convert_query_rows, list_target_columns, resolve_target};
 use crate::staging::{StagedRows, StagingBuffer};
 use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
@@ -55,7 +55,9 @@ async fn try_stage_query(
     values: Vec<ScalarValue>,
     types: &[PgType],
 ) -> Result<StagedRows> {
-    let planning = context.plan_context().with_target_columns(super::query_rows::list_target_columns(target, tables)?);
+    let (table, _) = resolve_target(target, tables)?;
+    let columns = list_target_columns(target, tables)?;
+    let planning = context.plan_context().with_target_columns(columns).with_target_precision(table.precision);
     let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
     let planned = context.planner.plan_query(query, planning, &types).await?;
     let (_, mut stream) = context.planner.execute(&planned, values).await?;

@@ -92,7 +92,10 @@ fn convert_batch(
     Ok(InsertBatch { database: resolved.database, rows, losses })
 }
 
-fn resolve_target<'t>(target: &InsertTarget, tables: &'t InsertTables) -> Result<(&'t ResolvedTable, &'t Relation)> {
+pub(super) fn resolve_target<'t>(
+    target: &InsertTarget,
+    tables: &'t InsertTables,
+) -> Result<(&'t ResolvedTable, &'t Relation)> {
     let Some(resolved) = tables.resolve(&target.table) else {
         return Err(resolve::undefined_table(&target.table));
     };
