@@ -58,16 +58,15 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTa
         return Err(error!(SyntaxError, "too many column names were specified").at(name.position));
     }
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
-    if context.value_settings().postgres_values && relation_kind(context, &create)? == RelationKind::Plain {
-        create
-            .columns
-            .iter_mut()
-            .zip(planned.columns.iter())
-            .for_each(|(column, output)| keep_text_type(column, output));
+    let is_plain = relation_kind(context, &create)? == RelationKind::Plain;
+    if is_plain && context.value_settings().postgres_values {
+        for (column, output) in create.columns.iter_mut().zip(planned.columns.iter()) {
+            keep_text_type(column, output);
+        }
     }
     let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
-    let stores_totals = relation_kind(context, &create)? == RelationKind::Plain
-        && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
+    let stores_totals =
+        is_plain && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
     let properties = list_column_properties(&planned, stores_totals).into_iter();
     create.constraints.extend(properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))));
     if empty {
