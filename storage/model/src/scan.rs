@@ -99,6 +99,23 @@ impl Ranking {
     }
 }
 
+/// Returns an integer that ascends with `value`. NaN has the greatest, and that of -0 is just below that of 0.
+#[must_use]
+pub fn float_to_ordinal(value: f64) -> i64 {
+    if value.is_nan() { i64::MAX } else { flip_negative(value.to_bits().cast_signed()) }
+}
+
+/// Inverts [`float_to_ordinal`].
+#[must_use]
+pub const fn ordinal_to_float(ordinal: i64) -> f64 {
+    f64::from_bits(flip_negative(ordinal).cast_unsigned())
+}
+
+/// Reverses the order of the bit patterns of negative floats. It is its own inverse.
+const fn flip_negative(bits: i64) -> i64 {
+    if bits < 0 { bits ^ i64::MAX } else { bits }
+}
+
 /// A type without values. A variant that holds it cannot be constructed or decoded.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Never {}

@@ -4,6 +4,7 @@ use datafusion::arrow::array::{ArrayRef, AsArray, Int64Array};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::common::Result;
+use model::scan::float_to_ordinal;
 
 /// Returns whether the values of a type have ordinals.
 pub(crate) fn has_ordinals(data_type: &DataType) -> bool {
@@ -16,10 +17,7 @@ pub(crate) fn to_ordinals(values: &ArrayRef) -> Result<Int64Array> {
     if !values.data_type().is_floating() {
         return Ok(cast(values, &DataType::Int64)?.as_primitive::<Int64Type>().clone());
     }
-    let to_ordinal = |value: f64| match (value + 0.0).to_bits().cast_signed() {
-        _ if value.is_nan() => i64::MAX,
-        bits if bits < 0 => bits ^ i64::MAX,
-        bits => bits,
-    };
+    // Adding zero turns -0 into 0.
+    let to_ordinal = |value: f64| float_to_ordinal(value + 0.0);
     Ok(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().unary(to_ordinal))
 }

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::filter_record_batch;
 use datafusion::common::Result;
-use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::ColumnId;
 use model::scan::{Ranking, cell_bytes};
 use parking_lot::Mutex;
+use sql_functions::pg::NORMALIZE_FLOAT;
 
 use super::ordinals::to_ordinals;
 
@@ -33,6 +34,8 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 pub(crate) struct TopRows {
     pub(crate) ranking: Ranking,
     pub(crate) conditions: Vec<PhysicalExprRef>,
+    /// Whether the scan has the conditions too, so that most of its rows match.
+    pub(crate) is_lookup: bool,
     /// Set if joins lie between the sort and the scan. The operator above them then repeats the scan.
     pub(crate) cutoffs: Option<Arc<Cutoffs>>,
 }
@@ -76,6 +79,12 @@ impl Cutoffs {
     }
 }
 
+/// Returns the value that a sort key ranks, without the call that makes -0 equal to 0.
+pub(crate) fn unwrap_sort_key(key: &PhysicalExprRef) -> &PhysicalExprRef {
+    let normalized = key.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == NORMALIZE_FLOAT);
+    normalized.map_or(key, |call| &call.args()[0])
+}
+
 /// Returns a *score* for each value, which is the greater the better the value ranks.
 pub(crate) fn to_scores(values: &ArrayRef, ranking: Ranking) -> Result<Vec<i64>> {
     let null_score = if ranking.nulls_first { i64::MAX } else { i64::MIN };
@@ -84,6 +93,10 @@ pub(crate) fn to_scores(values: &ArrayRef, ranking: Ranking) -> Result<Vec<i64>>
 }
 
 impl TopRows {
+    pub(crate) const fn new(ranking: Ranking, conditions: Vec<PhysicalExprRef>) -> Self {
+        Self { ranking, conditions, is_lookup: false, cutoffs: None }
+    }
+
     /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all. Its output has the ranked
     /// column at `position`.
     pub(super) async fn read(
@@ -103,7 +116,7 @@ impl TopRows {
             |condition| collect_columns(condition).iter().any(|read| Some(read.index()) == position);
         let usual_rows = self.ranking.rows.max(ROWS_PER_MATCH) * ROWS_PER_MATCH;
         let is_paging = self.conditions.iter().all(reads_ranked_column);
-        let mut requested = if is_paging { 2 * self.ranking.rows.max(1) } else { usual_rows };
+        let mut requested = if is_paging || self.is_lookup { 2 * self.ranking.rows.max(1) } else { usual_rows };
         'attempts: while requested <= RANKED_ROWS_MAX {
             let mut batches = scan(Some(Ranking { rows: requested, ..self.ranking })).fuse();
             let (mut held, mut held_bytes, mut matches, mut rows) = (Vec::new(), 0, 0, 0);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
-use model::scan::{ColumnFilter, Output, Ranking, RowsRequest, ValueTest};
+use model::scan::{ColumnFilter, Output, Ranking, RowsRequest, ValueTest, float_to_ordinal};
 use model::{ColumnId, DataType, TimeRange, Value};
 
 use crate::halt::Halt;
@@ -17,7 +17,6 @@ use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::keyed::{ROWS_PER_COMMON_KEY, SEARCHED_BLOCKS_MAX, join_ranges, load_index};
 use crate::vnode::read::scan::{RowsScan, ScanInput};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
-use crate::vnode::read::top::float_to_ordinal;
 use crate::vnode::read::view::is_less;
 use crate::vnode::runs::key_index::{IndexForm, IndexId, KeyIndex};
 use crate::vnode::runs::key_scale::KeySampler;

@@ -14,7 +14,7 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter;
 use model::chunk::{ChunkSummary, chunk_ids};
-use model::scan::{ColumnFilter, Order, Ranking, RowsRequest};
+use model::scan::{ColumnFilter, Order, Ranking, RowsRequest, float_to_ordinal, ordinal_to_float};
 use model::schema::Column;
 use model::{ColumnId, TimeRange, Value};
 
@@ -292,7 +292,7 @@ impl ThresholdSearch {
             };
             return request;
         }
-        let bound = match (self.spec.columns[0].data_type, f64::from_bits(flip_negative(ordinal).cast_unsigned())) {
+        let bound = match (self.spec.columns[0].data_type, ordinal_to_float(ordinal)) {
             (data_type, _) if !data_type.is_float() => Some(integer_value(ordinal, data_type)),
             (_, float) if float.is_nan() => descending.then_some(Value::Float(f64::INFINITY)),
             (_, float) => Some(Value::Float(float)),
@@ -318,13 +318,4 @@ fn rank_chunks(input: &ScanInput, column: &Column, ranking: Ranking) -> Vec<(i64
         .collect();
     chunks.sort_unstable();
     chunks
-}
-
-pub(super) fn float_to_ordinal(value: f64) -> i64 {
-    if value.is_nan() { i64::MAX } else { flip_negative(value.to_bits().cast_signed()) }
-}
-
-/// Reverses the order of the bit patterns of negative floats. It is its own inverse.
-const fn flip_negative(bits: i64) -> i64 {
-    if bits < 0 { bits ^ i64::MAX } else { bits }
 }

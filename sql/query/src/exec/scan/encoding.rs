@@ -50,11 +50,7 @@ impl Portable for VgroupScanExec {
             alternatives,
             end_rows: from.take::<Option<_>>()?.map(|end| EndRows { end, shared_as: None }),
             dynamic_filters: from.take_exprs(schema)?,
-            top_rows: from
-                .take_list(|from| {
-                    Ok(TopRows { ranking: from.take()?, conditions: from.take_exprs(schema)?, cutoffs: None })
-                })?
-                .pop(),
+            top_rows: from.take_list(|from| Ok(TopRows::new(from.take()?, from.take_exprs(schema)?)))?.pop(),
             ..Self::new(
                 SnapshotPlane::attach(from.converter.plane(), snapshot),
                 table,

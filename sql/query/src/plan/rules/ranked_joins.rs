@@ -11,7 +11,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{JoinSide, JoinType, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef, ScalarFunctionExpr};
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, reset_plan_states};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::utils::build_join_schema;
@@ -26,12 +26,11 @@ use datafusion::physical_plan::{
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::{Output, Ranking, cell_bytes};
-use sql_functions::pg::NORMALIZE_FLOAT;
 
 use crate::exec::boilerplate::plan_methods;
 use crate::exec::ordinals::has_ordinals;
 use crate::exec::scan::VgroupScanExec;
-use crate::exec::top_rows::{Cutoffs, RANKED_ROWS_MAX, TopRows, to_scores};
+use crate::exec::top_rows::{Cutoffs, RANKED_ROWS_MAX, TopRows, to_scores, unwrap_sort_key};
 use crate::plan::workarounds::dynamic_filters::connect_filters;
 use crate::tree::Tree;
 
@@ -61,8 +60,7 @@ impl RankedJoinExec {
     /// Returns a new input for `sort`, if its first key is a column of a scan that can be ranked.
     pub(super) fn insert_below(sort: &SortExec) -> Result<Option<Plan>> {
         let first = sort.expr().first();
-        let normalized = first.expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == NORMALIZE_FLOAT);
-        let key = normalized.map_or(&first.expr, |call| &call.args()[0]);
+        let key = unwrap_sort_key(&first.expr);
         let Some((limit, (leaf, position))) = sort.fetch().zip(trace_key(sort.input(), key)) else { return Ok(None) };
         let Some(scan) = leaf.downcast_ref::<VgroupScanExec>().filter(|scan| scan.may_rank_below_joins) else {
             return Ok(None);
@@ -140,7 +138,7 @@ impl RankedJoinExec {
 
 fn rank_scan(scan: &VgroupScanExec, cutoffs: &Arc<Cutoffs>, ranking: Option<Ranking>) -> VgroupScanExec {
     let cutoffs = Some(Arc::clone(cutoffs));
-    scan.with_top_rows(ranking.map(|ranking| TopRows { ranking, conditions: Vec::new(), cutoffs }))
+    scan.with_top_rows(ranking.map(|ranking| TopRows { cutoffs, ..TopRows::new(ranking, Vec::new()) }))
 }
 
 /// Returns all batches of a stream, or `None` if they are too large to be held back.

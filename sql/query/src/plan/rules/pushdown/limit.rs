@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use model::scan::{Output, Ranking, ScanRequest, ValueTest};
 use model::{ColumnId, feature_level};
-use sql_functions::pg::NORMALIZE_FLOAT;
 
 use super::input::ScanInput;
 use crate::exec::scan::VgroupScanExec;
-use crate::exec::top_rows::{RANKED_ROWS_MAX, TopRows};
+use crate::exec::top_rows::{RANKED_ROWS_MAX, TopRows, unwrap_sort_key};
 use crate::plan::origin::replace_scan;
 
 /// Returns the input of `sort`, with a scan that omits rows beyond the limit if possible.
@@ -27,8 +25,7 @@ pub(super) fn push_down_limit(sort: &SortExec, input: Arc<dyn ExecutionPlan>) ->
 fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> {
     let (scan, first, limit) = (input.scan, sort.expr().first(), sort.fetch()?);
     let key = input.inline(&first.expr)?;
-    let normalized = key.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == NORMALIZE_FLOAT);
-    let key: &Column = normalized.map_or(&key, |call| &call.args()[0]).downcast_ref()?;
+    let key: &Column = unwrap_sort_key(&key).downcast_ref()?;
     let (Output::Column(column), ScanRequest::Rows(rows)) = (scan.output(key.index())?, &scan.requests().first()?.1)
     else {
         return None;
@@ -52,5 +49,5 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
     };
     let ranking = Ranking { column, descending, nulls_first: first.options.nulls_first, rows: limit };
     (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX && level >= feature_level::TOP_ROWS)
-        .then(|| scan.with_top_rows(Some(TopRows { ranking, conditions, cutoffs: None })))
+        .then(|| scan.with_top_rows(Some(TopRows::new(ranking, conditions))))
 }
