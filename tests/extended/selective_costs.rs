@@ -2,9 +2,17 @@
 
 use tests::fixtures::http::sum_metrics;
 use tests::fixtures::selective::Dataset;
+use tests::fixtures::site::Site;
 use tests::fixtures::statements::run_all;
 use tests::raw::RawClient;
 use tests::{Options, Server};
+
+/// Returns the number of values that one execution of `sql` decodes.
+fn count_once(server: &Server, client: &mut RawClient, sql: &str) -> i64 {
+    let [before] = sum_metrics(server, ["storage_decoded_values_total"]);
+    run_all(client, sql);
+    sum_metrics(server, ["storage_decoded_values_total"])[0] - before
+}
 
 /// Returns the number of values that each query decodes, if it needs few rows.
 async fn count_decoded_values(dataset: Dataset) -> Vec<(String, i64)> {
@@ -15,14 +23,11 @@ async fn count_decoded_values(dataset: Dataset) -> Vec<(String, i64)> {
         run_all(&mut client, &statement);
     }
 
-    let mut count_once = |sql: &str| {
-        let [before] = sum_metrics(&server, ["storage_decoded_values_total"]);
-        run_all(&mut client, sql);
-        sum_metrics(&server, ["storage_decoded_values_total"])[0] - before
-    };
     // The first run builds indexes, and a compaction may disturb another.
     let queries = dataset.list_queries().into_iter().filter(|query| query.needs_few_rows);
-    queries.map(|query| (query.name, (0..3).map(|_| count_once(&query.sql)).min().unwrap())).collect()
+    queries
+        .map(|query| (query.name, (0..3).map(|_| count_once(&server, &mut client, &query.sql)).min().unwrap()))
+        .collect()
 }
 
 #[tokio::test]
@@ -35,4 +40,57 @@ async fn selective_queries_decode_no_more_of_a_longer_history() {
     let grown: Vec<_> =
         short.iter().zip(&long).filter(|((_, short), (_, long))| *long > 2 * short + SLACK_VALUES).collect();
     assert!(grown.is_empty(), "{grown:#?}");
+}
+
+#[tokio::test]
+async fn a_few_deleted_rows_do_not_make_a_filter_decode_all_columns() {
+    const ROWS: i64 = 60_000;
+    let server = Server::start_temporary(&Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    run_all(
+        &mut client,
+        &format!(
+            "CREATE TABLE t (id int PRIMARY KEY, a int, b int, c int, d int, e int);
+            INSERT INTO t SELECT n, n::bigint * 7919 % {ROWS}, n % 7, n % 11, n % 13, n % 17
+            FROM generate_series(1, {ROWS}) g (n)"
+        ),
+    );
+    run_all(&mut client, "FLUSH DATABASE postgres");
+    run_all(&mut client, "DELETE FROM t WHERE id % 200 = 0");
+
+    let decoded = count_once(&server, &mut client, "SELECT * FROM t WHERE a = 77");
+    assert!(decoded < 3 * ROWS, "{decoded}");
+}
+
+#[tokio::test]
+async fn few_rows_of_a_cold_history_are_read_without_an_index_or_a_scan() {
+    const ROWS: i64 = 120_000;
+    let site = Site::new();
+    let server = site.start("data", &[]).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    // Device 0 fell silent after its first readings.
+    let statements = format!(
+        "CREATE DATABASE d VGROUPS 1 KEEP 36500 COLD_STORAGE '{url}' COLD_AFTER 10d; USE d;
+        CREATE TABLE r (ts timestamptz NOT NULL, device int NOT NULL, serial int, v int);
+        SELECT create_hypertable('r', 'ts', chunk_time_interval => interval '10 days');
+        ALTER TABLE r SET (timescaledb.compress, timescaledb.compress_segmentby = 'device');
+        CREATE INDEX ON r (serial);
+        INSERT INTO r SELECT timestamptz '2020-01-01Z' + n * interval '1 min', n % 5, n, n % 97
+            FROM generate_series(1, {ROWS}) g (n) WHERE n % 5 > 0 OR n < 100;
+        CREATE TABLE chosen (n int); INSERT INTO chosen VALUES (0), (1), (2); FLUSH DATABASE d; OFFLOAD DATABASE d",
+        url = site.url(),
+    );
+    statements.split(';').for_each(|statement| run_all(&mut client, statement));
+    let sizes = client.query("SELECT cold_bytes > 10 * local_bytes FROM information_schema.ins_cold_storage");
+    assert!(sizes.iter().any(|line| line == "row t"), "{sizes:?}");
+
+    // An index would be built from a whole column, at the first execution.
+    for query in [
+        "SELECT r.* FROM chosen c JOIN r ON r.serial = c.n",
+        "SELECT * FROM r WHERE serial BETWEEN 500 AND 503",
+        "SELECT l.* FROM chosen c, LATERAL (SELECT ts, v FROM r WHERE device = c.n ORDER BY ts DESC LIMIT 2) l",
+    ] {
+        let decoded = count_once(&server, &mut client, query);
+        assert!(decoded < ROWS * 2 / 3, "{query}: {decoded}");
+    }
 }

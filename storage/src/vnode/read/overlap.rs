@@ -27,15 +27,20 @@ pub(crate) enum Overlap {
     /// The block is *disjoint*: it holds the only version of each of its rows. Its statistics can answer for it.
     None,
     /// Other sources have rows only at these ascending places, and all are newer. The block's other rows can be
-    /// filtered before the merge, and none needs its version.
+    /// filtered before the merge. Some rows may be deleted, so its statistics are only bounds.
     Newer(Arc<[RowPlace]>),
-    /// Any row may have other versions, or be deleted.
+    /// Any row may have other versions.
     Unknown,
 }
 
 impl Overlap {
     pub(crate) const fn is_disjoint(&self) -> bool {
         matches!(self, Self::None)
+    }
+
+    /// Returns the overlap of a block that tombstones touch as well.
+    pub(crate) fn with_deletes(self) -> Self {
+        if self.is_disjoint() { Self::Newer(Arc::default()) } else { self }
     }
 
     /// Returns the places of the newer rows, or `None` if they are unknown.

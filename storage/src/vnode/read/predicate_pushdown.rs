@@ -4,7 +4,7 @@
 //! it is read: by the statistics in its header if they suffice, and otherwise by decoding the columns of the
 //! conditions. Of the other columns, only the vectors with matching rows are decoded. The matches of consecutive blocks
 //! are returned together. A block of which a few rows have newer versions is read in the same way, but keeps those
-//! rows. Rows that must be merged first are filtered after the merge.
+//! rows. Only the matches are looked up in the tombstones. Rows that must be merged first are filtered after the merge.
 //!
 //! Start reading at [`MatchCollector::add_block`].
 
@@ -15,6 +15,7 @@ use arrow::array::{ArrayRef, BooleanBufferBuilder};
 use arrow::buffer::BooleanBuffer;
 use model::chunk::segment_hash_of;
 use model::scan::{ColumnFilter, RowsRequest};
+use model::second_key::SecondKeys;
 use model::{ColumnId, TimeRange};
 
 use crate::block::{Header, KEYS_CHUNK, Keys};
@@ -32,6 +33,8 @@ use crate::vnode::read::readahead::ReadaheadBuffer;
 use crate::vnode::read::segment::{self, ChunkCache, ScanColumn, ScanSpec, Segment, wanted_ranges, wanted_series};
 use crate::vnode::read::selection::{RowSelection, SelectionBuilder};
 use crate::vnode::runs::run::{Block, Run};
+use crate::vnode::runs::version_dictionary;
+use crate::vnode::tombstones::StoredRow;
 use crate::vnode::write::memtable::Versions;
 
 /// The maximum number of blocks that one read of a [`FilteringSource`] examines, so that it returns promptly even if
@@ -134,8 +137,7 @@ impl Conditions {
 }
 
 /// A merge input that reads the blocks of one run file in order. It filters a block by the scan's conditions right
-/// away,
-/// unless its overlap is unknown.
+/// away, unless its overlap is unknown.
 pub(crate) struct FilteringSource {
     run: Arc<Run>,
     blocks: std::vec::IntoIter<(Arc<Block>, Overlap)>,
@@ -165,9 +167,9 @@ impl Source for FilteringSource {
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for _ in 0..BLOCKS_PER_STEP {
             let Some((block, overlap)) = self.blocks.as_slice().first().cloned() else { break };
-            if let Some(updates) = overlap.list_updates() {
+            if overlap.list_updates().is_some() {
                 let next = self.blocks.as_slice()[1..].iter().map(|(block, _)| &**block);
-                self.collector.add_block(&self.run, &block, updates, next)?;
+                self.collector.add_block(&self.run, &block, &overlap, next)?;
                 self.blocks.next();
                 if self.collector.keys.len() >= ROWS_PER_STEP || self.collector.bytes() >= BATCH_BYTES {
                     break;
@@ -186,8 +188,7 @@ impl Source for FilteringSource {
 }
 
 /// Reads the rows of a block that are in the series and time range of `wanted`, or returns `None` if there are none.
-/// The
-/// rows that are known to have no other version are also filtered by `conditions`.
+/// The rows that are known to have no other version are also filtered by `conditions`.
 pub(crate) fn read_block(
     run: &Run,
     block: &Block,
@@ -195,10 +196,12 @@ pub(crate) fn read_block(
     wanted: &Arc<ScanSpec>,
     conditions: &Arc<Conditions>,
 ) -> Result<Option<Arc<Segment>>, Halt> {
-    let Some(updates) = overlap.list_updates() else { return run.read(block, wanted) };
-    let mut decider = MatchCollector::new(wanted, conditions);
-    decider.add_block(run, block, updates, std::iter::empty())?;
-    Ok(decider.finish())
+    if overlap.list_updates().is_none() {
+        return run.read(block, wanted);
+    }
+    let mut collector = MatchCollector::new(wanted, conditions);
+    collector.add_block(run, block, overlap, std::iter::empty())?;
+    Ok(collector.finish())
 }
 
 /// Accumulates the rows that satisfy a scan's conditions or have newer versions, from blocks with a known overlap.
@@ -233,31 +236,34 @@ impl MatchCollector {
         }
     }
 
-    /// Collects the rows of `block` that satisfy the conditions or are among `updates`. Blocks must be added in sort
-    /// order. `next` lists the blocks that will probably be added next, for readahead.
+    /// Collects the live rows of `block` that satisfy the conditions or have newer versions. Blocks must be added in
+    /// sort order. `next` lists the blocks that will probably be added next, for readahead.
     fn add_block<'a>(
         &mut self,
         run: &Run,
         block: &Block,
-        updates: &[RowPlace],
+        overlap: &Overlap,
         next: impl Iterator<Item = &'a Block>,
     ) -> Result<(), Halt> {
         let header = &block.header;
+        let updates = overlap.list_updates().unwrap_or_default();
         if updates.is_empty() && self.conditions.exclude(header) {
             return Ok(());
         }
+
         self.ahead.prefetch(run, block, next)?;
         let mut reading = BlockReader { run, block, ahead: &self.ahead, chunks: ChunkCache::default() };
         let wanted = &self.wanted;
         let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
-        let keys = if whole && updates.is_empty() { None } else { Some(reading.keys(wanted.range)?) };
+        let keys = if whole && overlap.is_disjoint() { None } else { Some(reading.keys(wanted.range)?) };
         let ranges = wanted_ranges(header, keys.as_ref(), wanted);
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
         let span = first.start..last.end;
 
         // Only the rows that have one version can be judged here.
         let updated = keys.as_ref().filter(|_| !updates.is_empty());
-        let updated = updated.map(|keys| mask_places(updates, wanted_series(header, Some(keys), wanted), keys, &span));
+        let mut updated =
+            updated.map(|keys| mask_places(updates, wanted_series(header, Some(keys), wanted), keys, &span));
         let settled = updated.iter().fold(ranges_to_mask(&ranges, &span), |mask, updated| &mask & &!updated);
         let mut decoded = vec![false; wanted.columns.len()];
         let mut decoder = ColumnDecoder {
@@ -267,29 +273,25 @@ impl MatchCollector {
             decoded: &mut decoded,
             span: span.clone(),
         };
-        let mask =
-            updated.iter().fold(decoder.select_rows(&self.conditions, settled)?, |mask, updated| &mask | updated);
+        let mut mask = decoder.select_rows(&self.conditions, settled)?;
+        if let Some(keys) = keys.as_ref().filter(|_| !overlap.is_disjoint() && wanted.may_hide_in_block(run, block)) {
+            let needed = updated.iter().fold(mask.clone(), |mask, updated| &mask | updated);
+            let live = decoder.reading.select_live_rows(wanted, keys, &needed, &span)?;
+            mask = &mask & &live;
+            updated = updated.map(|updated| &updated & &live);
+        }
+        if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| mask.count_set_bits() > 0) {
+            mask = decoder.select_end_rows(end_rows, &mask)?;
+        }
+        let mask = updated.iter().fold(mask, |mask, updated| &mask | updated);
         if mask.count_set_bits() == 0 {
             return Ok(());
         }
         self.has_updates |= updated.is_some();
 
         let parts = selected_vectors(&mask, &span);
-        for (at, picked) in self.columns.iter_mut().enumerate() {
-            let cells = &mut self.cells[at];
-            for part in &parts {
-                if let Some(texts) = reading.select_texts(&wanted.columns[at], part)? {
-                    picked.append_array(texts);
-                    continue;
-                }
-                let mut offset = span.start;
-                if !decoded[at] {
-                    reading.cells(&wanted.columns[at], part.rows.clone(), cells)?;
-                    offset = part.rows.start;
-                }
-                picked.append(cells.column(), offset, part);
-            }
-        }
+        decoder.copy_selected_rows(&parts, &mut self.columns)?;
+
         // Other runs can have rows between those of two devices.
         let is_interleaved =
             CHUNK_BUCKETS.contains(&run.bucket) && segment_hash_of(header.key_min) != segment_hash_of(header.key_max);
@@ -357,15 +359,31 @@ impl ColumnDecoder<'_, '_> {
         Ok(self.cells[at].column())
     }
 
-    /// Returns those of the `candidates` that the scan needs.
+    /// Returns those of the `candidates` that satisfy the conditions, or all if that is allowed and cheaper.
     fn select_rows(&mut self, conditions: &Conditions, candidates: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
         let matches = self.apply_conditions(conditions, candidates.clone())?;
-        let count = matches.count_set_bits();
-        match &conditions.end_rows {
-            Some(end_rows) if count > 0 => self.select_end_rows(end_rows, &matches),
-            _ if conditions.is_exact || count * 100 < self.span.len() * UNSELECTIVE_PERCENT => Ok(matches),
-            _ => Ok(candidates),
+        let is_selective = matches.count_set_bits() * 100 < self.span.len() * UNSELECTIVE_PERCENT;
+        Ok(if conditions.is_exact || conditions.end_rows.is_some() || is_selective { matches } else { candidates })
+    }
+
+    /// Appends the selected rows of each column to its builder.
+    fn copy_selected_rows(&mut self, parts: &[RowSelection], builders: &mut [SelectionBuilder]) -> Result<(), Halt> {
+        for (at, builder) in builders.iter_mut().enumerate() {
+            let cells = &mut self.cells[at];
+            for part in parts {
+                if let Some(texts) = self.reading.select_texts(&self.columns[at], part)? {
+                    builder.append_array(texts);
+                    continue;
+                }
+                let mut offset = self.span.start;
+                if !self.decoded[at] {
+                    self.reading.cells(&self.columns[at], part.rows.clone(), cells)?;
+                    offset = part.rows.start;
+                }
+                builder.append(cells.column(), offset, part);
+            }
         }
+        Ok(())
     }
 
     fn apply_conditions(&mut self, conditions: &Conditions, mut mask: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
@@ -426,6 +444,33 @@ impl BlockReader<'_> {
         let (run, block) = (self.run, self.block);
         let keys = block.header.keys(self.chunk(KEYS_CHUNK)?, range);
         keys.map_err(|corrupt| run.corrupt(block.id, &corrupt))
+    }
+
+    /// Returns those of the `candidates` among the rows `span` that no tombstone hides.
+    fn select_live_rows(
+        &mut self,
+        wanted: &ScanSpec,
+        keys: &Keys,
+        candidates: &BooleanBuffer,
+        span: &Range<usize>,
+    ) -> Result<BooleanBuffer, Halt> {
+        if candidates.count_set_bits() == 0 {
+            return Ok(candidates.clone());
+        }
+        let run = self.run;
+        let block = self.block;
+        let chunk = self.chunk(block.header.versions_chunk().unwrap_or(KEYS_CHUNK))?;
+        let versions = version_dictionary::decode_versions(run, block, chunk, span.clone())?;
+        let sids = block.header.sids(span.clone());
+
+        let describe_row = |at: usize| StoredRow::new(at, (sids[at], keys.at(span.start + at)), versions[at]);
+        let mut rows = candidates.set_indices().map(describe_row).collect();
+        wanted.remove_hidden_rows(&mut rows, &SecondKeys::Absent, run.header.deletes_applied)?;
+
+        let mut live = BooleanBufferBuilder::new(span.len());
+        live.append_n(span.len(), false);
+        rows.iter().for_each(|row| live.set_bit(row.index as usize, true));
+        Ok(live.finish())
     }
 
     /// Evaluates a condition on `rows`, once for each entry of a dictionary. Returns `None` unless the column has text.

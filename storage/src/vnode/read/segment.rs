@@ -178,6 +178,11 @@ impl ScanSpec {
     pub(crate) fn may_hide_any(&self, sids: (u32, u32), keys: TimeRange, version_min: u64) -> bool {
         self.tombstones.iter().any(|tombstones| tombstones.may_hide_any(sids, keys, version_min))
     }
+
+    /// Returns whether a tombstone may delete some row of a block of `run`.
+    pub(crate) fn may_hide_in_block(&self, run: &Run, block: &Block) -> bool {
+        self.may_hide_any(block.sids(), block.keys(), block.header.version_min.max(run.header.deletes_applied))
+    }
 }
 
 /// The values of one column, with a bitmap of the rows that did not write the column (as opposed to writing NULL).
@@ -342,8 +347,6 @@ impl Segment {
         let keys_chunk = chunks.get(KEYS_CHUNK, &mut read)?;
         let keys = header.keys(keys_chunk, wanted.range).map_err(corrupt)?;
         let mut ranges = wanted_ranges(header, Some(&keys), wanted);
-        let bounds = (header.sid_min().0, header.sid_max().0);
-        let key_range = TimeRange { min: header.key_min, max: header.key_max };
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
         let mut span = first.start..last.end;
         let versions_chunk = chunks.get(header.versions_chunk().unwrap_or(KEYS_CHUNK), &mut read)?;
@@ -355,7 +358,7 @@ impl Segment {
         }
         let decoded = span.clone();
         let applied = run.header.deletes_applied;
-        if wanted.may_hide_any(bounds, key_range, header.version_min.max(applied)) {
+        if wanted.may_hide_in_block(run, block) {
             let sids = header.sids(span.clone());
             let describe_row = |row: usize| {
                 let at = row - span.start;

@@ -223,7 +223,7 @@ impl View {
             conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, wanted, filter))
         };
         for (_, blocks) in &mut all {
-            blocks.retain(|(block, overlap)| !(overlap.is_disjoint() && is_excluded(block)));
+            blocks.retain(|(block, overlap)| !(overlap.list_updates() == Some(&[]) && is_excluded(block)));
         }
         Ok(all)
     }
@@ -324,9 +324,10 @@ impl View {
             for (at, (run, blocks)) in all.iter().enumerate() {
                 let mut kept = Vec::with_capacity(blocks.len());
                 for block in blocks {
-                    let version = block.header.version_min.max(run.header.deletes_applied);
-                    let overlap = match wanted.may_hide_any(block.sids(), block.keys(), version) {
-                        true => Overlap::Unknown,
+                    let overlap = match wanted.may_hide_in_block(run, block) {
+                        // Only the merge compares tombstones with second keys.
+                        true if block.has_second_key() => Overlap::Unknown,
+                        true => neighbours.find_overlap(at, block)?.with_deletes(),
                         false => neighbours.find_overlap(at, block)?,
                     };
                     if overlap.is_disjoint()
