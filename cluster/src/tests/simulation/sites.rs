@@ -1,7 +1,7 @@
 //! Simulates several clusters (*sites*) that share a network and an object store, and the operator actions and failures
 //! that affect a whole cluster.
 //!
-//! The histories of `pair_history.rs` and `archive_history.rs` are sequences of episodes on these sites. Clients work
+//! The histories of `pair_history` and `archive_history` are sequences of episodes on these sites. Clients work
 //! while an episode disturbs the sites; then they pause, and the episode checks its invariants.
 
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@ use syntax::statement::{Show, TableName};
 
 /// Returns the SELECT that is equivalent to a SHOW statement.
 ///
-/// Returns `None` for statements that have no such SELECT, such as SHOW CREATE (see `show_create.rs`).
+/// Returns `None` for statements that have no such SELECT, such as SHOW CREATE (see `show_create`).
 ///
 /// # Errors
 ///
