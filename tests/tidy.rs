@@ -259,7 +259,8 @@ fn count_methods(text: &str, type_name: &str) -> usize {
 #[test]
 fn central_types_stay_small_and_in_their_layer() {
     for (name, folder, methods_max, files_max) in TYPE_LIMITS {
-        let (mut methods, mut files) = (0, 0);
+        let mut methods = 0;
+        let mut files = 0;
         let (crate_folder, _) = folder.split_once("/src").expect("the folder holds sources");
         for path in sources_of(&root().join(crate_folder)) {
             let count = count_methods(&read(&path), name);

@@ -143,7 +143,8 @@ impl Archive {
         let (hash, content) = run_blocking(move || Ok((content_hash(key.as_deref(), &content), content))).await?;
         let piece = Blob { name: name(hash), bytes: self.sealed_bytes(content.len()) as u64 };
         if !known.contains(&piece) {
-            let (archive, name) = (self.clone(), piece.name.clone());
+            let archive = self.clone();
+            let name = piece.name.clone();
             let sealed = run_blocking(move || Ok(archive.seal(&name, &content))).await?;
             match self.topic().filter(|_| crate::timeline::is_log_object(&piece.name)) {
                 Some(topic) => drop(topic.append(self, &piece.name, &sealed).await?),
@@ -165,11 +166,14 @@ impl Archive {
     ) -> Result<Vec<Blob>> {
         let file = &Arc::new(File::open(path).map_err(local_io_error(path))?);
         let length = file.metadata().map_err(local_io_error(path))?.len();
-        let (reader, failed) = (BufReader::new(Arc::clone(file)), local_io_error(path));
+        let reader = BufReader::new(Arc::clone(file));
+        let failed = local_io_error(path);
         let ranges = run_blocking(move || chunking.split(reader, length).map_err(failed)).await?;
         let put = |range: Range<u64>| async move {
-            let (file, failed, offset, bytes) =
-                (Arc::clone(file), local_io_error(path), range.start, range.end - range.start);
+            let file = Arc::clone(file);
+            let failed = local_io_error(path);
+            let offset = range.start;
+            let bytes = range.end - range.start;
             let _slot = throttle.admit(bytes).await;
             let mut content = vec![0; bytes as usize];
             let content =
@@ -183,7 +187,8 @@ impl Archive {
 
     /// Reads a blob, and verifies that its content matches the hash in its name.
     pub async fn read_blob(&self, piece: &Blob) -> Result<Bytes> {
-        let (archive, name) = (self.clone(), piece.name.clone());
+        let archive = self.clone();
+        let name = piece.name.clone();
         let sealed = self.get(&name).await?.ok_or_else(|| self.corruption_error(&name, "is missing"))?;
         run_blocking(move || {
             // Decryption authenticates the name, so an encrypted blob needs no hash check.

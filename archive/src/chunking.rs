@@ -37,7 +37,10 @@ impl Chunking {
 /// Finds the offsets at which blobs start, using the gear hash of FastCDC.
 fn find_starts(mut file: impl BufRead) -> io::Result<Vec<u64>> {
     let gear: [u64; 256] = std::array::from_fn(|byte| splitmix64(byte as u64));
-    let (mut starts, mut start, mut offset, mut hash) = (vec![0], 0, 0, 0_u64);
+    let mut starts = vec![0];
+    let mut start = 0;
+    let mut offset = 0;
+    let mut hash = 0_u64;
     loop {
         let buffer = file.fill_buf()?;
         let length = buffer.len();

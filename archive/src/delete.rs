@@ -323,7 +323,8 @@ impl Archive {
         removed: Vec<Manifest>,
     ) -> Result<DeletePlan> {
         let (mut backups, leftovers) = self.complete_backups(time.now_ms).await?;
-        let (pieces, cold) = (self.list_blobs().await?, self.list_cold_runs().await?);
+        let pieces = self.list_blobs().await?;
+        let cold = self.list_cold_runs().await?;
         self.check_all_read(&backups).await?;
         let (pinned, expired_pins) = self.list_pins(time).await?;
         let removed_ids: BTreeSet<String> = removed.iter().map(|backup| backup.id.clone()).collect();
@@ -333,9 +334,11 @@ impl Archive {
         // For each timeline, the first segment that a retained backup needs, if there is one.
         let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
         let mut history: BTreeMap<(DatabaseKey, Option<BTreeSet<String>>), BackupHistory> = BTreeMap::new();
-        let (mut plan, mut staying) = (DeletePlan::default(), Vec::new());
+        let mut plan = DeletePlan::default();
+        let mut staying = Vec::new();
         for backup in backups {
-            let (time_ms, mut stays) = (backup.moment.ended_ms, false);
+            let time_ms = backup.moment.ended_ms;
+            let mut stays = false;
             for (saved, tables) in backup.contents().collect::<Vec<_>>() {
                 let history = history.entry((backup.database_key(saved), tables.cloned())).or_default();
                 let missing = saved
@@ -388,7 +391,8 @@ impl Archive {
     /// Returns the manifests of all complete backups, and the names of the lock objects (leases) that finished or
     /// interrupted backups have left behind. Fails if a backup is in progress.
     async fn complete_backups(&self, now_ms: i64) -> Result<(Vec<Manifest>, Vec<String>)> {
-        let (mut complete, mut leftovers) = (Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut leftovers = Vec::new();
         let unknown = "Old backups cannot be deleted while a manifest is unreadable, because its backup may share \
                        their data. If you no longer need that backup, remove its manifest.";
         for ListedBackup { id, manifest } in self.list_backups(Vec::new()).await? {

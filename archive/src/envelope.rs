@@ -141,7 +141,9 @@ impl Archive {
         if !header.starts_with(MAGIC) || header[4..8] != crc32c::crc32c(&sealed[8..]).to_le_bytes() {
             return Err(damaged());
         }
-        let (format, id, url) = (u16::from_le_bytes([header[8], header[9]]), &header[10..], &self.url);
+        let format = u16::from_le_bytes([header[8], header[9]]);
+        let id = &header[10..];
+        let url = &self.url;
         if format > FORMAT {
             return Err(error!(
                 FeatureNotSupported,

@@ -94,7 +94,8 @@ impl TimelineHistory<'_> {
 
     /// Reads the segments after a base backup. Returns the number of the first one that is missing or damaged, if any.
     async fn read_from(&mut self, archive: &Archive, base: &BaseBackup<'_>) -> Result<Option<u64>> {
-        let (mut database, mut until_ms) = (base.saved.slice.database.clone(), base.time_ms());
+        let mut database = base.saved.slice.database.clone();
+        let mut until_ms = base.time_ms();
         let mut cuts = archive.read_segments(base.link.timeline, archive.segments_after(base.link).await?);
         let mut number = base.link.cut;
         while let Some(cut) = cuts.next().await {
@@ -132,7 +133,8 @@ impl TimelineHistory<'_> {
 
     fn add(&mut self, time_ms: i64, is_restore_point: bool, statement: String) {
         let base = self.bases.iter().rfind(|base| base.time_ms() < time_ms).unwrap_or(&self.bases[0]);
-        let (database, cluster) = (base.saved.name().to_owned(), base.manifest.cluster);
+        let database = base.saved.name().to_owned();
+        let cluster = base.manifest.cluster;
         let restore_to_ms = is_restore_point.then_some(time_ms - 1);
         self.rows.insert(ArchivedDdl { time_ms, restore_to_ms, database, statement, cluster });
     }
@@ -145,7 +147,8 @@ fn describe_edit(edit: &DdlEdit, before: &Database) -> Vec<String> {
     for (name, relation) in &edit.relations {
         // A table is created, as far as users can tell, when it stops being hidden.
         let old = before.relations.get(name).filter(|old| !old.is_hidden());
-        let (new, name) = (relation.as_ref().filter(|new| !new.is_hidden()), quote_name(name));
+        let new = relation.as_ref().filter(|new| !new.is_hidden());
+        let name = quote_name(name);
         statements.extend(old.map(|old| match defined().find(|new| new.suid == old.suid) {
             Some(new) if new.name == old.name => format!("ALTER {} {name}{}", old.keyword(), alter_clauses(old, new)),
             Some(new) => format!("ALTER {} {name} RENAME TO {}", old.keyword(), quote_name(&new.name)),

@@ -97,7 +97,8 @@ impl Archive {
     /// Pins a backup and its log, so that [`Archive::delete`] keeps them while they are being restored. Never fails,
     /// because a restore must also work from a read-only object store.
     pub async fn pin(&self, backup: &str, random: u64, now_ms: i64) -> Lease {
-        let (archive, name) = (self.unencrypted().as_guest(), format!("{PINS}/{backup}/{random:016x}"));
+        let archive = self.unencrypted().as_guest();
+        let name = format!("{PINS}/{backup}/{random:016x}");
         let mut lease = Lease::start(&archive, &name, now_ms);
         if !matches!(timeout(REQUEST_TIMEOUT, archive.write(&name, &now_ms)).await, Ok(Ok(()))) {
             lease.renewal.abort();
@@ -109,7 +110,8 @@ impl Archive {
     /// Returns the ids of the backups that running restores protect from deletion with a lease (pin), and the object
     /// names of the pins that have expired.
     pub(crate) async fn list_pins(&self, time: crate::DeletionTime) -> Result<(BTreeSet<String>, Vec<String>)> {
-        let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
+        let mut pinned = BTreeSet::new();
+        let mut expired = Vec::new();
         for (name, _) in self.list(PINS, "").await? {
             // Without a proven clock, only a pin that was released has expired.
             let is_held = match time.proven_ms {

@@ -332,7 +332,8 @@ impl Archive {
                 saved.lost_runs = saved.cold_runs.iter().filter(is_lost).map(|run| run.id).collect();
             }
         }
-        let (name, writer) = (manifest_name(&whole.id), self.with_newest_format(whole.needs_newest_format()));
+        let name = manifest_name(&whole.id);
+        let writer = self.with_newest_format(whole.needs_newest_format());
         match writer.write_once(&name, whole.clone()).await {
             // Without conditional writes the later leader may overwrite the manifest. Both describe a complete backup.
             Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {

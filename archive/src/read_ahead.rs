@@ -31,7 +31,8 @@ pub struct ReadAhead<'a> {
 impl Archive {
     /// Returns a reader for the given blobs. It prefetches at most `bytes_max`, or a single blob if that is larger.
     pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Blob>, bytes_max: usize) -> ReadAhead<'a> {
-        let (waiting, requests) = (pieces.into_iter().collect(), FuturesOrdered::new());
+        let waiting = pieces.into_iter().collect();
+        let requests = FuturesOrdered::new();
         ReadAhead { archive: self, waiting, requests, requested_bytes: 0, bytes_max: bytes_max as u64 }
     }
 }
@@ -78,7 +79,8 @@ impl ReadAhead<'_> {
     async fn write_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
         let mut file = File::create(path).map_err(local_io_error(path))?;
         for _ in 0..count {
-            let (content, failed) = (self.next_blob().await?, local_io_error(path));
+            let content = self.next_blob().await?;
+            let failed = local_io_error(path);
             done.fetch_add(content.len() as u64, Ordering::Relaxed);
             file = run_blocking(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
         }

@@ -44,7 +44,8 @@ pub fn choose_base_backups<'a>(
     let early = |manifest: &&Manifest| choice.time_ms.is_none_or(|time| manifest.moment.ended_ms <= time);
     let mut usable: Vec<&Manifest> = named().filter_map(ListedBackup::complete).filter(early).collect();
     sort_newest_first(&mut usable);
-    let (mut chosen, mut cluster) = (BTreeMap::new(), choice.cluster);
+    let mut chosen = BTreeMap::new();
+    let mut cluster = choice.cluster;
     // A database that was renamed counts once, under its newest name.
     let mut seen = BTreeSet::new();
     for manifest in usable {
@@ -145,7 +146,9 @@ impl RestorePlan {
     /// Creates a plan that restores only the base backup. [`Archive::extend_plan`] adds the archive segments.
     #[must_use]
     pub fn new(manifest: &Manifest, base: &DatabaseBackup, time_ms: Option<i64>) -> Self {
-        let (backup, moment, users) = (manifest.id.clone(), manifest.moment, manifest.users.clone());
+        let backup = manifest.id.clone();
+        let moment = manifest.moment;
+        let users = manifest.users.clone();
         Self {
             backup,
             moment,
@@ -162,7 +165,8 @@ impl RestorePlan {
     /// Returns a short reference to this plan. Another dnode passes it to [`Archive::load_plan`] to get the same plan.
     #[must_use]
     pub fn point(&self) -> RestorePoint {
-        let (database, cut) = (self.base.name().to_owned(), self.segments.last().map(|cut| cut.number));
+        let database = self.base.name().to_owned();
+        let cut = self.segments.last().map(|cut| cut.number);
         RestorePoint { backup: self.backup.clone(), database, cut, time_ms: self.time_ms }
     }
 

@@ -30,7 +30,8 @@ impl Archive {
         }
         let dropped = dropped_databases(&backups, &ends, catalog);
         // An incomplete backup is listed after the backup whose id precedes its own.
-        let (mut rank_ms, mut all) = (i64::MIN, Vec::new());
+        let mut rank_ms = i64::MIN;
+        let mut all = Vec::new();
         for backup in &found {
             rank_ms = backup.complete().map_or(rank_ms, Manifest::rank_ms);
             let status = match backup.complete() {
@@ -55,7 +56,9 @@ fn timeline_positions(backups: &[&Manifest]) -> Vec<TimelinePosition> {
 /// Returns the databases that are known to be dropped: their WAL archive ends with a drop, a later backup of the whole
 /// cluster lacks them, or the catalog lacks them. `backups` must be sorted newest first.
 fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option<&Catalog>) -> BTreeSet<DatabaseKey> {
-    let (mut seen, mut dropped, mut saved_whole) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut dropped = BTreeSet::new();
+    let mut saved_whole = BTreeSet::new();
     for backup in backups {
         let catalog = catalog.filter(|catalog| catalog.cluster_id == backup.cluster);
         for saved in backup.databases.iter().filter(|saved| seen.insert(backup.database_key(saved))) {
@@ -74,7 +77,8 @@ fn dropped_databases(backups: &[&Manifest], ends: &TimelineEnds, catalog: Option
 }
 
 fn backup_status(backup: &Manifest, ends: &TimelineEnds, dropped: &BTreeSet<DatabaseKey>) -> BackupStatus {
-    let (time_ms, databases) = (backup.moment.ended_ms, || backup.databases.iter());
+    let time_ms = backup.moment.ended_ms;
+    let databases = || backup.databases.iter();
     let name = |saved: &DatabaseBackup| saved.name().to_owned();
     let until = |saved: &DatabaseBackup| {
         saved.link.map(|link| ends[&link.timeline].map_or(time_ms, |end| end.time_ms.max(time_ms)))

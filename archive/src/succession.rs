@@ -45,7 +45,8 @@ impl Archive {
     /// Returns `first`, the cluster that has replaced it, and so on.
     pub async fn list_succession(&self, first: u64) -> Result<Vec<u64>> {
         let owners = ignore_damage(self.list_owners().await)?;
-        let (mut chain, mut next) = (Vec::new(), Some(first));
+        let mut chain = Vec::new();
+        let mut next = Some(first);
         while let Some(cluster) = next.filter(|cluster| !chain.contains(cluster)) {
             chain.push(cluster);
             let heir = owners.iter().rposition(|owner| owner.source == cluster).and_then(|last| owners.get(last + 1));

@@ -19,9 +19,10 @@ fn vgroup() -> Vgroup {
 /// Writes the archive segment of one day and a base backup after it. The backup has one blob of its own and one that
 /// all backups share.
 async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
-    let (known, now_ms) = (archive.list_blobs().await.expect("listed"), day as i64 * DAY);
-    let (moment, content) =
-        (ConsistentPoint { began_ms: now_ms, ended_ms: now_ms }, format!("{name} on day {day}").into_bytes());
+    let known = archive.list_blobs().await.expect("listed");
+    let now_ms = day as i64 * DAY;
+    let moment = ConsistentPoint { began_ms: now_ms, ended_ms: now_ms };
+    let content = format!("{name} on day {day}").into_bytes();
     let log = vec![archive.put_entries(TIMELINE, day, content.clone()).await.expect("stored")];
     let stretches =
         vec![LogRange { vgroup: vgroup(), log, end: Position { term: 1, node: 1, index: day }, heirs: vec![] }];
@@ -51,8 +52,10 @@ async fn archive_day(archive: &Archive, name: &str, day: u64) -> Manifest {
         presets: Default::default(),
         access: Default::default(),
     };
-    let (id, version, databases, new_bytes) =
-        (backup_id(now_ms, 0), String::new(), vec![saved], known.uploaded_bytes());
+    let id = backup_id(now_ms, 0);
+    let version = String::new();
+    let databases = vec![saved];
+    let new_bytes = known.uploaded_bytes();
     let manifest = Manifest {
         catalog_index: 0,
         tables: Vec::new(),
@@ -125,7 +128,8 @@ async fn delete_keeps_retained_backups_intact_and_leaves_no_orphans() {
 async fn restore_never_silently_chooses_an_older_backup() {
     let objects = Arc::default();
     let archive = in_memory(&objects, None);
-    let (first, second) = (archive_day(&archive, "d", 1).await, archive_day(&archive, "d", 2).await);
+    let first = archive_day(&archive, "d", 1).await;
+    let second = archive_day(&archive, "d", 2).await;
     let ahead = Manifest {
         id: "9".to_owned(),
         moment: ConsistentPoint { began_ms: 9 * DAY, ended_ms: 9 * DAY },
@@ -154,7 +158,8 @@ async fn restore_never_silently_chooses_an_older_backup() {
 async fn corrupt_or_substituted_blob_is_detected() {
     for key in [None, Some(1)] {
         let objects = Arc::default();
-        let (archive, known) = (in_memory(&objects, key), BlobIndex::default());
+        let archive = in_memory(&objects, key);
+        let known = BlobIndex::default();
         let piece = archive.put_blob(b"a secret".to_vec(), &known).await.expect("stored");
         assert_eq!(archive.read_blob(&piece).await.expect("read"), "a secret");
         let sealed = archive.get(&piece.name).await.expect("read").expect("there");
@@ -186,8 +191,8 @@ async fn owner_records_are_exclusive_and_never_deleted() {
     let wrong = async || archive.verify(&[&base], false, |_, _| {}).await.expect("verified").concat();
     assert!(wrong().await.contains("owner is missing"));
 
-    let (first, heir) =
-        (OwnerRecord { number: 0, cluster: 1, source: 1 }, OwnerRecord { number: 1, cluster: 2, source: 1 });
+    let first = OwnerRecord { number: 0, cluster: 1, source: 1 };
+    let heir = OwnerRecord { number: 1, cluster: 2, source: 1 };
     for claim in [first, heir, heir] {
         archive.claim_ownership(claim).await.expect("who has not heard the answer asks again");
     }
@@ -255,13 +260,15 @@ async fn a_pinned_backup_stays_until_its_pin_is_released_or_expires() {
 
 #[tokio::test]
 async fn read_ahead_continues_after_damaged_file() {
-    let (archive, folder) = (in_memory(&Arc::default(), None), tempfile::tempdir().expect("a folder"));
+    let archive = in_memory(&Arc::default(), None);
+    let folder = tempfile::tempdir().expect("a folder");
     let mut pieces = Vec::new();
     for byte in b"abcdef" {
         pieces.push(archive.put_blob(vec![*byte], &BlobIndex::default()).await.expect("stored"));
     }
     archive.remove(&pieces[1].name).await.expect("removed");
-    let (path, done) = (folder.path().join("file"), Default::default());
+    let path = folder.path().join("file");
+    let done = Default::default();
     for bytes_max in [0, 40, BLOB_BYTES] {
         let mut files = archive.read_ahead(&pieces, bytes_max);
         assert_eq!(error_code(files.next_file(4, &path, &done).await), "XX001");
@@ -277,7 +284,8 @@ fn key_file_may_have_bom_and_trailing_whitespace() {
         std::fs::write(&file, bytes).expect("written");
         EncryptionKey::read(file.path()).map(|key| envelope::content_hash(Some(&key), b""))
     };
-    let (raw, digits) = (read(&[0xab; 32]).expect("a key"), "aB".repeat(32));
+    let raw = read(&[0xab; 32]).expect("a key");
+    let digits = "aB".repeat(32);
     assert_eq!(read(format!("\u{feff}{digits} \r\n").as_bytes()), Ok(raw));
     assert_eq!([error_code(read(&digits.as_bytes()[1..])), error_code(read(b""))], ["F0000"; 2]);
 }

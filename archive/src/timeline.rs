@@ -236,8 +236,8 @@ impl Archive {
     /// The result also includes the segment recorded by [`Self::write_idle_note`], even if that segment is missing.
     /// This lets the caller notice that the last segment was lost.
     pub async fn segments_after(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
-        let (cuts, after) =
-            (format!("{}/cut", folder(link.timeline)), segment_object_name(link.timeline, "cut", link.cut));
+        let cuts = format!("{}/cut", folder(link.timeline));
+        let after = segment_object_name(link.timeline, "cut", link.cut);
         let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.read_idle_note(link.timeline))?;
         let numbers: Vec<u64> = names.iter().filter_map(|(name, _)| parse_segment_number(name)).collect();
         let gap =

@@ -21,8 +21,9 @@ impl Archive {
     /// Without `read`, only the sizes of blobs are compared. Calls `progress` with the bytes checked so far and the
     /// total.
     pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
-        let (mut needed, mut links, mut wrong) =
-            (RequiredBlobs::new(), BTreeMap::<u64, (TimelinePosition, &str)>::new(), Vec::new());
+        let mut needed = RequiredBlobs::new();
+        let mut links = BTreeMap::<u64, (TimelinePosition, &str)>::new();
+        let mut wrong = Vec::new();
         for (id, saved) in backups.iter().flat_map(|of| of.contents().map(|(saved, _)| (&of.id, saved))) {
             for part in &saved.parts {
                 let of = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
@@ -41,7 +42,8 @@ impl Archive {
                 first.cut = first.cut.min(link.cut);
             }
         }
-        let (mut known, mut remote) = (self.list_readable_blobs().await?, false);
+        let mut known = self.list_readable_blobs().await?;
+        let mut remote = false;
         for (link, name) in links.into_values() {
             let numbers = record_damage(
                 self.segments_after_base(link).await,
@@ -65,7 +67,8 @@ impl Archive {
         if record_damage(self.list_owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
             wrong.push(format!("{}: {what}", self.corruption_error("owner", "is missing")));
         }
-        let (mut done, all) = (0, total_blob_bytes(needed.values().map(|(piece, _)| piece)));
+        let mut done = 0;
+        let all = total_blob_bytes(needed.values().map(|(piece, _)| piece));
         let is_read = |piece: &Blob| read || !known.contains(piece);
         let pieces: Vec<&Blob> = needed.values().map(|(piece, _)| piece).filter(|piece| is_read(piece)).collect();
         let mut contents = self.read_ahead(pieces, 4 * BLOB_BYTES);

@@ -19,7 +19,9 @@ pub(crate) fn seconds(pid: u32) -> f64 {
 /// Returns the CPU milliseconds of one call of `work`, which is repeated for `runs` tenths of a second.
 pub(crate) async fn measure_ms(pid: u32, runs: usize, mut work: impl AsyncFnMut()) -> f64 {
     work().await;
-    let (before, started, mut count) = (seconds(pid), std::time::Instant::now(), 0.0);
+    let before = seconds(pid);
+    let started = std::time::Instant::now();
+    let mut count = 0.0;
     while started.elapsed().as_millis() < 100 * runs as u128 {
         work().await;
         count += 1.0;
@@ -45,7 +47,8 @@ fn read_seconds(pid: u32) -> f64 {
 /// Returns the CPU seconds of all threads of a process, to the nanosecond, or `None` if it has ended.
 #[expect(unsafe_code, reason = "the standard library has no CPU clocks")]
 fn read_cpu_clock(pid: u32) -> Option<f64> {
-    let (pid, mut clock) = (pid.try_into().ok()?, 0);
+    let pid = pid.try_into().ok()?;
+    let mut clock = 0;
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: Each call only writes to the local variable that it is given.
     let is_read =

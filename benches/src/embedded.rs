@@ -69,7 +69,8 @@ pub(crate) async fn time_queries<'a>(
 
 /// Returns each engine with the statements that load the cpu shape from a CSV file.
 fn list_cpu_loads(data: &Path, threads: usize) -> [(&'static str, Dialect, Vec<String>); 3] {
-    let (file, gauges) = (quote_path(data), GAUGES.map(|gauge| format!("{gauge} BIGINT")).join(", "));
+    let file = quote_path(data);
+    let gauges = GAUGES.map(|gauge| format!("{gauge} BIGINT")).join(", ");
     let duckdb = |order: &str| {
         vec![
             format!("SET threads = {threads}"),
@@ -106,7 +107,8 @@ pub(crate) async fn duckdb_results<'a>(
     report: &mut Report,
 ) -> Option<HashMap<(String, usize), QueryResult>> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (script, list) = (folder.path().join("statements.sql"), folder.path().join("queries.tsv"));
+    let script = folder.path().join("statements.sql");
+    let list = folder.path().join("queries.tsv");
     std::fs::write(&script, statements.join("\n")).expect("statements can be written");
     let texts: Vec<(&str, Vec<String>)> = texts.collect();
     write_queries(&list, texts.iter().map(|(name, texts)| (*name, texts.clone()))).expect("queries can be written");
@@ -130,8 +132,8 @@ pub(crate) async fn time_engine<'a>(
     report: &mut Report,
 ) -> Option<HashMap<String, QueryTiming>> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let (script, list) =
-        (folder.path().join(if uses_cpu_time { "rows.cpu" } else { "rows.load" }), folder.path().join("queries.tsv"));
+    let script = folder.path().join(if uses_cpu_time { "rows.cpu" } else { "rows.load" });
+    let list = folder.path().join("queries.tsv");
     std::fs::write(&script, statements.join("\n")).expect("statements can be written");
     write_queries(&list, texts).expect("queries can be written");
     run_engine(engine, &[&script, &list, folder.path()], rows, report).await
@@ -140,7 +142,8 @@ pub(crate) async fn time_engine<'a>(
 fn export_rows(data: &Path, arguments: &Arguments) -> std::io::Result<usize> {
     let mut out = BufWriter::new(std::fs::File::create(data)?);
     let mut source = arguments.shape.source(arguments.hosts);
-    let (step, mut rows) = (step_ticks(&*source, STEP_ROWS), 0);
+    let step = step_ticks(&*source, STEP_ROWS);
+    let mut rows = 0;
     for _ in 0..arguments.ticks() / step {
         for some in source.next(step) {
             rows += some.len();
@@ -197,7 +200,8 @@ async fn run_to_exit(name: &str, given: &[&Path]) -> std::io::Result<(bool, Stri
     let ours = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv/bin/python3");
     let python = if ours.exists() { ours } else { PathBuf::from("python3") };
     let folder = given.last().copied().unwrap_or(Path::new("."));
-    let (said, complaint) = (folder.join("said"), folder.join("complaint"));
+    let said = folder.join("said");
+    let complaint = folder.join("complaint");
     let mut command = Command::new(python);
     command.arg(script).arg(name).args(given).env("TMPDIR", folder).stdin(Stdio::null());
     command.stdout(std::fs::File::create(&said)?).stderr(std::fs::File::create(&complaint)?);

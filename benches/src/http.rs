@@ -19,7 +19,8 @@ impl HttpClient {
         let describe = |fault| format!("{target}: {fault:?}");
         let response =
             request.header("accept", "application/csv").body(body.to_vec()).send().await.map_err(describe)?;
-        let (status, answer) = (response.status(), response.bytes().await.map_err(describe)?);
+        let status = response.status();
+        let answer = response.bytes().await.map_err(describe)?;
         if status.is_success() {
             Ok(answer.into())
         } else {

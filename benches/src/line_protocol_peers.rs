@@ -76,7 +76,8 @@ pub(crate) async fn run(
 }
 
 fn report_row(name: &str, bytes: u64, load: &LoadStats, ours: &LoadStats) -> Vec<String> {
-    let (ratio, bytes) = (ours.cpu_rate() / load.cpu_rate(), bytes as f64 / load.rows.max(1) as f64);
+    let ratio = ours.cpu_rate() / load.cpu_rate();
+    let bytes = bytes as f64 / load.rows.max(1) as f64;
     vec![
         name.to_owned(),
         format_count(load.rate()),
@@ -90,7 +91,8 @@ fn report_row(name: &str, bytes: u64, load: &LoadStats, ours: &LoadStats) -> Vec
 /// bytes.
 async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStats, u64) {
     let ours = MarigraphServer::start(arguments, "WAL_LEVEL 1").await;
-    let (client, pid) = (ours.server.connect(DATABASE).await, ours.server.pid());
+    let client = ours.server.connect(DATABASE).await;
+    let pid = ours.server.pid();
     let setup = format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector");
     client.batch_execute(&setup).await.expect("the user can be created");
     let http = HttpClient::new(ours.server.http_port);
@@ -107,9 +109,11 @@ async fn load_marigraph(arguments: &Arguments, report: &mut Report) -> (LoadStat
 /// Loads all rows, in requests of several thousand lines. The elapsed time excludes the generation of the lines. The
 /// CPU time includes all that the server does meanwhile, and in the two seconds after the load.
 async fn load_lines(http: &HttpClient, pid: u32, credentials: &str, arguments: &Arguments) -> LoadStats {
-    let (mut source, target) =
-        (arguments.shape.source(arguments.hosts), format!("/write?db=bench&precision=ms{credentials}"));
-    let (step, mut left, mut load) = (step_ticks(&*source, STEP_ROWS), arguments.ticks(), LoadStats::default());
+    let mut source = arguments.shape.source(arguments.hosts);
+    let target = format!("/write?db=bench&precision=ms{credentials}");
+    let step = step_ticks(&*source, STEP_ROWS);
+    let mut left = arguments.ticks();
+    let mut load = LoadStats::default();
     let before = cpu::seconds(pid);
     while left > 0 {
         let mut batches = source.next(step.min(left));
@@ -118,7 +122,8 @@ async fn load_lines(http: &HttpClient, pid: u32, credentials: &str, arguments: &
             batches.extend(source.drain_late_rows());
         }
         for rows in batches {
-            let (all, table) = ((0..rows.len()).collect::<Vec<_>>(), &source.tables()[rows.table]);
+            let all = (0..rows.len()).collect::<Vec<_>>();
+            let table = &source.tables()[rows.table];
             let bodies: Vec<_> = all.chunks(BATCH).map(|some| line_protocol(table, &rows.pick(some))).collect();
             let start = Instant::now();
             for body in bodies {
@@ -166,7 +171,8 @@ impl HttpPeer {
 
     async fn start_influx() -> Result<Self, String> {
         let folder = tempfile::tempdir().map_err(|fault| fault.to_string())?;
-        let (port, rpc) = (::tests::free_port(), ::tests::free_port());
+        let port = ::tests::free_port();
+        let rpc = ::tests::free_port();
         let config = folder.path().join("influxdb.conf");
         std::fs::write(&config, influx_config(folder.path(), port, rpc)).map_err(|fault| fault.to_string())?;
         let mut command = Command::new(find_program("influxd")?);
@@ -239,7 +245,9 @@ impl HttpPeer {
     /// Times the instances of one cpu query, in InfluxQL.
     async fn time_query(&mut self, name: &str, texts: &[String]) -> QueryTiming {
         let mut times = Vec::new();
-        let (mut rows, mut sum, mut first) = (0, 0.0, QueryResult::default());
+        let mut rows = 0;
+        let mut sum = 0.0;
+        let mut first = QueryResult::default();
         for (instance, sql) in texts.iter().enumerate() {
             let target = format!("/query?db=bench&epoch=ms&q={}", percent_encode(sql));
             let start = Instant::now();

@@ -104,7 +104,9 @@ impl<'a> Loader<'a> {
 
     async fn send(&mut self, rows: Rows) {
         let table = &self.source.tables()[rows.table];
-        let (subject, form, sent) = (self.subject, self.form, rows.len());
+        let subject = self.subject;
+        let form = self.form;
+        let sent = rows.len();
         let shares = rows.split_by_client(subject.connections.len());
         let jobs: Vec<Vec<Batch>> =
             shares.iter().map(|rows| table.encode_batches(rows, form, subject.dialect, self.batch)).collect();
@@ -112,7 +114,8 @@ impl<'a> Loader<'a> {
         for wire in &mut self.raw_connections {
             wire.prepare(&statement).await;
         }
-        let (cpu, start) = (cpu::seconds(subject.pid), Instant::now());
+        let cpu = cpu::seconds(subject.pid);
+        let start = Instant::now();
         if form == IngestForm::Prepared {
             let all = self.raw_connections.iter_mut().zip(jobs).map(|(wire, batches)| send_prepared(wire, batches));
             self.times.extend(join_all(all).await.concat());

@@ -53,7 +53,8 @@ impl QueryResult {
         if self.len() != other.len() {
             return Some(format!("{} rows versus {}", self.len(), other.len()));
         }
-        let (own, others) = (self.comparable_rows(ordered), other.comparable_rows(ordered));
+        let own = self.comparable_rows(ordered);
+        let others = other.comparable_rows(ordered);
         own.into_iter().zip(others).find(|(a, b)| !same_row(a, b)).map(|(a, b)| format!("({a}) versus ({b})"))
     }
 

@@ -54,7 +54,8 @@ pub(crate) struct Workload<'a> {
 
 /// Returns false if one of our queries failed, or if answers differ.
 pub(crate) async fn run(workload: &Workload<'_>, arguments: &Arguments, report: &mut Report) -> bool {
-    let (options, mut engines) = (arguments.database_options(), Vec::new());
+    let options = arguments.database_options();
+    let mut engines = Vec::new();
     let own_tables =
         [("ours", Some((workload.define_tables)(Dialect::Marigraph))), ("hypertables", workload.hypertables.clone())];
     for (name, tables) in own_tables {
@@ -130,7 +131,8 @@ async fn measure_server(
 
 /// Runs a query once for its answer, and then `runs` times for its time.
 async fn time_query(subject: &BenchSubject, sql: &str, runs: usize) -> Result<QueryTiming, tokio_postgres::Error> {
-    let (answer, mut times) = (QueryResult::from_messages(&subject.client().simple_query(sql).await?), Vec::new());
+    let answer = QueryResult::from_messages(&subject.client().simple_query(sql).await?);
+    let mut times = Vec::new();
     for _ in 0..runs {
         let started = Instant::now();
         subject.client().simple_query(sql).await?;
@@ -146,7 +148,9 @@ async fn measure_cpu_time(
     runs: usize,
 ) -> Result<QueryTiming, tokio_postgres::Error> {
     let answer = QueryResult::from_messages(&subject.client().simple_query(sql).await?);
-    let (before, started, mut count) = (cpu::seconds(subject.pid), Instant::now(), 0);
+    let before = cpu::seconds(subject.pid);
+    let started = Instant::now();
+    let mut count = 0;
     while started.elapsed() < CPU_RUN * runs as u32 {
         subject.client().simple_query(sql).await?;
         count += 1;

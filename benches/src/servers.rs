@@ -71,7 +71,8 @@ impl MarigraphServer {
         for _ in 0..clients {
             connections.push(self.server.connect(DATABASE).await);
         }
-        let (port, pid) = (self.server.port, self.server.pid());
+        let port = self.server.port;
+        let pid = self.server.pid();
         BenchSubject { name: name.to_owned(), dialect: Dialect::Marigraph, connections, port, pid }
     }
 
@@ -149,7 +150,8 @@ pub(crate) async fn connect_postgres(postgres: &Postgres, name: &str, clients: u
     for _ in 0..clients {
         connections.push(postgres.connect().await);
     }
-    let (port, pid) = (postgres.port, postgres.pid());
+    let port = postgres.port;
+    let pid = postgres.pid();
     BenchSubject { name: name.to_owned(), dialect: Dialect::Postgres, connections, port, pid }
 }
 

@@ -271,7 +271,9 @@ impl DnodeContext {
 
     /// Sets the identity and the feature levels that this dnode sends with its requests to peers.
     pub(crate) fn update_caller(&self) {
-        let (identity, knows, speaks) = (self.identity(), self.world.feature_level, self.catalog().level);
+        let identity = self.identity();
+        let knows = self.world.feature_level;
+        let speaks = self.catalog().level;
         let token = Some(self.settings.token_digest());
         self.world.network.set_caller(Caller { identity, supported_level: knows, cluster_level: speaks, token });
     }

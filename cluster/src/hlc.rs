@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn uids_of_two_processes_differ() {
-        let (one, two) = (UidGenerator::new(1), UidGenerator::new(2));
+        let one = UidGenerator::new(1);
+        let two = UidGenerator::new(2);
         assert!(one.next() < one.next());
         assert!(one.next() < two.next());
     }

@@ -73,7 +73,9 @@ impl Identity {
     }
 
     fn encode(&self) -> String {
-        let (cluster, dnode, uuid) = (self.cluster_id, self.dnode.0, self.uuid);
+        let cluster = self.cluster_id;
+        let dnode = self.dnode.0;
+        let uuid = self.uuid;
         append_checksum(format!("{HEADER_LINE}\ncluster {cluster:016x}\ndnode {dnode}\nuuid {uuid:032x}\n"))
     }
 }

@@ -147,7 +147,8 @@ async fn await_acknowledgement(peer: DnodeId, outbox: watch::Sender<Outbox>, end
 
 /// Sends the contents of an outbox for as long as its peer belongs to the cluster.
 async fn send_outbox(context: Arc<DnodeContext>, peer: DnodeId, outbox: watch::Sender<Outbox>) {
-    let (writer, mut changes) = (context.next_write_id().0, outbox.subscribe());
+    let writer = context.next_write_id().0;
+    let mut changes = outbox.subscribe();
     while context.catalog().dnodes.contains_key(&peer) {
         let batch = changes.wait_for(|outbox| !outbox.queue.is_empty()).await.map(|outbox| NotificationBatch {
             writer,

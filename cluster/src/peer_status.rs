@@ -234,7 +234,8 @@ impl PeerMonitor {
     /// Returns an alert for each dnode that has other time zone rules than this one.
     pub(crate) fn tzdata_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
         let compare = |peer: &Dnode| {
-            let (own, other) = (self.context.world.tzdata_version?, self.recent_peer_info(peer.id)?.tzdata_version?);
+            let own = self.context.world.tzdata_version?;
+            let other = self.recent_peer_info(peer.id)?.tzdata_version?;
             let message = format!(
                 "dnode {} has the time zone rules {other}, but this dnode has {own}, so local times can differ. Give \
                  all dnodes the same version and tzdata_dir",
@@ -247,7 +248,8 @@ impl PeerMonitor {
 
     /// Notes it if `caller` belongs to another cluster, and has the `join_token` of this one.
     pub(crate) fn record_foreign_call(&self, caller: &Caller) {
-        let (theirs, ours) = (caller.identity.cluster_id, self.context.identity().cluster_id);
+        let theirs = caller.identity.cluster_id;
+        let ours = self.context.identity().cluster_id;
         if ![0, ours].contains(&theirs) && ours != 0 && caller.token == Some(self.context.settings.token_digest()) {
             *self.foreign_call.lock() = Some((theirs, Instant::now()));
         }

@@ -44,7 +44,8 @@ impl SessionCleaner {
 
     /// Runs until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut listed_index, mut owned) = (0, Vec::new());
+        let mut listed_index = 0;
+        let mut owned = Vec::new();
         loop {
             tokio::time::sleep(Duration::from_millis(self.context.settings.background_ms)).await;
             let catalog = self.context.catalog();

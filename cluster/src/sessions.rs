@@ -93,7 +93,8 @@ impl SessionRegistry {
 
     /// Returns the answers of the other reachable dnodes, or none if the cluster has not reached `level`.
     async fn ask_peers(&self, level: u32, request: impl Fn() -> Request) -> Vec<(DnodeId, Response)> {
-        let (catalog, own) = (self.context.catalog(), self.context.dnode());
+        let catalog = self.context.catalog();
+        let own = self.context.dnode();
         let others: Vec<_> = catalog.dnodes.values().filter(|peer| catalog.level >= level && peer.id != own).collect();
         let calls: Vec<_> =
             others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, request())).collect();

@@ -60,8 +60,12 @@ impl CopyRows {
 }
 
 fn parse(options: u8, data: &[u8], cut: usize) -> Option<CopyRows> {
-    let (mut rows, mut framing, mut used) = (CopyRows::default(), Framing::default(), 0);
-    let (delimiter, null, header) = (b',', b"N", options & 1 == 1);
+    let mut rows = CopyRows::default();
+let mut framing = Framing::default();
+let mut used = 0;
+    let delimiter = b',';
+let null = b"N";
+let header = options & 1 == 1;
     let csv =
         csv::CsvOptions { delimiter, null, header, quote: b'"', escape: if options & 2 == 0 { b'"' } else { b'\\' } };
     let text = text::TextOptions { delimiter, null, header };

@@ -249,7 +249,8 @@ impl AggregateRequest {
     /// not support. The planner checks both.
     #[must_use]
     pub fn schema(&self) -> SchemaRef {
-        let (relation, precision) = (&self.rows.relation, self.rows.precision);
+        let relation = &self.rows.relation;
+        let precision = self.rows.precision;
         let mut fields: Vec<Field> = Vec::new();
         for key in &self.series {
             fields.push(match key {

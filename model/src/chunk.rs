@@ -154,7 +154,8 @@ pub fn hash_segments(columns: impl IntoIterator<Item = ArrayRef>, rows: usize) -
                 mix_values(&mut hashes, wide.as_primitive::<Int64Type>().iter().map(|own| own.map(i64::to_le_bytes)));
             }
             other => {
-                let (data, width) = (values.to_data(), other.primitive_width().unwrap_or(0));
+                let data = values.to_data();
+                let width = other.primitive_width().unwrap_or(0);
                 let read = |row: usize| {
                     data.is_valid(row).then(|| &data.buffers()[0][(data.offset() + row) * width..][..width])
                 };

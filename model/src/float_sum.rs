@@ -8,9 +8,11 @@ const LANES: usize = 4;
 #[must_use]
 pub fn sum_finite<T: Copy + Into<f64>>(values: &[T]) -> Option<(f64, f64)> {
     let (chunks, rest) = values.as_chunks::<LANES>();
-    let (mut sum, mut error) = (0.0, 0.0);
+    let mut sum = 0.0;
+    let mut error = 0.0;
     if !chunks.is_empty() {
-        let (mut sums, mut errors) = ([0.0; LANES], [0.0; LANES]);
+        let mut sums = [0.0; LANES];
+        let mut errors = [0.0; LANES];
         for chunk in chunks {
             for lane in 0..LANES {
                 errors[lane] += add_value(&mut sums[lane], chunk[lane].into());

@@ -194,7 +194,8 @@ impl<'a> ShardDivider<'a> {
 
     /// Returns the series of the distinct shards, and the position of each row's among them.
     fn index_shards(&self, shards: &[u8]) -> (Vec<String>, Vec<u32>) {
-        let (mut names, mut positions) = (Vec::new(), [None; SHARDS as usize]);
+        let mut names = Vec::new();
+        let mut positions = [None; SHARDS as usize];
         let locate = |shard: &u8| {
             *positions[usize::from(*shard)].get_or_insert_with(|| {
                 names.push(self.table.shard_series(*shard));

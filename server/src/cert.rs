@@ -41,7 +41,8 @@ fn create_files(what: &CertSubcommand) -> io::Result<String> {
         }
         CertSubcommand::Dnode { ca, host, out, days, renew } => {
             authority::issue_certificate(ca, host, *days, out, *renew)?;
-            let (folder, hosts) = (out.display(), host.join(", "));
+            let folder = out.display();
+            let hosts = host.join(", ");
             format!(
                 "{folder}/{CERTIFICATE} and {KEY} are valid for {hosts}, for {days} days.\n\
                  A running dnode reloads them automatically. For a new dnode, set rpc_tls_dir to this directory.\n"

@@ -227,7 +227,9 @@ impl ArbitratorArgs {
         let listen = format!("rpc_listen=127.0.0.1:{}", self.port);
         // Later entries override earlier ones.
         let set = [vec![listen], self.set, vec!["support_vnodes=0".to_owned()]].concat();
-        let (config, data_dir, log) = (self.config, Some(self.data_dir), self.log);
+        let config = self.config;
+        let data_dir = Some(self.data_dir);
+        let log = self.log;
         ConfigArgs {
             config,
             data_dir,

@@ -18,7 +18,8 @@ pub(crate) fn secure_data_dir(directory: &Path) -> io::Result<u32> {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     std::fs::create_dir_all(directory)?;
     let before = file_mode(directory)?;
-    let (done, name) = (restrict_access(directory), directory.display());
+    let done = restrict_access(directory);
+    let name = directory.display();
     match done {
         Err(fault) => {
             tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to \

@@ -148,7 +148,8 @@ pub(crate) async fn run_with_task(
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
     let settings = dnode_settings(&config, &budget, &ports.rpc);
     let endpoint = settings.endpoint.clone();
-    let (certificates, encryption) = (load_peer_tls(&config, &endpoint)?, load_client_tls(&config)?);
+    let certificates = load_peer_tls(&config, &endpoint)?;
+    let encryption = load_client_tls(&config)?;
     // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
     let network = WireNetwork::new(&endpoint, certificates);
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), ports.rpc, required_peer_uid(&config)));
@@ -263,8 +264,9 @@ pub(crate) async fn run_arbitrator(config: Config) -> Result<(), StartError> {
     let rpc = listen(config.rpc_listen, "dnodes", "another port with -p")?;
     let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
     let settings = dnode_settings(&config, &budget, &rpc);
-    let (version, data, endpoint) =
-        (env!("CARGO_PKG_VERSION"), absolute_path(&config.data_dir), settings.endpoint.clone());
+    let version = env!("CARGO_PKG_VERSION");
+    let data = absolute_path(&config.data_dir);
+    let endpoint = settings.endpoint.clone();
     stdio::print_status(format_args!(
         "marigraph {version} arbitrator is listening: start the dnodes with --set arbitrator={endpoint}   \
              [data in {}]",

@@ -60,7 +60,9 @@ impl AsyncDB for Connection {
 
     async fn run(&mut self, sql: &str) -> Result<DBOutput<Self::ColumnType>, ServerError> {
         let client = self.client.as_ref().expect("the connection is open");
-        let (mut rows, mut width, mut complete) = (Vec::new(), None, 0);
+        let mut rows = Vec::new();
+        let mut width = None;
+        let mut complete = 0;
         for message in client.simple_query(sql).await? {
             match message {
                 SimpleQueryMessage::RowDescription(columns) => width = Some(columns.len()),

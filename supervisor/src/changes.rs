@@ -173,7 +173,8 @@ mod tests {
 
     /// Interrupts `work` at its first wait. Returns what remains of it unless it ends, and the time that this took.
     async fn interrupt(work: impl Future<Output = ()>) -> (Option<Remains>, Duration) {
-        let (tracker, begun) = (ChangeTracker::default(), Instant::now());
+        let tracker = ChangeTracker::default();
+        let begun = Instant::now();
         let mut work = pin!(tracker.track(work));
         assert!(futures::poll!(&mut work).is_pending());
         let output = tracker.finish(&mut work).await;

@@ -40,7 +40,8 @@ async fn owners_and_grants_travel_in_dumps() {
 async fn a_dump_keeps_conditional_grants() {
     let source = start_with_tenants().await;
     source.query("GRANT READ ON app.* TO tenant");
-    let (copy, postgres) = (ClientDatabase::marigraph("").await, ClientDatabase::postgres().await);
+    let copy = ClientDatabase::marigraph("").await;
+    let postgres = ClientDatabase::postgres().await;
     for target in [&copy, &postgres] {
         target.query("CREATE USER tenant; CREATE USER device");
         target.run_script(&source.dump(&[]));

@@ -24,7 +24,8 @@ struct ArbitratedCluster {
 impl ArbitratedCluster {
     async fn start() -> Self {
         let data = tempfile::tempdir().expect("a directory");
-        let (port, first) = (free_port(), free_port());
+        let port = free_port();
+        let first = free_port();
         let named = Options::default().set(&format!("arbitrator=127.0.0.1:{port}")).set("leader_wait_ms=3000");
         let options = vec![named.clone().dnode(first, None), named.dnode(free_port(), Some(first))];
         // The arbitrator need not start last, and needs no addresses of the others.
@@ -56,7 +57,8 @@ impl ArbitratedCluster {
 
     /// Inserts one row through a dnode, retrying until it is acknowledged. Returns how long that took.
     async fn insert(&mut self, at: usize) -> Duration {
-        let (client, begin) = (self.dnodes[at].connect("d").await, Instant::now());
+        let client = self.dnodes[at].connect("d").await;
+        let begin = Instant::now();
         let insert = format!("INSERT INTO t VALUES ({}, {})", 1_700_000_000_000 + self.rows, self.rows);
         eventually(async || {
             let Err(error) = client.batch_execute(&insert).await else { return Ok(()) };
@@ -105,7 +107,8 @@ async fn two_replicas_with_arbitrator_survive_any_single_failure() {
         trio.dnodes[who].kill();
         println!("{what} fails after sync: the next INSERT took {:?}", trio.insert(other).await);
         trio.assert_all_rows(other).await;
-        let (client, pair) = (trio.dnodes[other].connect("d").await, "FROM information_schema.ins_arbgroups");
+        let client = trio.dnodes[other].connect("d").await;
+        let pair = "FROM information_schema.ins_arbgroups";
         wait_for(&client, &format!("SELECT count(assigned_dnode) - sum(is_sync) {pair}"), 1).await;
         trio.dnodes[who] = trio.start_dnode(who).await;
         trio.wait_for_sync(other).await;

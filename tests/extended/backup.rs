@@ -97,7 +97,8 @@ async fn failed_backup_or_restore_is_reported_and_cleaned_up() {
     })
     .await;
     assert_cli(&server, "backup restore -d d --as e --skip-damaged", 0, "skipped damaged data");
-    let (whole, rest) = (dump_database(&client).await.len(), dump_database(&server.connect("e").await).await.len());
+    let whole = dump_database(&client).await.len();
+    let rest = dump_database(&server.connect("e").await).await.len();
     assert!(whole / 3 < rest && rest < whole, "{rest} of {whole}");
     assert_cli(&server, "backup create -d d --full", 0, "were new");
     assert_cli(&server, &format!("backup delete --keep 1 {}", site.url()), 0, "deleted ");
@@ -141,7 +142,8 @@ async fn backup_can_be_monitored_and_killed_and_survives_restart() {
     insert_rows(&client, 600).await;
     run(&client, &format!("KILL TRANSACTION {}", column(&client, "SHOW TRANSACTIONS").await[0])).await;
     assert_eq!(first.await.expect("it ends").expect_err("killed").code().map(|code| code.code()), Some("57014"));
-    let (saved, _second) = (dump_database(&client).await, begin(server.connect("d").await));
+    let saved = dump_database(&client).await;
+    let _second = begin(server.connect("d").await);
     wait_for(&client, TRANSACTION_COUNT, 1).await;
     drop(server);
     let server = site.start("one", &[]).await;
@@ -154,8 +156,8 @@ async fn backup_can_be_monitored_and_killed_and_survives_restart() {
 #[tokio::test]
 async fn standby_follows_rejects_writes_and_can_be_promoted() {
     let site = Site::new();
-    let (first, second) =
-        (site.start("one", &[&site.write_key()]).await, site.start("two", &[&site.write_key()]).await);
+    let first = site.start("one", &[&site.write_key()]).await;
+    let second = site.start("two", &[&site.write_key()]).await;
     let client = create_filled_database(&first).await;
     run(&client, "ALTER DATABASE d SET my.early = 1").await;
     site.enable_archive(&client).await;

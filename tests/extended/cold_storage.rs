@@ -10,9 +10,11 @@ use tests::{Options, column, wait_for, wait_until};
 async fn new_replicas_and_split_vgroups_share_the_objects() {
     let site = Site::new();
     let mut servers = site.start_three_dnodes().await;
-    let (client, runs) = (servers[0].connect("postgres").await, site.path("store/cold/run"));
+    let client = servers[0].connect("postgres").await;
+    let runs = site.path("store/cold/run");
     create_history(&client, &site.url(), "VGROUPS 1").await;
-    let (bytes, expected) = (count_bytes(&runs), read_history(&client, "twin").await);
+    let bytes = count_bytes(&runs);
+    let expected = read_history(&client, "twin").await;
     let wait_until_done =
         async || wait_until("it is done", async || query_lines(&client, "SHOW TRANSACTIONS").await.is_empty()).await;
     run(&client, "ALTER DATABASE d REPLICA 3").await;
@@ -31,8 +33,10 @@ async fn new_replicas_and_split_vgroups_share_the_objects() {
 #[tokio::test]
 async fn standby_attaches_cold_rows_and_outlives_their_rewrite() {
     let site = Site::new();
-    let (primary, standby) = (site.start("primary", &["cold_delete_delay=0"]).await, site.start("standby", &[]).await);
-    let (client, follower) = (primary.connect("postgres").await, standby.connect("postgres").await);
+    let primary = site.start("primary", &["cold_delete_delay=0"]).await;
+    let standby = site.start("standby", &[]).await;
+    let client = primary.connect("postgres").await;
+    let follower = standby.connect("postgres").await;
     create_history(&client, &site.url(), "VGROUPS 1").await;
     site.enable_archive(&client).await;
     run(&follower, &format!("RESTORE CLUSTER FROM '{}' FOLLOW", site.url())).await;

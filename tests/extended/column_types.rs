@@ -20,7 +20,8 @@ const ROWS: &str = "SELECT * FROM t ORDER BY id";
 #[tokio::test]
 async fn values_survive_a_crash_compaction_and_restore() {
     let folder = tempfile::tempdir().expect("a directory");
-    let (data, store) = (folder.path().join("data"), format!("{}/store", folder.path().display()));
+    let data = folder.path().join("data");
+    let store = format!("{}/store", folder.path().display());
     let options = Options::default().set(&format!("backup_dir={store}"));
     let mut server = Server::start(&data, &options).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d VGROUPS 1").await;
@@ -57,7 +58,8 @@ async fn values_reach_the_partner_cluster() {
 
 #[tokio::test]
 async fn parameters_and_copy_round_trip_as_in_postgres() {
-    let (data, options) = (tempfile::tempdir().expect("a directory"), Options::default());
+    let data = tempfile::tempdir().expect("a directory");
+    let options = Options::default();
     let (server, postgres) = tokio::join!(Server::start(data.path(), &options), Postgres::start());
     for connection in [
         format!("port={} user=root", postgres.port),

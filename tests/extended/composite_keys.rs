@@ -24,7 +24,8 @@ const QUERIES: [(&str, &str); 8] = [
 ];
 
 fn generate_condition(seed: &mut u64) -> String {
-    let (time, number) = (random_below(seed, 4), random_below(seed, 400));
+    let time = random_below(seed, 4);
+    let number = random_below(seed, 400);
     match random_below(seed, 5) {
         0 => format!("ts = to_timestamp({time}) AND tbname = 'c0'"),
         1 => format!("ts >= to_timestamp({time}) AND k > '{number}'"),
@@ -41,7 +42,8 @@ fn generate_write(seed: &mut u64, key_type: &str) -> (String, String) {
         1 => (format!("UPDATE t SET a = b + 1 WHERE {}", generate_condition(seed)), String::new()),
         kind => {
             let [times, shift, rows] = [3, 100, 900].map(|bound| 1 + random_below(seed, bound));
-            let (name, table) = (["a", "b"][kind % 2], random_below(seed, 3) / 2);
+            let name = ["a", "b"][kind % 2];
+            let table = random_below(seed, 3) / 2;
             let values = format!(
                 "to_timestamp(n % {times} + {kind} / 5), (n * 7 % 907 - {shift})::{key_type}, nullif(n, {shift})"
             );
@@ -59,14 +61,18 @@ fn generate_write(seed: &mut u64, key_type: &str) -> (String, String) {
 /// `STATEMENTS` sets the number of writes for each type of key.
 #[tokio::test]
 async fn random_writes_and_queries_equal_postgres() {
-    let (site, postgres, mut seed) = (Site::new(), Postgres::start().await, 1);
-    let (mut server, oracle) = (site.start("a", &[]).await, postgres.connect().await);
+    let site = Site::new();
+    let postgres = Postgres::start().await;
+    let mut seed = 1;
+    let mut server = site.start("a", &[]).await;
+    let oracle = postgres.connect().await;
     run(
         &server.connect("postgres").await,
         "CREATE DATABASE d KEEP 36500 VGROUPS 1 MINROWS 10 MAXROWS 200 CACHEMODEL 'both'",
     )
     .await;
-    let (mut client, url) = (server.connect("d").await, site.url());
+    let mut client = server.connect("d").await;
+    let url = site.url();
     for key_type in ["int", "varchar(8)"] {
         run_each(
             &client,

@@ -33,7 +33,8 @@ async fn plans_read_no_more_than_they_need() {
     let site = Site::new();
     let server = site.start("data", &["query_partitions=2"]).await;
     run(&server.connect("postgres").await, "CREATE DATABASE d KEEP 36500").await;
-    let (client, plain) = (server.connect("d").await, server.connect("d").await);
+    let client = server.connect("d").await;
+    let plain = server.connect("d").await;
     for sql in dashboards::list_statements(false).join(&"FLUSH DATABASE d".to_owned()) {
         run(&client, &sql).await;
     }
@@ -85,8 +86,8 @@ async fn compiled_inserts_agree_with_planned_ones() {
         let [column, parameter, expr, values] = line.split('|').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let mut outcomes = [Vec::new(), Vec::new()];
         for (is_cached, outcomes) in [true, false].into_iter().zip(&mut outcomes) {
-            let (client, insert) =
-                (server.connect("d").await, format!("(bigint, {parameter}) AS INSERT INTO t VALUES ($1, {expr})"));
+            let client = server.connect("d").await;
+            let insert = format!("(bigint, {parameter}) AS INSERT INTO t VALUES ($1, {expr})");
             run(&client, &format!("SET plan_cache = {is_cached}; DROP TABLE IF EXISTS t")).await;
             run(&client, &format!("CREATE TABLE t (ts timestamp, v {column}) WITH (kind = 'series')")).await;
             run(&client, &format!("PREPARE a {insert}; PREPARE b {insert} RETURNING *, v IS NULL")).await;

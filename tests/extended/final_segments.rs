@@ -26,7 +26,9 @@ impl Writers {
     pub(crate) async fn start(&mut self, server: &Server, count: usize) {
         for _ in 0..count {
             self.started += 1;
-            let (client, all, n) = (server.connect("postgres").await, Arc::clone(&self.acknowledged), self.started);
+            let client = server.connect("postgres").await;
+            let all = Arc::clone(&self.acknowledged);
+            let n = self.started;
             let first = n * 1_000_000;
             self.running.push(tokio::spawn(async move {
                 for value in first.. {
@@ -67,7 +69,8 @@ impl Writers {
 /// Starts three dnodes and creates `d` with these options. Its archive interval is so long that no segment is written
 /// on schedule.
 async fn start_three_dnodes(site: &Site, options: &str) -> (Vec<Server>, Vec<Options>) {
-    let (ports, mut servers) = ([free_port(), free_port(), free_port()], Vec::new());
+    let ports = [free_port(), free_port(), free_port()];
+    let mut servers = Vec::new();
     let shared = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let all: Vec<_> = (0..3).map(|at| shared.clone().dnode(ports[at], (at > 0).then_some(ports[0]))).collect();
     for (at, own) in all.iter().enumerate() {
@@ -90,7 +93,8 @@ async fn restore_elsewhere(site: &Site, writers: &mut Writers) {
 
 #[tokio::test]
 async fn dnodes_that_stop_together_archive_every_row() {
-    let (site, mut writers) = (Site::new(), Writers::default());
+    let site = Site::new();
+    let mut writers = Writers::default();
     let (mut servers, _) = start_three_dnodes(&site, "VGROUPS 2 REPLICA 3").await;
     for server in &servers {
         writers.start(server, 2).await;
@@ -106,7 +110,8 @@ async fn dnodes_that_stop_together_archive_every_row() {
 /// be written once the first dnode has stopped. Once the second has stopped, the mnode group has no leader.
 #[tokio::test]
 async fn sequential_shutdown_archives_writes_to_remaining_dnodes() {
-    let (site, mut writers) = (Site::new(), Writers::default());
+    let site = Site::new();
+    let mut writers = Writers::default();
     let (mut servers, options) = start_three_dnodes(&site, "VGROUPS 3 REPLICA 1").await;
     writers.start(&servers[2], 12).await;
     servers[0].stop().await;
@@ -136,7 +141,8 @@ async fn shutdown_during_store_outage_is_reported_and_restart_catches_up() {
     let client = server.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'; {TABLE}", site.url())).await;
     wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
-    let (store, aside) = (site.path("store"), site.path("aside"));
+    let store = site.path("store");
+    let aside = site.path("aside");
     std::fs::rename(&store, &aside).and_then(|()| std::fs::write(&store, "no folder")).expect("moved");
     assert_eq!(sqlstate(&client, "DROP DATABASE d").await, "55000");
     run(&client, "INSERT INTO d.t USING d.m TAGS (1) VALUES (now, 7)").await;
@@ -152,7 +158,8 @@ async fn shutdown_during_store_outage_is_reported_and_restart_catches_up() {
 
 #[tokio::test]
 async fn drop_during_writes_on_all_dnodes_archives_every_row() {
-    let (site, mut writers) = (Site::new(), Writers::default());
+    let site = Site::new();
+    let mut writers = Writers::default();
     let (servers, _) = start_three_dnodes(&site, "VGROUPS 3 REPLICA 1").await;
     for server in &servers {
         writers.start(server, 2).await;
@@ -164,7 +171,8 @@ async fn drop_during_writes_on_all_dnodes_archives_every_row() {
 
 #[tokio::test]
 async fn drop_with_remote_wal_during_writes_loses_no_row() {
-    let (site, mut writers) = (Site::new(), Writers::default());
+    let site = Site::new();
+    let mut writers = Writers::default();
     let server = site.start("one", &[]).await;
     let client = server.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{}' LINGER 100; {TABLE}", site.url())).await;

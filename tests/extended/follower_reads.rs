@@ -35,13 +35,15 @@ async fn check_max_staleness(server: &Server, client: &Client, what: &str, run: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_reads_serve_queries_but_not_writes() {
-    let (data, ports) = (tempfile::tempdir().expect("a directory"), [free_port(), free_port(), free_port()]);
+    let data = tempfile::tempdir().expect("a directory");
+    let ports = [free_port(), free_port(), free_port()];
     let mut servers = Vec::new();
     for (at, port) in ports.into_iter().enumerate() {
         let options = Options::default().dnode(port, (at > 0).then_some(ports[0]));
         servers.push(Server::start(&data.path().join(at.to_string()), &options).await);
     }
-    let (server, client) = (&servers[2], servers[2].connect("postgres").await);
+    let server = &servers[2];
+    let client = servers[2].connect("postgres").await;
     wait_until_settled(&servers).await;
     for statement in [
         "CREATE DATABASE d REPLICA 3 VGROUPS 1",

@@ -49,8 +49,8 @@ async fn begin_slow_move(settings: &[&str]) -> (Cluster, Client, Client) {
     insert(&client, 10_000).await;
     run(&client, "FLUSH DATABASE d").await;
     let from = find_dnode(&client, "leader").await;
-    let (source, receiver) =
-        (cluster.servers[from - 1].connect("d").await, cluster.servers[2 - from].connect("d").await);
+    let source = cluster.servers[from - 1].connect("d").await;
+    let receiver = cluster.servers[2 - from].connect("d").await;
     run(&client, &format!("REDISTRIBUTE VGROUP 3 DNODE {}", 3 - from)).await;
     wait_until("the copy has begun", async || count_copy_folders(&cluster) == 2).await;
     (cluster, source, receiver)

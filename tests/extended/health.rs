@@ -73,7 +73,8 @@ async fn clients_and_leaders_leave_a_dnode_whose_disk_hangs() {
     let leader = find_leader(&cluster).await;
     cluster.servers.rotate_left(leader);
     let proxy = Server::start_proxy(&["--primary", &host_list(&cluster.servers)]).await;
-    let (client, other) = (proxy.connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    let client = proxy.connect("postgres").await;
+    let other = cluster.servers[1].connect("postgres").await;
     run(&client, "CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
 
     std::fs::write(switch(leader), "").unwrap();
@@ -100,7 +101,8 @@ async fn planned_stop_keeps_locks_and_lets_transactions_commit() {
     let mut cluster = Cluster::start_with(3, |_| Options::default().set("drain_ms=6000")).await;
     let leader = find_leader(&cluster).await;
     cluster.servers.rotate_left(leader);
-    let (holder, idle) = (cluster.servers[0].connect("postgres").await, cluster.servers[0].connect("postgres").await);
+    let holder = cluster.servers[0].connect("postgres").await;
+    let idle = cluster.servers[0].connect("postgres").await;
     let rival = cluster.servers[1].connect("postgres").await;
     run(&rival, "CREATE TABLE p (id int PRIMARY KEY, v int); INSERT INTO p VALUES (1, 0)").await;
     wait_for(&rival, STOPPABLE, "1 2 3").await;
@@ -119,7 +121,8 @@ async fn row_locks_of_a_crashed_dnode_end_before_their_lease() {
     let mut cluster = Cluster::start(3).await;
     let leader = find_leader(&cluster).await;
     cluster.servers.rotate_left(leader);
-    let (rival, holder) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    let rival = cluster.servers[0].connect("postgres").await;
+    let holder = cluster.servers[1].connect("postgres").await;
     run(&rival, "CREATE TABLE p (id int PRIMARY KEY, v int); INSERT INTO p VALUES (1, 0)").await;
     run(&holder, "BEGIN; UPDATE p SET v = 7 WHERE id = 1").await;
     cluster.servers[1].kill();
@@ -139,7 +142,8 @@ async fn server_fails_its_health_check_before_it_refuses_clients() {
 
 #[test]
 fn alert_rules_are_valid_and_use_documented_metrics() {
-    let (rules, unpacked) = (root().join("docs/prometheus/alerts.yaml"), root().join("target/peers/usr/bin/promtool"));
+    let rules = root().join("docs/prometheus/alerts.yaml");
+    let unpacked = root().join("target/peers/usr/bin/promtool");
     let program = if unpacked.exists() { unpacked } else { "promtool".into() };
     let checked = Command::new(program).args(["check", "rules"]).arg(&rules).output().expect("promtool runs");
     assert!(checked.status.success(), "{checked:?}");

@@ -53,7 +53,8 @@ const NULL_QUERIES: [&str; 5] = [
 
 fn generate_query(random: &mut Random) -> String {
     let mut pick = |texts: &[&str], aliases: u64| {
-        let (text, table) = (texts[random.below(texts.len() as u64) as usize], TABLES[random.below(3) as usize].0);
+        let text = texts[random.below(texts.len() as u64) as usize];
+        let table = TABLES[random.below(3) as usize].0;
         text.replace('@', table).replace('#', &format!("t{}", random.below(aliases)))
     };
     let mut from = format!("{} t0", pick(&SOURCES, 1));
@@ -79,7 +80,8 @@ fn load_tables(client: &mut RawClient) {
 
 #[tokio::test]
 async fn reordered_joins_match_postgres() {
-    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
+    let server = Server::start_temporary(&Options::default()).await;
+    let postgres = Postgres::start().await;
     let mut clients = [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     for (client, finish) in clients.iter_mut().zip(["FLUSH DATABASE postgres", "ANALYZE; SET jit = off"]) {
         load_tables(client);

@@ -68,7 +68,8 @@ async fn check_tag_lookups(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_dnode_looks_up_keys_before_and_after_a_split() {
-    let (data, ports) = (tempfile::tempdir().expect("a directory"), [free_port(), free_port(), free_port()]);
+    let data = tempfile::tempdir().expect("a directory");
+    let ports = [free_port(), free_port(), free_port()];
     let mut servers = Vec::new();
     for (index, port) in ports.into_iter().enumerate() {
         let options = Options::default().dnode(port, (index > 0).then_some(ports[0]));

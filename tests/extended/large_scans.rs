@@ -32,7 +32,8 @@ fn query_rows(client: &mut RawClient, sql: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn parallel_scans_and_text_groups_match_postgres() {
-    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
+    let server = Server::start_temporary(&Options::default()).await;
+    let postgres = Postgres::start().await;
     let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     run_all(ours, &format!("{LOAD}; FLUSH DATABASE postgres; {CHANGES}"));
     run_all(theirs, &format!("{LOAD}; {CHANGES}"));
@@ -45,7 +46,8 @@ async fn parallel_scans_and_text_groups_match_postgres() {
     }
 
     // More cursors stay open than may read ahead. Each keeps its snapshot and the order of the rows.
-    let (writer, sql) = (&mut RawClient::connect(server.port, "postgres"), "SELECT id FROM sales WHERE units = 3");
+    let writer = &mut RawClient::connect(server.port, "postgres");
+    let sql = "SELECT id FROM sales WHERE units = 3";
     for (client, order) in [(&mut *ours, ""), (&mut *theirs, "ORDER BY id")] {
         run_all(client, "BEGIN");
         for cursor in 0..3 {
@@ -60,7 +62,8 @@ async fn parallel_scans_and_text_groups_match_postgres() {
 
 #[tokio::test]
 async fn alternatives_on_one_column_narrow_the_scan() {
-    let (server, postgres) = (Server::start_temporary(&Options::default()).await, Postgres::start().await);
+    let server = Server::start_temporary(&Options::default()).await;
+    let postgres = Postgres::start().await;
     let [ours, theirs] = &mut [server.port, postgres.port].map(|port| RawClient::connect(port, "postgres"));
     let load = "CREATE TABLE t (ts TIMESTAMP, id INT, name TEXT, price NUMERIC(9, 2)) WITH (kind = 'series');
         INSERT INTO t SELECT to_timestamp(2000000000 + i), i, 'n' || nullif(i % 50, 7), i / 4.0

@@ -99,7 +99,8 @@ async fn stalled_clients_do_not_block_others() {
 #[tokio::test]
 async fn cancel_timeout_and_sigterm_stop_a_statement_promptly() {
     let mut server = Server::start_temporary(&Options::default()).await;
-    let (client, observer) = (server.connect("postgres").await, server.connect("postgres").await);
+    let client = server.connect("postgres").await;
+    let observer = server.connect("postgres").await;
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let limit = Duration::from_secs(5);
     let cancel = async {

@@ -34,8 +34,10 @@ async fn only_conflicting_statements_wait() {
     let (_cluster, [holder, other, _]) = start().await;
     run(&other, "SET lock_timeout = 20").await;
     run(&other, "INSERT INTO child VALUES (3); CREATE VIEW parents AS SELECT * FROM parent").await;
-    let (update, reference) = ("UPDATE parent SET id = id, n = 1 WHERE id = 1", "INSERT INTO child VALUES (1)");
-    let (share, delete) = ("SELECT * FROM parent WHERE id = 1 FOR SHARE", "DELETE FROM parent WHERE id = 1");
+    let update = "UPDATE parent SET id = id, n = 1 WHERE id = 1";
+    let reference = "INSERT INTO child VALUES (1)";
+    let share = "SELECT * FROM parent WHERE id = 1 FOR SHARE";
+    let delete = "DELETE FROM parent WHERE id = 1";
     for (held, blocked, free) in [
         (update, update, "UPDATE parent SET n = 1 WHERE id = 2"),
         (update, "SELECT * FROM parent FOR UPDATE NOWAIT", reference),
@@ -197,7 +199,8 @@ async fn the_proxy_ends_a_session_whose_advisory_locks_are_lost() {
     let (mut cluster, _) = start().await;
     let hosts: Vec<_> = cluster.servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect();
     let proxy = Server::start_proxy(&["--primary", &hosts[0], "--secondary", &hosts[1]]).await;
-    let (locking, plain) = (proxy.connect("shop").await, proxy.connect("shop").await);
+    let locking = proxy.connect("shop").await;
+    let plain = proxy.connect("shop").await;
     run(&locking, "SELECT pg_advisory_lock(1)").await;
     cluster.servers[0].kill();
     run(&plain, "SELECT 1").await;
@@ -207,7 +210,8 @@ async fn the_proxy_ends_a_session_whose_advisory_locks_are_lost() {
 #[tokio::test]
 async fn an_alert_names_the_holder_of_a_lock() {
     let server = Server::start_temporary(&Options::default()).await;
-    let (holder, waiter) = (server.connect("postgres").await, server.connect("postgres").await);
+    let holder = server.connect("postgres").await;
+    let waiter = server.connect("postgres").await;
     let pid = column(&holder, "SELECT pg_backend_pid(), pg_advisory_lock(1)").await.remove(0);
     let watch = async {
         let alerts = "SELECT count(*) FROM information_schema.ins_alerts";

@@ -17,7 +17,8 @@ fn is_served(port: u16, uid: u32) -> bool {
 async fn rpc_port_without_token_serves_only_same_os_user() {
     const NOBODY: u32 = 65534;
     for token in ["", "secret"] {
-        let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+        let folder = tempfile::tempdir().expect("a folder");
+        let port = free_port();
         let options = Options::default().dnode(port, None).set(&format!("join_token={token}"));
         let mut server = Server::start(folder.path(), &options).await;
         let own = folder.path().metadata().expect("the folder exists").uid();

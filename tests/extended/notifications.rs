@@ -25,7 +25,8 @@ fn expect_termination(listener: &mut RawClient, sqlstate: &str) {
 
 #[tokio::test]
 async fn commands_follow_transactions_as_in_postgres() {
-    let (data, options) = (tempfile::tempdir().expect("a directory"), Options::default());
+    let data = tempfile::tempdir().expect("a directory");
+    let options = Options::default();
     let (server, postgres) = tokio::join!(Server::start(data.path(), &options), Postgres::start());
     let mut ours = RawClient::connect(server.port, "postgres");
     let mut theirs = RawClient::connect(postgres.port, "postgres");
@@ -59,7 +60,8 @@ async fn commands_follow_transactions_as_in_postgres() {
 #[tokio::test]
 async fn listener_that_falls_behind_is_disconnected() {
     let server = Server::start_temporary(&Options::default()).await;
-    let (mut listener, mut sender) = (listen(&server), RawClient::connect(server.port, "postgres"));
+    let mut listener = listen(&server);
+    let mut sender = RawClient::connect(server.port, "postgres");
     assert!(sender.query(&FLOOD.replace("1000", "2000")).concat().contains("error 54000"));
     listener.query("BEGIN");
     for _ in 0..3 {
@@ -105,7 +107,8 @@ async fn proxy_relays_notifications_and_ends_listeners_with_their_server() {
     let data = tempfile::tempdir().expect("a directory");
     let mut dnodes = start_three_dnodes(data.path()).await;
     let proxy = Server::start_proxy(&["--primary", &host_list(&dnodes)]).await;
-    let (mut listener, mut former) = (listen(&proxy), listen(&proxy));
+    let mut listener = listen(&proxy);
+    let mut former = listen(&proxy);
     listener.query("RESET ALL; BEGIN; UNLISTEN a; ROLLBACK");
     former.query("UNLISTEN *; NOTIFY a, 'relayed'");
     expect_payload(&mut listener, "relayed");

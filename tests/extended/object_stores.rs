@@ -173,7 +173,8 @@ async fn backup_retained_for_one_database_retains_no_wal_of_another() {
     let site = Site::new();
     let (server, client) = start_with_rows(&site, &[], ARCHIVE_OPTIONS).await;
     run(&client, "CREATE DATABASE scratch VGROUPS 1; BACKUP CLUSTER TO ''; DROP DATABASE scratch").await;
-    let (cut, mut entries) = (format!("ALTER DATABASE d WAL_ARCHIVE '{}'", site.url()), BTreeSet::new());
+    let cut = format!("ALTER DATABASE d WAL_ARCHIVE '{}'", site.url());
+    let mut entries = BTreeSet::new();
     for first in [11, 21] {
         entries = list_files(&site.path("store/log"));
         write_rows(&client, first, first + 9).await;
@@ -182,7 +183,8 @@ async fn backup_retained_for_one_database_retains_no_wal_of_another() {
     entries.retain(|path| path.to_string_lossy().contains("/entries/"));
     let between = now(&client).await;
     run(&client, &format!("{cut}; BACKUP CLUSTER TO ''")).await;
-    let (delete, ids) = (format!("backup delete {} --keep 1", site.url()), column(&client, "SHOW BACKUPS").await);
+    let delete = format!("backup delete {} --keep 1", site.url());
+    let ids = column(&client, "SHOW BACKUPS").await;
     assert_cli(&server, &format!("{delete} --dry-run"), 0, &format!("would delete {}\n", ids[0]));
     assert!(entries.iter().all(|path| path.exists()) && column(&client, "SHOW BACKUPS").await == ids);
     assert_cli(&server, &delete, 0, &format!("deleted {}\n", ids[0]));
@@ -241,7 +243,8 @@ async fn new_child_tables_are_uploaded_incrementally() {
 
 #[tokio::test]
 async fn non_leader_dnode_reports_missing_key() {
-    let (site, first) = (Site::new(), free_port());
+    let site = Site::new();
+    let first = free_port();
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let one = Server::start(&site.path("one"), &options.clone().set(&site.write_key()).dnode(first, None)).await;
     let client = one.connect("postgres").await;

@@ -18,7 +18,8 @@ async fn cluster_moves_to_new_addresses_and_frees_the_old_ones() {
     let client = cluster.servers[0].connect("postgres").await;
     run(&client, "CREATE DATABASE d REPLICA 2 VGROUPS 1").await;
     run(&client, "CREATE TABLE d.t (v int); INSERT INTO d.t VALUES (1)").await;
-    let (old, new) = ([0, 1, 2].map(|at| cluster.options[at].rpc_port.unwrap()), [(); 3].map(|()| free_port()));
+    let old = [0, 1, 2].map(|at| cluster.options[at].rpc_port.unwrap());
+    let new = [(); 3].map(|()| free_port());
     assert!(readdress(&cluster, 0, &new).unwrap_err().contains("in use"));
     cluster.servers.iter_mut().for_each(Server::kill);
     for (ports, reason) in [
@@ -53,7 +54,8 @@ async fn cluster_moves_to_new_addresses_and_frees_the_old_ones() {
 #[tokio::test]
 async fn first_dnode_is_replaced_and_all_databases_regain_their_replicas() {
     let mut cluster = Cluster::start(3).await;
-    let (client, port) = (cluster.servers[1].connect("postgres").await, cluster.options[0].rpc_port.unwrap());
+    let client = cluster.servers[1].connect("postgres").await;
+    let port = cluster.options[0].rpc_port.unwrap();
     cluster.servers[0].kill();
     std::fs::remove_dir_all(cluster.directory(0)).unwrap();
     cluster.options[0] = Options::default().dnode(port, cluster.options[1].rpc_port);

@@ -67,7 +67,8 @@ async fn parameter_types_are_inferred_from_casts() {
     let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     server.connect("postgres").await.batch_execute("CREATE DATABASE d KEEP 36500").await.expect("a database");
-    let (ours, theirs) = (server.connect("d").await, postgres.connect().await);
+    let ours = server.connect("d").await;
+    let theirs = postgres.connect().await;
     for (client, options) in [(&ours, "WITH (kind = 'series')"), (&theirs, "")] {
         for table in ["d1", "d2"] {
             let made = format!(
@@ -79,7 +80,8 @@ async fn parameter_types_are_inferred_from_casts() {
     }
     let mut wrong = Vec::new();
     for statement in STATEMENTS {
-        let (ours, theirs) = (describe_and_run(&ours, statement).await, describe_and_run(&theirs, statement).await);
+        let ours = describe_and_run(&ours, statement).await;
+        let theirs = describe_and_run(&theirs, statement).await;
         if ours != theirs {
             wrong.push(format!("{}\n  ours   {ours}\n  theirs {theirs}", statement.0));
         }
@@ -167,7 +169,8 @@ async fn text_of_another_type_is_converted() {
             for table in ["w", "p"] {
                 let mut both = [String::new(), String::new()];
                 for (at, client) in clients.iter().enumerate() {
-                    let (port, sql) = (ports[at], insert_sql(table, name));
+                    let port = ports[at];
+                    let sql = insert_sql(table, name);
                     let answers = tokio::task::spawn_blocking(move || {
                         let sent = [parse("", &sql, &[oid]), bind("", "", &[value]), execute("", 0), sync()].concat();
                         RawClient::connect(port, "postgres").exchange(&sent)

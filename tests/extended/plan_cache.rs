@@ -302,7 +302,8 @@ fn create_databases(port: u16) {
 }
 
 fn compare_sessions(server: &Server) {
-    let (port, http) = (server.port, server.http_port);
+    let port = server.port;
+    let http = server.http_port;
     create_databases(port);
     let mut other = RawClient::connect(port, "plans");
     let mut warm = RawClient::connect(port, "plans");
@@ -333,7 +334,8 @@ fn compare_sessions(server: &Server) {
                 "SELECT count(*), sum(i) FROM m WHERE ts >= '2024-01-01'",
                 "SELECT count(*) FROM m WHERE site = 'south'",
             ] {
-                let (ours, theirs) = (warm.query(text), plain.query(text));
+                let ours = warm.query(text);
+                let theirs = plain.query(text);
                 if ours != theirs {
                     wrong.push(format!("{what}: {text}: {ours:?} is not {theirs:?}"));
                 }
@@ -423,7 +425,8 @@ async fn errors_keep_their_positions() {
                 client.batch_execute(&format!("SET plan_cache = {setting}")).await.expect("a setting");
                 let error = client.simple_query(&text).await.map(|_| ()).expect_err(&text);
                 let error = error.as_db_error().expect("the server says it");
-                let (code, place) = (error.code().code().to_owned(), error.position().cloned());
+                let code = error.code().code().to_owned();
+                let place = error.position().cloned();
                 errors.push((code, error.message().to_owned(), place));
             }
             assert_eq!(errors[0], errors[1], "{text}");

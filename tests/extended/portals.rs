@@ -63,7 +63,8 @@ async fn catalogs_list_the_statements_and_cursors_of_the_session() {
 async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
     let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
-    let (ours, theirs) = (server.port, postgres.port);
+    let ours = server.port;
+    let theirs = postgres.port;
     let answers = tokio::task::spawn_blocking(move || [script(ours), script(theirs)]);
     let [ours, theirs] = answers.await.expect("both answer");
     assert_eq!(ours, theirs);

@@ -112,7 +112,8 @@ async fn load_marigraph(server: &Server) -> Client {
 
 async fn compare_figures(ours: &Client, theirs: &Client, when: &str) {
     for (what, our_sql, their_sql) in FIGURES {
-        let (ours, theirs) = (fetch_rows(ours, our_sql).await, fetch_rows(theirs, their_sql).await);
+        let ours = fetch_rows(ours, our_sql).await;
+        let theirs = fetch_rows(theirs, their_sql).await;
         assert_eq!(ours.len(), theirs.len(), "{what} ({when}): as many rows");
         assert!(!ours.is_empty(), "{what}: some rows");
         for (ours, theirs) in ours.iter().zip(&theirs) {
@@ -161,7 +162,8 @@ fn psql(port: u16, user: &str, database: &str, text: &str) -> String {
         .args(["-p", &port.to_string(), "-U", user, "-d", database, "-c", text])
         .output()
         .expect("psql can be run");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}\n{out}\n{err}");
     out.into_owned()
 }
@@ -191,8 +193,8 @@ async fn psql_describe_output_matches_postgres() {
     );
     for table in ["people", "meters"] {
         let text = format!("\\d {table}");
-        let (ours, theirs) =
-            (psql(server.port, "root", "shown", &text), psql(postgres.port, "root", "postgres", &text));
+        let ours = psql(server.port, "root", "shown", &text);
+        let theirs = psql(postgres.port, "root", "postgres", &text);
         assert_eq!(ours, theirs, "{text}");
     }
     let tables = psql(server.port, "root", "shown", "\\dt");

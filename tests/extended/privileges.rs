@@ -20,7 +20,9 @@ fn outcome(responses: Vec<String>) -> Vec<String> {
 
 /// Runs `privileges.sql`, and returns the user, the statement and the responses of each combination.
 fn run_matrix(port: u16, script: &str) -> Vec<(&str, &str, Vec<String>)> {
-    let (mut clients, mut rolls_back, mut results) = (Vec::new(), false, Vec::new());
+    let mut clients = Vec::new();
+    let mut rolls_back = false;
+    let mut results = Vec::new();
     for line in script.lines().filter(|line| !line.is_empty()) {
         if let Some((mode @ ("-- run" | "-- try"), users)) = line.split_once(" as ") {
             clients = users.split(' ').map(|user| (user, RawClient::connect_as(port, user, "postgres"))).collect();
@@ -43,7 +45,9 @@ async fn enforced_privileges_match_postgres() {
     let postgres = Postgres::start().await;
     let script =
         std::fs::read_to_string(tests::root().join("tests/extended/privileges.sql")).expect("the script exists");
-    let (mut differences, mut allowed, mut denied) = (Vec::new(), 0, 0);
+    let mut differences = Vec::new();
+    let mut allowed = 0;
+    let mut denied = 0;
     for ((user, sql, expected), (_, _, found)) in
         run_matrix(postgres.port, &script).into_iter().zip(run_matrix(server.port, &script))
     {
@@ -107,7 +111,8 @@ async fn revoke_stops_prepared_statements_and_cached_plans() {
 
 #[tokio::test]
 async fn grant_holds_at_once_on_another_dnode() {
-    let (folder, port) = (tempfile::tempdir().expect("a temporary folder can be made"), free_port());
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let port = free_port();
     let options = Options::default().set("privileges=enforced");
     let first = Server::start(&folder.path().join("1"), &options.clone().dnode(port, None)).await;
     let root = &mut RawClient::connect(first.port, "postgres");

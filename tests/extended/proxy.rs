@@ -27,7 +27,8 @@ struct Sites {
 
 impl Sites {
     async fn start(flags: &[&str]) -> Self {
-        let (folder, options) = (tempfile::tempdir().expect("a directory"), Options::default());
+        let folder = tempfile::tempdir().expect("a directory");
+        let options = Options::default();
         let data = ["a", "b"].map(|name| folder.path().join(name));
         let (primary, secondary) = tokio::join!(Server::start(&data[0], &options), Server::start(&data[1], &options));
         for (server, site) in [(&primary, "'primary', 600"), (&secondary, "'secondary', 0")] {
@@ -77,7 +78,8 @@ fn run_prepared(name: &str, values: &[&str]) -> Vec<u8> {
 #[tokio::test]
 async fn proxy_responses_match_server() {
     let sites = Sites::start(&[]).await;
-    let (data, done) = (message(b'd', b"1\n2\n"), message(b'c', b""));
+    let data = message(b'd', b"1\n2\n");
+    let done = message(b'c', b"");
     let script = [
         (query("SELECT 1; SELECT nothing; SELECT 3"), 1),
         ([query(""), query("SET TimeZone = 'Asia/Tokyo'"), query("RESET ALL")].concat(), 3),
@@ -200,7 +202,8 @@ async fn inflight_reads_are_retried_and_writes_report_unknown_outcome() {
         raw.send(&[request.clone(), query("ROLLBACK; INSERT INTO t VALUES (1)")].concat());
         sessions.push(raw);
     }
-    let (mut copying, mut streaming) = (sites.connect_raw(), sites.connect_raw());
+    let mut copying = sites.connect_raw();
+    let mut streaming = sites.connect_raw();
     copying.send(&[query("COPY t FROM STDIN"), message(b'd', b"7\n")].concat());
     streaming.send(&query(LARGE_READ));
     sites.wait_for_slow_statements(cases.len()).await;
@@ -254,7 +257,8 @@ async fn an_open_transaction_fails_until_it_is_ended() {
 #[tokio::test]
 async fn hung_server_triggers_failover_but_slow_statement_does_not() {
     let sites = Sites::start(&["--server-timeout-ms", "2000"]).await;
-    let (client, site) = (sites.proxy.connect("d").await, "SELECT name FROM site");
+    let client = sites.proxy.connect("d").await;
+    let site = "SELECT name FROM site";
     let long = "SELECT name FROM site WHERE pg_sleep(4) IS NULL OR seconds >= 0";
     assert_eq!(column(&client, long).await, ["primary"]);
     let (answer, ()) = tokio::join!(column(&client, SLOW_READ), async {
@@ -300,8 +304,8 @@ async fn cancel_requests_follow_the_session_and_a_terminated_session_stays_ended
     let mut sites = Sites::start(&[]).await;
     let client = sites.proxy.connect("d").await;
     sites.primary.kill();
-    let (admin, sleeping) =
-        (sites.secondary.connect("d").await, "FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(600)'");
+    let admin = sites.secondary.connect("d").await;
+    let sleeping = "FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(600)'";
     let (state, ()) = tokio::join!(sqlstate(&client, "SELECT pg_sleep(600)"), async {
         wait_for(&admin, &format!("SELECT count(*) {sleeping} AND state = 'active'"), 1).await;
         client.cancel_token().cancel_query(NoTls).await.expect("the request is sent");
@@ -321,7 +325,8 @@ async fn a_large_result_for_a_slow_client_takes_little_memory() {
     let sites = Sites::start(&[]).await;
     let mut raw = sites.connect_raw();
     raw.query("SELECT 1");
-    let (before, mut most) = (sites.proxy.resident_bytes(), 0);
+    let before = sites.proxy.resident_bytes();
+    let mut most = 0;
     raw.send(&query(LARGE_READ));
     for row in 0..=200_000 {
         assert!(raw.next_response().is_some());

@@ -40,7 +40,8 @@ impl Drop for Driver {
 
 #[tokio::test]
 async fn drivers_keep_connections_and_rows_when_primary_is_killed() {
-    let (folder, options) = (tempfile::tempdir().expect("a directory"), Options::default());
+    let folder = tempfile::tempdir().expect("a directory");
+    let options = Options::default();
     let data = ["a", "b"].map(|name| folder.path().join(name));
     let mut servers: [Server; 2] =
         tokio::join!(Server::start(&data[0], &options), Server::start(&data[1], &options)).into();
@@ -117,7 +118,8 @@ async fn a_session_moves_to_another_dnode_and_leaves_a_cluster_without_a_majorit
 async fn a_standby_serves_reads_and_takes_writes_once_the_operator_has_promoted_it() {
     let site = Site::new();
     let servers = [site.start("one", &[&site.write_key()]).await, site.start("two", &[&site.write_key()]).await];
-    let (first, standby) = (servers[0].connect("postgres").await, servers[1].connect("postgres").await);
+    let first = servers[0].connect("postgres").await;
+    let standby = servers[1].connect("postgres").await;
     run(&first, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
     run(&first, "CREATE TABLE d.t AS SELECT 1 AS v").await;
     wait_for(&first, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
@@ -125,10 +127,12 @@ async fn a_standby_serves_reads_and_takes_writes_once_the_operator_has_promoted_
     let tables = "SELECT count(*) FROM information_schema.ins_tables WHERE db_name = 'd'";
     wait_for(&standby, tables, 1).await;
     wait_for(&standby, "SELECT count(*) FROM d.t", 1).await;
-    let (primary, secondary) = (host_list(&servers[..1]), host_list(&servers[1..]));
+    let primary = host_list(&servers[..1]);
+    let secondary = host_list(&servers[1..]);
     let timing = ["--reconnect-interval-ms", "50", "--server-timeout-ms", "2000"];
     let proxy = Server::start_proxy(&[&["--primary", &primary, "--secondary", &secondary], &timing[..]].concat()).await;
-    let (client, on_standby) = (proxy.connect("d").await, "SELECT pg_is_in_recovery() FROM t LIMIT 1");
+    let client = proxy.connect("d").await;
+    let on_standby = "SELECT pg_is_in_recovery() FROM t LIMIT 1";
 
     // Sessions return from a standby as soon as the primary does.
     servers[0].signal("STOP");
@@ -151,7 +155,8 @@ async fn a_standby_serves_reads_and_takes_writes_once_the_operator_has_promoted_
 #[tokio::test]
 async fn secondary_error_reaches_client_while_primary_is_down() {
     let site = Site::new();
-    let (secondary, primary) = (site.start("two", &[]).await, format!("127.0.0.1:{}", tests::free_port()));
+    let secondary = site.start("two", &[]).await;
+    let primary = format!("127.0.0.1:{}", tests::free_port());
     let secondary_host = host_list(std::slice::from_ref(&secondary));
     let proxy =
         Server::start_proxy(&["--primary", &primary, "--secondary", &secondary_host, "--reconnect-interval-ms", "50"])

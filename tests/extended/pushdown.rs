@@ -133,12 +133,16 @@ fn history() -> Vec<(&'static str, String)> {
         let mut sql = format!("INSERT INTO m{table} VALUES ");
         for n in 0..count {
             let seconds = from + n * step;
-            let (h, m, s) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+            let h = seconds / 3600;
+            let m = seconds / 60 % 60;
+            let s = seconds % 60;
             let null = |value: String, odds: u64| if odds == 0 { "NULL".to_owned() } else { value };
             let i = null(random(100).to_string(), random(9));
             let f = null((random(10_000) as f64 / 100.0 - 50.0).to_string(), random(7));
             let t = null(format!("'w{}'", random(5)), random(5));
-            let (b, u, s2) = (random(2) == 0, random(1 << 40), i64::try_from(random(60_000)).unwrap_or(0) - 30_000);
+            let b = random(2) == 0;
+            let u = random(1 << 40);
+            let s2 = i64::try_from(random(60_000)).unwrap_or(0) - 30_000;
             let big = i64::try_from(random(1 << 50)).unwrap_or(0) - (1 << 49);
             sql.push_str(&format!("('2024-01-01 {h:02}:{m:02}:{s:02}', {i}, {big}, {f}, {t}, {b}, {u}, {s2})"));
         }

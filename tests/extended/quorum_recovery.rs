@@ -35,7 +35,8 @@ fn count_voters(table: &str, role: &str) -> String {
 
 /// Runs `marigraph restore` on the third dnode.
 fn recover_metadata(data: &Path, port: u16) -> Result<String, String> {
-    let (data, listen) = (format!("--data-dir={}", data.display()), format!("--rpc-listen=127.0.0.1:{port}"));
+    let data = format!("--data-dir={}", data.display());
+    let listen = format!("--rpc-listen=127.0.0.1:{port}");
     tests::fixtures::cluster::run_cli(&["restore", "--gone=1", "--gone=2", &data, &listen])
 }
 
@@ -137,8 +138,10 @@ async fn intact_dnodes_ignore_a_new_cluster_at_the_address_of_a_peer() {
 /// Lets the third dnode miss a row and the statement `missed`, loses the others, and recovers its metadata. Returns
 /// that dnode and a standby that has everything.
 async fn lose_quorum_behind_the_archive(site: &Site, missed: &str) -> [Server; 2] {
-    let (mut servers, standby) = (site.start_three_dnodes().await, site.start("standby", &[]).await);
-    let (client, copy) = (servers[0].connect("postgres").await, standby.connect("postgres").await);
+    let mut servers = site.start_three_dnodes().await;
+    let standby = site.start("standby", &[]).await;
+    let client = servers[0].connect("postgres").await;
+    let copy = standby.connect("postgres").await;
     run_each(&client, "CREATE DATABASE d REPLICA 3 VGROUPS 1; CREATE TABLE d.t (id serial PRIMARY KEY)").await;
     site.enable_archive(&client).await;
     run_each(&copy, "RESTORE CLUSTER FROM '' FOLLOW WITH (REPLICA = 1)").await;
@@ -176,7 +179,8 @@ async fn the_survivor_receives_the_archived_rows() {
 async fn a_standby_keeps_the_rows_that_its_source_gives_up() {
     let site = Site::new();
     let [survivor, standby] = lose_quorum_behind_the_archive(&site, "CREATE TABLE d.newer (v int)").await;
-    let (client, copy) = (survivor.connect("d").await, standby.connect("d").await);
+    let client = survivor.connect("d").await;
+    let copy = standby.connect("d").await;
     assert_eq!(tests::sqlstate(&client, "RESTORE VGROUP 3 ACCEPT DATA LOSS").await, "55000");
     run_each(&client, "ALTER DATABASE d WAL_ARCHIVE ''; RESTORE VGROUP 2, 3 ACCEPT DATA LOSS").await;
     site.enable_archive(&client).await;

@@ -37,7 +37,8 @@ impl Drill<'_> {
 
     /// Protects `d`. Returns the second server, if the method has one running in advance.
     async fn protect(&self, primary: &Server) -> Option<Server> {
-        let (client, url) = (primary.connect("d").await, &self.url);
+        let client = primary.connect("d").await;
+        let url = &self.url;
         match self.method {
             Method::PointInTime | Method::Standby => {
                 run(&client, &format!("ALTER DATABASE d WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1")).await;
@@ -66,7 +67,9 @@ impl Drill<'_> {
 
     /// Runs a step, kills the primary as soon as the method promises to have it, and returns the replacement.
     async fn run(&self, mut primary: Server, step: &Step) -> Server {
-        let (second, client, url) = (self.protect(&primary).await, primary.connect("d").await, &self.url);
+        let second = self.protect(&primary).await;
+        let client = primary.connect("d").await;
+        let url = &self.url;
         run_each(&client, &step.changes.replace("$store", url)).await;
         let recovery = match self.method {
             Method::Restart | Method::RemoteWal => String::new(),

@@ -93,7 +93,8 @@ const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
 /// results of `databases`.
 async fn check_restore(version: &str, restore: &str, answers: &str, databases: &[&str]) {
     let released = root().join("tests/data/released").join(version);
-    let (store, data) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
+    let store = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a folder");
     unpack(&released.join("store.tar.zst"), store.path());
     let options = Options::default().set(&format!("backup_dir={}", store.path().display()));
     let server = Server::start(data.path(), &options).await;

@@ -47,7 +47,9 @@ async fn recover_rows(site: &Site, name: &str) -> Vec<String> {
 #[tokio::test]
 async fn acknowledged_writes_survive_two_recoveries() {
     let site = Site::new();
-    let (key, from, url) = (site.write_key(), recover_from(&site), site.url());
+    let key = site.write_key();
+    let from = recover_from(&site);
+    let url = site.url();
     let mut server = site.start("one", &[&key]).await;
     let client = create_filled_database(&server).await;
     run(&client, &format!("ALTER DATABASE d WAL_REMOTE '{url}' LINGER 7")).await;
@@ -134,7 +136,8 @@ async fn the_loser_of_two_concurrent_drops_waits_for_the_store() {
 async fn nothing_is_acknowledged_during_store_outage() {
     let site = Site::new();
     let (mut server, client) = start_owner(&site, &["leader_wait_ms=3000"]).await;
-    let (store, aside) = (site.path("store"), site.path("aside"));
+    let store = site.path("store");
+    let aside = site.path("aside");
     let leave = || std::fs::rename(&store, &aside).and_then(|()| std::fs::write(&store, "no folder")).expect("gone");
     let come_back = || std::fs::remove_file(&store).and_then(|()| std::fs::rename(&aside, &store)).expect("back");
     leave();
@@ -173,7 +176,8 @@ async fn interrupted_recovery_serves_nothing_and_resumes() {
     let site = Site::new();
     let from = recover_from(&site);
     drop(start_owner(&site, &[]).await);
-    let (pieces, sound) = (site.path("store/piece"), site.path("sound"));
+    let pieces = site.path("store/piece");
+    let sound = site.path("sound");
     copy_directory(&pieces, &sound);
     corrupt_largest_file(&pieces);
     assert_start_fails(&site, "two", &[&from], "is damaged").await;
@@ -225,7 +229,8 @@ async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
 #[tokio::test]
 async fn unsupported_configurations_are_rejected() {
     let site = Site::new();
-    let (from, url) = (recover_from(&site), site.url());
+    let from = recover_from(&site);
+    let url = site.url();
     assert_start_fails(&site, "one", &[&from], "has no remote WAL").await;
     let (_server, client) = start_owner(&site, &[]).await;
     assert_start_fails(

@@ -185,7 +185,8 @@ async fn full_disk_delays_backup_and_rejects_restore() {
         std::fs::remove_file(ballast).expect("there is room again");
     };
     tokio::join!(client.batch_execute("BACKUP DATABASE d TO ''"), make_room).0.expect("it goes on");
-    let (ballast, restore) = (disk.fill(7 << 10), "RESTORE DATABASE d FROM '' AS e");
+    let ballast = disk.fill(7 << 10);
+    let restore = "RESTORE DATABASE d FROM '' AS e";
     assert_eq!(sqlstate(&client, restore).await, "53100");
     std::fs::remove_file(ballast).expect("there is room again");
     client.batch_execute(restore).await.expect("nothing of the first try is in its way");

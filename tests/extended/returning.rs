@@ -64,7 +64,8 @@ pub(crate) struct Comparison {
 impl Comparison {
     pub(crate) async fn start(schema: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
+        let server = Server::start(folder.path(), &Options::default()).await;
+        let postgres = Postgres::start().await;
         let clients = [server.connect("postgres").await, postgres.connect().await];
         for client in &clients {
             client.batch_execute(schema).await.expect("the tables are created");
@@ -74,7 +75,8 @@ impl Comparison {
 
     /// Runs a statement on both servers, and describes the difference between their results if there is one.
     pub(crate) async fn difference(&self, sql: &str) -> Option<String> {
-        let (actual, expected) = (run(&self.clients[0], sql).await, run(&self.clients[1], sql).await);
+        let actual = run(&self.clients[0], sql).await;
+        let expected = run(&self.clients[1], sql).await;
         let is_equal = match (&actual, &expected) {
             (Ok(actual), Ok(expected)) => actual == expected,
             (Err(actual), Err(expected)) => actual.code() == expected.code(),
@@ -99,7 +101,8 @@ async fn run(client: &Client, sql: &str) -> Result<Vec<String>, tokio_postgres::
 
 #[tokio::test]
 async fn statements_match_postgres() {
-    let (comparison, mut differences) = (Comparison::start(SCHEMA).await, Vec::new());
+    let comparison = Comparison::start(SCHEMA).await;
+    let mut differences = Vec::new();
     for statement in STATEMENTS {
         differences.extend(comparison.difference(statement).await);
     }
@@ -110,7 +113,9 @@ async fn statements_match_postgres() {
 }
 
 fn random_statement(random: &mut Random) -> String {
-    let (a, b, v) = (random.below(4), random.below(4), random.below(20));
+    let a = random.below(4);
+    let b = random.below(4);
+    let v = random.below(20);
     match random.below(16) {
         0..4 => format!("INSERT INTO k VALUES ({a}, {b}, {v}) RETURNING *"),
         4 => format!("UPDATE k SET v = v + {v} WHERE a = {a} RETURNING b, v"),
@@ -128,7 +133,8 @@ fn random_statement(random: &mut Random) -> String {
 
 #[tokio::test]
 async fn seeded_history_matches_postgres() {
-    let (comparison, mut random) = (Comparison::start(SCHEMA).await, Random(1));
+    let comparison = Comparison::start(SCHEMA).await;
+    let mut random = Random(1);
     for step in 0..500 {
         assert_eq!(comparison.difference(&random_statement(&mut random)).await, None, "step {step}");
     }
@@ -166,7 +172,8 @@ async fn concurrent_deletes_return_each_row_once() {
     let fill = format!("CREATE TABLE jobs (id int); INSERT INTO jobs SELECT * FROM generate_series(1, {JOBS})");
     server.connect("postgres").await.batch_execute(&fill).await.expect("the table is filled");
     let workers = (0..4).map(async |_| {
-        let (client, mut taken) = (server.connect("postgres").await, Vec::new());
+        let client = server.connect("postgres").await;
+        let mut taken = Vec::new();
         for id in 1..=JOBS {
             let row = client.query_opt("DELETE FROM jobs WHERE id = $1 RETURNING id", &[&id]).await.expect("deleted");
             taken.extend(row.map(|row| row.get::<_, i32>(0)));

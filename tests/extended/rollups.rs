@@ -141,7 +141,8 @@ async fn a_final_group_never_gets_two_results() {
     let two_batches = "INSERT INTO _mv_days (tbname, site, t, s) SELECT 'r', 'y', today() - 300d, 1000 \
         UNION ALL SELECT 's', 'y', today() - 300d, 1000 => ERROR: already has a result";
     let fixture = start(&[DAYS, DISCARD_ROWS, &both, two_batches]).await;
-    let (first, second) = (fixture.server.connect("d").await, fixture.server.connect("d").await);
+    let first = fixture.server.connect("d").await;
+    let second = fixture.server.connect("d").await;
     run(&first, &format!("BEGIN; {}", insert("u", "z"))).await;
     let rival = insert("v", "z");
     run(&second, "SET lock_timeout = 200").await;
@@ -179,8 +180,8 @@ async fn nothing_takes_the_place_of_a_result() {
 
 #[tokio::test]
 async fn views_follow_renames_and_keep_their_meaning() {
-    let (in_schema, of_child) =
-        (DAYS.replace("days", "rep.days"), DAYS.replace("days", "one").replace("FROM m", "FROM a"));
+    let in_schema = DAYS.replace("days", "rep.days");
+    let of_child = DAYS.replace("days", "one").replace("FROM m", "FROM a");
     start(&[
         "CREATE SCHEMA rep",
         &in_schema,

@@ -66,7 +66,8 @@ impl S3Server {
             }
             let length =
                 text_between(&head, "content-length: ", "\r").map_or(0, |text| text.parse().expect("a length"));
-            let (mut body, mut rule) = (vec![0; length], self.rule.subscribe());
+            let mut body = vec![0; length];
+            let mut rule = self.rule.subscribe();
             stream.read_exact(&mut body).await?;
             let (status, body) = loop {
                 let treatment = rule.borrow_and_update()(&head);
@@ -93,8 +94,8 @@ impl S3Server {
     }
 
     fn respond(&self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let (method, target) =
-            (head.split(' ').next(), text_between(head, " ", " ").expect("a target").replace("%2F", "/"));
+        let method = head.split(' ').next();
+        let target = text_between(head, " ", " ").expect("a target").replace("%2F", "/");
         let (name, query) =
             target.trim_start_matches("/bucket/").split_once('?').unwrap_or((&target["/bucket/".len()..], ""));
         let parameter = |key: &str| query.split('&').find_map(|pair| pair.strip_prefix(key));
@@ -183,7 +184,8 @@ async fn backups_work_without_bulk_deletes_and_conditional_writes_and_with_objec
             RequestAction::Serve
         }
     };
-    let (site, s3) = (Site::new(), S3Server::start(rule).await);
+    let site = Site::new();
+    let s3 = S3Server::start(rule).await;
     let (_server, client) = s3.start_database(&site, "").await;
     run(&client, &format!("SET statement_timeout = '60s'; {BACKUP}; {BACKUP}")).await;
     assert_eq!(exit_code(s3.start_delete()).await, Some(0));
@@ -194,7 +196,8 @@ async fn backups_work_without_bulk_deletes_and_conditional_writes_and_with_objec
 
 #[tokio::test]
 async fn proxy_404_or_hang_causes_no_archive_gap() {
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (_server, client) = s3.start_database(&site, &format!("WAL_ARCHIVE '{URL}' ARCHIVE_INTERVAL 1")).await;
     wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     s3.set_rule(|_| RequestAction::Reject(404, "404 page not found"));
@@ -212,7 +215,8 @@ async fn proxy_404_or_hang_causes_no_archive_gap() {
 
 #[tokio::test]
 async fn restore_fetches_blobs_concurrently_and_delete_keeps_them() {
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (server, client) = s3.start_database(&site, &format!("WAL_REMOTE '{URL}' LINGER 0")).await;
     for value in 11..=40 {
         run(&client, &format!("INSERT INTO d.t VALUES ({}, {value})", 1_800_000_000_000_u64 + value)).await;
@@ -234,7 +238,8 @@ async fn restore_fetches_blobs_concurrently_and_delete_keeps_them() {
 
 #[tokio::test]
 async fn an_interrupted_delete_unlocks_the_store() {
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (_server, client) = s3.start_database(&site, "").await;
     run(&client, BACKUP).await;
     s3.set_rule(|head| if head.contains("prefix=a%2Fpiece") { RequestAction::Hold } else { RequestAction::Serve });
@@ -259,7 +264,8 @@ async fn refused_connection_is_reported() {
 
 #[tokio::test]
 async fn frozen_blobs_are_reported_and_uploaded_again() {
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (_server, client) = s3.start_database(&site, "").await;
     run(&client, &format!("FLUSH DATABASE d; {BACKUP}")).await;
     s3.set_rule(|head| match head.starts_with("GET /bucket/a/piece/") {
@@ -285,7 +291,8 @@ async fn frozen_blobs_are_reported_and_uploaded_again() {
 #[tokio::test]
 async fn an_unanswered_upload_is_repeated() {
     static UPLOADS: AtomicUsize = AtomicUsize::new(0);
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (_server, client) = s3.start_database(&site, &format!("WAL_REMOTE '{URL}'")).await;
     s3.set_rule(|head| match head.contains("if-none-match") && UPLOADS.fetch_add(1, Ordering::Relaxed) == 0 {
         true => RequestAction::Hold,
@@ -298,7 +305,8 @@ async fn an_unanswered_upload_is_repeated() {
 #[tokio::test]
 async fn a_read_outlasts_throttling() {
     static READS: AtomicUsize = AtomicUsize::new(0);
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (_server, client) = s3.start_database(&site, "").await;
     run(&client, BACKUP).await;
     s3.set_rule(|head| {
@@ -317,14 +325,16 @@ async fn a_read_outlasts_throttling() {
 async fn a_list_with_keys_of_other_folders_is_rejected() {
     const LIST: &str = "<ListBucketResult><Contents><Key>b/backup/x/manifest</Key><Size>1</Size>\
         <LastModified>2024-01-01T00:00:00Z</LastModified></Contents></ListBucketResult>";
-    let (site, s3) = (Site::new(), S3Server::start(|_| RequestAction::Reject(200, LIST)).await);
+    let site = Site::new();
+    let s3 = S3Server::start(|_| RequestAction::Reject(200, LIST)).await;
     let (_server, client) = s3.start_database(&site, "").await;
     assert_eq!(sqlstate(&client, &format!("SHOW BACKUPS FROM '{URL}'")).await, "58030");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_cold_runs_are_reported() {
-    let (site, s3) = (Site::new(), S3Server::start(SERVE_ALL).await);
+    let site = Site::new();
+    let s3 = S3Server::start(SERVE_ALL).await;
     let (server, client) = s3.start_database(&site, "COLD_STORAGE 's3://bucket/cold' COLD_AFTER 0").await;
     run(&client, "OFFLOAD DATABASE d; BACKUP DATABASE d TO 's3://bucket/cold'").await;
     s3.set_rule(|head| match head.starts_with("GET /bucket/cold/cold/run/") {
@@ -345,7 +355,8 @@ async fn uploads_to_azure_outlast_silence_and_throttling() {
         None if head.starts_with("POST") => RequestAction::Reject(403, ""),
         _ => RequestAction::Serve,
     };
-    let (site, store) = (Site::new(), S3Server::start(rule).await);
+    let site = Site::new();
+    let store = S3Server::start(rule).await;
     let options = Options::default()
         .env("AZURE_ENDPOINT", &store.endpoint)
         .env("AZURE_STORAGE_ACCOUNT_NAME", "account\n")
@@ -371,7 +382,8 @@ async fn backups_work_where_no_object_can_be_replaced() {
     }
 
     for rule in [write_once::<0>, write_once::<1>] {
-        let (site, store) = (Site::new(), S3Server::start(rule).await);
+        let site = Site::new();
+        let store = S3Server::start(rule).await;
         let (_server, client) = store.start_database(&site, "").await;
         run(&client, BACKUP).await;
         write_rows(&client, 11, 20).await;

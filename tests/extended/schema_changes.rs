@@ -79,14 +79,16 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
 #[tokio::test]
 async fn restores_and_a_standby_have_the_migration() {
     let site = Site::new();
-    let (first, second) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let first = site.start("one", &[]).await;
+    let second = site.start("two", &[]).await;
     let client = create_database(&first, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
     run_each(&second.connect("postgres").await, "RESTORE CLUSTER FROM '' FOLLOW").await;
     let before = dump(&client).await;
     run_each(&client, MIGRATION).await;
     let during = now(&first.connect("d").await).await;
     run_each(&client, "COMMIT; INSERT INTO device VALUES (2, 100)").await;
-    let (after, later) = (dump(&client).await, now(&client).await);
+    let after = dump(&client).await;
+    let later = now(&client).await;
     wait_for_row(&client, "SHOW ARCHIVED DDL", "ALTER TABLE site RENAME TO place").await;
     let standby = second.connect("d").await;
     wait_for(&standby, "SELECT count(*) FROM pg_tables WHERE tablename = 'place'", 1).await;
@@ -203,7 +205,8 @@ async fn plain_tables_are_flushed_into_separate_buckets_that_do_not_expire() {
 async fn concurrent_statements_wait_for_schema_changes() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
-    let (first, second) = (create_database(&server, "").await, server.connect("d").await);
+    let first = create_database(&server, "").await;
+    let second = server.connect("d").await;
     for round in 0..10 {
         let wider = ["bigint", "int"][round % 2];
         let alter = format!("ALTER TABLE site ALTER size TYPE {wider}, ADD c{round} int NOT NULL DEFAULT 1");

@@ -67,7 +67,8 @@ async fn kill_keeps_schemas_and_sequences_but_not_temporary_tables() {
 async fn temporary_tables_end_with_their_session_only() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
-    let (first, second) = (create_objects(&server, "").await, server.connect("d").await);
+    let first = create_objects(&server, "").await;
+    let second = server.connect("d").await;
     run_each(&second, "CREATE TEMP VIEW own AS SELECT 2").await;
     let schema = column(&first, "SELECT (current_schemas(true))[1]").await.remove(0);
     assert_eq!(sqlstate(&second, &format!("SELECT * FROM {schema}.scratch")).await, "0A000");
@@ -110,7 +111,8 @@ async fn copy_and_prepared_statements_follow_the_search_path() {
 #[tokio::test]
 async fn backup_restores_database_and_single_table() {
     let site = Site::new();
-    let (source, target) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let source = site.start("one", &[]).await;
+    let target = site.start("two", &[]).await;
     let client = create_objects(&source, "").await;
     run_each(&client, &format!("{RESET}; BACKUP DATABASE d TO ''")).await;
     run_each(&target.connect("postgres").await, "RESTORE DATABASE d FROM '' AS e").await;
@@ -137,7 +139,8 @@ async fn restore_to_a_time_ignores_a_later_restart() {
 #[tokio::test]
 async fn standby_follows_sequences_backwards() {
     let site = Site::new();
-    let (source, standby) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let source = site.start("one", &[]).await;
+    let standby = site.start("two", &[]).await;
     let client = create_objects(&source, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
     wait_for_row(&client, "SHOW WAL ARCHIVE", "|archiving|").await;
     run_each(&standby.connect("postgres").await, "RESTORE CLUSTER FROM '' FOLLOW").await;

@@ -36,7 +36,8 @@ async fn assert_start_fails(data: &Path, options: &Options, reason: &str) {
 
 #[tokio::test]
 async fn psql_changes_a_password_without_sending_it() {
-    let (folder, typed) = (tempdir().expect("a folder"), private_file("typed twice\ntyped twice\n"));
+    let folder = tempdir().expect("a folder");
+    let typed = private_file("typed twice\ntyped twice\n");
     let server = Server::start(folder.path(), &Options::default()).await;
     run_each(&server.connect("postgres").await, "CREATE USER ann").await;
     // Without a controlling terminal, psql reads the password from its standard input.
@@ -53,7 +54,8 @@ async fn psql_changes_a_password_without_sending_it() {
 #[tokio::test]
 async fn no_file_holds_a_value_that_suffices_to_log_in() {
     let folder = tempdir().expect("a folder");
-    let (data, store) = (folder.path().join("data"), folder.path().join("store"));
+    let data = folder.path().join("data");
+    let store = folder.path().join("store");
     let mut server = Server::start(&data, &Options::default().set(&format!("backup_dir={}", store.display()))).await;
     let client = server.connect("postgres").await;
     run_each(&client, "CREATE USER ann PASSWORD 'a long secret'").await;
@@ -89,10 +91,12 @@ async fn users_of_released_directories_keep_a_password_and_default_access() {
 
 #[tokio::test]
 async fn settings_protect_a_cluster_from_its_first_start() {
-    let (folder, port, file) = (tempdir().expect("a folder"), free_port(), private_file("\n"));
+    let folder = tempdir().expect("a folder");
+    let port = free_port();
+    let file = private_file("\n");
     let options = Options::default().dnode(port, None).set("privileges=enforced").set("password_length_min=10");
-    let (options, data) =
-        (options.set(&format!("root_password_file={}", file.path().display())), folder.path().join("1"));
+    let options = options.set(&format!("root_password_file={}", file.path().display()));
+    let data = folder.path().join("1");
     assert_start_fails(&data, &options, "a password must not be empty").await;
     std::fs::write(&file, "root secret\n").expect("written");
     let mut server = Server::start(&data, &options).await;
@@ -111,7 +115,8 @@ async fn settings_protect_a_cluster_from_its_first_start() {
     server.stop().await;
     let server = Server::start(&data, &options).await;
     let admin = log_in(&server, "root", "changed").await.expect("the file sets only the first password");
-    let (second_port, second_data) = (free_port(), folder.path().join("2"));
+    let second_port = free_port();
+    let second_data = folder.path().join("2");
     let second = Options::default().dnode(second_port, Some(port));
     assert_start_fails(&second_data, &second, "is not authorised to join").await;
     run_each(&admin, &format!("CREATE DNODE '127.0.0.1:{second_port}'")).await;
@@ -120,7 +125,8 @@ async fn settings_protect_a_cluster_from_its_first_start() {
 
 #[tokio::test]
 async fn lost_password_of_root_is_replaced_at_the_next_start() {
-    let (folder, first_password) = (tempdir().expect("a folder"), private_file("forgotten\n"));
+    let folder = tempdir().expect("a folder");
+    let first_password = private_file("forgotten\n");
     let request_reset = |data: &Path, input: &str| {
         let mut command = Command::new(tests::binary());
         command.args(["password", "--data-dir"]).arg(data).stdin(private_file(input).reopen().expect("opened"));
@@ -148,10 +154,13 @@ async fn lost_password_of_root_is_replaced_at_the_next_start() {
 
 #[tokio::test]
 async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
-    let (folder, port, second_port) = (tempdir().expect("a folder"), free_port(), free_port());
+    let folder = tempdir().expect("a folder");
+    let port = free_port();
+    let second_port = free_port();
     let options = Options::default().dnode(port, None).set("join_token=right").set("privileges=open");
     let first = Server::start(&folder.path().join("1"), &options).await;
-    let (admin, data) = (first.connect("postgres").await, folder.path().join("2"));
+    let admin = first.connect("postgres").await;
+    let data = folder.path().join("2");
     let with_token = |token| Options::default().dnode(second_port, Some(port)).set(&format!("join_token={token}"));
     Server::start(&data, &with_token("right")).await.stop().await;
     assert_eq!(sqlstate(&admin, ENFORCE).await, "55000");
@@ -172,13 +181,15 @@ async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
 
 #[tokio::test]
 async fn a_replica_takes_its_password_from_the_passfile() {
-    let (folder, file) = (tempdir().expect("a folder"), private_file("elsewhere:*:*:root:secret\n"));
+    let folder = tempdir().expect("a folder");
+    let file = private_file("elsewhere:*:*:root:secret\n");
     let source = Server::start(&folder.path().join("source"), &Options::default()).await;
     let setup = "CREATE DATABASE d VGROUPS 1; CREATE USER ann PASSWORD 'hers'; ALTER USER root PASSWORD 'secret'";
     run_each(&source.connect("postgres").await, setup).await;
     let options = Options::default().set(&format!("replica_passfile={}", file.path().display()));
     let sink = Server::start(&folder.path().join("sink"), &options.env("PGPASSWORD", "secret")).await;
-    let (mut admin, host) = (RawClient::connect(sink.port, "postgres"), format!("127.0.0.1:{}", source.port));
+    let mut admin = RawClient::connect(sink.port, "postgres");
+    let host = format!("127.0.0.1:{}", source.port);
     let create = format!("CREATE REPLICA r FROM '{host}' DATABASE d WITH (USERS)");
     let refusal = admin.query(&create).concat();
     assert!(refusal.contains("password missing"), "{refusal}");

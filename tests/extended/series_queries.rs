@@ -23,8 +23,10 @@ impl ServerPair {
     /// other sites.
     async fn start() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
-        let (server, postgres) = (Server::start(folder.path(), &Options::default()).await, Postgres::start().await);
-        let (ours, theirs) = (server.connect("postgres").await, postgres.connect().await);
+        let server = Server::start(folder.path(), &Options::default()).await;
+        let postgres = Postgres::start().await;
+        let ours = server.connect("postgres").await;
+        let theirs = postgres.connect().await;
         let create = "CREATE DATABASE d KEEP 36500 VGROUPS 3; USE d; \
             CREATE STABLE m (ts TIMESTAMP, v INT, s INT) TAGS (site VARCHAR(4))";
         ours.batch_execute(create).await.expect("a table");
@@ -65,7 +67,8 @@ impl ServerPair {
     }
 
     async fn assert_same_rows(&self, ours: &str, theirs: &str) {
-        let (got, wanted) = (fetch_rows(&self.ours, ours).await, fetch_rows(&self.theirs, theirs).await);
+        let got = fetch_rows(&self.ours, ours).await;
+        let wanted = fetch_rows(&self.theirs, theirs).await;
         assert!(!wanted.is_empty(), "{theirs}");
         assert_eq!(got.iter().zip(&wanted).find(|(got, wanted)| got != wanted), None, "{ours}");
         assert_eq!(got.len(), wanted.len(), "{ours}");
@@ -142,7 +145,8 @@ async fn interp_matches_equivalent_subqueries() {
                 "LEFT JOIN LATERAL (SELECT * FROM m WHERE tbname = t AND ({skips} = 0 OR v >= 0) AND ts {side} LIMIT 1)"
             )
         };
-        let (before, next) = (sample("<= p ORDER BY ts DESC"), sample(">= p ORDER BY ts"));
+        let before = sample("<= p ORDER BY ts DESC");
+        let next = sample(">= p ORDER BY ts");
         let line = "trunc(a.v + (b.v - a.v) * extract(epoch FROM p - a.ts) / greatest(extract(epoch \
             FROM b.ts - a.ts), 0.001))";
         for (fill, value, found) in [

@@ -46,7 +46,8 @@ async fn compare_with_postgres(scripts: Vec<Script>) {
                 assert!(made.iter().all(|answer| !answer.starts_with("error")), "{made:?}");
             }
             for (at, message) in messages.iter().enumerate() {
-                let (mut ours, theirs) = (ours.exchange(message), theirs.exchange(message));
+                let mut ours = ours.exchange(message);
+                let theirs = theirs.exchange(message);
                 // PostgreSQL has all isolation levels. `locks` tests this warning.
                 ours.retain(|response| !response.starts_with("warning 01000 isolation level"));
                 if ours != theirs {

@@ -48,7 +48,8 @@ async fn transfers_keep_their_sum_through_a_failover() {
         column(&admin, "SELECT dnode_id FROM information_schema.ins_vnodes WHERE db_name = 'd' AND status = 'leader'")
             .await;
     let mut leader = cluster.servers.remove(leader[0].parse::<usize>().unwrap() - 1);
-    let (is_done, transfers) = (Cell::new(false), Cell::new(0));
+    let is_done = Cell::new(false);
+    let transfers = Cell::new(0);
     let writers = join_all(cluster.servers.iter().enumerate().map(async |(k, server)| {
         let client = server.connect("d").await;
         let transfer =
@@ -98,7 +99,8 @@ const SCHEDULES: [&str; 11] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn interleaved_transactions_behave_as_in_postgres() {
     let site = Site::new();
-    let (server, postgres) = (site.start("a", &[]).await, Postgres::start().await);
+    let server = site.start("a", &[]).await;
+    let postgres = Postgres::start().await;
     for (schedule, level) in
         SCHEDULES.iter().flat_map(|schedule| [(schedule, "READ COMMITTED"), (schedule, "REPEATABLE READ")])
     {

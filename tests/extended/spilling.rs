@@ -47,7 +47,8 @@ fn expected_order() -> Vec<u64> {
 async fn wait_for_cleanup(server: &Server, what: &str) {
     let temp = server.data.join("temp");
     eventually(async || {
-        let (left, held) = (count_files(&temp), metric(server, "marigraph_memory_bytes{part=\"queries\"}"));
+        let left = count_files(&temp);
+        let held = metric(server, "marigraph_memory_bytes{part=\"queries\"}");
         ensure(left == 0 && held == 0.0, || format!("{what} leaves {left} files and {held} bytes behind"))
     })
     .await;
@@ -103,7 +104,8 @@ async fn queries_larger_than_memory_spill() {
         ("whole window", "SELECT pad, sum(v) OVER () FROM s".into(), Vec::new(), Fails),
         ("string_agg", "SELECT length(string_agg(pad, ',')) FROM s".into(), Vec::new(), Fails),
     ] {
-        let (began, before) = (Instant::now(), metric(&server, SPILL_METRIC));
+        let began = Instant::now();
+        let before = metric(&server, SPILL_METRIC);
         let ended = try_column(&client, &sql).await;
         let spilled = metric(&server, SPILL_METRIC) - before;
         match ended {

@@ -56,7 +56,8 @@ impl Workload {
                 0 => format!("CREATE STREAM s{at} FILL_HISTORY 1 INTO r{at} AS {query}"),
                 _ => format!("CREATE MATERIALIZED VIEW r{at} WITH (continuous) AS {query} WITH NO DATA"),
             };
-            let (stored, query) = (format!("SELECT * FROM r{at}"), format!("SELECT * FROM ({query}) AS q"));
+            let stored = format!("SELECT * FROM r{at}");
+            let query = format!("SELECT * FROM ({query}) AS q");
             workload.streams.push((
                 create,
                 format!("SELECT count(*) FROM (({stored} EXCEPT {query}) UNION ALL ({query} EXCEPT {stored})) AS d"),
@@ -87,8 +88,10 @@ impl Workload {
     /// Inserts rows into `count` tables, and changes or deletes some of their rows or tags.
     async fn write(&mut self, client: &Client, count: usize) {
         for _ in 0..count {
-            let (table, site, floor, from) =
-                (self.below(6), self.pick(&["'a'", "'A'", "'it''s'", "NULL"]), self.below(3), self.time());
+            let table = self.below(6);
+            let site = self.pick(&["'a'", "'A'", "'it''s'", "NULL"]);
+            let floor = self.below(3);
+            let from = self.time();
             let rows: Vec<_> = (0..=self.below(3) * count)
                 .map(|_| format!("({}, {}, {})", self.time(), self.below(100), self.below(3)))
                 .collect();
@@ -122,7 +125,8 @@ impl Workload {
 
 #[tokio::test]
 async fn targets_survive_kills_a_restore_and_a_promotion() {
-    let (site, mut workload) = (Site::new(), Workload::new(0));
+    let site = Site::new();
+    let mut workload = Workload::new(0);
     let (mut server, standby) = tokio::join!(site.start("one", &[]), site.start("two", &[]));
     run(
         &server.connect("postgres").await,
@@ -158,7 +162,8 @@ async fn targets_survive_kills_a_restore_and_a_promotion() {
 
 #[tokio::test]
 async fn targets_survive_a_split_and_failovers() {
-    let (mut cluster, mut workload) = (Cluster::start(3).await, Workload::new(1));
+    let mut cluster = Cluster::start(3).await;
+    let mut workload = Workload::new(1);
     run(&cluster.servers[0].connect("postgres").await, "CREATE DATABASE d VGROUPS 2 REPLICA 3").await;
     let client = cluster.servers[0].connect("d").await;
     run(&client, SCHEMA).await;
@@ -178,7 +183,8 @@ async fn targets_survive_a_split_and_failovers() {
 
 #[tokio::test]
 async fn both_sites_of_a_pair_agree_after_a_cut_link() {
-    let (pair, mut workload) = (ClusterPair::start(&Options::default()).await, Workload::new(2));
+    let pair = ClusterPair::start(&Options::default()).await;
+    let mut workload = Workload::new(2);
     let both = pair.link_both_ways(SCHEMA).await;
     workload.write(&both[0], 20).await;
     workload.create_streams(&both[0]).await;

@@ -33,7 +33,8 @@ async fn start_standby(site: &Site, name: &str) -> (Server, Client) {
 /// Follows the steps of docs/recovery.md, "Planned switchover".
 #[tokio::test]
 async fn switchover_and_switchback_lose_no_row() {
-    let (site, mut writers) = (Site::new(), Writers::default());
+    let site = Site::new();
+    let mut writers = Writers::default();
     let mut primary = site.start("a", &[&site.write_key()]).await;
     let client = primary.connect("postgres").await;
     run(&client, &format!("ALTER CLUSTER WAL_ARCHIVE '{}'; CREATE DATABASE d VGROUPS 2; {TABLE}", site.url())).await;
@@ -64,7 +65,8 @@ async fn switchover_and_switchback_lose_no_row() {
 #[tokio::test]
 async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported() {
     let site = Site::new();
-    let (server, url) = (site.start("one", &["background_ms=200"]).await, site.url());
+    let server = site.start("one", &["background_ms=200"]).await;
+    let url = site.url();
     let client = server.connect("postgres").await;
     run(&client, &format!("CREATE DATABASE d VGROUPS 1; CREATE DATABASE own VGROUPS 1 WAL_ARCHIVE '{url}/own'")).await;
     wait_for_row(&client, "SHOW ALERTS", "database \"d\" is not archived").await;
@@ -107,7 +109,8 @@ async fn the_cluster_archive_covers_every_database_and_its_absence_is_reported()
 #[tokio::test]
 async fn standby_follows_new_owner_of_remote_wal() {
     let site = Site::new();
-    let (key, url) = (site.write_key(), site.url());
+    let key = site.write_key();
+    let url = site.url();
     let mut owner = site.start("one", &[&key]).await;
     let create =
         format!("CREATE DATABASE d VGROUPS 1 WAL_REMOTE '{url}'; CREATE DATABASE e VGROUPS 1 WAL_ARCHIVE '{url}'");
@@ -129,7 +132,8 @@ async fn standby_follows_new_owner_of_remote_wal() {
 #[tokio::test]
 async fn standby_reports_lag_and_stall_reason() {
     let site = Site::new();
-    let (key, url) = (site.write_key(), site.url());
+    let key = site.write_key();
+    let url = site.url();
     let source = site.start("one", &[&key]).await;
     let writer = source.connect("postgres").await;
     run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
@@ -179,7 +183,8 @@ async fn remote_wal_failure_shows_in_metric() {
 #[tokio::test]
 async fn standby_and_source_report_status_during_store_outage() {
     let site = Site::new();
-    let (source, url) = (site.start("one", &[&site.write_key()]).await, site.url());
+    let source = site.start("one", &[&site.write_key()]).await;
+    let url = site.url();
     let writer = source.connect("postgres").await;
     run(&writer, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{url}' ARCHIVE_INTERVAL 1; {TABLE}")).await;
     wait_for_row(&writer, "SHOW WAL ARCHIVE", "|archiving|").await;

@@ -128,7 +128,8 @@ async fn copy_and_prepared_inserts_are_checked() {
 #[tokio::test]
 async fn only_one_tenant_gets_a_contested_name() {
     let mut server = TenantServer::start(&["setup"]).await;
-    let (port, barrier) = (server.server.port, &Barrier::new(2));
+    let port = server.server.port;
+    let barrier = &Barrier::new(2);
     std::thread::scope(|scope| {
         for (user, site, n) in [("ann", "a", 1), ("bob", "b", 2)] {
             let mut client = RawClient::connect_as(port, user, "d");

@@ -48,7 +48,8 @@ async fn consume_until(language: &str, server: &Server, folder: &Path, seen: &mu
         .kill_on_drop(true)
         .spawn()
         .expect("it starts");
-    let (mut lines, mut is_killed) = (BufReader::new(consumer.stdout.take().expect("piped")).lines(), false);
+    let mut lines = BufReader::new(consumer.stdout.take().expect("piped")).lines();
+    let mut is_killed = false;
     while let Some(line) =
         tokio::time::timeout(wait_timeout(), lines.next_line()).await.expect("no row is missing").expect("text")
     {
@@ -63,7 +64,8 @@ async fn consume_until(language: &str, server: &Server, folder: &Path, seen: &mu
 
 #[tokio::test]
 async fn killed_consumers_miss_no_row_at_either_site_of_a_pair() {
-    let (pair, folder) = (ClusterPair::start(&Options::default()).await, tempfile::tempdir().expect("a folder"));
+    let pair = ClusterPair::start(&Options::default()).await;
+    let folder = tempfile::tempdir().expect("a folder");
     let both = pair.link_both_ways(SCHEMA).await;
     let mut consumers: Vec<_> = ["python", "java"]
         .into_iter()
@@ -138,7 +140,8 @@ async fn a_group_starts_at_a_time_and_takes_small_batches() {
     let client = server.connect("postgres").await;
     run(&client, SCHEMA).await;
     insert(&client, 0..1200).await;
-    let (mut batch, mut rows) = (String::new(), 0);
+    let mut batch = String::new();
+    let mut rows = 0;
     while let found @ [first, ..] =
         &column(&client, &format!("CONSUME hot GROUP g AFTER '{batch}' FROM '2026-01-01 00:10' LIMIT 100")).await[..]
     {

@@ -27,7 +27,8 @@ struct SessionPair {
 
 /// Generates one statement of the transaction. The other session's rows have `a` of 1,000 or more.
 fn random_statement(random: &mut Random, savepoints: &mut u64) -> String {
-    let (a, n) = (random.below(6), random.below(100));
+    let a = random.below(6);
+    let n = random.below(100);
     match random.below(12) {
         0..3 => format!("INSERT INTO t (a, b) VALUES ({a}, 'i{n}'), ({}, NULL)", a + 1),
         3 => format!("INSERT INTO t (a, c) VALUES ({a}, {n})"),
@@ -60,7 +61,8 @@ async fn transaction_changes_own_inserts_and_no_others() {
     let mut changed = 0;
     for seed in 0..HISTORIES {
         let mut random = Random(seed);
-        let (mut savepoints, mut history) = (0, Vec::new());
+        let mut savepoints = 0;
+        let mut history = Vec::new();
         for pair in both {
             let made =
                 "DROP TABLE IF EXISTS t; CREATE TABLE t (a int, b text, c int); INSERT INTO t VALUES (1, 'old', 1)";

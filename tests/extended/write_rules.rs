@@ -14,7 +14,8 @@ const SCHEMA: &str = "
 
 #[tokio::test]
 async fn statements_match_postgres() {
-    let (comparison, mut differences) = (Comparison::start(SCHEMA).await, Vec::new());
+    let comparison = Comparison::start(SCHEMA).await;
+    let mut differences = Vec::new();
     let script =
         std::fs::read_to_string(tests::root().join("tests/extended/write_rules.sql")).expect("the script exists");
     for statement in script.lines().filter(|line| !line.starts_with("--")) {
@@ -24,7 +25,9 @@ async fn statements_match_postgres() {
 }
 
 fn random_statement(random: &mut Random) -> String {
-    let (a, b, c) = (random.below(5), random.below(5), random.below(5));
+    let a = random.below(5);
+    let b = random.below(5);
+    let c = random.below(5);
     match random.below(26) {
         0..3 => format!("INSERT INTO site VALUES ({a}, '{b}') ON CONFLICT DO NOTHING"),
         3 => format!("INSERT INTO site VALUES ({a}, '{b}') ON CONFLICT (code) DO UPDATE SET id = excluded.id"),
@@ -54,7 +57,8 @@ fn random_statement(random: &mut Random) -> String {
 /// The variable `STATEMENTS` makes the history longer.
 #[tokio::test]
 async fn seeded_history_matches_postgres() {
-    let (comparison, mut random) = (Comparison::start(SCHEMA).await, Random(2));
+    let comparison = Comparison::start(SCHEMA).await;
+    let mut random = Random(2);
     for step in 0..std::env::var("STATEMENTS").map_or(1000, |count| count.parse().expect("a number")) {
         assert_eq!(comparison.difference(&random_statement(&mut random)).await, None, "step {step}");
     }
@@ -72,7 +76,8 @@ async fn parameters_match_postgres() {
     ] {
         let mut results = Vec::new();
         for client in &comparison.clients {
-            let (statement, mut values) = (client.prepare(sql).await.expect(sql), Vec::<Option<i32>>::new());
+            let statement = client.prepare(sql).await.expect(sql);
+            let mut values = Vec::<Option<i32>>::new();
             for value in [1, 2, 1] {
                 let parameters: [&(dyn ToSql + Sync); 2] = [&value, &value];
                 let rows = client.query(&statement, &parameters).await.expect(sql);
@@ -87,7 +92,8 @@ async fn parameters_match_postgres() {
 /// A transaction joins its small changes when there are many.
 #[tokio::test]
 async fn long_transaction_matches_postgres() {
-    let (comparison, mut random) = (Comparison::start(SCHEMA).await, Random(3));
+    let comparison = Comparison::start(SCHEMA).await;
+    let mut random = Random(3);
     for step in 0..600 {
         let id = random.below(12);
         let sql = match (step % 300, random.below(4)) {

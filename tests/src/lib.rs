@@ -173,7 +173,8 @@ impl Server {
     /// If the process cannot be spawned.
     #[must_use]
     pub fn spawn(data: &Path, options: &Options) -> Self {
-        let (port, http_port) = (free_port(), free_port());
+        let port = free_port();
+        let http_port = free_port();
         let rpc = options.rpc_port.unwrap_or_else(|| ports::find_rpc_port(data));
         // The flags are applied in order, so the settings of `options` override this one.
         let recommended = options.binary.as_deref().is_none_or(has_defaults_setting).then_some("defaults=2");
@@ -209,7 +210,8 @@ impl Server {
     ///
     /// If it does not start. The message includes its log.
     pub async fn start_proxy(flags: &[&str]) -> Self {
-        let (port, mut command) = (free_port(), Command::new(binary()));
+        let port = free_port();
+        let mut command = Command::new(binary());
         command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]).args(flags).env_remove("PGPASSFILE");
         let mut proxy = Self::spawn_command(command, Path::new(""), (port, 0), false);
         wait_until("the proxy listens", async || {

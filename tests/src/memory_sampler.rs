@@ -23,7 +23,8 @@ impl MemorySampler {
     /// Starts sampling a process.
     #[must_use]
     pub fn start(pid: u32) -> Self {
-        let (peak, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let peak = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
         let watch = Self { peak: Arc::clone(&peak), stop: Arc::clone(&stop) };
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {

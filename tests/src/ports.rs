@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn unbound_ports_are_not_allocated_twice() {
-        let (mut one, mut other) = (PortAllocator::new(), PortAllocator::new());
+        let mut one = PortAllocator::new();
+        let mut other = PortAllocator::new();
         let all = one.by_ref().zip(&mut other).take(1000).flat_map(<[u16; 2]>::from);
         assert_eq!(BTreeSet::from_iter(all).len(), 2000);
     }

@@ -156,7 +156,8 @@ impl RawClient {
                 answers.push("end".to_owned());
                 return answers;
             };
-            let (shown, ready) = (format_response(kind, &body), kind == b'Z');
+            let shown = format_response(kind, &body);
+            let ready = kind == b'Z';
             answers.extend(shown);
             if ready {
                 return answers;
@@ -236,7 +237,8 @@ fn format_columns(body: &[u8]) -> String {
     let mut rest = &body[2..];
     let mut columns = Vec::new();
     while let Some(end) = rest.iter().position(|byte| *byte == 0) {
-        let (name, fixed) = (String::from_utf8_lossy(&rest[..end]).into_owned(), &rest[end + 1..]);
+        let name = String::from_utf8_lossy(&rest[..end]).into_owned();
+        let fixed = &rest[end + 1..];
         columns.push(format!("{name}:{}:{}", decode_number(&fixed[6..10]), decode_number(&fixed[16..18])));
         rest = &fixed[18..];
     }

@@ -16,8 +16,8 @@ async fn users_are_isolated_from_each_other() {
             assert!(responses[0].contains("has default access"), "{responses:?}");
             assert_eq!(responses[1..], ["complete CREATE ROLE", "ready I"]);
         }
-        let (mut ann, mut bob) =
-            (RawClient::connect_as(port, "ann", "postgres"), RawClient::connect_as(port, "bob", "postgres"));
+        let mut ann = RawClient::connect_as(port, "ann", "postgres");
+        let mut bob = RawClient::connect_as(port, "bob", "postgres");
         root.query("ALTER USER root PASSWORD 'hunter2'; ALTER USER root PASSWORD NULL");
         ann.query("SELECT 'of ann'");
         // Each user sees the other's session, but only root and ann see ann's statement. Nobody sees a password.

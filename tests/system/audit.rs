@@ -128,7 +128,8 @@ async fn repeated_logins_and_failures_are_summed() {
 
 #[tokio::test]
 async fn join_of_dnode_is_recorded() {
-    let (folder, port) = (tempfile::tempdir().expect("a temporary folder can be made"), free_port());
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let port = free_port();
     let options = Options::default().set("join_token=hunter2");
     let first = Server::start(&folder.path().join("1"), &options.clone().dnode(port, None)).await;
     let _second = Server::start(&folder.path().join("2"), &options.dnode(free_port(), Some(port))).await;
@@ -163,7 +164,8 @@ async fn unwritable_log_raises_alert_and_refuses_required_statements() {
         let obstacle = folder.path().join("audit");
         std::fs::write(&obstacle, "").expect("a file can take the place of the directory");
         let server = Server::start(folder.path(), &Options::default().set(&format!("audit_required={required}"))).await;
-        let (root, observer) = (&mut RawClient::connect(server.port, "postgres"), server.connect("postgres").await);
+        let root = &mut RawClient::connect(server.port, "postgres");
+        let observer = server.connect("postgres").await;
         assert!(root.query("CREATE TABLE a (v INT)").concat().contains(response));
         assert!(run_extended(root, "CREATE TABLE b (v INT)").concat().contains(response));
         assert_eq!(column(&observer, "SELECT count(*) FROM pg_class WHERE relname IN ('a', 'b')").await, [tables]);

@@ -75,7 +75,8 @@ async fn the_leader_obeys_its_fullest_replica() {
 #[tokio::test]
 async fn a_quota_holds_against_concurrent_writers() {
     let cluster = Cluster::start(1).await;
-    let (server, root) = (&cluster.servers[0], cluster.servers[0].connect("postgres").await);
+    let server = &cluster.servers[0];
+    let root = cluster.servers[0].connect("postgres").await;
     run_each(&root, &format!("CREATE USER ann; CREATE DATABASE d OWNER ann VGROUPS 1 MAX_TABLES 20; {STABLE}")).await;
     let write = async |first| server.connect("d").await.batch_execute(&insert(first, first + 9)).await.is_ok();
     let written: [bool; 4] = tokio::join!(write(10), write(20), write(30), write(40)).into();
@@ -97,7 +98,8 @@ async fn concurrent_drops_skip_the_tables_that_are_gone() {
     let cluster = Cluster::start(1).await;
     let server = &cluster.servers[0];
     run_each(&server.connect("postgres").await, &format!("CREATE DATABASE d VGROUPS 2; {STABLE}")).await;
-    let (one, other) = (server.connect("d").await, server.connect("d").await);
+    let one = server.connect("d").await;
+    let other = server.connect("d").await;
     let format_drop = |first: u32| {
         format!("DROP TABLE IF EXISTS {}", (first..first + 30).map(|n| format!("t{n}")).collect::<Vec<_>>().join(", "))
     };

@@ -8,7 +8,8 @@ use tests::{Options, Server, column};
 async fn listing_tables_survives_drop_of_another_database() {
     const DATABASES: usize = 6;
     let server = Server::start_temporary(&Options::default()).await;
-    let (writer, reader) = (server.connect("postgres").await, server.connect("postgres").await);
+    let writer = server.connect("postgres").await;
+    let reader = server.connect("postgres").await;
     writer.batch_execute("CREATE TABLE kept (a int)").await.expect("the table is created");
     for number in 0..DATABASES {
         let create = format!(

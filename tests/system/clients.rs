@@ -66,7 +66,8 @@ fn psql(server: &Server, database: &str, commands: &[&str]) -> String {
         command.args(["-c", text]);
     }
     let output = command.current_dir(root()).output().expect("psql can be run");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{commands:?}\n{out}\n{err}");
     out.into_owned()
 }

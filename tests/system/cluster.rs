@@ -141,11 +141,13 @@ async fn acknowledged_rows_survive_each_dnode_dying_and_hanging() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_dnode_serves_any_statement() {
     let cluster = Cluster::start(2).await;
-    let (one, other) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    let one = cluster.servers[0].connect("postgres").await;
+    let other = cluster.servers[1].connect("postgres").await;
     let refused = one.batch_execute("CREATE DATABASE d REPLICA 3").await.expect_err("two dnodes");
     assert!(refused.as_db_error().expect("said").message().contains("more dnodes are needed"), "{refused:?}");
     other.batch_execute("CREATE DATABASE d VGROUPS 4 REPLICA 1").await.expect("created");
-    let (one, other) = (cluster.servers[0].connect("d").await, cluster.servers[1].connect("d").await);
+    let one = cluster.servers[0].connect("d").await;
+    let other = cluster.servers[1].connect("d").await;
     other.batch_execute("CREATE STABLE s (ts TIMESTAMP, v DOUBLE) TAGS (g INT)").await.expect("created");
     for at in 0..20 {
         let client = if at % 2 == 0 { &one } else { &other };
@@ -187,7 +189,8 @@ async fn any_dnode_serves_any_statement() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_dnode_lists_and_kills_statements_and_sessions() {
     let cluster = Cluster::start(2).await;
-    let (one, other) = (cluster.servers[0].connect("postgres").await, cluster.servers[1].connect("postgres").await);
+    let one = cluster.servers[0].connect("postgres").await;
+    let other = cluster.servers[1].connect("postgres").await;
     let long = "SELECT count(*) FROM generate_series(1, 1000000000) a, generate_series(1, 1000000) b";
     let victim = Arc::new(cluster.servers[1].connect("postgres").await);
     let running = victim.clone();
@@ -225,7 +228,8 @@ async fn split_under_queries(cluster: &Cluster, client: &Client) {
     let reader = cluster.servers[0].connect("demo").await;
     let prepared = reader.prepare("SELECT count(*) FROM writers WHERE serial >= $1").await.expect("prepared");
     client.batch_execute(&format!("SPLIT VGROUP {}", before[0])).await.expect("begun");
-    let (mut known, mut reads) = (0, 0);
+    let mut known = 0;
+    let mut reads = 0;
     while reads < 10 || column(client, TRANSACTION_COUNT).await != ["0"] {
         let told: i64 = column(&reader, "SELECT count(*) FROM writers").await[0].parse().expect("a count");
         let asked: i64 = reader.query_one(&prepared, &[&0_i64]).await.expect("it never fails").get(0);
@@ -255,7 +259,8 @@ async fn replicas_move_while_rows_are_written_and_a_source_dies() {
     println!("SPLIT VGROUP: longest stall {:?} ms", stalls());
 
     // A fourth dnode joins and receives its replicas, while one of the source dnodes crashes.
-    let (port, first) = (free_port(), cluster.options[0].rpc_port.expect("a dnode"));
+    let port = free_port();
+    let first = cluster.options[0].rpc_port.expect("a dnode");
     cluster.options.push(Options::default().dnode(port, Some(first)));
     let server = cluster.start_dnode(3).await;
     cluster.servers.push(server);

@@ -80,7 +80,8 @@ async fn absent_or_damaged_store_fails_only_reads_of_cold_rows() {
 #[tokio::test]
 async fn objects_stay_while_a_backup_or_a_restored_copy_needs_them() {
     let (site, server, client) = start_with_history().await;
-    let (url, runs) = (site.url(), site.path("store/cold/run"));
+    let url = site.url();
+    let runs = site.path("store/cold/run");
     let bytes = count_bytes(&runs);
     assert!(notices(&server, &format!("BACKUP DATABASE d TO '{url}'")).contains("no second copy"));
     release_history(&client, "d").await;

@@ -30,10 +30,12 @@ impl RunningCommand {
     }
 
     pub(crate) fn spawn_on_terminal(command: &mut Command) -> Self {
-        let (output, [mut screen, device]) = (NamedTempFile::new().unwrap(), open_terminal());
+        let output = NamedTempFile::new().unwrap();
+        let [mut screen, device] = open_terminal();
         let share = || device.try_clone().unwrap();
         let child = command.env("TERM", "xterm").stdin(share()).stdout(share()).stderr(share()).spawn().unwrap();
-        let (input, mut copy) = (screen.try_clone().ok(), output.reopen().unwrap());
+        let input = screen.try_clone().ok();
+        let mut copy = output.reopen().unwrap();
         std::thread::spawn(move || std::io::copy(&mut screen, &mut copy));
         Self { child, input, output, seen: 0 }
     }
@@ -89,7 +91,8 @@ fn open_terminal() -> [File; 2] {
     unsafe extern "C" {
         fn openpty(user: *mut c_int, program: *mut c_int, _: *mut c_void, _: *mut c_void, _: *mut c_void) -> c_int;
     }
-    let (mut user, mut program) = (0, 0);
+    let mut user = 0;
+    let mut program = 0;
     // SAFETY: The first two pointers are valid, and the others may be null.
     assert_eq!(unsafe { openpty(&mut user, &mut program, null_mut(), null_mut(), null_mut()) }, 0);
     // SAFETY: Both descriptors are new and have no other owner. Unlike them, their clones are closed on exec.

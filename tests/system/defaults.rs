@@ -171,7 +171,8 @@ fn a_new_cluster_with_the_old_defaults_says_so() {
 async fn only_one_of_two_sessions_gives_a_new_child_its_tags() {
     let site = Site::new();
     let server = site.start("data", &["defaults=2"]).await;
-    let (one, two) = (server.connect("postgres").await, server.connect("postgres").await);
+    let one = server.connect("postgres").await;
+    let two = server.connect("postgres").await;
     run(&one, "CREATE STABLE m (ts timestamp, v int) TAGS (g int)").await;
     for child in 0..30 {
         let [a, b] = [1, 2].map(|n| format!("INSERT INTO c{child} USING m TAGS ({n}) VALUES (now - {n}h, {n})"));

@@ -81,7 +81,8 @@ async fn signals_during_startup_and_loading_remove_the_directory() {
 
 #[tokio::test]
 async fn busy_port_is_reported_with_the_flags_that_avoid_it() {
-    let (folder, listener) = (tempdir().unwrap(), TcpListener::bind(ANY_PORT).unwrap());
+    let folder = tempdir().unwrap();
+    let listener = TcpListener::bind(ANY_PORT).unwrap();
     let busy = listener.local_addr().unwrap().to_string();
     let output = RunningCommand::spawn(&mut demo_command(&folder, &busy)).expect_exit(2).await;
     assert_contains(&output, &format!("cannot listen on {busy}"));

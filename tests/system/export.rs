@@ -122,7 +122,8 @@ async fn incomplete_export_is_not_imported() {
     fixture.query("CREATE TABLE t (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     fixture.query("CREATE TABLE copied (ts TIMESTAMP, v INT) WITH (kind = 'series')").await;
     fixture.query("INSERT INTO t VALUES ('2026-01-01', 1) ('2026-01-02', 234)").await;
-    let (export, import) = ("marigraph export d.t --out out", "marigraph import out --into d.copied");
+    let export = "marigraph export d.t --out out";
+    let import = "marigraph import out --into d.copied";
     for (damage, reason) in [
         ("rm out/*02.csv", "2026-01-02.csv is missing"),
         ("rm out/files.txt", "files.txt is missing"),

@@ -20,7 +20,8 @@ async fn links_and_commands_skip_a_host_that_hangs() {
         writer.batch_execute(sql).await.expect(sql);
     }
     writer.batch_execute("INSERT INTO d.t VALUES (now, 1)").await.expect("a row");
-    let (hosts, reader) = (host_list(&source), sink.connect("postgres").await);
+    let hosts = host_list(&source);
+    let reader = sink.connect("postgres").await;
     reader.batch_execute(&format!("CREATE REPLICA r FROM '{hosts}' DATABASE d")).await.expect("a link");
     wait_for(&reader, "SELECT max(v) FROM d.t", 1).await;
 
@@ -74,7 +75,8 @@ async fn sslmode_and_sslrootcert_match_libpq() {
 
 #[tokio::test]
 async fn internal_or_http_port_is_reported_as_wrong_port() {
-    let (folder, internal) = (tempfile::tempdir().expect("a directory"), free_port());
+    let folder = tempfile::tempdir().expect("a directory");
+    let internal = free_port();
     let server = Server::start(folder.path(), &Options::default().dnode(internal, None)).await;
     let own = format!("127.0.0.1:{}", server.port);
     for (port, kind) in [(server.http_port, "speaks HTTP"), (internal, "internal port")] {

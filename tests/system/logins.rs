@@ -10,10 +10,12 @@ const SESSIONS_OF_ANN: &str = "SELECT count(*) FROM pg_stat_activity WHERE usena
 
 #[tokio::test]
 async fn the_sessions_of_a_disabled_user_end_on_every_dnode() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+    let folder = tempfile::tempdir().expect("a folder");
+    let port = free_port();
     let first = Server::start(&folder.path().join("1"), &Options::default().dnode(port, None)).await;
     let second = Server::start(&folder.path().join("2"), &Options::default().dnode(free_port(), Some(port))).await;
-    let (root, root_at_second) = (first.connect("postgres").await, second.connect("postgres").await);
+    let root = first.connect("postgres").await;
+    let root_at_second = second.connect("postgres").await;
     root_at_second.batch_execute("CREATE USER ann").await.expect("created");
     let mut idle = RawClient::connect_as(second.port, "ann", "postgres");
     let busy = log_in(&second, "ann", "").await.expect("ann is enabled");

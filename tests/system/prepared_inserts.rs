@@ -150,7 +150,8 @@ async fn parameters_accept_any_format_and_type() {
 #[tokio::test]
 async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
     let server = start_server().await;
-    let (client, mut raw) = (server.connect("d").await, RawClient::connect(server.port, "d"));
+    let client = server.connect("d").await;
+    let mut raw = RawClient::connect(server.port, "d");
     // Other tags would be an error with `defaults = 2`.
     raw.query("SET defaults = 1");
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts, a) VALUES ($1, $2, $3, 1)", &[])]);

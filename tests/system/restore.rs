@@ -41,7 +41,8 @@ async fn a_restore_uses_the_dnodes_that_are_alive() {
 
 #[tokio::test]
 async fn a_restore_that_waits_for_a_dnode_names_it() {
-    let (site, first) = (Site::new(), free_port());
+    let site = Site::new();
+    let first = free_port();
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display())).set("balance=0");
     // The only dnode with capacity for the restore is the one that is killed.
     let small = Server::start(&site.path("small"), &options.clone().set("support_vnodes=2").dnode(first, None)).await;
@@ -94,10 +95,13 @@ async fn views_follow_database_restored_under_new_name() {
 #[tokio::test]
 async fn ambiguous_restore_lists_other_candidates() {
     let site = Site::new();
-    let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
-    let (client, other) = (one.connect("postgres").await, two.connect("postgres").await);
+    let one = site.start("one", &[]).await;
+    let two = site.start("two", &[]).await;
+    let client = one.connect("postgres").await;
+    let other = two.connect("postgres").await;
     let name = "SELECT name FROM information_schema.ins_cluster";
-    let (own, stranger) = (column(&client, name).await.remove(0), column(&other, name).await.remove(0));
+    let own = column(&client, name).await.remove(0);
+    let stranger = column(&other, name).await.remove(0);
     let create = format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'", site.url());
     run_each(
         &client,
@@ -132,7 +136,8 @@ async fn ambiguous_restore_lists_other_candidates() {
 #[tokio::test]
 async fn point_in_time_cluster_restore_allows_database_without_archive() {
     let site = Site::new();
-    let (one, two) = (site.start("one", &[]).await, site.start("two", &[]).await);
+    let one = site.start("one", &[]).await;
+    let two = site.start("two", &[]).await;
     let client = one.connect("postgres").await;
     run_each(&client, "CREATE DATABASE saved VGROUPS 1; BACKUP DATABASE saved TO ''").await;
     run_each(&client, &format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'; {ROWS}", site.url())).await;
@@ -189,7 +194,8 @@ async fn each_table_kind_is_restored_individually() {
     let site = Site::new();
     let server = site.start("one", &[]).await;
     let client = create_filled_database(&server).await;
-    let (before, rows) = (dump_database(&client).await, count_rows(&client, "m").await);
+    let before = dump_database(&client).await;
+    let rows = count_rows(&client, "m").await;
     // Only `defaults = 1` drops the table of a view and keeps the view.
     run_each(&client, "BACKUP DATABASE d TO ''; SET defaults = 1; DROP STABLE m; RESET defaults").await;
     run_each(&client, "DROP TABLE normal, plain").await;
@@ -240,8 +246,10 @@ async fn each_table_kind_is_restored_individually() {
 #[tokio::test]
 async fn verified_copy_replaces_original() {
     let site = Site::new();
-    let (mut server, standby) = (site.start("one", &[]).await, site.start("two", &[]).await);
-    let (client, reader) = (server.connect("postgres").await, standby.connect("postgres").await);
+    let mut server = site.start("one", &[]).await;
+    let standby = site.start("two", &[]).await;
+    let client = server.connect("postgres").await;
+    let reader = standby.connect("postgres").await;
     let archive = format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url());
     run_each(
         &client,

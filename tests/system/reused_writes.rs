@@ -33,7 +33,8 @@ const CONTROL: [&str; 6] =
 const CONTENTS: &str = "SELECT id, n, x, t FROM p WHERE id > -9 ORDER BY id";
 
 fn generate_messages(seed: &mut u64, number: usize) -> Vec<u8> {
-    let (key, value) = (random_below(seed, 7).to_string(), VALUES[random_below(seed, VALUES.len())]);
+    let key = random_below(seed, 7).to_string();
+    let value = VALUES[random_below(seed, VALUES.len())];
     let execution = [raw::bind("", &number.to_string(), &[&key, value]), raw::execute("", 0)].concat();
     match random_below(seed, 8) {
         0 | 1 => raw::query(CONTROL[random_below(seed, CONTROL.len())]),
@@ -61,7 +62,8 @@ async fn reused_plans_see_only_the_rows_of_their_execution() {
         }
         (writer, reader)
     });
-    let (mut seed, mut changes) = (1, 0);
+    let mut seed = 1;
+    let mut changes = 0;
     for step in 0..tests::scaled(1700) {
         let messages = generate_messages(&mut seed, step / 6 % STATEMENTS.len());
         let [reused, planned] = sides.each_mut().map(|(writer, reader)| {

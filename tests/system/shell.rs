@@ -153,7 +153,8 @@ async fn commands_describe_and_change_the_database() {
 #[tokio::test]
 async fn copy_uses_standard_input_and_output() {
     let shell = ShellFixture::start().await;
-    let (copy, data) = ("COPY t FROM STDIN (FORMAT csv)", generate_lines(2000, |n| format!("{n},{n:0100}")));
+    let copy = "COPY t FROM STDIN (FORMAT csv)";
+    let data = generate_lines(2000, |n| format!("{n},{n:0100}"));
     assert_eq!(shell.run(&["-c", copy], &data, 0).await, "COPY 2000\n");
     assert!(shell.run(&[], "COPY (SELECT * FROM t ORDER BY n) TO STDOUT (FORMAT csv)", 0).await == data);
     assert_contains(&shell.run(&[], format!("{copy};\n{data}\\.\nwrong"), 2).await, "COPY 2000\n<stdin>:2003: ERROR");
@@ -191,8 +192,9 @@ async fn endless_input_and_output_are_streamed_until_they_are_stopped() {
 #[tokio::test]
 async fn lost_connection_leaves_only_a_running_statement_unknown() {
     let mut shell = ShellFixture::start().await;
-    let (mut idle, running, mut impatient) =
-        (shell.spawn(&[]), shell.spawn(&["-c", SLEEP]), shell.spawn(&["-c", SLEEP]));
+    let mut idle = shell.spawn(&[]);
+    let running = shell.spawn(&["-c", SLEEP]);
+    let mut impatient = shell.spawn(&["-c", SLEEP]);
     idle.send("\\timing\nSELECT 1;\n");
     idle.expect("Time: ").await;
     wait_for_statement(&shell.server.connect("postgres").await, SLEEP, 2).await;

@@ -9,7 +9,8 @@ use tests::sqlstate;
 async fn backup_is_incremental_and_holds_only_its_tables() {
     let site = Site::new();
     let server = site.start("first", &[]).await;
-    let (client, url) = (server.connect("postgres").await, format!("{}/tables", site.url()));
+    let client = server.connect("postgres").await;
+    let url = format!("{}/tables", site.url());
     create_history(&client, &site.url(), "VGROUPS 2").await;
     run_each(
         &client,
@@ -19,7 +20,8 @@ async fn backup_is_incremental_and_holds_only_its_tables() {
         FROM generate_series(1, 10000) g",
     )
     .await;
-    let (backup, blobs) = (format!("BACKUP TABLE d.m, d.plain TO '{url}'"), site.path("store/tables/piece"));
+    let backup = format!("BACKUP TABLE d.m, d.plain TO '{url}'");
+    let blobs = site.path("store/tables/piece");
     run(&client, &backup).await;
     let first = count_bytes(&blobs);
     assert!(first < 80_000, "{first} bytes include the other table");

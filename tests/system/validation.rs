@@ -27,8 +27,10 @@ async fn assert_alert_until_corrected(client: &Client) {
 #[tokio::test]
 async fn restored_and_promoted_tables_are_validated() {
     let site = Site::new();
-    let (first, second) = (site.start("one", &[]).await, site.start("two", &[]).await);
-    let (source, standby) = (first.connect("postgres").await, second.connect("postgres").await);
+    let first = site.start("one", &[]).await;
+    let second = site.start("two", &[]).await;
+    let source = first.connect("postgres").await;
+    let standby = second.connect("postgres").await;
     run_each(&source, &format!("CREATE DATABASE d; USE d; {SCHEMA}; BACKUP DATABASE d TO ''")).await;
     run_each(&source, "RESTORE DATABASE d FROM '' AS copy; USE copy").await;
     assert_alert_until_corrected(&source).await;

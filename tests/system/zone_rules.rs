@@ -19,7 +19,8 @@ fn with_rules(folder: &Path, hours: i32) -> Options {
 
 #[tokio::test]
 async fn dnodes_with_different_rules_raise_an_alert() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), free_port());
+    let folder = tempfile::tempdir().expect("a folder");
+    let port = free_port();
     let first = Server::start(&folder.path().join("1"), &with_rules(folder.path(), 3).dnode(port, None)).await;
     let client = first.connect("postgres").await;
     assert_eq!(column(&client, "SELECT tzdata_version()").await, ["test3"]);

@@ -90,9 +90,11 @@ impl Archive {
     /// Stores pages as one object, and returns their ranges. It reads the object back, because it will be the only
     /// copy.
     pub async fn put_pages(&self, (run, object): (ColdRunId, u32), pages: Vec<Bytes>) -> Result<Vec<PageRange>> {
-        let (archive, name) = (self.clone(), object_name(run, object));
+        let archive = self.clone();
+        let name = object_name(run, object);
         let (content, ranges) = run_blocking(move || {
-            let (mut content, mut ranges) = (Vec::new(), Vec::new());
+            let mut content = Vec::new();
+            let mut ranges = Vec::new();
             for page in pages {
                 let start = PageRange { run, object, offset: content.len() as u32, length: 0 };
                 let sealed = archive.seal(&page_name(start), &page);
@@ -112,12 +114,14 @@ impl Archive {
 
     /// Reads adjacent pages with one request.
     pub async fn read_pages(&self, range: PageRange) -> Result<Vec<Bytes>> {
-        let (archive, stored) = (self.clone(), self.read_range(range).await?);
+        let archive = self.clone();
+        let stored = self.read_range(range).await?;
         run_blocking(move || archive.unseal_pages(range, stored)).await
     }
 
     async fn read_range(&self, range: PageRange) -> Result<Bytes> {
-        let (name, start) = (object_name(range.run, range.object), u64::from(range.offset));
+        let name = object_name(range.run, range.object);
+        let start = u64::from(range.offset);
         let found = self.objects.get_range(&name, start..start + u64::from(range.length)).await;
         match self.check_found(&name, found).await? {
             None => Err(self.corruption_error(&name, "is missing")),

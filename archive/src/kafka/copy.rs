@@ -63,7 +63,8 @@ impl Archive {
 
     /// Stores blobs, and then the segments that refer to them.
     async fn store_copies(&self, objects: BTreeMap<String, Bytes>, position: &mut CopyPosition) -> Result<()> {
-        let (mut blobs, mut timelines) = (Vec::new(), BTreeMap::<u64, (u64, Vec<_>)>::new());
+        let mut blobs = Vec::new();
+        let mut timelines = BTreeMap::<u64, (u64, Vec<_>)>::new();
         for object in objects {
             match timeline::parse_segment_name(&object.0) {
                 None => blobs.push(object),
@@ -117,8 +118,10 @@ impl WalTopic {
         if url.as_deref() != Some(self.url()) {
             return Err(error!(ObjectInUse, "the remote WAL in {} no longer uses {}", store.url, self.url()));
         }
-        let (start, position) = (self.topic.find_offset(OffsetAt::Earliest).await?, store.read_copy_position().await?);
-        let (appended, end) = (self.appended.load(Ordering::Acquire), self.topic.find_offset(OffsetAt::Latest).await?);
+        let start = self.topic.find_offset(OffsetAt::Earliest).await?;
+        let position = store.read_copy_position().await?;
+        let appended = self.appended.load(Ordering::Acquire);
+        let end = self.topic.find_offset(OffsetAt::Latest).await?;
         let is_replaced = match position.last_record.filter(|(offset, _)| *offset >= start) {
             Some(last) => {
                 last.0 >= end || self.topic.fetch_one(last.0).await?.as_ref().map(identify_record) != Some(last)
@@ -142,8 +145,10 @@ impl WalTopic {
         // The writer of an object that has been incomplete for this long has died.
         let abandoned = blocker.filter(|(_, since)| since.elapsed() > 2 * APPEND_TIMEOUT).map(|(offset, _)| offset);
         let (mut position, end) = self.find_uncopied(store).await?;
-        let (mut offset, mut assembler) = (position.offset, Assembler::default());
-        let (mut objects, mut bytes) = (BTreeMap::new(), 0);
+        let mut offset = position.offset;
+        let mut assembler = Assembler::default();
+        let mut objects = BTreeMap::new();
+        let mut bytes = 0;
         while offset < end {
             let (records, _) = self.topic.fetch(offset).await?;
             offset = records.last().ok_or_else(|| self.short_read_error(offset))?.offset + 1;

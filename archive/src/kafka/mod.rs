@@ -112,7 +112,9 @@ impl WalTopic {
             return Err(error!(IoError, "the WAL in {} is not being copied to its object store: {error}", self.url()));
         }
         store.check_key()?;
-        let (attempt, count, started) = (rand::random(), content.len().div_ceil(PIECE_BYTES), Instant::now());
+        let attempt = rand::random();
+        let count = content.len().div_ceil(PIECE_BYTES);
+        let started = Instant::now();
         for (index, piece) in content.chunks(PIECE_BYTES).enumerate() {
             let key = PieceKey { store: self.store_id(store).await?, attempt, name: name.to_owned(), index, count };
             let end =
@@ -134,7 +136,8 @@ impl WalTopic {
             self.copy(store).await?;
             return Ok(Tail { offset, ..Tail::default() });
         };
-        let (store_id, mut has_own) = (self.store_id(store).await?, own.is_none());
+        let store_id = self.store_id(store).await?;
+        let mut has_own = own.is_none();
         loop {
             let (records, end) = self.topic.fetch(tail.offset).await?;
             tail.offset = records.last().map_or(tail.offset, |last| last.offset + 1);

@@ -47,7 +47,8 @@ impl BucketStore {
 
     /// Lists the objects under `folder` after the name `after`. Their locations are relative to the prefix.
     async fn list_objects(&self, folder: &str, after: &str) -> io::Result<Vec<ObjectMeta>> {
-        let (folder, offset) = (self.full_path(folder), self.full_path(after));
+        let folder = self.full_path(folder);
+        let offset = self.full_path(after);
         // SeaweedFS lists other folders if the offset is outside this one.
         let found = if after.is_empty() {
             self.store.list(Some(&folder))

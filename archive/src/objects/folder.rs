@@ -34,7 +34,8 @@ impl FolderStore {
                 format!("object name {name} points outside the object store"),
             ));
         }
-        let (root, path) = (self.0.clone(), self.0.join(name));
+        let root = self.0.clone();
+        let path = self.0.join(name);
         tokio::task::spawn_blocking(move || work(&root, &path)).await.map_err(io::Error::other)?
     }
 }
@@ -109,7 +110,8 @@ impl ObjectStorage for FolderStore {
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
-        let (after, mut found) = (after.to_owned(), Vec::new());
+        let after = after.to_owned();
+        let mut found = Vec::new();
         self.run(folder, move |root, path| list_files(root, path, &after, &mut found).map(|()| found)).await
     }
 

@@ -80,7 +80,8 @@ impl ObjectStorage for MemoryObjectStore {
     }
 
     async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
-        let (all, folder) = (self.0.lock(), format!("{folder}/"));
+        let all = self.0.lock();
+        let folder = format!("{folder}/");
         let wanted = all.iter().filter(|(name, _)| name.starts_with(&folder) && name.as_str() > after);
         Ok(wanted.map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect())
     }

@@ -43,7 +43,8 @@ pub(super) struct S3Fallbacks {
 /// Opens a bucket using the `AWS_` variables in `environment`. Sends no request.
 pub(super) fn open_s3(bucket: &str, prefix: &str, environment: &Environment) -> Result<BucketStore> {
     let wrong = |why: String| error!(InvalidParameterValue, "cannot open s3://{bucket}/{prefix}: {why}");
-    let (mut builder, mut client_options) = (AmazonS3Builder::new(), ClientOptions::new());
+    let mut builder = AmazonS3Builder::new();
+    let mut client_options = ClientOptions::new();
     for (setting, value) in environment.select_settings("AWS_")? {
         match setting {
             Setting::Client(key) => client_options = client_options.with_config(key, value),

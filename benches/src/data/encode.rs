@@ -55,7 +55,8 @@ impl Table {
     /// Returns the COPY or prepared INSERT statement for batches of this form. It is empty for [`IngestForm::Insert`],
     /// whose batches are complete statements.
     pub(crate) fn statement(&self, form: IngestForm, dialect: Dialect) -> String {
-        let (name, list) = (self.name, self.column_list(dialect));
+        let name = self.name;
+        let list = self.column_list(dialect);
         match form {
             IngestForm::CopyBinary => format!("COPY {name} ({list}) FROM STDIN (FORMAT binary)"),
             IngestForm::CopyCsv => format!("COPY {name} ({list}) FROM STDIN (FORMAT csv)"),
@@ -90,7 +91,8 @@ impl Table {
     pub(crate) fn encode_binary<'a>(&self, rows: impl Iterator<Item = (&'a str, i64, &'a [Cell])>) -> Vec<Bytes> {
         // A message ends with the row that fills it.
         let start_piece = || Vec::with_capacity(COPY_MESSAGE_BYTES + COPY_MESSAGE_BYTES / 16);
-        let (mut pieces, mut out) = (Vec::new(), start_piece());
+        let mut pieces = Vec::new();
+        let mut out = start_piece();
         out.put_slice(b"PGCOPY\n\xff\r\n\0");
         out.put_i32(0);
         out.put_i32(0);

@@ -204,12 +204,14 @@ impl Table {
     /// Returns the statements that create the table. Marigraph's child tables are created separately
     /// ([`Table::child_table_ddl`]).
     pub(crate) fn schema(&self, dialect: Dialect) -> Vec<String> {
-        let (name, columns) = (self.name, Self::definitions(&self.columns, dialect));
+        let name = self.name;
+        let columns = Self::definitions(&self.columns, dialect);
         if dialect == Dialect::Marigraph {
             let tags = Self::definitions(&self.tags, dialect);
             return vec![format!("CREATE STABLE {name} (ts TIMESTAMP, {columns}) TAGS ({tags})")];
         }
-        let (key, time) = (self.key, if dialect == Dialect::Postgres { "timestamptz" } else { "TIMESTAMP" });
+        let key = self.key;
+        let time = if dialect == Dialect::Postgres { "timestamptz" } else { "TIMESTAMP" };
         let mut statements = vec![format!("CREATE TABLE {name} (ts {time}, {key} text, {columns})")];
         if dialect == Dialect::Postgres {
             statements.push(format!("CREATE INDEX ON {name} ({key}, ts DESC)"));

@@ -66,7 +66,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         theirs.run(&format!("ALTER TABLE {} ADD UNIQUE ({}, ts)", table.name, table.key)).await;
     }
     let mut duckdb = duckdb_tables(&*source);
-    let (mut rows, mut deletes) = (0, 0);
+    let mut rows = 0;
+    let mut deletes = 0;
     for (n, step) in steps.iter().enumerate() {
         // Flush halfway, so that updates and deletes find some rows in runs and some in the memtable.
         if n == steps.len() / 2 {
@@ -139,7 +140,8 @@ async fn fetch_expected(asked: &[SuiteQuery], theirs: &BenchSubject, arguments: 
         let texts = |dialect| question.instances(arguments.instances, extent(arguments), dialect);
         let pairs = texts(Dialect::Marigraph).into_iter().flatten().zip(texts(Dialect::Postgres).into_iter().flatten());
         for (instance, (sql, peer)) in pairs.enumerate() {
-            let (ordered, answer) = (is_ordered(&sql), fetch_result(theirs, &peer).await);
+            let ordered = is_ordered(&sql);
+            let answer = fetch_result(theirs, &peer).await;
             expected.push(ExpectedResult { name: question.name, instance, sql, ordered, answer });
         }
     }
@@ -167,7 +169,8 @@ async fn check_state(
             subject.run(&format!("SET {setting} = off")).await;
         }
         let off = set.join(", ");
-        let (before, start) = (differences.len(), Instant::now());
+        let before = differences.len();
+        let start = Instant::now();
         for one in expected {
             // Run each query twice, so that cached plans and values are compared too.
             for turn in ["", ", second run"] {
@@ -225,7 +228,8 @@ fn generate_steps(arguments: &Arguments) -> Vec<Step> {
 }
 
 fn all_rows(source: &mut dyn RowSource, ticks: usize) -> Vec<Rows> {
-    let (step, mut left) = (step_ticks(source, STEP_ROWS), ticks);
+    let step = step_ticks(source, STEP_ROWS);
+    let mut left = ticks;
     let mut all: Vec<Rows> = Vec::new();
     let mut add = |some: Vec<Rows>| {
         for rows in some {

@@ -22,7 +22,9 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             let server = MarigraphServer::start_with(arguments, &options, &settings[..number]).await;
             servers.push((server.connect(name, arguments.clients[0]).await, server));
         }
-        let (mut lanes, mut before, mut first) = (Vec::new(), Vec::new(), None);
+        let mut lanes = Vec::new();
+        let mut before = Vec::new();
+        let mut first = None;
         for (subject, _) in &servers {
             let source = arguments.shape.source(arguments.hosts);
             lanes.push(Loader::new(subject, source, *form, arguments.batch_rows(*form), arguments.ticks()).await);

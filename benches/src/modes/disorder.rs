@@ -11,8 +11,10 @@ use crate::shapes::Disorder;
 
 /// Runs the mode and prints its table.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
-    let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
-    let (mut servers, mut subjects) = (Vec::new(), Vec::new());
+    let form = *arguments.forms.last().expect("there is a form");
+    let clients = arguments.clients[0];
+    let mut servers = Vec::new();
+    let mut subjects = Vec::new();
     for late in &arguments.late {
         let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
         subjects.push(server.connect(&format!("{late} %"), clients).await);

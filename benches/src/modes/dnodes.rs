@@ -45,7 +45,8 @@ impl Cluster {
 
     /// Creates the benchmark database with the given number of replicas and vgroups.
     pub(super) async fn create_database(&self, arguments: &Arguments, replicas: usize, vgroups: usize) {
-        let (admin, options) = (self.servers[0].connect("postgres").await, arguments.database_options());
+        let admin = self.servers[0].connect("postgres").await;
+        let options = arguments.database_options();
         let create = format!("CREATE DATABASE {DATABASE} KEEP 36500 REPLICA {replicas} VGROUPS {vgroups} {options}");
         admin.batch_execute(&create).await.unwrap_or_else(|error| panic!("{create}: {error:?}"));
     }
@@ -54,7 +55,8 @@ impl Cluster {
     pub(super) async fn connect(&self) -> BenchSubject {
         let first = &self.servers[0];
         let connections = vec![first.connect(DATABASE).await];
-        let (name, dialect) = (format!("{} dnodes", self.servers.len()), Dialect::Marigraph);
+        let name = format!("{} dnodes", self.servers.len());
+        let dialect = Dialect::Marigraph;
         BenchSubject { name, dialect, connections, port: first.port, pid: first.pid() }
     }
 }
@@ -69,13 +71,15 @@ async fn compare_suite(arguments: &Arguments, report: &mut Report) -> bool {
     let alone = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let cluster = Cluster::start(arguments, DNODES, Options::default).await;
     cluster.create_database(arguments, 1, arguments.vgroups.next_multiple_of(DNODES)).await;
-    let (one, several) = (alone.connect("one dnode", 1).await, cluster.connect().await);
+    let one = alone.connect("one dnode", 1).await;
+    let several = cluster.connect().await;
     for subject in [&one, &several] {
         load(arguments, subject, IngestForm::CopyBinary).await;
         subject.flush_and_compact().await;
     }
     let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
-    let (mut lines, mut travelled) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut travelled = Vec::new();
     for question in suite_queries(arguments.shape) {
         let texts = question.instances(arguments.instances + 1, extent, Dialect::Marigraph).expect("it is our own SQL");
         let ours = queries::time_query(&one, &texts).await;

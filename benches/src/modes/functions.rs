@@ -33,12 +33,14 @@ const SIGNATURES: &str = "SELECT DISTINCT proname, proargtypes::text FROM pg_pro
 /// Runs the mode.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let (subject, rows) = (server.connect("ours", 1).await, arguments.rows);
+    let subject = server.connect("ours", 1).await;
+    let rows = arguments.rows;
     let columns = TYPES.map(|(_, name, value, _)| format!("({value})::{name} AS a_{name}")).join(", ");
     subject.run(&format!("CREATE TABLE samples AS SELECT {columns} FROM generate_series(1, {rows}) g (n)")).await;
     let casts = TYPES.iter().flat_map(|(_, from, ..)| TYPES.map(|(_, to, ..)| vec![format!("a_{from}::{to}")]));
     let signatures = query_lines(&subject.connections[0], SIGNATURES).await;
-    let (mut times, mut refused) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut refused = 0;
     for spellings in casts.chain(signatures.iter().filter_map(|signature| list_calls(signature))) {
         match time_first_valid(&subject, spellings).await {
             Some((expr, seconds)) => times.push((expr, seconds * 1e9 / rows as f64)),

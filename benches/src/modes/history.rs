@@ -19,7 +19,10 @@ const TURNS: usize = 5;
 /// Runs the mode. Returns false if a server's row count differs from the number of rows that were loaded.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let options = format!("DURATION 1d {}", arguments.database_options());
-    let (mut stores, mut servers, mut subjects, mut watches) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut stores = Vec::new();
+    let mut servers = Vec::new();
+    let mut subjects = Vec::new();
+    let mut watches = Vec::new();
     for days in &arguments.steps {
         let store = tempfile::tempdir().expect("a temporary folder can be made");
         let settings = ["memory=512MiB".to_owned(), format!("backup_dir={}", store.path().display())];
@@ -37,7 +40,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         rows.push(format_row(name, runs.iter().map(|run| run.median)));
     }
     rows.push(format_row("peak memory so far, MiB", watches.into_iter().map(|watch| (watch.take_peak() >> 20) as f64)));
-    let (mut operations, mut is_complete) = (Vec::new(), true);
+    let mut operations = Vec::new();
+    let mut is_complete = true;
     for (server, days) in servers.iter_mut().zip(&arguments.steps) {
         operations.push(time_operations(server, arguments.hosts, *days).await);
         let sent = (arguments.hosts as i64 * (days + 1) + 1) * ROWS_PER_DAY;
@@ -67,7 +71,8 @@ fn format_row(name: &str, values: impl Iterator<Item = f64>) -> Vec<String> {
 /// Runs each of an operator's routine steps once. Returns their names and milliseconds.
 async fn time_operations(server: &mut MarigraphServer, devices: usize, days: i64) -> Vec<(&'static str, f64)> {
     let subject = server.connect("ours", 1).await;
-    let (mut times, mut start) = (Vec::new(), Instant::now());
+    let mut times = Vec::new();
+    let mut start = Instant::now();
     let mut record = |name| {
         times.push((name, start.elapsed().as_secs_f64() * 1e3));
         start = Instant::now();
@@ -108,9 +113,11 @@ pub(super) async fn load_history(subject: &BenchSubject, devices: usize, days: i
 
 /// Loads the devices `d1` to `dN` day by day. The device `d0` reports only on the first day.
 async fn load_days(subject: &BenchSubject, devices: usize, days: Range<i64>) {
-    let (names, values) = (list_columns(|n| format!("v{n}")), list_columns(|n| format!("(n * 7 + d + {n}) % 100")));
+    let names = list_columns(|n| format!("v{n}"));
+    let values = list_columns(|n| format!("(n * 7 + d + {n}) % 100"));
     for day in days {
-        let (start, first_device) = (format_time(START_MS), day.min(1));
+        let start = format_time(START_MS);
+        let first_device = day.min(1);
         let insert = format!(
             "INSERT INTO readings (tbname, device, ts, {names}) SELECT name, d, ts, {values} \
              FROM (SELECT d, 'd' || d AS name FROM generate_series({first_device}, {devices}) a(d)) devices, \

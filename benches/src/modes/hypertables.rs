@@ -99,7 +99,8 @@ async fn measure_history(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
     subject.run(table).await;
     let measure =
         async |sql: &str| cpu::measure_ms(subject.pid, arguments.instances, async || subject.run(sql).await).await;
-    let (steps, mut times) = (arguments.rows.div_ceil(1000), Vec::new());
+    let steps = arguments.rows.div_ceil(1000);
+    let mut times = Vec::new();
     for days in [0..1, 1..10] {
         for day in days {
             let time = format!("to_timestamp(1767225600 + 86400 * (i / 100 / {steps}::float8 - {day}))");
@@ -155,10 +156,12 @@ fn write_iot_tables(folder: &Path, arguments: &Arguments) -> std::io::Result<usi
     let mut source = Shape::Iot.source(arguments.hosts);
     let tags = source.tables()[0].series.iter().map(|truck| truck.tags.join("|") + "\n");
     std::fs::write(folder.join("tags"), String::from_iter(tags))?;
-    let (step, mut count) = (step_ticks(&*source, STEP_ROWS), 0);
+    let step = step_ticks(&*source, STEP_ROWS);
+    let mut count = 0;
     for _ in 0..arguments.ticks() / step {
         for rows in source.next(step) {
-            let (table, mut text) = (&source.tables()[rows.table], Vec::new());
+            let table = &source.tables()[rows.table];
+            let mut text = Vec::new();
             write_csv(table, &rows, &mut text)?;
             text.iter_mut().filter(|byte| **byte == b',').for_each(|byte| *byte = b'|');
             File::options().create(true).append(true).open(folder.join(table.name))?.write_all(&text)?;

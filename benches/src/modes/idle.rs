@@ -52,7 +52,8 @@ async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) 
     let pause = Duration::from_secs(arguments.seconds as u64);
     sleep(pause).await;
     let cpu_seconds = || cluster.servers.iter().map(|server| cpu::seconds(server.pid())).collect::<Vec<_>>();
-    let (before, begun) = (cpu_seconds(), Instant::now());
+    let before = cpu_seconds();
+    let begun = Instant::now();
     sleep(pause).await;
     let busiest = cpu_seconds().iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     let mut row = vec![

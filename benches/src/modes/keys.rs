@@ -26,7 +26,8 @@ type KeyFormat = fn(usize) -> String;
 /// Runs the mode. It panics if a lookup returns a wrong row.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let (ours, peer) = (server.connect("ours", 1).await, Peer::start(arguments, &arguments.database_options()).await);
+    let ours = server.connect("ours", 1).await;
+    let peer = Peer::start(arguments, &arguments.database_options()).await;
     let sizes = [arguments.rows.div_ceil(SIZE_RATIO), arguments.rows];
     let mut rows = Vec::new();
     for key in KEYS {

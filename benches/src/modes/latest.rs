@@ -81,7 +81,8 @@ async fn measure(subject: &BenchSubject, instances: usize, report: &mut Report) 
     }
     turns.iter_mut().for_each(|runs| runs.sort_by(|one, other| one.median.total_cmp(&other.median)));
     let baseline = &turns[0][TURNS / 2];
-    let (mut rows, mut agrees) = (Vec::new(), true);
+    let mut rows = Vec::new();
+    let mut agrees = true;
     for ((name, _), runs) in QUERY_VARIANTS.iter().zip(&turns) {
         let median = runs[TURNS / 2].median;
         let difference = runs.iter().find_map(|run| run.first.difference(&baseline.first, false));

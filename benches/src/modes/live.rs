@@ -23,9 +23,11 @@ pub(super) fn format_ratio(name: &str, ours: f64, peer: f64) -> Vec<String> {
 }
 
 async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Vec<String>> {
-    let (devices, flush) = (arguments.hosts.div_ceil(5), format!("FLUSH DATABASE {DATABASE}"));
+    let devices = arguments.hosts.div_ceil(5);
+    let flush = format!("FLUSH DATABASE {DATABASE}");
     let list = |item: fn(usize) -> String| (0..10).map(item).collect::<Vec<_>>().join(", ");
-    let (names, values) = (list(|at| format!("v{at}")), list(|at| format!("(s * d + {at}) % 100")));
+    let names = list(|at| format!("v{at}"));
+    let values = list(|at| format!("(s * d + {at}) % 100"));
     subject
         .run(&format!("CREATE STABLE hosts (ts timestamp, {}) TAGS (device int)", list(|at| format!("v{at} int"))))
         .await;
@@ -66,7 +68,8 @@ async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Ve
 
 async fn measure_refresh(subject: &BenchSubject, arguments: &Arguments) -> Vec<Vec<String>> {
     let interval = (PANEL_SECONDS * PANEL_DEVICES / arguments.rows).max(1);
-    let (mut now, mut rows) = (START_SECONDS + PANEL_SECONDS, Vec::new());
+    let mut now = START_SECONDS + PANEL_SECONDS;
+    let mut rows = Vec::new();
     subject.run("CREATE STABLE fleet (ts timestamp, v double) TAGS (site int)").await;
     for device in 0..PANEL_DEVICES {
         subject.run(&format!("CREATE TABLE f{device} USING fleet TAGS ({})", device % 5)).await;

@@ -37,7 +37,8 @@ struct Scrapes {
 }
 
 pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
-    let (series, few) = (arguments.hosts, arguments.hosts.div_ceil(20));
+    let series = arguments.hosts;
+    let few = arguments.hosts.div_ceil(20);
     for scrapes in [
         Scrapes { series, names: 1, rounds: 40 },
         Scrapes { series: series * 5, names: 300, rounds: 40 },
@@ -51,11 +52,13 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
 
 async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Vec<Vec<String>> {
     let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let (ours, http) = (server.connect("ours", 1).await, HttpClient::new(server.server.http_port));
+    let ours = server.connect("ours", 1).await;
+    let http = HttpClient::new(server.server.http_port);
     ours.run(&format!("CREATE USER collector PASSWORD 'benchmark'; ALTER DATABASE {DATABASE} OWNER TO collector"))
         .await;
     let ask_peer = async |target: &str| drop(peer.http.request("GET", target, b"").await.expect("the peer answers"));
-    let (pids, target) = ([ours.pid, peer.child.id()], format!("/api/v1/write?db={DATABASE}&u=collector&p=benchmark"));
+    let pids = [ours.pid, peer.child.id()];
+    let target = format!("/api/v1/write?db={DATABASE}&u=collector&p=benchmark");
     let mut before = [0.0; 2];
     for round in 0..=scrapes.rounds {
         for first in (0..scrapes.series).step_by(REQUEST_SAMPLES) {
@@ -72,7 +75,8 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
         }
     }
     ask_peer("/internal/force_flush").await;
-    let (mut used, mut rows) = ([0, 1].map(|at| cpu::seconds(pids[at]) - before[at]), Vec::new());
+    let mut used = [0, 1].map(|at| cpu::seconds(pids[at]) - before[at]);
+    let mut rows = Vec::new();
     let end = START_SECONDS + scrapes.rounds * SCRAPE_SECONDS;
     for (name, sql, promql, step) in PANELS.iter().filter(|_| scrapes.names == 1) {
         let target = format!(
@@ -105,7 +109,8 @@ impl Scrapes {
     fn encode_request(self, round: usize, first: usize) -> Vec<u8> {
         let mut request = Vec::new();
         for series in first..self.series.min(first + REQUEST_SAMPLES) {
-            let (device, mut message) = (series / self.names, Vec::new());
+            let device = series / self.names;
+            let mut message = Vec::new();
             for (name, prefix, number) in [
                 ("__name__", "m", series % self.names),
                 ("instance", "device", device),

@@ -31,7 +31,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         columns.push(time_ranges(&theirs, "plain", arguments).await);
         head.push("PostgreSQL 15, with an index");
     }
-    let (mut rows, mut alike) = (Vec::new(), true);
+    let mut rows = Vec::new();
+    let mut alike = true;
     for (n, (name, _)) in RANGES.iter().enumerate() {
         let shown = |run: &QueryTiming| format!("{:.2} ({:.2})", run.median, run.min);
         let runs = columns.iter().map(|column| &column[n]).collect::<Vec<_>>();

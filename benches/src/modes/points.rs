@@ -212,7 +212,8 @@ async fn measure_rate(
         wires.push(wire);
     }
     let most = Duration::from_secs(arguments.seconds as u64);
-    let (begun, cpu) = (Instant::now(), cpu::seconds(subject.pid));
+    let begun = Instant::now();
+    let cpu = cpu::seconds(subject.pid);
     let loops = wires.iter_mut().enumerate().map(|(client, wire)| {
         let messages = &messages;
         async move {

@@ -69,7 +69,8 @@ const SCANS: [Scan; 7] = [
 impl Scan {
     fn sql(&self, dialect: Dialect) -> String {
         let theirs = usize::from(dialect != Dialect::Marigraph);
-        let (columns, tail) = (self.columns[theirs], self.tail[theirs]);
+        let columns = self.columns[theirs];
+        let tail = self.tail[theirs];
         if !self.hour {
             return format!("SELECT {columns} FROM cpu {tail}");
         }
@@ -78,7 +79,8 @@ impl Scan {
             _ => format_time(ms).trim_end_matches("+00").to_owned(),
         };
         let key = if dialect == Dialect::Marigraph { "tbname" } else { "hostname" };
-        let (from, to) = (time(START_MS), time(START_MS + HOUR_MS));
+        let from = time(START_MS);
+        let to = time(START_MS + HOUR_MS);
         format!("SELECT {columns} FROM cpu WHERE {key} = 'host_1' AND ts >= '{from}' AND ts < '{to}' {tail}")
     }
 
@@ -160,7 +162,8 @@ async fn time_scan(arguments: &Arguments, subject: &BenchSubject, scan: &Scan) -
         run_once(subject, &sql).await;
     }
     let most = Duration::from_secs(arguments.seconds as u64);
-    let (begun, cpu) = (Instant::now(), cpu::seconds(subject.pid));
+    let begun = Instant::now();
+    let cpu = cpu::seconds(subject.pid);
     let mut times = Vec::new();
     while times.is_empty() || (begun.elapsed() < most && times.len() < RUNS_MAX) {
         let start = Instant::now();

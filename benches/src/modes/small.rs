@@ -55,8 +55,8 @@ const CHANGES: [(&str, &str); 3] = [
 /// Runs the mode. It panics if a statement fails or returns a wrong row.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let options = arguments.database_options();
-    let (server, peers) =
-        (MarigraphServer::start(arguments, &options).await, Peer::start_all(arguments, &options).await);
+    let server = MarigraphServer::start(arguments, &options).await;
+    let peers = Peer::start_all(arguments, &options).await;
     let mut subjects = vec![server.connect("ours", 1).await];
     for peer in &peers {
         subjects.push(peer.connect(1).await);
@@ -138,7 +138,8 @@ fn measure_cpu_rate(subject: &BenchSubject, script: &str, arguments: &Arguments)
 }
 
 async fn load_tables(subject: &BenchSubject, arguments: &Arguments) {
-    let (devices, rows) = (arguments.hosts, arguments.rows);
+    let devices = arguments.hosts;
+    let rows = arguments.rows;
     let (readings, events) = match subject.dialect {
         Dialect::Marigraph => (
             "CREATE STABLE readings (ts timestamp, v int) TAGS (device int)",
@@ -180,7 +181,8 @@ async fn set_durability(subject: &BenchSubject, is_synced: bool) {
 /// Returns the statements per second.
 fn run_pgbench(subject: &BenchSubject, mode: &str, sql: &str, arguments: &Arguments) -> f64 {
     let script = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-    let (devices, rows) = (arguments.hosts, arguments.rows);
+    let devices = arguments.hosts;
+    let rows = arguments.rows;
     let text = format!("\\set device random(0, {devices} - 1)\n\\set row random(0, {rows} - 1)\n{sql}\n");
     std::fs::write(&script, text).expect("the script can be written");
     let mut pgbench = Command::new(find_program("pgbench"));

@@ -29,7 +29,9 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 async fn measure(arguments: &Arguments, tables: usize) -> Vec<String> {
     let cluster = Cluster::start(arguments, 3, Options::default).await;
     cluster.create_database(arguments, 3, 1).await;
-    let (admin, writer, reader) = (cluster.connect().await, cluster.connect().await, cluster.connect().await);
+    let admin = cluster.connect().await;
+    let writer = cluster.connect().await;
+    let reader = cluster.connect().await;
     load_tables(&admin, tables).await;
     let is_done = Cell::new(false);
     let split = async {
@@ -64,7 +66,8 @@ async fn load_tables(subject: &BenchSubject, tables: usize) {
 async fn time_split(subject: &BenchSubject) -> Duration {
     let first_vgroup =
         format!("SELECT min(vgroup_id) FROM information_schema.ins_vgroups WHERE db_name = '{DATABASE}'");
-    let (vgroup, begun) = (subject.query_number(&first_vgroup).await, Instant::now());
+    let vgroup = subject.query_number(&first_vgroup).await;
+    let begun = Instant::now();
     subject.run(&format!("SPLIT VGROUP {vgroup}")).await;
     while subject.query_number(&first_vgroup).await <= vgroup {
         assert!(begun.elapsed() < SPLIT_TIMEOUT, "the split does not finish");
@@ -79,7 +82,8 @@ async fn repeat_statement(
     is_done: &Cell<bool>,
     statement: impl Fn(usize) -> String,
 ) -> (usize, Duration) {
-    let (mut count, mut longest) = (0, Duration::ZERO);
+    let mut count = 0;
+    let mut longest = Duration::ZERO;
     while !is_done.get() {
         let begun = Instant::now();
         subject.run(&statement(count)).await;

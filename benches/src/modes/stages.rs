@@ -37,7 +37,8 @@ impl Cost {
 
 /// Returns false if a cluster's answers differ from those of a single server.
 pub(super) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let (single, mut agree) = (measure_cluster(arguments, 1).await, true);
+    let single = measure_cluster(arguments, 1).await;
+    let mut agree = true;
     for dnodes in [3, 6] {
         let mut rows = Vec::new();
         for (((name, exchange, _), [alone, _]), [staged, gathered]) in
@@ -93,7 +94,9 @@ async fn measure_query(cluster: &Cluster, subject: &BenchSubject, sql: &str, tim
     let query = async || subject.client().simple_query(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     let answer = QueryResult::from_messages(&query().await);
     let read_cpu = || cluster.servers.iter().map(|server| crate::cpu::seconds(server.pid())).collect::<Vec<_>>();
-    let (before, started, mut runs) = (read_cpu(), Instant::now(), 0.0);
+    let before = read_cpu();
+    let started = Instant::now();
+    let mut runs = 0.0;
     while started.elapsed() < time {
         query().await;
         runs += 1.0;

@@ -27,7 +27,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
     let mut rows = Vec::new();
     for form in &arguments.forms {
-        let (mut servers, mut lanes) = (Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut lanes = Vec::new();
         for name in ["plain", "watched"] {
             let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
             servers.push((server.connect(name, 1).await, server));
@@ -63,7 +64,8 @@ async fn measure_rollup(arguments: &Arguments, report: &mut Report) {
     let server =
         MarigraphServer::start_with(arguments, &arguments.database_options(), &[format!("memory={MEMORY_MIB}MiB")])
             .await;
-    let (subject, devices) = (server.connect("ours", 1).await, arguments.hosts.div_ceil(100));
+    let subject = server.connect("ours", 1).await;
+    let devices = arguments.hosts.div_ceil(100);
     subject.run("CREATE STABLE readings (ts timestamp, v int) TAGS (device int)").await;
     let daily_rows = devices * ROWS_PER_DAY;
     for day in 0..arguments.days {
@@ -75,11 +77,13 @@ async fn measure_rollup(arguments: &Arguments, report: &mut Report) {
         subject.run(&format!("INSERT INTO readings (tbname, ts, v, device) SELECT {row} FROM {numbers}")).await;
     }
     subject.flush_and_compact().await;
-    let (memory, started) = (MemorySampler::start(subject.pid), Instant::now());
+    let memory = MemorySampler::start(subject.pid);
+    let started = Instant::now();
     let query = "SELECT tbname, time_bucket('10 minutes', ts) AS bucket, sum(v) AS total FROM readings GROUP BY 1, 2";
     subject.run(&format!("CREATE MATERIALIZED VIEW rollup WITH (continuous) AS {query}")).await;
-    let (seconds, peak_mib, source_rows) =
-        (started.elapsed().as_secs_f64(), memory.take_peak() >> 20, (daily_rows * arguments.days) as f64);
+    let seconds = started.elapsed().as_secs_f64();
+    let peak_mib = memory.take_peak() >> 20;
+    let source_rows = (daily_rows * arguments.days) as f64;
     assert_eq!(subject.query_number("SELECT sum(total) FROM rollup").await, source_rows);
 
     let windows = wait_for_results(&server, source_rows / 5.0).await;

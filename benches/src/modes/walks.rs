@@ -81,8 +81,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             .collect()
     };
     let peers = if arguments.embedded { embedded::time_queries(texts, 1, arguments, report).await } else { Vec::new() };
-    let (all, watch) = ((arguments.hosts * arguments.ticks()) as f64, MemorySampler::start(subject.pid));
-    let (mut rows, mut same) = (Vec::new(), true);
+    let all = (arguments.hosts * arguments.ticks()) as f64;
+    let watch = MemorySampler::start(subject.pid);
+    let mut rows = Vec::new();
+    let mut same = true;
     for (name, sql) in &questions {
         let own = queries::time_query(&subject, &checksum_queries(&sql[0])).await;
         let peer = peers.first().and_then(|(_, runs)| runs.get(*name));

@@ -70,8 +70,9 @@ struct Phases {
 
 impl Phases {
     async fn measure<T>(&mut self, name: &str, subject: &BenchSubject, work: impl Future<Output = T>) -> T {
-        let (memory, start, cpu_before) =
-            (MemorySampler::start(subject.pid), Instant::now(), cpu::seconds(subject.pid));
+        let memory = MemorySampler::start(subject.pid);
+        let start = Instant::now();
+        let cpu_before = cpu::seconds(subject.pid);
         let result = work.await;
         let row = vec![
             name.to_owned(),
@@ -87,13 +88,16 @@ impl Phases {
 
 /// Loads all rows and returns their number. The reported rates include the time to generate the rows.
 async fn load_rows(arguments: &Arguments, subject: &BenchSubject, report: &mut Report) -> usize {
-    let (source, ticks) = (RotatingDay::new(arguments.hosts), arguments.days * TICKS_PER_DAY);
+    let source = RotatingDay::new(arguments.hosts);
+    let ticks = arguments.days * TICKS_PER_DAY;
     subject.create_tables(&source.hosts).await;
     let batch_ticks = arguments.batch.unwrap_or(COPY_ROWS).div_ceil(arguments.hosts);
     let mut table = Vec::new();
     for part in 0..LOAD_PARTS {
-        let (first, end) = (ticks * part / LOAD_PARTS, ticks * (part + 1) / LOAD_PARTS);
-        let (start, cpu_before) = (Instant::now(), cpu::seconds(subject.pid));
+        let first = ticks * part / LOAD_PARTS;
+        let end = ticks * (part + 1) / LOAD_PARTS;
+        let start = Instant::now();
+        let cpu_before = cpu::seconds(subject.pid);
         let slowest = copy_ticks(&source, first..end, batch_ticks, subject).await;
         let load = LoadStats {
             rows: (end - first) * arguments.hosts,
@@ -115,7 +119,8 @@ async fn load_rows(arguments: &Arguments, subject: &BenchSubject, report: &mut R
 
 /// Sends each batch on the next free connection. Returns the time of the slowest one.
 async fn copy_ticks(source: &RotatingDay, ticks: Range<usize>, batch_ticks: usize, subject: &BenchSubject) -> Duration {
-    let (table, next) = (source.table(), Cell::new(ticks.start));
+    let table = source.table();
+    let next = Cell::new(ticks.start);
     let statement = table.statement(IngestForm::CopyBinary, Dialect::Marigraph);
     let clients = subject.connections.iter().map(|client| async {
         let mut slowest = Duration::ZERO;

@@ -290,8 +290,11 @@ fn tags(random: &mut StdRng, host: usize) -> Series {
     let team = one_of(&["SF", "NYC", "LON", "CHI"]);
     let environment = one_of(&["production", "staging", "test"]);
     let mut number = |below: u32| random.random_range(0..below).to_string();
-    let (rack, service, version) = (number(100), number(20), number(2));
-    let (name, datacenter) = (format!("host_{host}"), format!("{region}{zone}"));
+    let rack = number(100);
+    let service = number(20);
+    let version = number(2);
+    let name = format!("host_{host}");
+    let datacenter = format!("{region}{zone}");
     let tags = vec![name.clone(), region.into(), datacenter, rack, os, arch, team, service, version, environment];
     Series { name, tags }
 }

@@ -72,7 +72,8 @@ mod tests {
         for (shape, tables, values) in
             [(Shape::Cpu, 1, 10), (Shape::Devops, 9, 101), (Shape::Iot, 2, 10), (Shape::Meters, 1, 3)]
         {
-            let (mut one, mut other) = (shape.source(5), shape.source(5));
+            let mut one = shape.source(5);
+            let mut other = shape.source(5);
             assert_eq!(one.tables().len(), tables, "{shape:?}");
             assert_eq!(one.tables().iter().map(|table| table.columns.len()).sum::<usize>(), values, "{shape:?}");
             for (a, b) in all(&mut *one, 100).iter().zip(&all(&mut *other, 100)) {

@@ -39,8 +39,10 @@ impl RotatingDay {
         let series = &self.table().series;
         let hosts = series.len();
         ticks.flat_map(move |tick| {
-            let (shift, first_row) = (tick / TICKS_PER_DAY * DAILY_SHIFT % hosts, tick % TICKS_PER_DAY * hosts);
-            let (time, origins) = (START_MS + tick as i64 * TICK_MS, (hosts - shift..hosts).chain(0..hosts - shift));
+            let shift = tick / TICKS_PER_DAY * DAILY_SHIFT % hosts;
+            let first_row = tick % TICKS_PER_DAY * hosts;
+            let time = START_MS + tick as i64 * TICK_MS;
+            let origins = (hosts - shift..hosts).chain(0..hosts - shift);
             series
                 .iter()
                 .zip(origins)
@@ -52,7 +54,9 @@ impl RotatingDay {
     pub(crate) fn export_to_duckdb(&self, days: usize, file: &Path) -> std::io::Result<Vec<String>> {
         std::fs::write(file, encode_csv(self.generate_rows(0..TICKS_PER_DAY)))?;
         let table = self.table();
-        let (hosts, gauges, columns) = (table.series.len(), GAUGES.join(", "), table.column_list(Dialect::DuckDb));
+        let hosts = table.series.len();
+        let gauges = GAUGES.join(", ");
+        let columns = table.column_list(Dialect::DuckDb);
         let path = crate::embedded::quote_path(file);
         let mut statements = table.schema(Dialect::DuckDb);
         statements.push(format!("COPY cpu ({columns}) FROM {path} (HEADER false)"));

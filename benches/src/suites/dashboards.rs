@@ -76,8 +76,11 @@ pub(crate) fn define_hypertables() -> Vec<(&'static str, String)> {
 /// Writes each table to a file of its name in `folder`, with about `rows` readings. Returns the number of all rows.
 pub(crate) fn write_tables(folder: &Path, rows: usize) -> std::io::Result<usize> {
     let create = |name| File::create(folder.join(name)).map(BufWriter::new);
-    let (mut readings, mut logs, mut devices) = (create("readings")?, create("logs")?, create("devices")?);
-    let (steps, mut state) = (rows.div_ceil(DEVICES), 1);
+    let mut readings = create("readings")?;
+    let mut logs = create("logs")?;
+    let mut devices = create("devices")?;
+    let steps = rows.div_ceil(DEVICES);
+    let mut state = 1;
     let mut below = |bound| random_below(&mut state, bound);
     for (step, device) in (0..steps).flat_map(|step| (0..DEVICES).map(move |device| (step, device))) {
         let time_ms = START_MS + step * WEEK_MS / steps + below(WEEK_MS / steps / 10 + 1);

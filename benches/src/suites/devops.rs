@@ -100,7 +100,8 @@ impl Query {
             Self::DoubleGroupBy(gauges) => {
                 let (window, by) = windows("hour", dialect);
                 let when = time_condition(pick_time_range(random, 12 * HOUR_MS, extent.hours), dialect);
-                let (averages, name) = (aggregate_list("avg", gauges), host_column(dialect));
+                let averages = aggregate_list("avg", gauges);
+                let name = host_column(dialect);
                 match dialect {
                     Dialect::Influx => {
                         let means = aggregate_list("mean", gauges);
@@ -116,7 +117,8 @@ impl Query {
                 let when = time_condition(pick_time_range(random, 12 * HOUR_MS, extent.hours), dialect);
                 let which =
                     if all { String::new() } else { format!("{} AND ", host_condition(random, extent, 1, dialect)) };
-                let (name, columns) = (host_column(dialect), GAUGES.join(", "));
+                let name = host_column(dialect);
+                let columns = GAUGES.join(", ");
                 let time = if influx { "" } else { "ts, " };
                 format!("SELECT {name}, {time}{columns} FROM cpu WHERE {which}usage_user > 90 AND {when}")
             }

@@ -101,7 +101,8 @@ pub(crate) fn write_tables(folder: &Path, scale: f64) -> std::io::Result<usize> 
 }
 
 fn write_rows(file: &Path, rows: impl Iterator<Item = impl Display>) -> std::io::Result<usize> {
-    let (mut out, mut count) = (BufWriter::new(std::fs::File::create(file)?), 0);
+    let mut out = BufWriter::new(std::fs::File::create(file)?);
+    let mut count = 0;
     for row in rows {
         writeln!(out, "{}", row.to_string().trim_end_matches('|'))?;
         count += 1;

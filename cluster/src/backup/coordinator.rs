@@ -91,7 +91,8 @@ impl BackupService {
     async fn record_completion(&self, transaction: u64, manifest: &Manifest, url: &str) -> Result<()> {
         let catalog = self.context.catalog();
         for saved in manifest.databases.iter().filter(|_| catalog.level >= model::feature_level::RELEASE_1_1) {
-            let (id, problem) = (saved.slice.database.id, describe_partial_backup(saved, url));
+            let id = saved.slice.database.id;
+            let problem = describe_partial_backup(saved, url);
             if problem.is_some() || catalog.partial_backups.contains_key(&id) {
                 self.router.apply_recovery_change(RecoveryChange::BackupLacks(id, url.to_owned(), problem)).await?;
             }
@@ -303,7 +304,9 @@ impl BackupCoordinator<'_> {
         mut databases: Vec<DatabaseBackup>,
         reports: Vec<TaskResponse>,
     ) -> Result<Manifest> {
-        let (mut parts, mut cold_runs, mut new_bytes) = (BTreeMap::new(), Vec::new(), 0);
+        let mut parts = BTreeMap::new();
+        let mut cold_runs = Vec::new();
+        let mut new_bytes = 0;
         for report in reports {
             let (some, bytes, cold) = match report {
                 TaskResponse::Uploaded(some, bytes) => (some, bytes, Vec::new()),
@@ -322,7 +325,8 @@ impl BackupCoordinator<'_> {
             saved.cold_runs =
                 own.map(|(_, run)| (run.id, run.clone())).collect::<BTreeMap<_, _>>().into_values().collect();
         }
-        let (catalog, encrypted) = (&fixed.catalog, self.archive.is_encrypted());
+        let catalog = &fixed.catalog;
+        let encrypted = self.archive.is_encrypted();
         Ok(Manifest {
             id: self.backup.id.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

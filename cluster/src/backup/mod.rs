@@ -51,7 +51,8 @@ impl BackupService {
     /// Returns the notices for the client.
     pub(crate) async fn execute_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
         let notes = self.archiver.claim_after_rollback(&options.url).await?;
-        let (catalog, archive) = (self.router.refresh().await?, self.stores.open_writable_store(&options.url).await?);
+        let catalog = self.router.refresh().await?;
+        let archive = self.stores.open_writable_store(&options.url).await?;
         let vgroups: Vec<_> =
             resolve_databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
         self.tasks.collect_log_positions(vgroups).await?;
@@ -79,7 +80,8 @@ pub(crate) fn check_definition_size(slice: &DatabaseMetadata) -> Result<()> {
     if encode(slice).len() <= DEFINITION_BYTES_MAX {
         return Ok(());
     }
-    let (name, most) = (&slice.database.name, DEFINITION_BYTES_MAX >> 20);
+    let name = &slice.database.name;
+    let most = DEFINITION_BYTES_MAX >> 20;
     Err(error!(ProgramLimitExceeded, "the table and view definitions of database \"{name}\" exceed {most} MiB")
         .with_hint("Child tables do not count: put tables with the same columns under a super table"))
 }

@@ -90,8 +90,8 @@ impl ProgressTracker {
     /// Returns the progress of all backups and restores on this dnode.
     pub(crate) fn local_progress(&self) -> Vec<BackupProgress> {
         let progress = |(transaction, tally): (&u64, &Arc<JobProgress>)| {
-            let (bytes, (failures, failure)) =
-                (tally.total_bytes.load(Ordering::Relaxed), tally.failures.lock().clone());
+            let bytes = tally.total_bytes.load(Ordering::Relaxed);
+            let (failures, failure) = tally.failures.lock().clone();
             BackupProgress {
                 transaction: *transaction,
                 bytes,
@@ -129,7 +129,8 @@ impl ProgressTracker {
         transaction: u64,
         attempt: impl Fn() -> F,
     ) -> Result<T> {
-        let (mut since, mut pause) = (None, RETRY_BACKOFF.0);
+        let mut since = None;
+        let mut pause = RETRY_BACKOFF.0;
         loop {
             let begun = Instant::now();
             let error = match attempt().await {

@@ -14,7 +14,9 @@ impl BackupService {
     /// Renames a database, and waits until its WAL archive has a base backup under the new name. Returns the notices
     /// for the client.
     pub(crate) async fn rename_database(&self, rename: DatabaseRename) -> Result<Vec<String>> {
-        let (catalog, database, new) = (self.router.refresh().await?, rename.database, rename.name.clone());
+        let catalog = self.router.refresh().await?;
+        let database = rename.database;
+        let new = rename.name.clone();
         if catalog.level < feature_level::RESTORES {
             return Err(feature_level::upgrade_required("cannot rename a database"));
         }

@@ -33,8 +33,8 @@ impl BackupService {
         }
         let skipped = match &mut change {
             ScheduleChange::Create { name, schedule, .. } => {
-                let (archive, id) =
-                    (self.stores.open_writable_store(&schedule.options.url).await?, self.context.world.randomness.id());
+                let archive = self.stores.open_writable_store(&schedule.options.url).await?;
+                let id = self.context.world.randomness.id();
                 // Test the object store now, so that a problem is reported by this statement and not by the first run.
                 let trial = backup_id(self.context.wall_clock_ms(), id);
                 match archive.begin_backup(&trial, self.context.wall_clock_ms()).await {
@@ -58,8 +58,8 @@ impl BackupService {
         loop {
             let catalog = self.context.catalog();
             let Some((name, schedule)) = catalog.backup_schedules.iter().find(|(_, of)| of.id == id) else { return };
-            let (run, now_ms) =
-                (ScheduledRun { service: self, catalog: &catalog, name, schedule }, self.context.wall_clock_ms());
+            let run = ScheduledRun { service: self, catalog: &catalog, name, schedule };
+            let now_ms = self.context.wall_clock_ms();
             let recorded = match schedule.status.transaction {
                 Some(transaction) if catalog.work.transactions.contains_key(&transaction) => {
                     run.record_retry_error(transaction).await
@@ -87,7 +87,8 @@ struct ScheduledRun<'a> {
 
 impl ScheduledRun<'_> {
     async fn record_status(&self, to: ScheduleStatus, backup: Option<Backup>) -> Result<()> {
-        let (id, from) = (self.schedule.id, self.schedule.status.clone());
+        let id = self.schedule.id;
+        let from = self.schedule.status.clone();
         self.service
             .router
             .apply_recovery_change(RecoveryChange::Schedule(ScheduleChange::Advance { id, from, to, backup }))
@@ -117,10 +118,8 @@ impl ScheduledRun<'_> {
         if databases.is_empty() {
             self.check_databases()?;
         }
-        let (archive, id) = (
-            self.service.stores.open_writable_store(&options.url).await?,
-            backup_id(now_ms, self.service.context.world.randomness.id()),
-        );
+        let archive = self.service.stores.open_writable_store(&options.url).await?;
+        let id = backup_id(now_ms, self.service.context.world.randomness.id());
         // Probe the object store, so that an unreachable one fails the run now and not after five minutes of retries.
         // The backup writes its own lease later.
         archive.begin_backup(&id, now_ms).await?;
@@ -130,7 +129,8 @@ impl ScheduledRun<'_> {
 
     /// Records the error of a backup that is being retried, without waiting for it to fail permanently.
     async fn record_retry_error(&self, transaction: u64) -> Result<()> {
-        let (status, failure) = (&self.schedule.status, self.service.progress.current_failure(transaction));
+        let status = &self.schedule.status;
+        let failure = self.service.progress.current_failure(transaction);
         if failure.is_none() || status.failure.is_some() {
             return Ok(());
         }
@@ -155,7 +155,8 @@ impl ScheduledRun<'_> {
 
     /// Applies retention to this cluster's backups of the schedule's databases.
     async fn delete_old_backups(&self, Retention { backups, days }: Retention) -> Result<()> {
-        let (kept, begun) = (RetentionPolicy { newest: backups as usize, days }, Instant::now());
+        let kept = RetentionPolicy { newest: backups as usize, days };
+        let begun = Instant::now();
         let scope = DeleteScope { cluster: self.catalog.cluster_id, databases: &self.schedule.databases };
         let archive = self.service.stores.open_store(&self.schedule.options.url)?;
         loop {

@@ -68,10 +68,14 @@ impl BackupService {
         names: TableNames,
         options: BackupOptions,
     ) -> Result<Manifest> {
-        let (began_ms, found) = (self.context.wall_clock_ms() - 1, archive.list_backups(Vec::new()).await?);
-        let (catalog, mut tables, mut new_bytes) = (self.router.refresh().await?, Vec::new(), 0);
+        let began_ms = self.context.wall_clock_ms() - 1;
+        let found = archive.list_backups(Vec::new()).await?;
+        let catalog = self.router.refresh().await?;
+        let mut tables = Vec::new();
+        let mut new_bytes = 0;
         for (database, names) in names {
-            let (selection, mut parts) = (self.select_tables(database, &names).await?, Vec::new());
+            let selection = self.select_tables(database, &names).await?;
+            let mut parts = Vec::new();
             let before = find_database(&catalog, database)?;
             for &vgroup in &before.vgroups {
                 let upload = TableUpload {
@@ -87,8 +91,8 @@ impl BackupService {
             }
             // The sequences must be at least as new as the rows.
             let latest = self.router.refresh().await?;
-            let (before, after) =
-                (restrict_to(before, &selection), restrict_to(find_database(&latest, database)?, &selection));
+            let before = restrict_to(before, &selection);
+            let after = restrict_to(find_database(&latest, database)?, &selection);
             if (before.vgroups, before.relations) != (after.vgroups.clone(), after.relations.clone()) {
                 return Err(error!(SerializationFailure, "a table was altered, or a vgroup split, during the backup")
                     .with_hint("Run the statement again"));
@@ -98,7 +102,8 @@ impl BackupService {
                 saved: archive::DatabaseBackup { parts, ..describe_definitions(&latest, after, false) },
             });
         }
-        let (rank, ended_ms) = (BackupRank::after(&found, catalog.cluster_id), self.context.wall_clock_ms());
+        let rank = BackupRank::after(&found, catalog.cluster_id);
+        let ended_ms = self.context.wall_clock_ms();
         let manifest = Manifest {
             id: id.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -118,7 +123,8 @@ impl BackupService {
     }
 
     async fn select_tables(&self, database: DatabaseId, names: &BTreeSet<String>) -> Result<BTreeMap<Suid, Tables>> {
-        let (names, mut selection) = (Vec::from_iter(names.clone()), BTreeMap::new());
+        let names = Vec::from_iter(names.clone());
+        let mut selection = BTreeMap::new();
         let catalog = self.context.catalog();
         for (table, name) in self.router.lookup(database, &names).await?.into_iter().zip(names) {
             // The lookup does not search schemas.
@@ -139,7 +145,8 @@ impl BackupService {
 
     /// Uploads the selected tables of a vgroup that this dnode leads.
     pub(crate) async fn upload_tables(&self, vgroup: VgroupId, upload: TableUpload) -> Result<TaskResponse> {
-        let (replica, archive) = (self.vnodes.require_replica(vgroup)?, self.stores.open_store(&upload.options.url)?);
+        let replica = self.vnodes.require_replica(vgroup)?;
+        let archive = self.stores.open_store(&upload.options.url)?;
         replica.read_barrier().await.map_err(not_leader_error)?;
         archive.join_backup(&upload.backup).await?;
         let known = if upload.options.full { BlobIndex::default() } else { archive.list_readable_blobs().await? };
@@ -148,7 +155,9 @@ impl BackupService {
         let mut export =
             run_transfer(&replica.shard, move |vnode| Ok((vnode.export_tables(&folder.0, &upload.tables)?, folder)))
                 .await?;
-        let (throttle, done, mut runs) = (&self.stores.throttle, AtomicU64::new(0), Vec::new());
+        let throttle = &self.stores.throttle;
+        let done = AtomicU64::new(0);
+        let mut runs = Vec::new();
         let meta = archive.put_file(&export.0.meta, Chunking::ContentDefined, &known, throttle, &done).await?;
         while let Some((ExportedRun { file, rows, times }, rest)) =
             run_transfer(&replica.shard, |_| Ok(export.0.next_run()?.map(|run| (run, export)))).await?

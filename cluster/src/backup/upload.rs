@@ -28,12 +28,13 @@ impl BackupService {
     /// Sets the files of the given vgroups aside for a backup attempt, and retains their logs until they are uploaded.
     pub(crate) async fn export_vnodes(&self, attempt: BackupAttempt, vgroups: Vec<VgroupId>) -> Result<()> {
         self.router.refresh().await?;
-        let (mut exports, mut bytes) = (BackupExports { attempt, vnodes: BTreeMap::new(), log_holds: Vec::new() }, 0);
+        let mut exports = BackupExports { attempt, vnodes: BTreeMap::new(), log_holds: Vec::new() };
+        let mut bytes = 0;
         for vgroup in vgroups {
             let replica = self.vnodes.require_replica(vgroup)?;
             exports.log_holds.push(replica.group.store.block_purge());
-            let (vnode, folder) =
-                (replica.shard.vnode().map_err(halt_to_error)?, self.vnodes.create_scratch_dir(vgroup, "backup")?);
+            let vnode = replica.shard.vnode().map_err(halt_to_error)?;
+            let folder = self.vnodes.create_scratch_dir(vgroup, "backup")?;
             let (export, folder) = run_disk_io(move || Ok((vnode.export(&folder.0)?, folder))).await?;
             let files = export.runs.iter().map(|run| &run.file.path).chain([&export.meta]);
             bytes += files.filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum::<u64>();
@@ -74,8 +75,9 @@ impl BackupService {
             pending.push((reach.vgroup, export, log, folder));
         }
         drop(holds);
-        let (tally, throttle, mut parts) =
-            (self.progress.job_progress(attempt.transaction), &self.stores.throttle, Vec::new());
+        let tally = self.progress.job_progress(attempt.transaction);
+        let throttle = &self.stores.throttle;
+        let mut parts = Vec::new();
         before.extend(tally.uploaded.lock().iter().cloned());
         let mut stored = find_stored_runs(before, &known);
         let cold: Vec<_> = pending
@@ -103,10 +105,8 @@ impl BackupService {
                 archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done_bytes).await?;
             parts.push(VgroupBackup { vgroup, dnode: self.context.dnode(), meta, runs, log });
         }
-        let (bytes, cold) = (
-            known.uploaded_bytes() + cold_bytes,
-            Vec::from_iter(cold.into_iter().map(|(vgroup, run)| (vgroup, run.objects))),
-        );
+        let bytes = known.uploaded_bytes() + cold_bytes;
+        let cold = Vec::from_iter(cold.into_iter().map(|(vgroup, run)| (vgroup, run.objects)));
         Ok(if cold.is_empty() {
             TaskResponse::Uploaded(parts, bytes)
         } else {

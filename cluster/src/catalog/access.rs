@@ -14,7 +14,8 @@ use super::recovery::restores;
 
 /// Gives owners and grants to the objects that `change` has created.
 pub(super) fn adopt_new_objects(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, creator: Option<&str>) {
-    let (creator, mut replaced) = (creator.unwrap_or(ROOT), BTreeMap::new());
+    let creator = creator.unwrap_or(ROOT);
+    let mut replaced = BTreeMap::new();
     let id = match change {
         _ if catalog.level < feature_level::PRIVILEGES => return,
         CatalogChange::CreateDatabase { name, .. } if old.database(name).is_none() => {

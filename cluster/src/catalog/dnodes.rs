@@ -256,7 +256,8 @@ fn hosts_after_drop(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool
     let rows_here = dnodes.iter().position(|dnode| *dnode == id);
     let no_room = || {
         let what = if rows_here.is_some() { "replica" } else { "witness" };
-        let (vgroup, id) = (vgroup.id.0, id.0);
+        let vgroup = vgroup.id.0;
+        let id = id.0;
         error!(
             ConfigurationLimitExceeded,
             "vgroup {vgroup} has a {what} on dnode {id} and no other dnode can host it, more dnodes are needed"
@@ -294,7 +295,8 @@ fn check_quorum_without(catalog: &Catalog, vgroups: &[Vgroup], without: DnodeId)
     if lost.is_empty() {
         return Ok(());
     }
-    let (lost, dnode) = (lost.join(", "), format_dnode(catalog, without));
+    let lost = lost.join(", ");
+    let dnode = format_dnode(catalog, without);
     let hint = if catalog.work.unreachable.contains_key(&without) {
         format!(
             "Restart this dnode or another one that hosts these vgroups. If they are permanently lost, run \

@@ -16,7 +16,8 @@ pub(crate) fn find_mnode_move(
     leader: DnodeId,
     able: impl Fn(DnodeId) -> bool,
 ) -> Option<(DnodeId, DnodeId)> {
-    let (work, all) = (&catalog.work, catalog.mnodes.keys().copied().collect::<Vec<_>>());
+    let work = &catalog.work;
+    let all = catalog.mnodes.keys().copied().collect::<Vec<_>>();
     let stays = |dnode: DnodeId| able(dnode) && work.drain_transaction(dnode).is_none();
     if !all.iter().all(|dnode| stays(*dnode)) {
         return None;

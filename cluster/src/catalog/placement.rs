@@ -14,7 +14,8 @@ use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, feature_leve
 /// Checks that the cluster has a dnode for each of `replica` replicas, and one more for the witness if the number is
 /// even.
 pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> {
-    let (dnodes, wanted) = (catalog.available_dnodes().count(), usize::from(replica));
+    let dnodes = catalog.available_dnodes().count();
+    let wanted = usize::from(replica);
     let carriers = catalog.replica_hosts().count();
     let witness = wanted.is_multiple_of(2);
     if carriers >= wanted && dnodes >= wanted + usize::from(witness) {

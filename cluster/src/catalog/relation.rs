@@ -159,7 +159,8 @@ fn resolve_primary_key(kind: RelationKind, columns: &[Column], positions: &[u16]
 /// Applies DROP STABLE or DROP TABLE.
 pub(super) fn drop(catalog: &mut Catalog, suid: Suid) -> Result<CatalogOutcome> {
     let (database, relation) = catalog.relation(suid).ok_or_else(|| table_dropped_error(suid))?;
-    let (id, name) = (database.id, relation.name.clone());
+    let id = database.id;
+    let name = relation.name.clone();
     database_mut(catalog, id)?.relations.remove(&name);
     Ok(CatalogOutcome::Done)
 }
@@ -181,7 +182,8 @@ pub(super) fn alter(
     if relation.version != version {
         fail!(SerializationFailure, "table \"{}\" was altered by another session", relation.name);
     }
-    let (id, old_name) = (database.id, relation.name.clone());
+    let id = database.id;
+    let old_name = relation.name.clone();
     let mut next = Relation::clone(relation);
     if let RelationChange::Rename(name) = change {
         limits::check_name("table", name, limits::TABLE_NAME_BYTES)?;

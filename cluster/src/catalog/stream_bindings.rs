@@ -51,7 +51,8 @@ pub(super) fn rebind(old: &Catalog, catalog: &mut Catalog, change: &CatalogChang
 
 /// Records a tenant's condition when its topic gets another owner.
 fn pin_topic_condition(old: &Catalog, catalog: &mut Catalog, topic: &Topic) -> Result<()> {
-    let (database, suid) = (topic.database.id, topic.record.suid);
+    let database = topic.database.id;
+    let suid = topic.record.suid;
     if old.access.owner(database, &Object::Relation(suid)) != catalog.access.owner(database, &Object::Relation(suid))
         && topic.query.annotation::<u32>(Annotation::OwnerCondition).is_none()
         && let Some(digest @ 1..) = topic.source().ok().and_then(|source| old.digest_owner_condition(suid, source.suid))

@@ -113,7 +113,8 @@ pub(super) fn store(catalog: &mut Catalog, stream: &Stream, definition: StreamDe
 }
 
 fn check_new_stream(catalog: &Catalog, new: &Stream) -> Result<()> {
-    let (all, definition) = (catalog.streams(), &new.definition);
+    let all = catalog.streams();
+    let definition = &new.definition;
     let (_, source) = new.source(catalog)?;
     super::check_table_name(model::schema::namespace::split_name(&definition.name).1)?;
     if let Some((prefix, suffix)) = &definition.naming.affixes {

@@ -40,13 +40,15 @@ fn parse_columns(text: &str) -> Result<Vec<Column>, String> {
     let mut columns = Vec::new();
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         if let Some((count, kind)) = part.split_once('*') {
-            let (first, kind) = (columns.len(), parse_data_type(kind)?);
+            let first = columns.len();
+            let kind = parse_data_type(kind)?;
             let count: usize = count.parse().map_err(|_| format!("bad count {count}"))?;
             columns.extend((first..first + count).map(|at| Column::new(ColumnId(0), format!("c{at}"), kind)));
             continue;
         }
         let mut words = part.split(' ');
-        let (name, kind) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let name = words.next().unwrap_or_default();
+        let kind = words.next().unwrap_or_default();
         let mut column = Column::new(ColumnId(0), name, parse_data_type(kind)?);
         column.nullable = words.next() != Some("not_null");
         columns.push(column);
@@ -98,7 +100,8 @@ impl CatalogRunner {
             "drop" => CatalogChange::DropRelation { suid: self.relation(&name).map_or(Suid(999), |found| found.suid) },
             "create-view" | "drop-view" => {
                 let (database, view) = name.split_once('.').ok_or("a view is database.name")?;
-                let (database, view) = (self.database(database), view.to_owned());
+                let database = self.database(database);
+                let view = view.to_owned();
                 if command.name == "create-view" {
                     let or_replace = args.take_key("or_replace").is_some();
                     CatalogChange::CreateView { database, name: view, query: "select 1".to_owned(), or_replace }
@@ -189,7 +192,8 @@ impl CatalogRunner {
 
     /// Formats the transactions, moves, dnodes and alerts of the catalog.
     fn format_activity(&self) -> String {
-        let (work, mut text) = (&self.catalog.work, String::new());
+        let work = &self.catalog.work;
+        let mut text = String::new();
         for (id, own) in &work.transactions {
             let killed = if own.killed { " killed" } else { "" };
             let _ = writeln!(text, "transaction {id} {:?}{killed}", own.purpose);
@@ -225,7 +229,8 @@ impl CatalogRunner {
             for vgroup in &database.vgroups {
                 let vgroup = &self.catalog.vgroups[vgroup];
                 let replicas: Vec<String> = vgroup.replicas.iter().map(format_replica).collect();
-                let (first, last) = (vgroup.hash_begin, vgroup.hash_end);
+                let first = vgroup.hash_begin;
+                let last = vgroup.hash_end;
                 let _ = writeln!(text, "  {} {first:08x}-{last:08x} {}", vgroup.id, replicas.join(" "));
             }
             for relation in database.relations.values() {
@@ -236,7 +241,8 @@ impl CatalogRunner {
                     };
                     columns.iter().map(one).collect::<Vec<_>>().join(", ")
                 };
-                let (columns, tags) = (list(&relation.columns), list(&relation.tags));
+                let columns = list(&relation.columns);
+                let tags = list(&relation.tags);
                 let _ = write!(text, "  {} {:?} {} v{}", relation.suid, relation.kind, relation.name, relation.version);
                 let _ = writeln!(text, " ({columns}) tags ({tags}) key {:?}", relation.primary_key);
             }
@@ -264,7 +270,8 @@ fn parse_placement_change(
     Ok(Some(match command {
         "drop-mnode" => CatalogChange::DropMnode(DnodeId(name.parse()?)),
         "drop-dnode" => {
-            let (force, automatic) = (args.take_key("force").is_some(), args.take_key("automatic").is_some());
+            let force = args.take_key("force").is_some();
+            let automatic = args.take_key("automatic").is_some();
             CatalogChange::DropDnode { dnode: DnodeId(name.parse()?), force, automatic }
         }
         "gone" => CatalogChange::DnodeGone(DnodeId(name.parse()?)),

@@ -28,7 +28,8 @@ pub(super) struct ArchiveReplay<'a> {
 impl ArchiveReplay<'_> {
     /// Replays what the survivor lacks. Fails if archived changes would be lost, or if that cannot be ruled out.
     pub(super) async fn run(&self) -> Result<()> {
-        let (id, catalog) = (self.vgroup.database, self.catalog);
+        let id = self.vgroup.database;
+        let catalog = self.catalog;
         let Some((state, database)) = catalog.recovery.archives.get(&id).zip(catalog.database_by_id(id)) else {
             return Ok(());
         };
@@ -36,7 +37,8 @@ impl ArchiveReplay<'_> {
             return Ok(());
         }
         self.replay(state).await.map_err(|error| {
-            let (name, url) = (&database.name, &state.url);
+            let name = &database.name;
+            let url = &state.url;
             let hint = format!(
                 "RESTORE DATABASE \"{name}\" AS another_name FROM '{url}' has everything that was archived. \
                  To continue without that, first run ALTER DATABASE \"{name}\" WAL_ARCHIVE ''"
@@ -47,7 +49,8 @@ impl ArchiveReplay<'_> {
     }
 
     async fn replay(&self, state: &ArchiveState) -> Result<()> {
-        let (archive, timeline) = (self.changes.remote_wal.stores.open_store(&state.url)?, state.timeline);
+        let archive = self.changes.remote_wal.stores.open_store(&state.url)?;
+        let timeline = state.timeline;
         let end =
             *archive.segments_after(TimelinePosition { timeline, cut: state.segments - 1, edited: 0 }).await?.end();
         let last = archive.read_segment(timeline, end).await?;

@@ -50,7 +50,8 @@ impl DestructiveStatement {
                     RelationChange::DropTag(id) => ("TAG", id, &relation.tags),
                     _ => return None,
                 };
-                let (table, column) = (quote_name(&relation.name), &columns.iter().find(|of| of.id == *id)?.name);
+                let table = quote_name(&relation.name);
+                let column = &columns.iter().find(|of| of.id == *id)?.name;
                 (database.id, format!("ALTER {} {table} DROP {kind} {}", relation.keyword(), quote_name(column)))
             }
             _ => return None,

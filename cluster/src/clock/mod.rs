@@ -146,7 +146,8 @@ impl ClusterClock {
 
     /// Updates the time estimate from the latest reading of each dnode's clock. `dnodes` is the cluster's size.
     fn update_cluster_clock(&self, dnodes: usize) {
-        let (now, own_ms) = (Instant::now(), self.context.world.clock.now_ms());
+        let now = Instant::now();
+        let own_ms = self.context.world.clock.now_ms();
         let others: Vec<i64> = self.peers.peer_clocks().into_iter().map(|(_, of)| extrapolate(of, now)).collect();
         self.estimator.update(now, own_ms, &others, dnodes, self.context.settings.clock_proven());
     }
@@ -177,16 +178,18 @@ impl ClusterClock {
 
     /// Returns how many milliseconds each other dnode's clock is ahead of the local clock.
     pub(crate) fn peer_clock_offsets(&self) -> Vec<(DnodeId, i64)> {
-        let (now, own_ms) = (Instant::now(), self.context.world.clock.now_ms());
+        let now = Instant::now();
+        let own_ms = self.context.world.clock.now_ms();
         self.peers.peer_clocks().into_iter().map(|(dnode, of)| (dnode, extrapolate(of, now) - own_ms)).collect()
     }
 
     /// Returns an alert for each dnode whose clock differs too much from the estimated time.
     pub(crate) fn clock_alerts(&self) -> Vec<AlertCondition> {
         let now = Instant::now();
-        let (own, others) =
-            ((self.context.dnode(), (now, self.context.world.clock.now_ms())), self.peers.peer_clocks());
-        let (believed, proven) = (self.estimator.now_ms(now), self.context.settings.clock_proven_s * 1000);
+        let own = (self.context.dnode(), (now, self.context.world.clock.now_ms()));
+        let others = self.peers.peer_clocks();
+        let believed = self.estimator.now_ms(now);
+        let proven = self.context.settings.clock_proven_s * 1000;
         let advice = match others.is_empty() {
             true => format!(
                 "the expected time: if the clock is wrong, correct it within {}, before KEEP uses it to delete rows",

@@ -72,7 +72,8 @@ fn changing_error() -> model::Error {
 impl GarbageCollector {
     /// Collects for one root now and then every hour, until the job is cancelled.
     pub(crate) async fn run(&self, id: u64) {
-        let (shortest, hour) = (self.context.job_interval(), self.context.job_interval() * HOUR_ROUNDS);
+        let shortest = self.context.job_interval();
+        let hour = self.context.job_interval() * HOUR_ROUNDS;
         let mut backoff = shortest;
         loop {
             let is_settled =
@@ -95,7 +96,8 @@ impl GarbageCollector {
 
     /// Returns why the last collection for a database has failed.
     pub(super) fn failure(&self, database: DatabaseId) -> Option<String> {
-        let (catalog, failures) = (self.context.catalog(), self.failures.lock());
+        let catalog = self.context.catalog();
+        let failures = self.failures.lock();
         catalog
             .cold
             .roots_of(database)
@@ -189,7 +191,8 @@ impl GarbageCollector {
         if is_owner {
             checked?;
         }
-        let (archive, vgroups) = (store.as_guest(), list_stable_vgroups(catalog, root.database)?);
+        let archive = store.as_guest();
+        let vgroups = list_stable_vgroups(catalog, root.database)?;
         let last = self.stores.with_timeout(&root.url, archive.read_roots(Some(id))).await?.pop();
         let listing = archive.list_cold_runs().await?;
         let reports = self.ask_all_replicas(root.database, &vgroups).await?;

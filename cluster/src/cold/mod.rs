@@ -193,7 +193,9 @@ impl ColdService {
 
     /// Gives a database that is being restored a root, which must protect its cold runs before its backup is unpinned.
     pub(crate) async fn attach(&self, restore: &Restore, plan: &RestorePlan) -> Result<()> {
-        let (database, (source, runs), catalog) = (&restore.slice.database, plan.cold(), self.context.catalog());
+        let database = &restore.slice.database;
+        let (source, runs) = plan.cold();
+        let catalog = self.context.catalog();
         if attaches_store(plan, &restore.options) {
             check_level(&catalog, "cold storage")?;
             let add_hint = |error: model::Error| {
@@ -229,7 +231,8 @@ impl ColdService {
 
     /// Returns the messages of the alert `cold`.
     pub(crate) fn list_problems(&self) -> Vec<String> {
-        let (catalog, now_ms) = (self.context.catalog(), self.collector.clock.stable_time_ms().unwrap_or(0));
+        let catalog = self.context.catalog();
+        let now_ms = self.collector.clock.stable_time_ms().unwrap_or(0);
         let describe = |root: &model::cold::ColdRoot| {
             let problem = self
                 .offloader

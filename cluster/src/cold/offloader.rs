@@ -66,7 +66,8 @@ impl Offloader {
 
     /// Returns why the last transfer of one of a database's replicas, or a recent read from its store, has failed.
     pub(super) fn failure(&self, database: DatabaseId) -> Option<String> {
-        let (catalog, mut failures) = (self.context.catalog(), self.failures.lock());
+        let catalog = self.context.catalog();
+        let mut failures = self.failures.lock();
         failures.retain(|vgroup, _| self.vnodes.replica(*vgroup).is_some());
         let transfer =
             catalog.database_by_id(database)?.vgroups.iter().find_map(|vgroup| failures.get(vgroup).cloned());
@@ -141,8 +142,9 @@ impl Offloader {
         let database = database.ok_or_else(|| vgroup_gone_error(vgroup))?;
         let precision = database.options.precision;
         let Some(options) = find_options(catalog, vgroup) else { return Ok(None) };
-        let (now_ms, is_forced, includes_current) =
-            (self.context.wall_clock_ms(), trigger == Trigger::Offload, options.after_minutes == 0);
+        let now_ms = self.context.wall_clock_ms();
+        let is_forced = trigger == Trigger::Offload;
+        let includes_current = options.after_minutes == 0;
         let before = precision.ms_to_ticks(now_ms - i64::from(options.after_minutes) * 60_000);
         let find_cutoff = |table: &model::schema::Relation| {
             let time = table
@@ -170,7 +172,8 @@ impl Offloader {
 
     /// Takes the leader's steps, at most one for each bucket. A damaged bucket does not hold up the others.
     async fn lead(&self, replica: &Replica, trigger: Trigger) -> Result<()> {
-        let (mut done, mut damage) = (BTreeSet::new(), Ok(()));
+        let mut done = BTreeSet::new();
+        let mut damage = Ok(());
         let mut adopted_under = None;
         loop {
             let turn = self.turn.lock().await;
@@ -228,7 +231,8 @@ impl Offloader {
             .with_timeout(&options.url, archive.list_protected_runs(options.root, self.context.wall_clock_ms()))
             .await?;
         runs.retain(|run| protected.contains(&run.objects.id));
-        let (listing, mut working) = (archive.list_readable_cold_runs().await?, BTreeSet::new());
+        let listing = archive.list_readable_cold_runs().await?;
+        let mut working = BTreeSet::new();
         for url in BTreeSet::from_iter(runs.iter().map(|run| run.location.url.clone())) {
             let check = async { self.stores.open_store(&url)?.as_guest().check_marker().await };
             if self.stores.with_timeout(&url, check).await.is_ok() {
@@ -272,7 +276,8 @@ impl Offloader {
             archive.check_writable().await.map(|()| archive)
         };
         let archive = self.stores.with_timeout(&options.url, open).await?;
-        let (bucket, location) = (plan.bucket, archive.cold_location());
+        let bucket = plan.bucket;
+        let location = archive.cold_location();
         let id = self.begin_upload(replica, bucket, options).await?;
         let publish = run_transfer(&replica.shard, move |vnode| vnode.upload_cold_run(plan, id, location)).await?;
         // This also shows that the objects did not go to an unmounted folder.
@@ -301,7 +306,8 @@ impl Offloader {
         applied: Option<BTreeMap<VgroupId, u64>>,
     ) -> Result<ColdReport> {
         let catalog = if applied.is_some() { self.router.refresh().await? } else { self.context.catalog() };
-        let (mut replicas, mut in_use) = (BTreeMap::new(), BTreeSet::new());
+        let mut replicas = BTreeMap::new();
+        let mut in_use = BTreeSet::new();
         for replica in self.vnodes.replicas() {
             let is_own = catalog.vgroups.get(&replica.id()).map(|vgroup| vgroup.database == database);
             if let Some(index) = applied.as_ref().and_then(|applied| applied.get(&replica.id())) {

@@ -21,7 +21,8 @@ pub(super) async fn ask_dnodes(
     database: DatabaseId,
     applied: Option<BTreeMap<VgroupId, u64>>,
 ) -> BTreeMap<DnodeId, ColdReport> {
-    let (catalog, task) = (context.catalog(), &RecoveryTask::Cold(ColdTask::Report(database, applied)));
+    let catalog = context.catalog();
+    let task = &RecoveryTask::Cold(ColdTask::Report(database, applied));
     let ask = |dnode| async move {
         let response = timeout_at(context.deadline(), tasks.run_on_dnode(dnode, task.clone())).await;
         if let Ok(Ok(TaskResponse::Cold(report))) = response { Some((dnode, report)) } else { None }
@@ -37,7 +38,8 @@ pub(super) fn describe_problem(root: &ColdRoot, now_ms: i64) -> Option<String> {
 
 /// Returns a row for each store of each database.
 pub(super) async fn collect(tasks: &TaskClient, context: &DnodeContext, now_ms: i64) -> Vec<ColdStatus> {
-    let (catalog, mut stores) = (context.catalog(), BTreeMap::<_, Vec<&ColdRoot>>::new());
+    let catalog = context.catalog();
+    let mut stores = BTreeMap::<_, Vec<&ColdRoot>>::new();
     for root in catalog.cold.roots.values() {
         stores.entry((root.database, &root.url)).or_default().push(root);
     }
@@ -52,7 +54,8 @@ fn summarize(
     reports: &BTreeMap<DnodeId, ColdReport>,
     now_ms: i64,
 ) -> ColdStatus {
-    let (database, url) = (catalog.database_by_id(roots[0].database), &roots[0].url);
+    let database = catalog.database_by_id(roots[0].database);
+    let url = &roots[0].url;
     let options = catalog.cold.databases.get(&roots[0].database).filter(|options| options.url == *url);
     let failure = reports.values().find_map(|report| report.failure.clone());
     let mut status = ColdStatus {

@@ -87,7 +87,8 @@ impl BlockingStore {
         if self.waiting_threads.load(Ordering::Relaxed) >= WAITING_THREADS_MAX {
             return Err(error!(IoError, "too many statements are waiting for object store {url}"));
         }
-        let (count, (sender, receiver)) = (requests.len(), mpsc::channel());
+        let count = requests.len();
+        let (sender, receiver) = mpsc::channel();
         let responses = stream::iter(requests).buffered(CONCURRENT_READS);
         let task = self.runtime.spawn(responses.all(move |response| std::future::ready(sender.send(response).is_ok())));
         self.waiting_threads.fetch_add(1, Ordering::Relaxed);

@@ -117,7 +117,8 @@ mod tests {
     async fn reservations_count_until_dropped() {
         let options = EnvOptions { workers: 0, memtable_bytes_max: 100, ..EnvOptions::default() };
         let env = StorageEnv::new(&options).expect("environment");
-        let (admission, memtables) = (Admission::new(50 * INFLIGHT_UNIT_BYTES), env.memtables());
+        let admission = Admission::new(50 * INFLIGHT_UNIT_BYTES);
+        let memtables = env.memtables();
         let soon = || Instant::now() + Duration::from_millis(1);
         let first = admission.reserve_memtable(memtables, 60, soon()).await.expect("it fits");
         let refused = admission.reserve_memtable(memtables, 60, soon()).await.expect_err("both do not fit");

@@ -27,7 +27,8 @@ impl LocalStorage {
     /// Monitors the free disk space until shutdown.
     pub(crate) async fn monitor_space(self: Arc<Self>) {
         while self.space.free_bytes().is_some() && self.context.sleep_unless_stopping(CHECK_INTERVAL).await {
-            let (space, unwritten) = (Arc::clone(&self.space), self.env.memtables().used_bytes());
+            let space = Arc::clone(&self.space);
+            let unwritten = self.env.memtables().used_bytes();
             let cache = Arc::clone(self.env.cold());
             let refresh = move || {
                 let has_changed = space.refresh(unwritten);
@@ -100,7 +101,8 @@ impl LocalStorage {
 
     /// Returns the 53100 error of this dnode.
     pub(crate) fn disk_full_error(&self) -> Error {
-        let (dnode, free) = (self.context.dnode().0, self.space.free_bytes().unwrap_or(0) >> 20);
+        let dnode = self.context.dnode().0;
+        let free = self.space.free_bytes().unwrap_or(0) >> 20;
         error!(DiskFull, "the disk of dnode {dnode} is full: the last {free} MiB are reserved for deletes and drops")
             .with_hint(
                 "DROP or DELETE unneeded data, shorten KEEP, or remove other files. Writes resume automatically.",

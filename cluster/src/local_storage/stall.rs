@@ -16,7 +16,8 @@ impl LocalStorage {
     /// Marks the dnode as stalled while one write or sync has lasted for `disk_stall_ms`, until shutdown.
     pub(crate) async fn watch_for_stalls(self: Arc<Self>) {
         let interval = Duration::from_millis(self.context.settings.disk_stall_ms) / CHECKS;
-        let (mut pending, mut checks) = (None, 0_u32);
+        let mut pending = None;
+        let mut checks = 0_u32;
         while !interval.is_zero() && self.context.sleep_unless_stopping(interval).await {
             // A write to a full disk waits on purpose, and clients must be able to free space.
             let now = self.wal.pending_round().filter(|_| !self.space.is_full());
@@ -32,7 +33,8 @@ impl LocalStorage {
 
     /// Returns a 57P03 error while the disk is stalled.
     pub(crate) fn stall_error(&self) -> Option<Error> {
-        let (dnode, limit_ms) = (self.context.dnode().0, self.context.settings.disk_stall_ms);
+        let dnode = self.context.dnode().0;
+        let limit_ms = self.context.settings.disk_stall_ms;
         (self.context.state() == DnodeState::Stalled).then(|| {
             error!(CannotConnectNow, "the disk of dnode {dnode} has not completed a write for over {limit_ms} ms")
                 .with_hint("Connect to another dnode")

@@ -44,7 +44,8 @@ impl LockFailover {
         if self.context.catalog().level < feature_level::LOCK_HANDOVER {
             return None;
         }
-        let (members, deadline) = (group.other_members(), tokio::time::Instant::now() + HANDOVER_TIMEOUT);
+        let members = group.other_members();
+        let deadline = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
         let mut responses = FuturesUnordered::new();
         for member in &members {
             responses.push(self.context.world.network.call(&member.endpoint, Request::TakeLocks(group.id, term)));
@@ -73,7 +74,8 @@ impl LockFailover {
 
     /// Returns whether the dnode of a process refuses connections or has restarted.
     async fn has_crashed(&self, writer: u64) -> bool {
-        let (catalog, dnode) = (self.context.catalog(), self.dnodes.lock().get(&writer).copied());
+        let catalog = self.context.catalog();
+        let dnode = self.dnodes.lock().get(&writer).copied();
         let dnode = dnode.and_then(|dnode| catalog.dnodes.get(&dnode));
         let Some(dnode) = dnode.filter(|_| catalog.level >= feature_level::LOCK_HANDOVER) else { return false };
         match self.context.world.network.call(&dnode.endpoint, Request::WriterId).await {

@@ -215,7 +215,8 @@ impl LockClient {
                 (LockOutcome::Granted { chosen, is_stale }, _) => {
                     self.wait_for_catalog(reply.catalog_index).await?;
                     self.fence_announced_edit(&lock).await?;
-                    let (table_version, mut state) = (self.table_version(&lock), self.state.lock());
+                    let table_version = self.table_version(&lock);
+                    let mut state = self.state.lock();
                     if state.valid_lease(vgroup, reply.lease).is_some() {
                         for (shard, part) in parts.drain(..count) {
                             let lock = Lock { ids: chosen.clone().unwrap_or(part.ids), ..part };
@@ -262,7 +263,8 @@ impl LockClient {
 
     /// Returns the vgroup at `address`, and remembers to close the lease that it is about to grant.
     fn open_lease(&self, address: LockAddress) -> Result<VgroupId> {
-        let (vgroup, mut state) = (self.find_vgroup(address)?, self.state.lock());
+        let vgroup = self.find_vgroup(address)?;
+        let mut state = self.state.lock();
         state.check_failure()?;
         state.leases.entry(vgroup).or_default().database = address.database;
         Ok(vgroup)
@@ -305,7 +307,8 @@ impl LockClient {
     }
 
     async fn send(&self, vgroup: VgroupId, lease: &Lease, action: LockAction) -> Result<Option<LockReply>> {
-        let (released, catalog_index) = (lease.released.clone(), self.service.context.catalog().index);
+        let released = lease.released.clone();
+        let catalog_index = self.service.context.catalog().index;
         let request = LockRequest { owner: self.owner, lease: lease.id, released, catalog_index, action };
         match self.is_process_local {
             true => Ok(self.service.serve_in_process(vgroup, &request).await),

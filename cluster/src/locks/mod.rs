@@ -42,7 +42,9 @@ pub(crate) struct LockService {
 
 impl LockService {
     pub(crate) fn new(context: &Arc<DnodeContext>, vnodes: &Arc<VnodeManager>, router: &Arc<Router>) -> Arc<Self> {
-        let (router, vnodes, context) = (Arc::clone(router), Arc::clone(vnodes), Arc::clone(context));
+        let router = Arc::clone(router);
+        let vnodes = Arc::clone(vnodes);
+        let context = Arc::clone(context);
         Arc::new(Self {
             process_locks: Mutex::default(),
             failover: failover::LockFailover::new(&context),
@@ -219,7 +221,8 @@ impl LockGranter<'_> {
 
     async fn find_changed_rows(&self, lock: &Lock) -> Result<Vec<i64>, ReplicaError> {
         let (LockTarget::Rows(suid), Some(replica)) = (lock.target, self.replica) else { return Ok(Vec::new()) };
-        let (vnode, lock) = (replica.shard.vnode()?, lock.clone());
+        let vnode = replica.shard.vnode()?;
+        let lock = lock.clone();
         if vnode.clock() == lock.read_at || lock.ids.is_empty() {
             return Ok(Vec::new());
         }

@@ -108,7 +108,8 @@ impl MaintenanceService {
             let mut awaited = BTreeMap::new();
             for replica in &replicas {
                 looked.clean_vgroup(&self, replica).await;
-                let (vgroup, accepted) = (replica.id(), self.vnodes.is_loss_accepted(replica.id()));
+                let vgroup = replica.id();
+                let accepted = self.vnodes.is_loss_accepted(replica.id());
                 let missing = replica
                     .group
                     .recover_unsynced(&self.context.world.network, || self.context.replica_hosts(vgroup), accepted)
@@ -143,7 +144,8 @@ impl MaintenanceService {
         }
         // This can take long, and waits for a partner cluster, so it must not block flushes.
         for replica in replicas {
-            let (retention, replica) = (Arc::clone(&self.retention), Arc::clone(replica));
+            let retention = Arc::clone(&self.retention);
+            let replica = Arc::clone(replica);
             dropping.start(replica.id(), || async move {
                 let dropped = retention.drop_expired_children(&replica, now_ms).await;
                 log_failure("drop expired child tables", replica.id(), dropped);
@@ -220,7 +222,8 @@ impl MaintenanceService {
         let mut due: Vec<Arc<Replica>> = Vec::new();
         let limit = Duration::from_millis(self.context.settings.flush_interval_ms);
         let mut sizes = Vec::new();
-        let (mut total, mark) = (0, self.storage.env.memtables().flush_threshold());
+        let mut total = 0;
+        let mark = self.storage.env.memtables().flush_threshold();
         for replica in replicas {
             let Ok(vnode) = replica.shard.vnode() else { continue };
             let bytes = vnode.memtable_bytes();

@@ -36,7 +36,8 @@ impl CleanupProgress {
     /// The search for data of dropped relations is repeated whenever the term or the catalog changes. The search for
     /// incomplete rows ([`MaintenanceService::delete_torn_rows`]) runs once per term.
     pub(super) async fn clean_vgroup(&mut self, service: &Arc<MaintenanceService>, replica: &Arc<Replica>) {
-        let (catalog, id) = (service.context.catalog(), replica.id());
+        let catalog = service.context.catalog();
+        let id = replica.id();
         // On a standby, only entries from the source may change tables.
         let Some(term) = replica.group.leading_term().filter(|_| !catalog.is_standby()) else { return };
         let compared = self.relations.get(&id) == Some(&(term, catalog.index));
@@ -54,7 +55,9 @@ impl CleanupProgress {
         if !searched {
             self.rows.insert(id, term);
             // This may read a lot of data, so it must not block flushes.
-            let (service, replica, vgroup) = (Arc::clone(service), Arc::clone(replica), vgroup.clone());
+            let service = Arc::clone(service);
+            let replica = Arc::clone(replica);
+            let vgroup = vgroup.clone();
             spawn_critical("orphan cleanup", async move {
                 if let Err(error) = service.delete_torn_rows(&replica, &vgroup).await {
                     tracing::warn!(vgroup = %vgroup.id, %error, "could not delete incomplete rows of plain tables");
@@ -118,7 +121,8 @@ impl MaintenanceService {
         let mut steps = Vec::new();
         let relations = replica.shard.vnode()?.relations();
         for relation in relations.into_iter().filter_map(|suid| Some(catalog.relation(suid)?.1)).filter(strict) {
-            let (vnode, of) = (replica.shard.vnode()?, Arc::clone(relation));
+            let vnode = replica.shard.vnode()?;
+            let of = Arc::clone(relation);
             let keys = run_blocking(move || vnode.torn_rows(&of)).await.map_err(io::Error::other)??;
             if keys.is_empty() {
                 continue;

@@ -13,7 +13,8 @@ impl MembershipService {
     /// know the cluster's id.
     pub(crate) fn authorize_peer(&self, caller: &Caller) -> Result<()> {
         self.check_identity(&caller.identity)?;
-        let (catalog, own) = (self.context.catalog(), self.context.identity());
+        let catalog = self.context.catalog();
+        let own = self.context.identity();
         if !catalog.access.enforced {
             return Ok(());
         }
@@ -30,7 +31,8 @@ impl MembershipService {
         if caller.token.is_some_and(|token| constant_time_eq(&token, &self.context.settings.token_digest())) {
             return Ok(());
         }
-        let (theirs, own) = (caller.identity.dnode.0, self.context.dnode().0);
+        let theirs = caller.identity.dnode.0;
+        let own = self.context.dnode().0;
         Err(error!(InsufficientPrivilege, "dnodes {theirs} and {own} have different values of join_token")
             .with_hint("Enforced privileges need the same join_token on all dnodes, or rpc_tls_dir"))
     }

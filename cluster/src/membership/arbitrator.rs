@@ -81,7 +81,8 @@ impl MembershipService {
             return;
         }
         *last = Some(Instant::now());
-        let (network, first_ep) = (self.context.world.network.clone(), self.context.settings.endpoint.clone());
+        let network = self.context.world.network.clone();
+        let first_ep = self.context.settings.endpoint.clone();
         spawn_critical("arbitrator invitation", async move {
             let asked = network.call(&endpoint, Request::Invite { first_ep });
             if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_INTERVAL, asked).await {

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn replicas_are_added_even_if_a_rebalance_cleared_the_new_dnodes() {
-        let (mut catalog, mut first) = (Catalog::default(), InitialDatabase::default());
+        let mut catalog = Catalog::default();
+        let mut first = InitialDatabase::default();
         change(&mut catalog, &CatalogChange::Found { cluster_id: 1, endpoint: "d1:1".into(), support_vnodes: 8 });
         let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
         let name = FIRST_DATABASE.to_owned();

@@ -292,7 +292,8 @@ impl MembershipService {
     /// Returns the catalog changes for dnodes that have become unreachable, are reachable again, or have been
     /// unreachable for long enough to be dropped.
     fn plan_liveness_changes(&self, catalog: &Catalog, watch: &mut MembershipState) -> Vec<CatalogChange> {
-        let (now, ages) = (Instant::now(), self.context.mnode.contact_ages());
+        let now = Instant::now();
+        let ages = self.context.mnode.contact_ages();
         let threshold = Duration::from_secs(self.context.settings.offline_threshold_s);
         let mut changes = Vec::new();
         let others =

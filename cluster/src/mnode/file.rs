@@ -62,7 +62,8 @@ impl CatalogFile {
         if &header[..6] != MAGIC {
             return Err(damaged());
         }
-        let (found, known) = (u16::from_le_bytes([header[6], header[7]]), format_version(feature_level::NEWEST));
+        let found = u16::from_le_bytes([header[6], header[7]]);
+        let known = format_version(feature_level::NEWEST);
         if found > known {
             return Err(Halt::newer(place, u32::from(found), u32::from(known)));
         }

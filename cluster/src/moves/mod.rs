@@ -224,8 +224,10 @@ impl ReplicaMover {
         let new: BTreeSet<u64> = new.copied().collect();
         let size = replica.shard.vnode().map_or(0, |vnode| vnode.disk_bytes());
         let sent: BTreeMap<u64, (u64, u64)> = group.transfers.in_progress();
-        let (lags, ready) = (group.lags(), group.caught_up_replicas(LAG_ENTRIES_MAX));
-        let (mut bytes, mut done) = (0, 0);
+        let lags = group.lags();
+        let ready = group.caught_up_replicas(LAG_ENTRIES_MAX);
+        let mut bytes = 0;
+        let mut done = 0;
         for id in &new {
             let (total, have) = sent.get(id).copied().unwrap_or((size, 0));
             bytes += total;

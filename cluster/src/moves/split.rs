@@ -51,7 +51,9 @@ impl ReplicaMover {
         }
         if !split.ready.contains(&replica.group.replica) {
             // Run in a separate task, so that the work finishes even if this step times out.
-            let (vnodes, of, split) = (self.vnodes.clone(), replica.clone(), split.clone());
+            let vnodes = self.vnodes.clone();
+            let of = replica.clone();
+            let split = split.clone();
             let made = spawn_task(async move { vnodes.build_split_vnodes(&of, &split).await });
             made.await.map_err(io::Error::other)??;
             let ready = CatalogChange::SplitReady { vgroup, transaction, replica: replica.group.replica };

@@ -101,7 +101,8 @@ pub(super) async fn update_endpoint(
         to = own.endpoint,
         "updating the endpoint of the cluster's only dnode in the catalog"
     );
-    let (dnode, endpoint) = (own.dnode, own.endpoint.clone());
+    let dnode = own.dnode;
+    let endpoint = own.endpoint.clone();
     let change = move |catalog: &mut Catalog| {
         crate::catalog::dnodes::set_endpoints(catalog, &BTreeMap::from([(dnode, endpoint)]), is_copy);
     };

@@ -184,7 +184,8 @@ impl Node {
     }
 
     async fn shut_down_cleanly(&self, deadline: Duration) -> std::io::Result<()> {
-        let (whole, deadline) = (deadline, Instant::now() + deadline);
+        let whole = deadline;
+        let deadline = Instant::now() + deadline;
         if !self.context.stopping.load(Ordering::Acquire) {
             self.archiver.archive_before_shutdown(whole).await;
             self.drain().await;

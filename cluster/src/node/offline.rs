@@ -54,7 +54,8 @@ pub async fn readdress(
 ) -> Result<String, StartError> {
     let dnode = StoppedDnode::open(&world, settings)?;
     dnode.wal.close().await?;
-    let (own, is_copy) = (dnode.identity.dnode, copy_detection::is_copy(&settings.data_dir));
+    let own = dnode.identity.dnode;
+    let is_copy = copy_detection::is_copy(&settings.data_dir);
     let plan = dnode.addresses.revise(&dnode.metadata.catalog(), endpoints, is_copy).map_err(StartError::Setting)?;
     let Some((_, endpoint)) = endpoints.iter().find(|(id, _)| *id == own) else {
         return Err(StartError::Setting(format!("dnode {} is not a member of the cluster", own.0)));

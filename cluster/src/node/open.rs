@@ -124,7 +124,8 @@ pub(super) async fn start(
         world.disk.open_directory(&directory.join("wal")).map_err(io_context("create", &directory.join("wal")))?;
     let wal_files = Arc::new(RetryOnDiskFull::new(wal_files, Arc::clone(&space)));
     let same_boot = boot.is_same_machine_boot();
-    let (disk, log) = (world.disk.clone(), WalSettings { same_boot, ..WalSettings::for_memory(settings.log_bytes) });
+    let disk = world.disk.clone();
+    let log = WalSettings { same_boot, ..WalSettings::for_memory(settings.log_bytes) };
     let opened = run_blocking(move || open_wal(&*disk, wal_files, log)).await;
     let (wal, _) = opened.map_err(|error| io_context("open", &directory)(io::Error::other(error)))??;
     let env = world.disk.create_storage_env(&settings)?;

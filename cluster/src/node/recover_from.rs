@@ -144,7 +144,8 @@ impl RemoteWalTakeover {
     }
 
     async fn try_recover_remote_wal(&self, url: &str) -> Result<()> {
-        let (archive, cluster) = (self.stores.open_store(url)?, self.context.catalog().cluster_id);
+        let archive = self.stores.open_store(url)?;
+        let cluster = self.context.catalog().cluster_id;
         let (mut owner, earlier) = read_owners(&archive).await?;
         let mut archive = open_topic(&archive, &self.context.settings).await?;
         let original = self.find_original_store(&archive, owner.source).await?;
@@ -258,7 +259,8 @@ impl RemoteWalTakeover {
         let Some(route) = plans.max_by_key(|plan| (plan.users().is_some(), plan.catalog_version())) else {
             return Ok(());
         };
-        let (before, saved) = (self.context.catalog(), route.access().cluster);
+        let before = self.context.catalog();
+        let saved = route.access().cluster;
         let mut named: std::collections::BTreeSet<String> = saved.roles.keys().cloned().collect();
         named.extend(found.iter().flat_map(|of| access::named_roles(of.plan.access().database.acls.values())));
         if let Some(change) = access::import_change(&before, route.users().cloned(), saved, route.reached_ms()) {
@@ -283,7 +285,8 @@ impl RemoteWalTakeover {
         RecoverableDatabase { name, plan: route, linger_ms }: &RecoverableDatabase,
         archive: &Archive,
     ) -> Result<()> {
-        let (catalog, url) = (self.router.refresh().await?, archive.url());
+        let catalog = self.router.refresh().await?;
+        let url = archive.url();
         let begun = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
         if let Some((transaction, _)) = begun {
             self.progress.await_job_outcome(transaction).await?;

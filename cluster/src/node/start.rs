@@ -145,7 +145,8 @@ impl Node {
 
     /// Sets the feature level, the defaults, the privileges and root's password, before any client or dnode is served.
     async fn configure_new_cluster(&self) -> Result<(), StartError> {
-        let (level, known_by) = (self.context.world.feature_level, BTreeSet::from([FIRST_DNODE]));
+        let level = self.context.world.feature_level;
+        let known_by = BTreeSet::from([FIRST_DNODE]);
         self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
         if self.context.settings.privileges > PrivilegeMode::Open {
             self.define_at_startup(CatalogChange::Access(self.context.settings.privileges.changes())).await?;
@@ -280,7 +281,8 @@ impl Node {
 
     /// Records this dnode's zone in the catalog if it has changed.
     async fn register_zone(&self, waiting: &StartupStatus) -> Result<(), StartError> {
-        let (dnode, zone) = (self.context.dnode(), self.context.settings.zone.clone());
+        let dnode = self.context.dnode();
+        let zone = self.context.settings.zone.clone();
         let known = self.context.catalog().work.zones.get(&dnode).cloned().unwrap_or_default();
         if known != zone {
             self.define_with_retry(CatalogChange::SetZone { dnode, zone }, waiting).await?;

@@ -214,7 +214,8 @@ fn create_replication(core: &CoreServices) -> Arc<ReplicationService> {
 
 fn create_cold_service(core: &CoreServices) -> Arc<ColdService> {
     let CoreServices { context, storage, vnodes, router, tasks, stores, .. } = core;
-    let (settings, reader) = (&context.settings, Arc::new(BlockingStore::new(stores)));
+    let settings = &context.settings;
+    let reader = Arc::new(BlockingStore::new(stores));
     storage.env.connect_cold_storage(storage::vnode::ColdCacheOptions {
         directory: settings.data_dir.join("cold-cache"),
         disk_bytes: settings.cold_cache_bytes,

@@ -31,7 +31,8 @@ impl StoreCache {
 
     /// Returns the object store at `url`, without checking which cluster it belongs to.
     pub(crate) fn open(&self, world: &World, settings: &Settings, url: &str) -> Result<Archive> {
-        let (key, mut stores) = (self.key.clone(), self.stores.lock());
+        let key = self.key.clone();
+        let mut stores = self.stores.lock();
         if let Some(objects) = &world.objects {
             return Ok(Archive::with_store(Arc::clone(objects), url, key));
         }

@@ -66,7 +66,8 @@ impl ObjectStores {
     }
 
     async fn check_successor(&self, url: &str, is_starting: bool) -> Result<()> {
-        let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
+        let archive = self.open_store(url)?;
+        let catalog = self.context.catalog();
         let is_remote_wal =
             catalog.remote_wals.keys().filter_map(|id| catalog.recovery.archives.get(id)).any(|own| own.url == url);
         // At other times, each commit round checks the owner.

@@ -68,8 +68,8 @@ impl ObjectStores {
     /// Opens the object store at `url`. If the cluster has written there before, the handle expects the marker object
     /// that the cluster left, which reveals an emptied or unmounted store.
     pub(crate) fn open_store(&self, url: &str) -> Result<Archive> {
-        let (archive, catalog) =
-            (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
+        let archive = self.cache.open(&self.context.world, &self.context.settings, url)?;
+        let catalog = self.context.catalog();
         let topic =
             catalog.wal_topics.get(archive.url()).map(|topic| self.open_topic(archive.url(), topic)).transpose()?;
         let archive = archive.with_topic(topic).with_owner_check(Arc::<OwnershipGuard>::downgrade(&self.ownership));
@@ -111,7 +111,8 @@ impl ObjectStores {
     /// Opens an object store for writing. On first use, writes the marker object by which the cluster later recognizes
     /// the store.
     pub(crate) async fn open_writable_store(&self, url: &str) -> Result<Archive> {
-        let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
+        let archive = self.open_store(url)?;
+        let catalog = self.context.catalog();
         catalog.store_ownership.check(archive.url())?;
         match catalog.stores.get(archive.url()) {
             _ if catalog.level < feature_level::STORE_MARKERS => return Ok(archive),
@@ -137,7 +138,8 @@ impl ObjectStores {
 
     /// Opens a store for a backup, and renews the token there. `ObjectInUse` would be retried, so a refusal is 55000.
     pub(crate) async fn open_backup_store(&self, url: &str) -> Result<Archive> {
-        let (archive, catalog) = (self.open_store(url)?, self.context.catalog());
+        let archive = self.open_store(url)?;
+        let catalog = self.context.catalog();
         let refuse =
             |error: Error| error!(ObjectNotInPrerequisiteState, "{}", crate::context::format_with_hint(&error));
         // The backups of a replaced cluster must not look newer than those of its successor.
@@ -185,8 +187,8 @@ impl ObjectStores {
     /// Writes the marker object by which the cluster recognizes the store. Then records the URL and the id of this
     /// dnode's encryption key in the catalog.
     pub(crate) async fn write_store_marker(&self, url: &str) -> Result<Archive> {
-        let (archive, catalog) =
-            (self.cache.open(&self.context.world, &self.context.settings, url)?, self.context.catalog());
+        let archive = self.cache.open(&self.context.world, &self.context.settings, url)?;
+        let catalog = self.context.catalog();
         if catalog.level >= feature_level::STORE_MARKERS {
             self.ownership.write_marker(&archive, self.ownership.issue_marker().await?).await?;
             let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
@@ -210,7 +212,8 @@ impl ObjectStores {
     /// leader.
     pub(crate) async fn monitor_stores(&self) {
         loop {
-            let (catalog, mut failure) = (self.context.catalog(), None);
+            let catalog = self.context.catalog();
+            let mut failure = None;
             for url in stores_in_use(&catalog) {
                 let checked =
                     self.with_timeout(url, async { self.open_store(url)?.as_guest().check_writable().await }).await;

@@ -133,7 +133,8 @@ impl OwnershipGuard {
 
     /// Gives up a store in which another copy of this cluster has written, and fails, except during an upgrade.
     pub(crate) async fn yield_to_copy(&self, url: &str) -> Result<()> {
-        let (catalog, mut urls) = (self.context.catalog(), BTreeSet::from([url.to_owned()]));
+        let catalog = self.context.catalog();
+        let mut urls = BTreeSet::from([url.to_owned()]);
         // A directory that is outdated from its start must not take the stores that its original has not visited since.
         if self.renewed.lock().is_empty() && catalog.list_configured_stores().contains(url) {
             urls.extend(catalog.stores.marked.iter().map(|store| store.url.clone()));

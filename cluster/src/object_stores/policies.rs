@@ -9,7 +9,8 @@ use super::ObjectStores;
 impl ObjectStores {
     /// Writes the policies whenever they change. Never returns.
     pub(crate) async fn keep_policies_saved(&self) {
-        let (mut changes, mut saved) = (self.context.catalog.watch(), BTreeMap::new());
+        let mut changes = self.context.catalog.watch();
+        let mut saved = BTreeMap::new();
         loop {
             let catalog = changes.borrow_and_update().clone();
             let policies = RecoveryPolicies::from(&*catalog);

@@ -31,7 +31,8 @@ pub(crate) async fn select_base_backups<'a>(
     order: &RestoreCommand,
     own_cluster: u64,
 ) -> Result<Vec<BaseBackup<'a>>> {
-    let (database, backup) = (order.database.as_ref().map(|(old, _)| old.as_str()), order.backup.as_deref());
+    let database = order.database.as_ref().map(|(old, _)| old.as_str());
+    let backup = order.backup.as_deref();
     let is_own_candidate = |(manifest, saved): BaseBackup<'_>| {
         manifest.cluster == own_cluster
             && backup.is_none_or(|id| manifest.id == id)
@@ -131,7 +132,8 @@ pub(crate) async fn same_name_notices(
     found: &[ListedBackup],
     chosen: BaseBackup<'_>,
 ) -> Vec<String> {
-    let (name, cluster) = (chosen.1.name(), chosen.0.cluster);
+    let name = chosen.1.name();
+    let cluster = chosen.0.cluster;
     let others = || all_base_backups(found).filter(|base| base.1.name() == name && !is_same_database(*base, chosen));
     let clusters: BTreeSet<u64> = others().map(|(manifest, _)| manifest.cluster).filter(|of| *of != cluster).collect();
     let describe = |other: &u64| {
@@ -143,7 +145,8 @@ pub(crate) async fn same_name_notices(
     let mut notes: Vec<String> = clusters.iter().map(describe).collect();
     let older = others().filter(|(of, _)| of.cluster == cluster && of.moment.ended_ms < chosen.0.moment.ended_ms);
     let older: BTreeMap<_, BaseBackup<'_>> = older.map(|base| (base.0.database_key(base.1), base)).collect();
-    let (count, last) = (older.len(), older.into_values().max_by_key(|(manifest, _)| manifest.moment.ended_ms));
+    let count = older.len();
+    let last = older.into_values().max_by_key(|(manifest, _)| manifest.moment.ended_ms);
     if let Some((manifest, saved)) = last {
         let until = format_time_ms(archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms));
         let more = if count > 1 { format!(", and {} before it", count - 1) } else { String::new() };

@@ -24,7 +24,8 @@ impl ObjectStores {
     }
 
     async fn has_later_writes(&self, url: &str) -> Result<bool> {
-        let (archive, catalog) = (self.open_store(url)?.with_topic(None), self.context.catalog());
+        let archive = self.open_store(url)?.with_topic(None);
+        let catalog = self.context.catalog();
         let found = archive.list_backups(Vec::new()).await?;
         let is_unknown = |backup: &archive::Manifest| {
             let mut times =

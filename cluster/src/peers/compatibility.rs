@@ -44,8 +44,12 @@ fn message_name(kind: &str, message: &impl std::fmt::Debug) -> String {
 }
 
 fn changes() -> Vec<CatalogChange> {
-    let (called, endpoint) = (|| "a name".to_owned(), || "host:6030".to_owned());
-    let (database, suid, dnode, vgroup) = (DatabaseId(3), Suid(300), DnodeId(2), VgroupId(5));
+    let called = || "a name".to_owned();
+    let endpoint = || "host:6030".to_owned();
+    let database = DatabaseId(3);
+    let suid = Suid(300);
+    let dnode = DnodeId(2);
+    let vgroup = VgroupId(5);
     let column = Column::new(ColumnId(7), "v", DataType::Varchar(20));
     let options = DatabaseOptions { comment: Some("said".to_owned()), ..DatabaseOptions::default() };
     vec![
@@ -108,7 +112,8 @@ fn lock_request() -> LockRequest {
 }
 
 fn requests() -> Vec<Request> {
-    let (vgroup, bytes) = (VgroupId(5), || vec![1, 2, 200]);
+    let vgroup = VgroupId(5);
+    let bytes = || vec![1, 2, 200];
     let range = TimeRange { min: -1, max: 1_700_000_000_000 };
     vec![
         Request::Raft { group: vgroup, replica: 9, call: RaftCall::Append(bytes()) },

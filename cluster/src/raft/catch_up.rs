@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn follower_is_current_while_it_applies_recent_commits() {
-        let (mut progress, start) = (CatchUp::default(), Instant::now());
+        let mut progress = CatchUp::default();
+        let start = Instant::now();
         assert!(!progress.is_current(5, start), "no leader was heard");
         for (second, committed, applied, expected) in [
             (0, 9, 5, false),

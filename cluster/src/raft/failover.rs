@@ -202,7 +202,8 @@ mod tests {
 
     #[tokio::test]
     async fn leader_that_returns_after_a_waiver_is_protected_again() {
-        let (lease, leader) = (create_lease(), Vote::new_committed(2, 1));
+        let lease = create_lease();
+        let leader = Vote::new_committed(2, 1);
         *lease.lock_if_expired().await.unwrap() = Some(leader);
         lease.renew(leader, Some(HOUR)).await;
         lease.renew(Vote::new_committed(1, 3), None).await;

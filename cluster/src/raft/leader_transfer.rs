@@ -14,7 +14,8 @@ const LAG_ENTRIES_MAX: u64 = 64;
 impl Group {
     /// Returns the caught-up voters to which this replica can transfer the leadership, if it has it.
     pub(crate) fn list_successors(&self) -> BTreeMap<u64, Member> {
-        let (ready, mut members) = (&self.caught_up_replicas(LAG_ENTRIES_MAX) & &self.voters(), self.members());
+        let ready = &self.caught_up_replicas(LAG_ENTRIES_MAX) & &self.voters();
+        let mut members = self.members();
         members.retain(|replica, _| *replica != self.replica && !is_witness(*replica) && ready.contains(replica));
         members
     }

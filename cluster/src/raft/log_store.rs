@@ -64,7 +64,8 @@ struct LogRetention {
 impl LogStore {
     /// Opens the log of group `id`. `policy` determines when an entry counts as persisted.
     pub(crate) fn open(wal: &Wal, id: VgroupId, policy: FsyncPolicy) -> Result<Self, Halt> {
-        let (policy, floor) = (Arc::new(RwLock::new(policy)), Arc::new(AtomicU64::new(u64::MAX)));
+        let policy = Arc::new(RwLock::new(policy));
+        let floor = Arc::new(AtomicU64::new(u64::MAX));
         Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, reader_watermark: floor, retention: Arc::default() })
     }
 

@@ -111,7 +111,8 @@ impl Quiescence {
     pub(crate) fn poll(self: &Arc<Self>, now: Instant, allowed: bool, mut send: impl FnMut(u64, &Member, Position)) {
         let metrics = self.metrics.borrow_watched();
         let state = &mut *self.state.lock();
-        let (leads, settled) = (metrics.state.is_leader(), stable_log_end(&metrics));
+        let leads = metrics.state.is_leader();
+        let settled = stable_log_end(&metrics);
         let sole = leads && followers(&metrics).next().is_none();
         if std::mem::take(&mut state.used) || !leads || settled.is_none() {
             state.last_active = now;

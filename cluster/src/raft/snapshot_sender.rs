@@ -166,7 +166,8 @@ impl<'a> OutgoingTransfer<'a> {
         let offsets = self.offer_files(&files).await?;
         let bytes: u64 = files.iter().map(|file| file.bytes).sum();
         let reused_bytes: u64 = offsets.iter().sum();
-        let (vgroup, to) = (self.connection.shared.group, &self.connection.member);
+        let vgroup = self.connection.shared.group;
+        let to = &self.connection.member;
         tracing::info!(%vgroup, %to, bytes, reused_bytes, "copying a vnode");
         self.begin(bytes, reused_bytes);
 
@@ -248,7 +249,8 @@ impl<'a> OutgoingTransfer<'a> {
     }
 
     async fn install(&self, meta: &SnapshotMeta) -> SendResult<Vote> {
-        let (vote, meta) = (self.vote.encode(), meta.encode());
+        let vote = self.vote.encode();
+        let meta = meta.encode();
         let install = RaftCall::SnapshotInstall { transfer: self.id, vote, meta, parts: self.parts_sent };
         self.connection.exchange(install).await
     }

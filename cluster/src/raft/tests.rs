@@ -77,7 +77,8 @@ async fn purged_entries_end_replication_stream_but_not_heartbeats() {
     log.purge(at(10)).expect("purged");
     let patience =
         GateTimeouts { first_response: Duration::ZERO, no_response: Duration::ZERO, no_progress: Duration::ZERO };
-    let (gate, transfers) = (Arc::new(WitnessGate::new(1, patience)), Arc::new(SnapshotTransfers::new(0)));
+    let gate = Arc::new(WitnessGate::new(1, patience));
+    let transfers = Arc::new(SnapshotTransfers::new(0));
     let waking = Arc::default();
     let mut links = ConnectionFactory {
         group: VgroupId(2),

@@ -360,7 +360,8 @@ mod tests {
 
     #[test]
     fn witness_stands_in_for_an_unreachable_replica_unless_it_is_unreachable_too() {
-        let (gate, view) = (WitnessGate::new(1, TIMEOUTS), view(10, &[(2, 8, 5), (W, 8, 5)]));
+        let gate = WitnessGate::new(1, TIMEOUTS);
+        let view = view(10, &[(2, 8, 5), (W, 8, 5)]);
         let fault = LinkFault::Unreachable { checked_at: Instant::now(), is_confirmed: true, is_silent: true };
         for (member, expected) in [(2, SendLimit::Unlimited), (W, SendLimit::UpTo(8))] {
             gate.set_link_fault(member, Some(&fault));

@@ -25,7 +25,8 @@ impl LinkManager {
     /// The limit is the local time plus [`CLOCK_LEAD_MAX_MS`]. If the vnode's own latest timestamp already exceeds that
     /// limit, it takes the place of the local time. `role` ("source" or "sink") names the cluster in the error message.
     pub(super) fn check_clock_lead(&self, version: u64, own: &ReplicationState, role: &str) -> Result<()> {
-        let (now_ms, own_ms) = (self.context.wall_clock_ms() - self.clock.ahead_ms().min(0), version_ms(own.latest));
+        let now_ms = self.context.wall_clock_ms() - self.clock.ahead_ms().min(0);
+        let own_ms = version_ms(own.latest);
         let limit_ms = if own_ms > now_ms + CLOCK_LEAD_MAX_MS { own_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;
         if version_ms(version) <= limit_ms {
             return Ok(());
@@ -42,16 +43,19 @@ impl LinkManager {
     /// timestamps. It advances the logical clocks of all vgroups in both clusters to the highest of them. Returns the
     /// notices for the client.
     pub(super) async fn accept_clock_lead(&self, replica: &str) -> Result<Vec<String>> {
-        let (catalog, mut notes) = (self.context.catalog(), Vec::new());
+        let catalog = self.context.catalog();
+        let mut notes = Vec::new();
         let databases: Vec<_> =
             inbound_links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
         for database in databases {
-            let (parties, mut version) = (ClusterHandle::local_and_source(self, database.id).await?, 0);
+            let parties = ClusterHandle::local_and_source(self, database.id).await?;
+            let mut version = 0;
             for party in &parties {
                 let state: LinkState = party.request(DatabaseRequest::Links).await?;
                 version = state.vgroups.iter().map(|vgroup| vgroup.clock).fold(version, u64::max);
             }
-            let (name, lead_ms) = (&database.name, version_ms(version) - self.context.wall_clock_ms());
+            let name = &database.name;
+            let lead_ms = version_ms(version) - self.context.wall_clock_ms();
             if lead_ms <= CLOCK_LEAD_MAX_MS {
                 notes.push(format!("database \"{name}\" is not ahead of this cluster's clock"));
                 continue;

@@ -158,7 +158,8 @@ impl ReplicationService {
         named: Vec<String>,
         options: &[Alteration],
     ) -> Result<Vec<String>> {
-        let (source, catalog) = (self.partner.source_connector()?.hosts(&url)?, self.context.catalog());
+        let source = self.partner.source_connector()?.hosts(&url)?;
+        let catalog = self.context.catalog();
         let talk = self.partner.connect_source(&url).await?;
         let SourceDescription { hello, replicas: in_use, .. } = self.partner.describe_source(&talk, false).await?;
         if hello.cluster == catalog.cluster_id {
@@ -212,8 +213,8 @@ impl ReplicationService {
         replica: &Replica,
         databases: &[String],
     ) -> Result<Vec<String>> {
-        let (list, opposite) =
-            (databases.join(", "), self.context.catalog().partners.reverse_replicas.get(name).cloned());
+        let list = databases.join(", ");
+        let opposite = self.context.catalog().partners.reverse_replicas.get(name).cloned();
         let mut notes = vec![format!("replica {name} replicates {list} from {}", replica.source)];
         notes.extend(
             opposite.iter().map(|opposite| format!("replica {opposite} replicates {list} from {}", replica.sink)),
@@ -261,7 +262,8 @@ impl ReplicationService {
         let theirs = Arc::clone(&rehearsal.schema.database);
         let own = self.ensure_sink_database(talk, &theirs).await?;
         let (link, note) = self.start_link(talk, (name, replica), &own, rehearsal).await?;
-        let (here, there) = (&own.options, &theirs.options);
+        let here = &own.options;
+        let there = &theirs.options;
         let mut notes = Vec::from_iter(note);
         if here.keep_minutes != there.keep_minutes {
             notes
@@ -316,10 +318,8 @@ impl ReplicationService {
         let alter = |alteration| self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), alteration));
         match action {
             Action::Add(databases) => {
-                let (talk, known) = (
-                    self.partner.connect_source(&replica.url).await?,
-                    select_links(&self.context.catalog(), name, databases),
-                );
+                let talk = self.partner.connect_source(&replica.url).await?;
+                let known = select_links(&self.context.catalog(), name, databases);
                 self.partner.identify_source(&talk, replica).await?;
                 let new = databases.iter().filter(|database| known.iter().all(|(known, _)| known.name != **database));
                 self.link_databases(&talk, name, replica, &new.cloned().collect::<Vec<_>>()).await

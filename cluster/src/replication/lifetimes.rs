@@ -107,7 +107,8 @@ impl SchemaSync {
         mut names: Vec<String>,
     ) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
-        let (link, deadline) = (running_link(&catalog, id)?, self.context.deadline());
+        let link = running_link(&catalog, id)?;
+        let deadline = self.context.deadline();
         let talk = self.partner.connect_source_of(id).await?;
         if catalog.outbound(id).is_none() {
             let has_ttl: Vec<bool> =

@@ -90,7 +90,8 @@ fn simulate_link(
         return Err(error!(DatatypeMismatch, "database \"{name}\" has a different PRECISION at the source")
             .with_hint("Drop the database here. The replica then creates it with the source's options"));
     }
-    let (mut trial, replica) = (catalog.clone(), String::new());
+    let mut trial = catalog.clone();
+    let replica = String::new();
     trial.replication.replicas.insert(replica.clone(), default_replica(Url(String::new()), schema.cluster));
     let link = ReplicationChange::Link(own.id, schema.remote_database(), 0, replica);
     let (trial, _) = crate::catalog::apply(&trial, &link.into(), 0)?;
@@ -141,9 +142,10 @@ impl ReplicationService {
         let Some(own) = catalog.database(name) else {
             return Ok(LinkDryRun { schema: definitions.schema, history: Some(LinkHistory::default()) });
         };
-        let (source, lineage) = (definitions.schema.remote_database(), &definitions.lineage);
-        let (own_loss, partner_loss) =
-            (lineage.sink_has_lost(&catalog), lineage.source_has_lost(&before, own.id, source));
+        let source = definitions.schema.remote_database();
+        let lineage = &definitions.lineage;
+        let own_loss = lineage.sink_has_lost(&catalog);
+        let partner_loss = lineage.source_has_lost(&before, own.id, source);
         if own_loss || partner_loss {
             definitions.schema.mappings.clear();
         }
@@ -175,7 +177,9 @@ impl ReplicationService {
         from: Ownership,
         table: &SharedTable<'_>,
     ) -> Result<Option<OwnershipTransfer>> {
-        let (name, suid, theirs) = (&table.own.name, table.own.suid, table.record);
+        let name = &table.own.name;
+        let suid = table.own.suid;
+        let theirs = table.record;
         if from.role == TableRole::Original && matches!(theirs.role, TableRole::Unchecked | TableRole::Diverged) {
             return Err(conflict_error(
                 name,
@@ -213,7 +217,8 @@ impl ReplicationService {
         own: &Database,
         rehearsal: LinkDryRun,
     ) -> Result<(u64, Option<String>)> {
-        let (catalog, source) = (self.context.catalog(), rehearsal.schema.remote_database());
+        let catalog = self.context.catalog();
+        let source = rehearsal.schema.remote_database();
         let sink = RemoteDatabase { cluster: catalog.cluster_id, database: own.id };
         let is_first = rehearsal.history.as_ref().is_some_and(|history| !history.restarts);
         let link = if is_first { first_link_id(source, sink) } else { self.context.world.randomness.id() };

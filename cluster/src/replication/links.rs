@@ -165,7 +165,8 @@ impl LinkManager {
 
     /// Executes a write like [`Self::write`], but only if the locks of `guards` are still held.
     pub(crate) async fn write_guarded(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
-        let (catalog, database) = (self.changes.writable_catalog()?, batch.database);
+        let catalog = self.changes.writable_catalog()?;
+        let database = batch.database;
         let guard = OwnershipGuard::new(&catalog, &batch);
         if let Some(guard) = &guard {
             guard.check_before_write(self).await?;
@@ -190,7 +191,9 @@ pub(super) fn pending_link_changes(catalog: &Catalog, replica: &Replica) -> Vec<
     // A standby replays the log of its source, including the entries for links.
     let Some(vgroup) = catalog.vgroups.get(&replica.id()).filter(|_| !catalog.is_standby()) else { return Vec::new() };
     let (id, Ok(vnode)) = (vgroup.database, replica.shard.vnode()) else { return Vec::new() };
-    let (pairing, mut ends, mut begins) = (vnode.pairing(), Vec::new(), Vec::new());
+    let pairing = vnode.pairing();
+    let mut ends = Vec::new();
+    let mut begins = Vec::new();
     let wanted = [catalog.inbound(id).map(|of| of.link), catalog.outbound(id).map(|of| of.link)];
     for (direction, wanted) in [Direction::In, Direction::Out].into_iter().zip(wanted) {
         let own = pairing.as_ref().and_then(|pairing| pairing.link(direction)).map(|flow| flow.link);

@@ -25,7 +25,9 @@ pub(super) fn split_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chu
     if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
         return vec![(page, rows)];
     }
-    let (tables, deletes, end) = (std::mem::take(&mut page.tables), std::mem::take(&mut page.deletes), page.end.take());
+    let tables = std::mem::take(&mut page.tables);
+    let deletes = std::mem::take(&mut page.deletes);
+    let end = page.end.take();
     let plain = std::mem::take(&mut page.plain);
     // Each entry with rows or deletes must also carry the last DROP of their tables.
     let drops = tables.iter().filter(|table| table.dropped > 0);

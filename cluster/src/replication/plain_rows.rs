@@ -100,7 +100,8 @@ impl<'a> PlainTableReader<'a> {
 
     /// Returns one page of row hashes, starting at the position `from`.
     pub(super) async fn read_hashes(&self, from: i64) -> Result<RowHashes> {
-        let (mut batches, mut hashes) = (self.scan(from), Vec::new());
+        let mut batches = self.scan(from);
+        let mut hashes = Vec::new();
         while let Some(batch) = batches.try_next().await? {
             hashes.extend(hash_rows(&self.relation, &batch)?);
             if hashes.len() >= HASHES_MAX {
@@ -226,7 +227,8 @@ fn from_position(table: &Relation, position: i64) -> (u8, i64) {
     if !table.is_sharded() || position < 0 {
         return (0, position);
     }
-    let (shard, chunk) = (position >> POSITION_SHIFT, (position % (1 << POSITION_SHIFT)) >> ID_SHIFT);
+    let shard = position >> POSITION_SHIFT;
+    let chunk = (position % (1 << POSITION_SHIFT)) >> ID_SHIFT;
     (shard as u8, (chunk << CHUNK_SHIFT) | (shard << ID_SHIFT) | (position % (1 << ID_SHIFT)))
 }
 

@@ -177,8 +177,9 @@ impl<'a> TableResync<'a> {
     }
 
     fn build_page(&self, relation: &Relation, shard: u8, mark: ReplicationPosition, last: i64) -> Page {
-        let (suid, name, range) =
-            (relation.suid, relation.shard_series(shard), TimeRange { max: last, ..TimeRange::ALL });
+        let suid = relation.suid;
+        let name = relation.shard_series(shard);
+        let range = TimeRange { max: last, ..TimeRange::ALL };
         let (uid, created) = (self.sink.context.uids.read().next(), relation.created_ms.unsigned_abs() << COUNTER_BITS);
         let living = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
         Page {

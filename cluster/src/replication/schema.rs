@@ -48,7 +48,8 @@ impl SchemaSync {
     /// fetch, for example when pulled rows refer to an unknown relation or column.
     pub(super) async fn pull_schema(&self, talk: &SourceClient, id: DatabaseId, link: u64, known: u64) -> Result<u64> {
         self.partner.report_level(talk).await?;
-        let (before, mode) = (self.context.catalog(), self.partner.replica_definition(id)?.mode);
+        let before = self.context.catalog();
+        let mode = self.partner.replica_definition(id)?.mode;
         match self
             .partner
             .send_partner_request::<Option<SourceDefinitions>>(talk, PartnerRequest::Definitions { link, known, mode })
@@ -119,11 +120,13 @@ impl SchemaSync {
 
     /// Connects to the source of a link. Fails if either cluster has lost changes that the other has seen.
     pub(super) async fn connect_and_check_lineage(&self, database: DatabaseId, link: u64) -> Result<SourceClient> {
-        let (before, talk) = (self.context.catalog(), self.partner.connect_source_of(database).await?);
+        let before = self.context.catalog();
+        let talk = self.partner.connect_source_of(database).await?;
         if let Some(lineage) =
             self.partner.send_partner_request::<Lineage>(&talk, PartnerRequest::Lineage(link)).await?
         {
-            let (catalog, position) = (self.router.refresh().await?, lineage.position());
+            let catalog = self.router.refresh().await?;
+            let position = lineage.position();
             lineage.check(&before, &catalog, database)?;
             if catalog
                 .partner(database)

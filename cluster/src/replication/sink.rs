@@ -145,7 +145,8 @@ impl ReplicationSink {
     }
 
     async fn pull_schema_until_error(&self, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
-        let (talk, mut known) = (self.partner.connect_source_of(database).await?, 0);
+        let talk = self.partner.connect_source_of(database).await?;
+        let mut known = 0;
         let mut recheck_at = Instant::now();
         loop {
             known = self.schemas.pull_schema(&talk, database, link, known).await?;
@@ -212,8 +213,10 @@ impl ChangePuller<'_> {
 
     /// Pulls the changes of the tables in one hash range until an error occurs.
     async fn pull_range(&self, replica: &Arc<Replica>, hashes: HashRange) -> Result<Infallible> {
-        let (sink, talk) = (self.sink, self.sink.partner.connect_source_of(self.database).await?);
-        let (mut durable, mut began_ms) = (None, None);
+        let sink = self.sink;
+        let talk = self.sink.partner.connect_source_of(self.database).await?;
+        let mut durable = None;
+        let mut began_ms = None;
         let mut refill = TableResync::new(sink, replica, self.database, self.link, hashes);
         loop {
             refill.claim_stale_tables().await?;
@@ -280,7 +283,8 @@ impl ChangePuller<'_> {
         wish: PullRequest,
     ) -> Result<Option<Cursor>> {
         let mut pull = PageRequest { request: wish, known_version: own.latest };
-        let (sink, vnode) = (self.sink, replica.shard.vnode().map_err(halt_to_error)?);
+        let sink = self.sink;
+        let vnode = replica.shard.vnode().map_err(halt_to_error)?;
         let (mut page, rows, cursor, bytes, latest) = loop {
             let ChangePage { entry, cursor, latest } = talk.request(SourceRequest::Pull(pull.clone())).await?;
             if entry.is_empty() {
@@ -304,7 +308,8 @@ impl ChangePuller<'_> {
         // The source already has everything below the horizon and the floor, or will never receive it.
         page.seen = page.seen.max(own.horizon).max(pull.request.floor);
         for (page, rows) in split_page(page, rows) {
-            let (take, vnode) = (Operation::Replication(self.page_operation(&vnode, page, &rows)?), Arc::clone(&vnode));
+            let take = Operation::Replication(self.page_operation(&vnode, page, &rows)?);
+            let vnode = Arc::clone(&vnode);
             let sifted = run_disk_io(move || {
                 rows.into_iter().map(|chunk| filter_initial_rows(&vnode, chunk)).collect::<Result<Vec<_>, _>>()
             });
@@ -343,7 +348,8 @@ impl ChangePuller<'_> {
 
     /// Returns whether a page may delete rows that a stream reads.
     fn may_erase_results(&self, page: &Page) -> bool {
-        let (catalog, drops_tables) = (self.sink.context.catalog(), page.tables.iter().any(|table| table.dropped > 0));
+        let catalog = self.sink.context.catalog();
+        let drops_tables = page.tables.iter().any(|table| table.dropped > 0);
         let Some(inbound) = catalog.inbound(self.database).filter(|_| drops_tables || !page.deletes.is_empty()) else {
             return false;
         };
@@ -375,7 +381,8 @@ impl ChangePuller<'_> {
                 _ => {}
             }
         }
-        let (catalog, uids) = (self.sink.context.catalog(), Arc::clone(&self.sink.context.uids.read()));
+        let catalog = self.sink.context.catalog();
+        let uids = Arc::clone(&self.sink.context.uids.read());
         let translation = IdTranslator::new(&catalog, self.database)?.with_recopied_shards(&catalog, &page);
         let rows: Vec<Option<Chunk>> =
             rows.into_iter().map(|chunk| translation.translate_rows(chunk)).collect::<Result<_>>()?;

@@ -132,11 +132,13 @@ impl ReplicationSource {
 
     /// Exports the next page of changes to the sink from a vgroup that this dnode leads.
     pub(crate) async fn export_page(&self, vgroup: VgroupId, pull: PageRequest) -> Result<ChangePage> {
-        let (PageRequest { request: wish, known_version: above }, link) = (&pull, pull.request.link);
+        let PageRequest { request: wish, known_version: above } = &pull;
+        let link = pull.request.link;
         if database_of_link(&self.context.catalog(), link).is_none() {
             self.router.refresh().await?;
         }
-        let (replica, catalog) = (self.links.reconcile_links(vgroup).await?, self.context.catalog());
+        let replica = self.links.reconcile_links(vgroup).await?;
+        let catalog = self.context.catalog();
         let database = Arc::clone(subscribed_database(&catalog, link)?);
         self.last_pulls.lock().insert(vgroup, Instant::now());
         if let Some(cursor) = &wish.cursor {
@@ -152,7 +154,8 @@ impl ReplicationSource {
             }
         }
         let eager = catalog.outbound(database.id).is_some_and(|outbound| outbound.mode != Mode::Async);
-        let (wish, vnode) = (PullRequest { eager, ..pull.request }, replica.shard.vnode().map_err(halt_to_error)?);
+        let wish = PullRequest { eager, ..pull.request };
+        let vnode = replica.shard.vnode().map_err(halt_to_error)?;
         let slot = self.export_slots.acquire().await;
         let given = run_disk_io(move || Ok(vnode.export_changes(&wish, &database)?.map(encode_page)))
             .await?
@@ -196,7 +199,8 @@ impl ReplicationSource {
 
     /// Waits until the sink has every write that a vgroup led by this dnode has acknowledged.
     pub(crate) async fn await_sink_position(&self, id: VgroupId) -> Result<()> {
-        let (replica, mut catalog) = (self.links.reconcile_links(id).await?, self.context.catalog());
+        let replica = self.links.reconcile_links(id).await?;
+        let mut catalog = self.context.catalog();
         if catalog.vgroups.get(&id).is_none_or(|vgroup| catalog.outbound(vgroup.database).is_none()) {
             catalog = self.router.refresh().await?;
             self.links.reconcile_links(id).await?;
@@ -228,8 +232,9 @@ impl ReplicationSource {
     pub(super) fn subscriber_alerts(&self, catalog: &Catalog) -> Vec<String> {
         let led = self.links.led_replicated_vgroups(catalog);
         let is_led = |id: &VgroupId| led.iter().any(|(_, vgroup, _)| vgroup.id == *id);
-        let (mut asked, mut unawaited, mut said) =
-            (self.last_pulls.lock(), self.async_fallbacks.lock(), BTreeMap::new());
+        let mut asked = self.last_pulls.lock();
+        let mut unawaited = self.async_fallbacks.lock();
+        let mut said = BTreeMap::new();
         let gives = |id: &VgroupId| {
             is_led(id)
                 && catalog

@@ -105,7 +105,8 @@ impl ReplicationSink {
     /// Returns the replication lag of each database in milliseconds, as the maximum over the vgroups that this dnode
     /// leads.
     pub(crate) fn replica_lags(&self) -> Vec<(String, i64)> {
-        let (catalog, mut lags) = (self.context.catalog(), BTreeMap::new());
+        let catalog = self.context.catalog();
+        let mut lags = BTreeMap::new();
         for (name, vgroup, replica) in self.links.led_replicated_vgroups(&catalog) {
             if let Ok(SinkProgress { lag_ms: Some(lag_ms), .. }) = self.sink_position(&replica, vgroup.hashes())
                 && !discards_table_changes(&catalog, vgroup.database)

@@ -129,7 +129,8 @@ impl LinkManager {
     /// Asks all reachable dnodes to refresh their catalogs. Each dnode checks client writes against its own copy, so a
     /// change of links or table ownership takes effect there only after a refresh.
     pub(super) async fn refresh_dnodes(&self) {
-        let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
+        let catalog = self.context.catalog();
+        let deadline = self.context.deadline();
         let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.unreachable.contains_key(dnode));
         join_all(heard.map(|dnode| timeout_at(deadline, self.tasks.run_on_dnode(*dnode, RecoveryTask::Refresh)))).await;
     }
@@ -200,7 +201,9 @@ impl<'a> PlainTableOwnership<'a> {
     /// Runs TAKE OVER for one database: asks the source cluster to stop writing its plain tables, and makes this
     /// cluster their writer once all their rows have arrived. Returns the number of tables taken over.
     async fn request_handover(self, name: &str) -> Result<usize> {
-        let (manager, id, catalog) = (self.manager, self.database, self.manager.context.catalog());
+        let manager = self.manager;
+        let id = self.database;
+        let catalog = self.manager.context.catalog();
         let Some(link) = catalog.inbound(id).filter(|_| catalog.outbound(id).is_some()).map(|inbound| inbound.link)
         else {
             return Err(error!(

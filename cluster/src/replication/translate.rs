@@ -91,7 +91,8 @@ impl<'a> IdTranslator<'a> {
     /// is not replicated into this cluster. Fails if a column's type differs between the clusters.
     pub(super) fn translate_rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
         let Some((twin, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
-        let (mut columns, precision) = (Vec::new(), self.database.options.precision);
+        let mut columns = Vec::new();
+        let precision = self.database.options.precision;
         for column in chunk.columns {
             match local_column(twin, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
                 _ if column.id == VERSIONS => columns.push(column),

@@ -15,7 +15,8 @@ use crate::catalog::replication::users::{is_later, is_later_record, is_restricte
 /// source's record of the user. The more recent record wins. If the source's record loses, there is a notice only if
 /// replication runs `both_ways`.
 fn describe_change(catalog: &Catalog, theirs: &UserRecord, site: Site, both_ways: bool) -> Option<String> {
-    let (name, own) = (&theirs.state.name, user_record(catalog, &theirs.state.name));
+    let name = &theirs.state.name;
+    let own = user_record(catalog, &theirs.state.name);
     let (loser, winner, place, other) = match is_later_record(catalog, theirs, site) {
         true => (&own, theirs, "at the sink", "source"),
         false if both_ways => (theirs, &own, "at the source", "sink"),

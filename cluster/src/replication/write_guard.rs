@@ -22,7 +22,8 @@ pub(super) struct OwnershipGuard {
 impl OwnershipGuard {
     /// Creates the guard for a write. Returns `None` if the database has never had a replication link.
     pub(crate) fn new(catalog: &Catalog, batch: &WriteBatch) -> Option<Self> {
-        let (database, mut relations) = (batch.database, BTreeMap::new());
+        let database = batch.database;
+        let mut relations = BTreeMap::new();
         if catalog.partner(database).is_none() && catalog.inbound(database).is_none() {
             return None;
         }
@@ -59,7 +60,8 @@ impl OwnershipGuard {
     /// In `sync` mode, also fails if the sink is ignoring changes to one of the written tables. The sink would confirm
     /// such a write without storing it.
     pub(crate) async fn check_after_write(&self, manager: &LinkManager) -> Result<()> {
-        let (catalog, mut outcome) = (manager.context.catalog(), Ok(()));
+        let catalog = manager.context.catalog();
+        let mut outcome = Ok(());
         for (suid, only_deletes) in &self.relations {
             let from = catalog.ownership(self.database, *suid);
             if matches!(from.role, TableRole::Copy | TableRole::Stale(_)) {

@@ -54,7 +54,8 @@ pub(super) fn select_cluster_access(
 /// on the whole database. That grant would otherwise open the tables of other tenants.
 pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess, restored: &mut Arc<DatabaseAccess>) {
     let source = Access { roles: Arc::clone(&saved.roles), ..Access::default() };
-    let (id, mut target) = (catalog.next.database, catalog.clone());
+    let id = catalog.next.database;
+    let mut target = catalog.clone();
     target.access.databases.insert(id, Arc::clone(restored));
     for user in saved.roles.keys() {
         let principal = target.principal(user);
@@ -111,7 +112,8 @@ pub(super) fn table_changes(
         let name = &source.columns.iter().chain(&source.tags).find(|column| column.id == id)?.name;
         target.columns.iter().chain(&target.tags).find(|column| column.name == *name).map(|column| column.id)
     };
-    let (old, new) = (Object::Relation(source.suid), Object::Relation(target.suid));
+    let old = Object::Relation(source.suid);
+    let new = Object::Relation(target.suid);
     let owner = [&old, &Object::Database].into_iter().find_map(|object| saved.acls.get(object)?.owner.clone());
     let mut named: BTreeSet<String> = owner.iter().cloned().collect();
     let owner = owner.filter(|owner| catalog.has_role(owner));
@@ -122,7 +124,8 @@ pub(super) fn table_changes(
     for (old, new) in sequences.chain([(old, new)]) {
         // Creating the table has given it the default privileges.
         for grantee in catalog.access.acl(database, &new).into_iter().flat_map(|acl| acl.grants.keys()).cloned() {
-            let (privileges, object) = (Privileges::ALL, Some((database, new.clone())));
+            let privileges = Privileges::ALL;
+            let object = Some((database, new.clone()));
             changes.push(AccessChange::Privileges { grants: false, privileges, object, condition: None, grantee });
         }
         let all = saved.acls.get(&old).map(|acl| acl.grants.clone()).unwrap_or_default();
@@ -137,7 +140,8 @@ pub(super) fn table_changes(
                     .iter_mut()
                     .flat_map(|own| own.tags_mut())
                     .for_each(|tag| *tag = translate(*tag).unwrap_or(ColumnId::KEY));
-                let (object, grantee) = (Some((database, new.clone())), grantee.clone());
+                let object = Some((database, new.clone()));
+                let grantee = grantee.clone();
                 changes.push(AccessChange::Privileges { grants: true, privileges, object, condition, grantee });
             }
         }

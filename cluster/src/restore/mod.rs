@@ -81,7 +81,9 @@ fn restore_change_for_slice(
     follow: bool,
 ) -> Result<RecoveryChange> {
     check_definition_size(&slice)?;
-    let (options, point, follow) = (options.clone(), route.point(), follow.then(|| route.replay_state()));
+    let options = options.clone();
+    let point = route.point();
+    let follow = follow.then(|| route.replay_state());
     let presets = presets_to_restore(route.presets().database, &options);
     let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
     Ok(match presets == DatabasePresets::default() {
@@ -108,7 +110,8 @@ fn dry_run_changes<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a 
 /// delete them right after the restore.
 fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
     const DAY_MS: i64 = 86_400_000;
-    let (database, oldest) = (route.metadata().database, route.oldest_tick());
+    let database = route.metadata().database;
+    let oldest = route.oldest_tick();
     if oldest >= database.options.retention_cutoff(now_ms - DAY_MS) {
         return Ok(());
     }
@@ -120,7 +123,8 @@ fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
 /// Rejects a restore plan that ends before the requested time or at a damaged segment. If the user chose to skip
 /// damage, returns a notice about the lost data instead.
 fn check_plan_end(route: &RestorePlan, base: &DatabaseBackup, order: &RestoreCommand) -> Result<Option<String>> {
-    let (name, end) = (base.name(), format_time_ms(route.reached_ms()));
+    let name = base.name();
+    let end = format_time_ms(route.reached_ms());
     if let Some(error) = &route.damage {
         let lost = format!("the writes to database \"{name}\" after {end}");
         if order.options.skip_damaged {
@@ -178,9 +182,12 @@ impl PreparedRestore {
         bases: Vec<BaseBackup<'_>>,
         order: &RestoreCommand,
     ) -> Result<Self> {
-        let ((first, saved), is_cluster) = (bases[0], order.database.is_none());
+        let (first, saved) = bases[0];
+        let is_cluster = order.database.is_none();
         let users = first.users.clone().map(|all| (first.into(), all, saved.presets.users.clone()));
-        let (mut plan, mut restored, mut too_late) = (Self { users, ..Self::default() }, Vec::new(), Vec::new());
+        let mut plan = Self { users, ..Self::default() };
+        let mut restored = Vec::new();
+        let mut too_late = Vec::new();
         plan.access.insert(first.into(), saved.access.cluster.clone());
         for (manifest, base) in bases {
             if is_cluster && !should_restore(base) {
@@ -321,7 +328,8 @@ impl RestoreService {
         order: &RestoreCommand,
         cluster: u64,
     ) -> Result<Vec<String>> {
-        let (mut changes, mut notes) = (std::mem::take(&mut plan.changes), std::mem::take(&mut plan.notes));
+        let mut changes = std::mem::take(&mut plan.changes);
+        let mut notes = std::mem::take(&mut plan.notes);
         let before = self.router.refresh().await?;
         let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
         dry_run_changes(&before, follow.iter().chain(&changes))?;
@@ -333,7 +341,8 @@ impl RestoreService {
             // A standby keeps the rights of users that it does not have.
             plan.named_roles.clear();
         } else {
-            let (saved, catalog) = (self.import_users(&mut plan, order).await?, self.context.catalog());
+            let saved = self.import_users(&mut plan, order).await?;
+            let catalog = self.context.catalog();
             for change in &mut changes {
                 if let RecoveryChange::RestoreWithAccess(_, _, restored) = change {
                     access::keep_narrowing_conditions(&catalog, &saved, restored);
@@ -388,7 +397,8 @@ impl RestoreService {
         if order.backup.is_some() && order.time_ms.is_none() {
             return Ok(route);
         }
-        let (catalog, database) = (self.context.catalog(), base.slice.database.id);
+        let catalog = self.context.catalog();
+        let database = base.slice.database.id;
         let own = catalog
             .recovery
             .archives

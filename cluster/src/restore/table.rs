@@ -52,10 +52,12 @@ pub(super) async fn restore_table(
     order: &RestoreCommand,
     (into, table): (&str, &TableRestore),
 ) -> Result<Vec<String>> {
-    let (slice, reached_ms) = (route.metadata(), route.reached_ms());
+    let slice = route.metadata();
+    let reached_ms = route.reached_ms();
     let database = check_destination(&service.router, &slice.database, into, table).await?;
     let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
-    let (options, point) = (order.options.clone(), route.point());
+    let options = order.options.clone();
+    let point = route.point();
     let access = if order.skip_privileges { Arc::default() } else { route.access().database };
     let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
     let builder = VnodeRestorer { service, restore: &restore, archive, plan: route, progress: Arc::default() };
@@ -99,7 +101,8 @@ async fn check_destination(
             error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("Use RESTORE DATABASE to restore views")
         );
     }
-    let (old, new) = (source.options.precision, database.options.precision);
+    let old = source.options.precision;
+    let new = database.options.precision;
     if old != new {
         return Err(error!(DatatypeMismatch, "database \"{into}\" has PRECISION '{}', unlike the backup", new.name())
             .with_hint(format!("Restore the table into a database with PRECISION '{}'", old.name())));
@@ -166,11 +169,14 @@ impl Drop for TableRestorer<'_> {
 
 impl TableRestorer<'_> {
     async fn run(&mut self, builder: &VnodeRestorer<'_>) -> Result<()> {
-        let (slice, table) = (self.slice, self.table);
+        let slice = self.slice;
+        let table = self.table;
         let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
         let series =
             slice.database.relations.get(&table.name).map_or_else(|| vec![table.name.clone()], |of| of.list_series());
-        let (mut known, mut rows, mut expired) = (None, 0, 0);
+        let mut known = None;
+        let mut rows = 0;
+        let mut expired = 0;
         for vgroup in &slice.vgroups {
             if !is_super && !series.iter().any(|name| vgroup.hashes().contains_table(name)) {
                 continue;
@@ -210,7 +216,8 @@ impl TableRestorer<'_> {
 
     /// Records which results are final, if the restored table was the target of a stream.
     async fn restore_border(&mut self, suid: model::Suid) -> Result<()> {
-        let (catalog, saved) = (self.service.context.catalog(), Arc::new(self.slice.database.clone()));
+        let catalog = self.service.context.catalog();
+        let saved = Arc::new(self.slice.database.clone());
         let Some((source, (database, restored))) = saved.relations.get(&self.table.name).zip(catalog.relation(suid))
         else {
             return Ok(());
@@ -232,11 +239,13 @@ impl TableRestorer<'_> {
         let child = vnode.lookup(std::slice::from_ref(name)).map_err(crate::vgroup::halt_to_error)?.pop().flatten();
         let parent = || relations.get_by_suid(child.as_ref()?.suid).filter(|of| of.kind == RelationKind::Super);
         let Some(source) = relations.get(name).filter(|of| of.is_table()).or_else(parent).cloned() else {
-            let (database, then) = (&self.slice.database.name, format_time_ms(self.reached_ms));
+            let database = &self.slice.database.name;
+            let then = format_time_ms(self.reached_ms);
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
                 .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
         };
-        let (is_child, mut prefix) = (source.name != *name, None);
+        let is_child = source.name != *name;
+        let mut prefix = None;
         if child_prefix.is_some() && (is_child || source.kind != RelationKind::Super) {
             fail!(WrongObjectType, "CHILD_PREFIX requires a super table, but \"{name}\" is not one");
         }
@@ -444,7 +453,8 @@ impl TableRestorer<'_> {
         (source, old): (&Relation, &[Column]),
         (target, new): (&Relation, &[Column]),
     ) -> Result<Vec<(ColumnId, Column)>> {
-        let (precision, mut matched) = (self.database.options.precision, Vec::new());
+        let precision = self.database.options.precision;
+        let mut matched = Vec::new();
         // If this is still the same relation, match by id, because a column keeps its id when it is renamed.
         let by_id = source.created_ms == target.created_ms;
         for column in old {
@@ -453,7 +463,8 @@ impl TableRestorer<'_> {
                 self.notes.push(format!("skipped column \"{}\", which \"{}\" no longer has", column.name, target.name));
                 continue;
             };
-            let (was, is) = (column.data_type, now.data_type);
+            let was = column.data_type;
+            let is = now.data_type;
             if target.is_widened()
                 && target.columns.contains(now)
                 && now.id != ColumnId::SECOND_KEY
@@ -487,8 +498,10 @@ impl TableRestorer<'_> {
     /// Recreates the backed-up child tables of `vnode` in the destination database, with their tags and comments. This
     /// includes tables without rows.
     async fn copy_children(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<()> {
-        let (database, suid) = (self.database.id, mapping.target.suid);
-        let (relation, precision) = (Arc::clone(&mapping.source), self.database.options.precision);
+        let database = self.database.id;
+        let suid = mapping.target.suid;
+        let relation = Arc::clone(&mapping.source);
+        let precision = self.database.options.precision;
         let request =
             TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
         let scanned = Arc::clone(vnode);
@@ -537,7 +550,8 @@ impl TableRestorer<'_> {
             })?;
         }
         if self.undo.is_none() {
-            let (links, names) = (Arc::clone(&self.service.links), vec![self.table.new_name.clone()]);
+            let links = Arc::clone(&self.service.links);
+            let names = vec![self.table.new_name.clone()];
             let undo = async move { write_changes(&links, database, vec![Change::DropTables { suid, names }]).await };
             self.undo = Some(Box::pin(undo));
         }
@@ -547,7 +561,8 @@ impl TableRestorer<'_> {
     /// Copies the table's rows from a restored vnode. Returns the number of rows, and how many of them are now older
     /// than KEEP.
     async fn copy_rows(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
-        let (source, database) = (&mapping.source, self.database.id);
+        let source = &mapping.source;
+        let database = self.database.id;
         let columns = mapping.columns.iter().map(|(id, _)| Output::Column(*id));
         // Skip rows that had already expired at the restore time. They may still be in the files.
         let min = self.slice.database.options.retention_cutoff(self.reached_ms);
@@ -571,7 +586,10 @@ impl TableRestorer<'_> {
         );
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Rows(request))).await?;
-        let (mut changes, mut bytes, mut count, mut expired) = (Vec::new(), 0, 0, 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut count = 0;
+        let mut expired = 0;
         while let Some((batch, rest)) = next_batch(&self.worker, batches).await? {
             batches = rest;
             if batch.num_rows() == 0 {
@@ -597,7 +615,9 @@ impl TableRestorer<'_> {
     /// Converts a scanned batch into rows to write. The batch holds the table name, the key and the columns, ordered by
     /// table.
     fn row_batch(&self, mapping: &RestoreMapping, batch: &RecordBatch) -> Result<RowBatch> {
-        let (mut tables, mut ordinals, mut last) = (Vec::new(), Vec::with_capacity(batch.num_rows()), None);
+        let mut tables = Vec::new();
+        let mut ordinals = Vec::with_capacity(batch.num_rows());
+        let mut last = None;
         for name in batch.column(0).as_string::<i32>().iter().flatten() {
             if last.replace(name) != Some(name) {
                 tables.push(TableRef { name: self.new_name(mapping, name).into(), create: None });

@@ -69,7 +69,8 @@ impl RestoreService {
                 total_blob_bytes(part.blobs().chain(legs[1..].iter().flat_map(|leg| leg.log))),
             ));
         }
-        let (mut done, all) = (0, replicas.iter().map(|(.., bytes)| bytes).sum());
+        let mut done = 0;
+        let all = replicas.iter().map(|(.., bytes)| bytes).sum();
         let last = replicas.last().map(|(_, replica, _)| *replica);
         for (vgroup, replica, bytes) in replicas {
             let build = || {
@@ -192,10 +193,13 @@ impl VnodeRestorer<'_> {
         damaged: &mut Vec<String>,
     ) -> Result<RestoringVnode> {
         let Self { service, archive, progress: tally, .. } = self;
-        let (needed, free) = (total_blob_bytes(part.blobs()), service.storage.space.free_bytes().unwrap_or(u64::MAX));
+        let needed = total_blob_bytes(part.blobs());
+        let free = service.storage.space.free_bytes().unwrap_or(u64::MAX);
         // Leave an eighth of the free space for the other databases.
         if needed > free - free / 8 {
-            let (dnode, free, needed) = (service.context.dnode().0, free >> 20, needed >> 20);
+            let dnode = service.context.dnode().0;
+            let free = free >> 20;
+            let needed = needed >> 20;
             return Err(error!(
                 DiskFull,
                 "dnode {dnode} has {free} MiB free, but restoring a vgroup needs {needed} MiB"
@@ -204,7 +208,8 @@ impl VnodeRestorer<'_> {
         let folder = service.vnodes.create_scratch_dir(id, "restore")?;
         let pieces: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
         let mut files = archive.read_ahead(pieces, service.stores.throttle.memory_bytes());
-        let (meta, mut runs) = (folder.0.join("meta"), Vec::new());
+        let meta = folder.0.join("meta");
+        let mut runs = Vec::new();
         files.next_file(part.meta.len(), &meta, &tally.done_bytes).await.map_err(|error| {
             error.with_detail(format!(
                 "The object holds the table metadata of vgroup {}, which cannot be skipped.",
@@ -227,8 +232,9 @@ impl VnodeRestorer<'_> {
         };
         // Use a smaller memtable, because the dnode does not flush this vnode under memory pressure.
         let options = VnodeOptions { flush_bytes_max: options.flush_bytes_max / 2, ..options };
-        let (source, env, kept) =
-            (source.id, Arc::clone(&service.storage.env), self.restore.suids.keys().copied().collect());
+        let source = source.id;
+        let env = Arc::clone(&service.storage.env);
+        let kept = self.restore.suids.keys().copied().collect();
         run_disk_io(move || {
             let directory = folder.0.join(source.0.to_string());
             Vnode::import(&directory, &meta, &runs, &options, &env)?;
@@ -256,7 +262,8 @@ impl VnodeRestorer<'_> {
                     return self.skip_damaged(error, lost, damaged).map(|()| draft);
                 }
             };
-            let (source, time_ms) = (leg.vgroup.clone(), leg.time_ms);
+            let source = leg.vgroup.clone();
+            let time_ms = leg.time_ms;
             let goes_on;
             (goes_on, draft) = run_disk_io(move || {
                 let draft = draft.apply_split(&source)?;
@@ -292,7 +299,8 @@ impl RestoringVnode {
         let time_ms =
             time_ms.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
         for next in decode_log_blob(piece) {
-            let ((position, entry), applied) = (next?, self.vnode.applied().unwrap_or(INITIAL_POSITION));
+            let (position, entry) = next?;
+            let applied = self.vnode.applied().unwrap_or(INITIAL_POSITION);
             if position == applied || position.index < applied.index {
                 continue;
             }
@@ -377,7 +385,8 @@ impl RestoringVnode {
         if restore.follow.is_none() {
             return IdRemap { suids: Some(restore.suids.clone()), bookmarks };
         }
-        let (index, hlc) = (self.vnode.applied().unwrap_or(INITIAL_POSITION).index, self.vnode.clock());
+        let index = self.vnode.applied().unwrap_or(INITIAL_POSITION).index;
+        let hlc = self.vnode.clock();
         bookmarks.update(&Operation::SourcePosition(SourcePosition {
             source: LogConsumer::Standby,
             vgroup: self.source,
@@ -398,11 +407,13 @@ async fn install_restored_vnode(
 ) -> Result<()> {
     let (copy, draft) = run_disk_io(move || Ok((draft.checkpoint_and_close()?, draft))).await?;
     let _changing = service.vnodes.lock_changes().await;
-    let (catalog, database) = (service.context.catalog(), &restore.slice.database);
+    let catalog = service.context.catalog();
+    let database = &restore.slice.database;
     if catalog.pending_vgroups().all(|part| part.id != vgroup.id) {
         return Ok(());
     }
-    let (options, adoption) = (vnode_options(&service.context.settings, database, &vgroup), draft.id_remap(&restore));
+    let options = vnode_options(&service.context.settings, database, &vgroup);
+    let adoption = draft.id_remap(&restore);
     let make = move |directory: &Path, begin| {
         // Move the whole value into the closure, so that its scratch folder exists until here.
         let draft = draft;

@@ -384,7 +384,8 @@ impl ShardRouter<'_> {
     }
 
     fn route_watch(&mut self, operation: model::watch::WatchOp) {
-        let (hashes, step) = (operation.hashes, BatchStep::new(Operation::Watch(operation), Vec::new()));
+        let hashes = operation.hashes;
+        let step = BatchStep::new(Operation::Watch(operation), Vec::new());
         if step.is_fence() {
             self.fence = Some(step);
             return;

@@ -101,7 +101,8 @@ impl StandbyFollower {
     /// cancelled. Records a problem in the catalog if one pass takes too long.
     pub(crate) async fn run_standby(&self) {
         loop {
-            let (mut step, patience) = (pin!(self.advance_standby()), self.stores.store_timeout());
+            let mut step = pin!(self.advance_standby());
+            let patience = self.stores.store_timeout();
             if timeout(patience, &mut step).await.is_err() {
                 let slow = format!("replaying the next archive segments is taking more than {} s", patience.as_secs());
                 // The step reports its own failure.
@@ -233,10 +234,12 @@ impl StandbyStep<'_> {
 
     /// Reports the databases whose WAL archive has ended, and those that lag by much more than their archive interval.
     fn report_lags(&mut self) {
-        let (catalog, now_ms) = (self.service.context.catalog(), self.service.context.wall_clock_ms());
+        let catalog = self.service.context.catalog();
+        let now_ms = self.service.context.wall_clock_ms();
         for (name, followed) in catalog.recovery.standby.iter().flat_map(|standby| &standby.databases) {
             let Some(own) = catalog.database(name).filter(|_| followed.link.is_some()) else { continue };
-            let (last, until) = (self.last_segments.get(&own.id), format_time_ms(followed.until_ms));
+            let last = self.last_segments.get(&own.id);
+            let until = format_time_ms(followed.until_ms);
             let interval_ms = i64::from(last.map_or(DEFAULT_ARCHIVE_INTERVAL_S, |last| last.interval_s)) * 1_000;
             if last.is_some_and(|last| last.ended) {
                 self.problems.push(format!("the source ended the archive of database \"{name}\" at {until}"));
@@ -357,7 +360,8 @@ impl StandbyStep<'_> {
         let Some(last) = cuts.last() else {
             return self.apply_idle_time(own.id, followed, link).await.map(|()| Some(true));
         };
-        let (service, database) = (self.service, own.id);
+        let service = self.service;
+        let database = own.id;
         self.sync_users(last.users.as_ref(), &last.presets, &last.access.cluster, last.into()).await?;
         if !last.dropped {
             let mut tasks = Vec::new();
@@ -382,7 +386,9 @@ impl StandbyStep<'_> {
             }
             try_join_all(tasks).await?;
         }
-        let (cut, until_ms, dropped) = (last.number, last.moment.began_ms, last.dropped);
+        let cut = last.number;
+        let until_ms = last.moment.began_ms;
+        let dropped = last.dropped;
         service.router.apply_recovery_change(RecoveryChange::Replayed { database, cut, until_ms, dropped }).await?;
         self.last_segments.insert(database, last.into());
         Ok(Some(cut == *behind.end()))

@@ -48,7 +48,8 @@ impl StandbyFollower {
         let archive = self.stores.open_store(
             &self.context.catalog().recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?.options.url,
         )?;
-        let (_slot, mut contents) = (self.stores.shipping.acquire().await, archive.read_ahead(log, BLOB_BYTES));
+        let _slot = self.stores.shipping.acquire().await;
+        let mut contents = archive.read_ahead(log, BLOB_BYTES);
         for _ in log {
             replica.group.read_barrier().await.map_err(not_leader_error)?;
             let catalog = self.context.catalog();
@@ -56,7 +57,8 @@ impl StandbyFollower {
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
             let database = catalog.vgroups.get(&vgroup).ok_or_else(|| vgroup_gone_error(vgroup))?.database;
             self.storage.check_vnode_capacity(0)?;
-            let (content, mut last) = (contents.next_blob().await?, last_replayed_index(&replica, source)?);
+            let content = contents.next_blob().await?;
+            let mut last = last_replayed_index(&replica, source)?;
             let encode =
                 move |index, entry| (index, storage::entry::encode(&to_standby_entry(entry, source, index, database)));
             let entries = run_disk_io(move || {

@@ -73,7 +73,9 @@ impl StatusReporter {
     fn lock_alert(&self) -> Option<AlertCondition> {
         let waits = self.vnodes.replicas().into_iter().filter_map(|replica| replica.current_locks()?.longest_wait());
         let (waited, waiter, holder) = waits.max().filter(|(waited, ..)| *waited >= LOCK_WAIT_ALERT)?;
-        let (seconds, waiter, holder) = (waited.as_secs(), waiter.session.1, holder.session.1);
+        let seconds = waited.as_secs();
+        let waiter = waiter.session.1;
+        let holder = holder.session.1;
         let message =
             format!("the session with pid {waiter} has waited {seconds} s for a lock that pid {holder} holds");
         Some((self.context.dnode(), AlertKind::Lock, message))

@@ -249,7 +249,8 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
     let joined = status.dnodes.iter().filter(|dnode| catalog.has_joined(dnode.dnode));
     let dnodes: BTreeMap<DnodeId, String> = joined.map(|dnode| (dnode.dnode, dnode.status.clone())).collect();
     let is_up = |dnode: DnodeId| dnodes.get(&dnode).is_some_and(|status| status == "ready");
-    let (mut led, mut ready) = (BTreeSet::new(), BTreeSet::new());
+    let mut led = BTreeSet::new();
+    let mut ready = BTreeSet::new();
     for vnode in &status.vnodes {
         led.extend((vnode.role == "leader").then_some(vnode.vgroup));
         if is_up(vnode.dnode)
@@ -270,7 +271,8 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
     };
     let vgroups = catalog.vgroups.values().map(|vgroup| {
         let to_voter = |replica: &Replica| {
-            let (dnode, is_witness) = (replica.dnode, replica.is_witness());
+            let dnode = replica.dnode;
+            let is_witness = replica.is_witness();
             Voter { dnode, is_witness, is_ready: ready.contains(&(vgroup.id, dnode, is_witness)) }
         };
         GroupRedundancy {

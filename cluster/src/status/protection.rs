@@ -68,7 +68,8 @@ impl StatusReporter {
 
     /// Returns the milliseconds since each database's last backup, or since its creation if it has none.
     pub(super) fn backup_ages(&self) -> Vec<(String, i64)> {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
+        let catalog = self.context.catalog();
+        let now_ms = self.context.wall_clock_ms();
         let own =
             catalog.databases.values().filter(|database| !is_empty_initial_database(database) && !catalog.is_standby());
         own.map(|of| (of.name.clone(), now_ms - catalog.recovery.backed_up.get(&of.id).unwrap_or(&of.created_ms)))
@@ -93,7 +94,8 @@ impl StatusReporter {
 
     /// Returns how many milliseconds each database of a standby lags its source.
     pub(super) fn standby_lags(&self) -> Vec<(String, i64)> {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
+        let catalog = self.context.catalog();
+        let now_ms = self.context.wall_clock_ms();
         let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
         followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
     }

@@ -84,8 +84,8 @@ impl TaskClient {
     /// Returns the dnodes that store or are about to store the rows of a vgroup. The leader comes first if it is known,
     /// and unreachable dnodes come last.
     pub(crate) fn vnode_hosts(&self, vgroup: VgroupId) -> Vec<DnodeId> {
-        let (catalog, leader) =
-            (self.context.catalog(), self.vnodes.replica(vgroup).and_then(|own| own.group.leader()));
+        let catalog = self.context.catalog();
+        let leader = self.vnodes.replica(vgroup).and_then(|own| own.group.leader());
         let carriers =
             self.context.replica_hosts(vgroup).into_iter().filter(|(replica, _)| !model::catalog::is_witness(*replica));
         let mut dnodes: Vec<DnodeId> = carriers.map(|(_, member)| member.dnode).collect();

@@ -49,7 +49,8 @@ async fn backup_is_complete_from_any_replica() {
     cluster.node(left).jobs.execute_backup_command(BackupCommand::Restore(order)).await.expect("restored");
     cluster.start_dnode(dead).await.expect("starts");
     cluster.kill(left).await;
-    let (plane, restored) = (cluster.plane(dead), cluster.node(dead).catalog().databases["e"].clone());
+    let plane = cluster.plane(dead);
+    let restored = cluster.node(dead).catalog().databases["e"].clone();
     write(&*plane, restored.id, rows(&restored.relations["s"], &["c"], 0, 100)).await.expect("it takes writes");
     assert_eq!(read(&*plane, &restored.relations["s"]).await, all);
     drop(plane);

@@ -75,7 +75,8 @@ async fn create_filled_database(plane: &dyn DataPlane, replica: u8) -> (Database
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_with_clock_ahead_deletes_nothing() {
-    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let watch = TestClock::new();
     let own = dnode_settings(directory.path(), 1);
     let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
     let (database, meters) = create_filled_database(&*node.plane(), 1).await;
@@ -105,7 +106,8 @@ async fn start_with_clock_ahead_deletes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_expire_same_rows_when_majority_of_clocks_agree() {
-    let (directory, network) = (tempfile::tempdir().expect("a directory"), LocalNetwork::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let network = LocalNetwork::new();
     let watches = [TestClock::new(), TestClock::new(), TestClock::new()];
     let mut nodes = Vec::new();
     for (at, watch) in watches.iter().enumerate() {
@@ -144,8 +146,9 @@ async fn replicas_expire_same_rows_when_majority_of_clocks_agree() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trim_finds_the_next_leader() {
-    let (directory, network, watch) =
-        (tempfile::tempdir().expect("a directory"), LocalNetwork::new(), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let network = LocalNetwork::new();
+    let watch = TestClock::new();
     let mut nodes = Vec::new();
     for number in 1..=3 {
         nodes.push(start(&network, dnode_settings(directory.path(), number), &watch).await);
@@ -183,7 +186,8 @@ async fn trim_is_not_reported_done_for_unreachable_dnode() {
 /// Timestamps must increase in log order, or the state as of a given time would not be well defined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timestamps_increase_after_clean_restart_with_clock_set_back() {
-    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let watch = TestClock::new();
     let own = dnode_settings(directory.path(), 1);
     let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
     create_filled_database(&*node.plane(), 1).await;
@@ -201,7 +205,8 @@ async fn timestamps_increase_after_clean_restart_with_clock_set_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archive_gets_daily_base_backup_and_automatic_retention_spares_restored_rows() {
-    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let watch = TestClock::new();
     let own = Settings { backup_dir: directory.path().join("store"), ..dnode_settings(directory.path(), 1) };
     let url = format!("file://{}", own.backup_dir.display());
     let node = start(&LocalNetwork::new(), own, &watch).await;
@@ -258,8 +263,10 @@ async fn existing_tables(plane: &dyn DataPlane, database: DatabaseId) -> String 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lifetimes_expire_by_majority_of_clocks() {
-    let (directory, network) = (tempfile::tempdir().expect("a directory"), LocalNetwork::new());
-    let (mut nodes, watches) = (Vec::new(), [(); 3].map(|()| TestClock::new()));
+    let directory = tempfile::tempdir().expect("a directory");
+    let network = LocalNetwork::new();
+    let mut nodes = Vec::new();
+    let watches = [(); 3].map(|()| TestClock::new());
     for (number, watch) in (1..).zip(&watches) {
         nodes.push(start(&network, dnode_settings(directory.path(), number), watch).await);
     }
@@ -287,7 +294,8 @@ async fn lifetimes_expire_by_majority_of_clocks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lifetimes_expire_automatically_but_spare_restored_data_for_a_day() {
-    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let watch = TestClock::new();
     let own = Settings {
         backup_dir: directory.path().join("store"),
         clock_proven_s: 0,
@@ -324,7 +332,8 @@ async fn lifetimes_expire_automatically_but_spare_restored_data_for_a_day() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_tables_are_dropped_only_on_request() {
-    let (directory, watch) = (tempfile::tempdir().expect("a directory"), TestClock::new());
+    let directory = tempfile::tempdir().expect("a directory");
+    let watch = TestClock::new();
     let settings = Settings { clock_proven_s: 0, ..dnode_settings(directory.path(), 1) };
     let node = start(&LocalNetwork::new(), settings, &watch).await;
     let plane = node.plane();

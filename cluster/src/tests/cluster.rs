@@ -48,7 +48,9 @@ impl Cluster {
 
     pub(super) async fn start_with(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
+        let settings = Vec::new();
+        let nodes = Vec::new();
+        let served = Vec::new();
         let cluster = Self { network, settings, nodes, servers: served, directory, authority: None };
         cluster.with_three_dnodes(change).await
     }
@@ -56,7 +58,9 @@ impl Cluster {
     /// Starts a cluster with a single dnode.
     pub(super) async fn start_single(network: Option<LocalNetwork>, change: impl Fn(&mut Settings)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
-        let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
+        let settings = Vec::new();
+        let nodes = Vec::new();
+        let served = Vec::new();
         let mut cluster = Self { network, settings, nodes, servers: served, directory, authority: None };
         cluster.add_dnode(change).await;
         cluster
@@ -67,7 +71,9 @@ impl Cluster {
         let directory = tempfile::tempdir().expect("a directory");
         let authority = directory.path().join("ca");
         authority::create_ca(&authority, 1).expect("made");
-        let (settings, nodes, served) = (Vec::new(), Vec::new(), Vec::new());
+        let settings = Vec::new();
+        let nodes = Vec::new();
+        let served = Vec::new();
         let cluster = Self { network: None, settings, nodes, servers: served, directory, authority: Some(authority) };
         cluster.with_three_dnodes(|_| {}).await
     }

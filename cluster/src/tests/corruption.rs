@@ -187,7 +187,8 @@ async fn wait_for_repair(node: &Arc<Node>, vgroup: VgroupId, meters: &Arc<Relati
         (read_vnode(&vnode, meters).ok()? == all).then_some(())
     };
     eventually(async || {
-        let (is_whole, broken) = (whole().is_some(), node.gauges().broken);
+        let is_whole = whole().is_some();
+        let broken = node.gauges().broken;
         ensure(is_whole && broken.is_empty(), || format!("without {what}: {broken:?}"))
     })
     .await;

@@ -19,7 +19,8 @@ async fn dnode_that_misses_ddl_hears_of_it_and_deletes_nothing() {
     let options = DatabaseOptions { replica: 1, vgroups: 3, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "d", options.clone()).await;
     let lagging = (1..3).find(|at| !cluster.node(*at).mnode().is_leader()).expect("one leader at most");
-    let (plane, node) = (cluster.plane(lagging), cluster.node(lagging));
+    let plane = cluster.plane(lagging);
+    let node = cluster.node(lagging);
     let is_led = |vgroup: &VgroupId| plane.is_leader(*vgroup);
     let vgroup = plane.catalog().databases["d"].vgroups.iter().copied().find(is_led).expect("one on each dnode");
 

@@ -214,7 +214,8 @@ pub(super) fn read_vnode(vnode: &Vnode, relation: &Arc<Relation>) -> Result<Vec<
 }
 
 pub(super) fn tuples(batch: &RecordBatch) -> Vec<(String, i64, f64)> {
-    let (names, values) = (batch.column(0).as_string::<i32>(), batch.column(2).as_primitive::<Float64Type>());
+    let names = batch.column(0).as_string::<i32>();
+    let values = batch.column(2).as_primitive::<Float64Type>();
     let keys = batch.column(1).as_primitive::<TimestampMillisecondType>();
     let value = |row| if values.is_null(row) { f64::NAN } else { values.value(row) };
     let offsets = batch.columns().get(3).map(|second_keys| second_keys.as_primitive::<Int64Type>());
@@ -299,7 +300,9 @@ async fn tables_are_created_and_dropped() {
     let range = TimeRange { min: START, max: START + 1000 };
     let delete = Change::DeleteRange { suid: meters.suid, tables: Tables::Named(vec!["a".to_owned()]), range };
     assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 2);
-    let (ordinals, names, keys) = (vec![1, 1], vec!["a".to_owned(), "b".to_owned()], vec![START, START + 5]);
+    let ordinals = vec![1, 1];
+    let names = vec!["a".to_owned(), "b".to_owned()];
+    let keys = vec![START, START + 5];
     let delete = Change::DeleteKeys { suid: meters.suid, ordinals, names, keys, second_keys: Vec::new() };
     assert_eq!(write(&*plane, database, delete).await.expect("deleted").deleted, 1);
     assert_eq!(read(&*plane, &meters).await.len(), 5);
@@ -476,7 +479,8 @@ async fn a_flush_waits_for_a_vnode_that_is_being_replaced() {
     plane.admin(Command::Flush(database)).await.expect("flushed");
     let shard = Arc::clone(&node.replica(plane.catalog().databases["d"].vgroups[0]).expect("open").shard);
     // Holding the vnode blocks the snapshot installation, as a scan would.
-    let (old, snapshot) = (shard.vnode().expect("open"), directory.path().join("snapshot"));
+    let old = shard.vnode().expect("open");
+    let snapshot = directory.path().join("snapshot");
     old.checkpoint(&snapshot).expect("made");
     let replaced = Arc::clone(&shard);
     let installed = tokio::spawn(replaced.install(Arc::new(crate::raft::snapshot_inbox::TemporaryDirectory(snapshot))));

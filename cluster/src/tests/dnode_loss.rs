@@ -139,8 +139,10 @@ async fn forced_quorum_recovery_restores_metadata() {
     refused(&[1], "forced recovery is not needed").await;
     refused(&[1, 3], "dnode 3, which is not another member").await;
     // The recovery is rejected if a supposedly lost dnode responds.
-    let (first, waiting) = (cluster.settings[0].clone(), StartupStatus::default());
-    let (one, told) = (network.world(&first), waiting.clone());
+    let first = cluster.settings[0].clone();
+    let waiting = StartupStatus::default();
+    let one = network.world(&first);
+    let told = waiting.clone();
     let alive = tokio::spawn(async move { Node::start_with_status(one, first, told).await.map(drop) });
     wait_until("it waits for the others", async || waiting.reason().is_some()).await;
     refused(&[1, 2], "dnode 1 (d1:6030) is listed in --gone but is still running").await;
@@ -208,7 +210,8 @@ async fn waiting_dnode_reports_missing_peers() {
     for at in 0..3 {
         cluster.stop_dnode(at).await;
     }
-    let (settings, waiting) = (cluster.settings[0].clone(), StartupStatus::default());
+    let settings = cluster.settings[0].clone();
+    let waiting = StartupStatus::default();
     let world = network.world(&settings);
     let starting = tokio::spawn(Node::start_with_status(world, settings, waiting.clone()));
     let why = eventually(async || waiting.reason().ok_or("the dnode reports no reason".into())).await;

@@ -169,7 +169,8 @@ async fn single_dnode_reaches_newest_level_at_creation_and_after_upgrade() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_reads_fall_back_to_leader_with_old_dnodes() {
-    let (versions, mut nodes) = (MixedCluster::new(), Vec::new());
+    let versions = MixedCluster::new();
+    let mut nodes = Vec::new();
     for (number, level) in
         [(1, feature_level::FOLLOWER_READS - 1), (2, feature_level::FOLLOWER_READS - 1), (3, feature_level::NEWEST)]
     {

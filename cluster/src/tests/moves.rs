@@ -45,11 +45,14 @@ impl Writers {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicUsize::new(0));
         let write = |(number, plane): (usize, Arc<dyn DataPlane>)| {
-            let (stop, acknowledged, relation) = (stop.clone(), acknowledged.clone(), relation.clone());
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
+            let relation = relation.clone();
             tokio::spawn(async move {
                 let names: Vec<String> = (0..TABLES).map(|table| format!("w{number}t{table}")).collect();
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
-                let (mut writes, mut longest) = (0, Duration::ZERO);
+                let mut writes = 0;
+                let mut longest = Duration::ZERO;
                 while !stop.load(Ordering::Acquire) {
                     let begin = Instant::now();
                     let change = rows(&relation, &names, from + writes * ROWS, ROWS);
@@ -84,7 +87,8 @@ impl Writers {
     /// Stops the writers. Returns the number of acknowledged rows and the duration of the slowest write.
     pub(super) async fn stop(self) -> (usize, Duration) {
         self.stop.store(true, Ordering::Release);
-        let (mut rows, mut longest) = (0, Duration::ZERO);
+        let mut rows = 0;
+        let mut longest = Duration::ZERO;
         for task in self.tasks {
             let (writes, stall) = task.await.expect("no write fails");
             rows += writes as usize * ROWS as usize * TABLES;
@@ -229,7 +233,8 @@ async fn check_moves_by_snapshot(network: Option<LocalNetwork>) {
         expected += 10;
         let to = DnodeId(from.dnode.0 % 2 + 1);
         let redistribute = CatalogChange::Redistribute { vgroup: vgroup.id, dnodes: vec![to] };
-        let (id, begin) = (vgroup.id, Instant::now());
+        let id = vgroup.id;
+        let begin = Instant::now();
         cluster.define(2, redistribute).await.expect("begun");
         cluster.wait_for_moves(2).await;
         println!("moved by snapshot in {:?}", begin.elapsed());

@@ -96,7 +96,8 @@ impl Pair {
         create(&*plane, database, "n", RelationKind::Normal).await;
         pair.write(0, "first").await;
         for sink in [1, 0] {
-            let (url, databases) = (Url("other".to_owned()), vec!["d".to_owned()]);
+            let url = Url("other".to_owned());
+            let databases = vec!["d".to_owned()];
             pair.run_command(sink, ReplicationCommand::Create { name: None, url, databases, options: Vec::new() })
                 .await;
         }
@@ -169,7 +170,8 @@ impl Pair {
 
     /// Sets the TTL of the child `first` and of the normal table.
     async fn set_ttl(&self, at: usize, days: u32) {
-        let (plane, ttl) = (self.nodes[at].plane(), Ttl::new(days, self.machines[at].now_ms()));
+        let plane = self.nodes[at].plane();
+        let ttl = Ttl::new(days, self.machines[at].now_ms());
         let values = vec![(Ttl::TAG, ttl.map_or(Value::Null, Ttl::value))];
         let change = Change::SetTags { suid: self.relation(at, "s").suid, name: "first".to_owned(), values };
         write(&*plane, self.database(at), change).await.expect("set");
@@ -179,7 +181,8 @@ impl Pair {
 
     /// Returns the TTL in days of `first` and of `n`, for those that exist.
     async fn ttls(&self, at: usize) -> Vec<u32> {
-        let (catalog, id) = (self.nodes[at].catalog(), self.database(at));
+        let catalog = self.nodes[at].catalog();
+        let id = self.database(at);
         let tables = self.nodes[at].plane().lookup(id, &["first".to_owned(), "n".to_owned()]).await.expect("found");
         let days = |table| match table {
             model::schema::Table::Child(child) => child.ttl.map_or(0, |ttl| ttl.days),

@@ -38,7 +38,8 @@ async fn quiescent_leader_accepts_first_proposal_and_transfers_leadership() {
     let vgroup = create_vgroup(cluster.node(0), 3).await;
 
     let node = cluster.node(await_quiescence(&cluster, vgroup).await);
-    let (leader, catalog) = (node.replica(vgroup).expect("open"), node.catalog());
+    let leader = node.replica(vgroup).expect("open");
+    let catalog = node.catalog();
     let described = &catalog.vgroups[&vgroup];
     leader.begin_epoch(described, described.epoch, node.context.deadline()).await.expect("it needs no retry");
     assert!(!is_quiescent(node, vgroup));
@@ -58,7 +59,8 @@ async fn quiescent_leader_accepts_first_proposal_and_transfers_leadership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_replica_works_without_timers_and_can_be_moved() {
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.balance = false).await;
-    let (plane, vgroup) = (cluster.plane(0), create_vgroup(cluster.node(0), 1).await);
+    let plane = cluster.plane(0);
+    let vgroup = create_vgroup(cluster.node(0), 1).await;
     let database = plane.catalog().vgroups[&vgroup].database;
     let relation = create(&*plane, database, "s", RelationKind::Super).await;
     let from = cluster.leader(vgroup).await;
@@ -78,7 +80,8 @@ async fn a_sole_replica_works_without_timers_and_can_be_moved() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_read_of_quiescent_vgroup_sees_all_older_writes() {
     let cluster = Cluster::start_with(Some(LocalNetwork::new()), |_| {}).await;
-    let (plane, vgroup) = (cluster.plane(0), create_vgroup(cluster.node(0), 3).await);
+    let plane = cluster.plane(0);
+    let vgroup = create_vgroup(cluster.node(0), 3).await;
     let database = plane.catalog().vgroups[&vgroup].database;
     let relation = create(&*plane, database, "s", RelationKind::Super).await;
     for (table, total) in [("a", 5), ("b", 10)] {

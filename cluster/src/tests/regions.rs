@@ -47,7 +47,8 @@ fn apply_change(catalog: &mut Catalog, change: CatalogChange) {
 }
 
 fn create(catalog: &mut Catalog, replica: u8) {
-    let (name, options) = (format!("d{}", catalog.databases.len()), DatabaseOptions::default());
+    let name = format!("d{}", catalog.databases.len());
+    let options = DatabaseOptions::default();
     let options = DatabaseOptions { replica, vgroups: 2, ..options };
     apply_change(catalog, CatalogChange::CreateDatabase { name, options, if_not_exists: false });
 }
@@ -68,7 +69,9 @@ fn simulate_rebalance(catalog: &mut Catalog) {
 fn build_catalog(zones: &[usize], level: u32) -> Catalog {
     let mut catalog = Catalog::default();
     for (number, zone) in (1..).zip(zones) {
-        let (endpoint, support_vnodes, dnode) = (format!("d{number}:1"), 100, DnodeId(number));
+        let endpoint = format!("d{number}:1");
+        let support_vnodes = 100;
+        let dnode = DnodeId(number);
         match number {
             1 => apply_change(&mut catalog, CatalogChange::Found { cluster_id: 1, endpoint, support_vnodes }),
             _ => apply_change(&mut catalog, CatalogChange::Join { endpoint, support_vnodes, uuid: number.into() }),
@@ -247,7 +250,8 @@ async fn the_mnodes_and_the_first_database_leave_the_zone_that_joined_first() {
     let network = LocalNetwork::new();
     let cluster = Cluster::start_in_zones(Some(network.clone()), "aabc", |_| {}).await;
     let spread = async || {
-        let (catalog, voters) = (cluster.node(3).catalog(), cluster.node(3).mnode().membership().voters);
+        let catalog = cluster.node(3).catalog();
+        let voters = cluster.node(3).mnode().membership().voters;
         voters == catalog.mnodes.keys().map(|dnode| mnode_replica(*dnode)).collect()
             && voters_by_zone(&catalog) == [[1, 1, 1], [1, 1, 1]]
     };

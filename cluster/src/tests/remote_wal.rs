@@ -81,7 +81,8 @@ impl Site {
     }
 
     fn dnode(&self, name: &str) -> (World, Settings) {
-        let (backup_key_file, own) = (self.folder.path().join("key"), settings(&self.folder.path().join(name)));
+        let backup_key_file = self.folder.path().join("key");
+        let own = settings(&self.folder.path().join(name));
         let settings = Settings { backup_key_file, background_ms: 50, leader_wait_ms: 60_000, ..own };
         (World { objects: Some(self.store.clone()), ..LocalNetwork::new().world(&settings) }, settings)
     }
@@ -114,7 +115,8 @@ async fn count_rows(node: &Arc<Node>) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_power_and_disk_loss() {
-    let (site, disk) = (Site::new(), Arc::new(FailingLog::default()));
+    let site = Site::new();
+    let disk = Arc::new(FailingLog::default());
     let (world, settings) = site.dnode("first");
     let world = World { disk: disk.clone(), ..world };
     let mut node = start(&world, &settings).await;

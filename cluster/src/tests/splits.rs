@@ -52,7 +52,8 @@ impl Cluster {
 /// Reads all rows repeatedly, and asserts that their number never decreases.
 async fn check_monotonic_reads(plane: Arc<dyn DataPlane>, meters: Arc<Relation>, stop: Arc<AtomicBool>) -> usize {
     plane.refresh().await.expect("a catalog");
-    let (mut known, mut reads) = (0, 0);
+    let mut known = 0;
+    let mut reads = 0;
     while !stop.load(Ordering::Acquire) {
         let vgroups = plane.catalog().relation(meters.suid).expect("there").0.vgroups.clone();
         let mut found = 0;

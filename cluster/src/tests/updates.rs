@@ -32,7 +32,8 @@ fn batch(relation: &Relation, keys: Keys, columns: Vec<WriteColumn>) -> Change {
 }
 
 pub(super) fn insert(relation: &Relation) -> Change {
-    let (key, value) = (Int32Array::from_iter_values(0..ROWS as i32), Float64Array::from(vec![0.0; ROWS as usize]));
+    let key = Int32Array::from_iter_values(0..ROWS as i32);
+    let value = Float64Array::from(vec![0.0; ROWS as usize]);
     let column =
         |column: &Column, values| WriteColumn { id: column.id, data_type: column.data_type, values, absent: None };
     let columns = vec![column(&relation.columns[0], Arc::new(key)), column(&relation.columns[1], Arc::new(value))];
@@ -54,7 +55,8 @@ async fn count(plane: &dyn DataPlane, relation: &Arc<Relation>) -> i64 {
 }
 
 fn delete(relation: &Relation, keys: Vec<i64>) -> Change {
-    let (suid, names) = (relation.suid, vec![relation.name.clone()]);
+    let suid = relation.suid;
+    let names = vec![relation.name.clone()];
     Change::DeleteKeys { suid, ordinals: vec![0; keys.len()], names, keys, second_keys: Vec::new() }
 }
 

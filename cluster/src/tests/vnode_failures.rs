@@ -195,7 +195,9 @@ async fn entries_waiting_for_flush_block_no_thread() {
     let tables: Vec<String> = (0..30).map(|table| format!("t{table}")).collect();
     storage::failpoint("flush.start", "pause").expect("the action is valid");
     let writing = tokio::spawn({
-        let (plane, relation, tables) = (plane.clone(), relation.clone(), tables.clone());
+        let plane = plane.clone();
+        let relation = relation.clone();
+        let tables = tables.clone();
         async move {
             let tables: Vec<&str> = tables.iter().map(String::as_str).collect();
             for round in 0..5 {
@@ -223,7 +225,8 @@ async fn entries_waiting_for_flush_block_no_thread() {
             before = ticks.load(Ordering::Relaxed);
         }
     }
-    let (ticked, waits) = (ticks.load(Ordering::Relaxed) - before, !writing.is_finished());
+    let ticked = ticks.load(Ordering::Relaxed) - before;
+    let waits = !writing.is_finished();
     storage::failpoint("flush.start", "off").expect("off");
     assert!(waits, "there was room for everything");
     assert!(ticked >= 10, "only {ticked} ticks in {:?}", wait_timeout());
@@ -250,7 +253,8 @@ async fn dnodes_writing_to_each_other_do_not_deadlock() {
         let (database, relation) = tables[&to].clone();
         cluster.plane(from).refresh().await.expect("known there");
         for session in 0..4 {
-            let (plane, relation) = (cluster.plane(from), relation.clone());
+            let plane = cluster.plane(from);
+            let relation = relation.clone();
             writing.push(tokio::spawn(async move {
                 let table = format!("t{from}_{session}");
                 for round in 0..6 {

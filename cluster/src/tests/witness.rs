@@ -199,7 +199,8 @@ async fn leader_continues_after_failed_transfer() {
     let mut pair = WitnessCluster::start().await;
     let (leads, follows) = pair.roles().await;
     let of = |at: usize| pair.cluster.node(at).replica(pair.vgroup).expect("open").group.clone();
-    let (leader, heir) = (of(leads), of(follows).replica);
+    let leader = of(leads);
+    let heir = of(follows).replica;
     pair.network.partition(&pair.cluster.settings[follows].endpoint);
     let late = leader.transfer_leadership(heir).await.expect_err("it cannot be asked");
     assert!(late.to_string().contains("timed out"), "{late}");
@@ -245,7 +246,8 @@ async fn kill_leader_of_slow_replica(gate: bool) -> (bool, bool) {
     }
     let slow = pair.cluster.settings[follows].endpoint.clone();
     pair.network.set_starved(&slow, true);
-    let (plane, change) = (pair.cluster.plane(leads), rows(&pair.meters, &["a"], pair.rows, 10));
+    let plane = pair.cluster.plane(leads);
+    let change = rows(&pair.meters, &["a"], pair.rows, 10);
     let database = pair.database;
     let writing = tokio::spawn(async move { write(&*plane, database, change).await.is_ok() });
     let patience = if gate { Duration::from_millis(500) } else { wait_timeout() };

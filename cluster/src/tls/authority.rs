@@ -35,7 +35,8 @@ type Validity = (SystemTime, SystemTime);
 /// `AlreadyExists` if there is already a CA, because replacing it would make it impossible to issue certificates that
 /// existing dnodes trust. Otherwise, any I/O error.
 pub fn create_ca(folder: &Path, days: u32) -> io::Result<()> {
-    let (secret, public) = (folder.join(CA_KEY), folder.join(CA_CERTIFICATE));
+    let secret = folder.join(CA_KEY);
+    let public = folder.join(CA_CERTIFICATE);
     check_files_absent(&[&secret, &public])?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
     let mut own = certificate_params(&ca_name(&key), validity_for_days(days));
@@ -56,13 +57,15 @@ pub fn create_ca(folder: &Path, days: u32) -> io::Result<()> {
 /// `AlreadyExists` if a key or certificate exists and `renew` is false. Also fails on an invalid host name or an I/O
 /// error.
 pub fn issue_certificate(authority: &Path, hosts: &[String], days: u32, folder: &Path, renew: bool) -> io::Result<()> {
-    let (secret, public) = (folder.join(KEY), folder.join(CERTIFICATE));
+    let secret = folder.join(KEY);
+    let public = folder.join(CERTIFICATE);
     if !renew {
         check_files_absent(&[&secret, &public])?;
     }
     let names = hosts.iter().map(|host| parse_server_name(host)).collect::<io::Result<Vec<_>>>()?;
     let ca_key = authority.join(CA_KEY);
-    let (ca, signing) = (read(&authority.join(CA_CERTIFICATE))?, read(&ca_key)?);
+    let ca = read(&authority.join(CA_CERTIFICATE))?;
+    let signing = read(&ca_key)?;
     let signing = KeyPair::from_pem(&signing).map_err(|fault| invalid_file_error(&ca_key, fault))?;
     let (key, certificate) = sign(signing, hosts, validity_for_days(days))?;
 

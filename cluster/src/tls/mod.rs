@@ -133,13 +133,15 @@ impl ServerTls {
 }
 
 fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>) -> io::Result<PeerTlsState> {
-    let (provider, other) = (provider(), io::Error::other::<Box<dyn std::error::Error + Send + Sync>>);
+    let provider = provider();
+    let other = io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
     let mut roots = RootCertStore::empty();
     for authority in parse_certificates(&files[0], &contents[0])? {
         roots.add(authority).map_err(|fault| invalid_file_error(&files[0], fault))?;
     }
     let roots = Arc::new(roots);
-    let (chain, key) = (parse_certificates(&files[1], &contents[1])?, parse_private_key(&files[2], &contents[2])?);
+    let chain = parse_certificates(&files[1], &contents[1])?;
+    let key = parse_private_key(&files[2], &contents[2])?;
     let callers = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build();
     let callers = callers.map_err(|fault| other(fault.into()))?;
     let called = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build();

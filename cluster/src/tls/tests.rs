@@ -96,7 +96,8 @@ async fn server_verifies_client_certificate() {
     let hosts = ["127.0.0.1".to_owned()];
     let ours = std::fs::read_to_string(top.path().join("ca").join(CA_KEY)).expect("read");
     let now = std::time::SystemTime::now();
-    let (hour, day) = (Duration::from_secs(3600), Duration::from_secs(24 * 3600));
+    let hour = Duration::from_secs(3600);
+    let day = Duration::from_secs(24 * 3600);
     let other = sign(KeyPair::generate().expect("a key"), &hosts, (now - hour, now + hour)).expect("signed");
     let ended = sign(KeyPair::from_pem(&ours).expect("a key"), &hosts, (now - 2 * day, now - day)).expect("signed");
     for (shown, expected) in [

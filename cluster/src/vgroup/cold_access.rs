@@ -31,7 +31,8 @@ impl ColdWorker {
         &self,
         work: impl FnOnce() -> Result<T, Halt> + Send + 'static,
     ) -> model::Result<T> {
-        let (_permit, access) = (PERMITS.acquire().await, Arc::clone(&self.0));
+        let _permit = PERMITS.acquire().await;
+        let access = Arc::clone(&self.0);
         run_blocking(move || access.run(work)).await.map_err(model::Error::internal)?.map_err(halt_to_error)
     }
 }
@@ -41,7 +42,8 @@ pub(crate) async fn run_transfer<T: Send + 'static>(
     shard: &Shard,
     work: impl FnOnce(Arc<Vnode>) -> Result<T, Halt> + Send + 'static,
 ) -> model::Result<T> {
-    let (worker, vnode) = (ColdWorker::default(), shard.vnode().map_err(halt_to_error)?);
+    let worker = ColdWorker::default();
+    let vnode = shard.vnode().map_err(halt_to_error)?;
     let mut running = std::pin::pin!(worker.run(move || work(vnode)));
     loop {
         if let Ok(result) = tokio::time::timeout(CLOSE_CHECK_INTERVAL, &mut running).await {

@@ -151,7 +151,8 @@ fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
     let BatchStep { operation, names, selection: picked } = step;
     let halves = match operation {
         Operation::Write(chunk) if chunk.keys.len() > 1 => {
-            let (rows, middle) = (chunk.keys.len(), chunk.keys.len() / 2);
+            let rows = chunk.keys.len();
+            let middle = chunk.keys.len() / 2;
             let part = |from, rows| slice_rows(&chunk, &names, picked.as_deref(), from, rows);
             vec![part(0, middle), part(middle, rows - middle)]
         }

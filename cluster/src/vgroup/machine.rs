@@ -36,7 +36,8 @@ impl StateMachine for VnodeMachine {
     }
 
     fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult> {
-        let (vnode, at) = (self.shard.vnode()?, position(&id));
+        let vnode = self.shard.vnode()?;
+        let at = position(&id);
         match payload {
             Payload::Blank => {
                 vnode.apply_blank(at)?;

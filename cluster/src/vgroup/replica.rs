@@ -107,8 +107,10 @@ impl Replica {
         let start_ms = clock.now_ms();
         group.record_role_change(start_ms);
         let start_index = group.last_position().map_or(0, |last| last.index);
-        let (order, removals) = (Mutex::new(Hlc::default()), PendingDeletes::default());
-        let (ready_term, epoch) = (AtomicU64::new(0), AtomicU64::new(0));
+        let order = Mutex::new(Hlc::default());
+        let removals = PendingDeletes::default();
+        let ready_term = AtomicU64::new(0);
+        let epoch = AtomicU64::new(0);
         let splitting = parking_lot::Mutex::default();
         Arc::new(Self {
             group,
@@ -300,7 +302,9 @@ impl Replica {
                 async move { self.group.await_proposal(self.group.propose(bytes).await?, deadline).await }
             };
             say(&[]).await.map_err(|lost| self.leader_change_error(&lost))?;
-            let (vnode, expiry, names) = (self.shard.vnode().map_err(halt_to_error)?, expiry.clone(), names.to_vec());
+            let vnode = self.shard.vnode().map_err(halt_to_error)?;
+            let expiry = expiry.clone();
+            let names = names.to_vec();
             let tables = run_blocking(move || vnode.confirm_expired_tables(&expiry, &names)).await;
             let tables = tables.map_err(model::Error::internal)?.map_err(halt_to_error)?.into_iter();
             let drops: Vec<_> = tables.map(|(suid, name)| Operation::DropTables { suid, names: vec![name] }).collect();
@@ -430,7 +434,8 @@ impl Replica {
         /// The number of entries at the end of the log that are searched for a timestamp. One is not enough, because
         /// Raft's internal entries have no timestamp.
         const LOOK_BACK: usize = 16;
-        let (vnode, log) = (self.shard.vnode().ok()?, self.group.store.log());
+        let vnode = self.shard.vnode().ok()?;
+        let log = self.group.store.log();
         let pending = vnode.applied().map_or(0, |applied| applied.index + 1)
             ..=self.group.last_position().map_or(0, |last| last.index);
         let stamp = |index: u64| {
@@ -454,7 +459,8 @@ impl Replica {
             None => None,
         };
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
-        let (updates, deletes) = (resolve::updates_rows(&vnode, part), resolve::deletes_rows(part));
+        let updates = resolve::updates_rows(&vnode, part);
+        let deletes = resolve::deletes_rows(part);
         let reader = updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
         let mut resolved = self.resolve(&vnode, part, updates || deletes, rules.keep_floors).await?;
         let mut hlc = self.hlc.lock().await;
@@ -514,7 +520,9 @@ impl Replica {
         {
             return Ok(resolved);
         }
-        let (vnode, part, uids) = (Arc::clone(vnode), part.clone(), self.uids.clone());
+        let vnode = Arc::clone(vnode);
+        let part = part.clone();
+        let uids = self.uids.clone();
         let resolved = run_blocking(move || resolve::resolve(&vnode, &part, &uids, &keep_floors)).await;
         resolved.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))?.map_err(ReplicaError::Rejected)
     }

@@ -75,7 +75,8 @@ pub(super) async fn start_scan(
 async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoint) -> Result<RowStream, ReplicaError> {
     let start = move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK);
     let worker = super::cold_access::ColdWorker::default();
-    let (access, attempt) = (Arc::clone(&worker.0), start.clone());
+    let access = Arc::clone(&worker.0);
+    let attempt = start.clone();
     let attempted = run_blocking(move || access.run_offline(attempt)).await;
     let first = match attempted.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))? {
         Err(Halt::Cold(_)) => None,
@@ -106,7 +107,9 @@ struct TaskOutput {
 }
 
 fn read_batches(mut scan: Batches, limit: TaskLimit) -> Result<TaskOutput, Halt> {
-    let (mut batches, mut rows, mut bytes) = (VecDeque::new(), 0, 0);
+    let mut batches = VecDeque::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     while let Some(batch) = scan.next().transpose()? {
         // An empty batch follows a lot of work without output. Return, because the consumer may be gone.
         let is_empty = batch.num_rows() == 0;

@@ -140,7 +140,9 @@ impl SeriesLimits {
         mut vnodes: impl Iterator<Item = (VgroupId, Arc<Vnode>)>,
     ) -> Option<String> {
         let is_near = |used: u64, limit: u64| used > 0 && used * 100 / ALERT_PERCENT >= limit;
-        let (held, budgeted, most) = (self.memory.tables(), self.budgeted.min(self.tables_max), self.tables_max);
+        let held = self.memory.tables();
+        let budgeted = self.budgeted.min(self.tables_max);
+        let most = self.tables_max;
         if is_near(held, budgeted) {
             return Some(format!(
                 "this dnode holds {held} series. Its budget has room for {budgeted}, and it refuses more than {most}. \
@@ -185,7 +187,8 @@ fn has_children(database: &Database, suid: Suid) -> bool {
 /// Returns the number of child tables in a vgroup and its share of MAX_TABLES, which follows its range of hashes.
 fn measure_quota(catalog: &Catalog, vgroup: &Vgroup, vnode: &Vnode) -> Option<(u64, u64)> {
     let quota = catalog.database_attribute(vgroup.database, Attribute::MaxTables)?.unsigned_abs();
-    let (database, hashes) = (catalog.database_by_id(vgroup.database)?, vgroup.hashes());
+    let database = catalog.database_by_id(vgroup.database)?;
+    let hashes = vgroup.hashes();
     let share = ((quota * (u64::from(hashes.last) + 1)) >> 32) - ((quota * u64::from(hashes.first)) >> 32);
     Some((vnode.count_tables(|suid| has_children(database, suid)), share))
 }

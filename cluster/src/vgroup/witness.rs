@@ -70,7 +70,8 @@ impl WitnessMachine {
         if let Some(meta) = known {
             return Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly });
         }
-        let (own, body) = (self.clone(), meta.encode());
+        let own = self.clone();
+        let body = meta.encode();
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         let written = run_blocking(move || write_durably(own.0.files.as_ref(), &own.0.name, &bytes)).await;
         written.map_err(io::Error::other)??;

@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn compaction_is_exclusive_and_stops_with_its_last_guard() {
         let compacts = CompactionRegistry::default();
-        let (a, b) = (VgroupId(2), VgroupId(3));
+        let a = VgroupId(2);
+        let b = VgroupId(3);
         let first = compacts.next_id(DnodeId(1));
         let other = compacts.next_id(DnodeId(2));
         assert_eq!((first, other), (1, 1_000_002));

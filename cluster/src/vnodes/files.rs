@@ -111,8 +111,9 @@ impl VnodeManager {
         let Some(vgroup) = catalog.vgroups.get(&split.vgroup) else { return Ok(()) };
         let Some(database) = catalog.database_by_id(vgroup.database) else { return Ok(()) };
         let parts = split.parts.iter().map(|part| async {
-            let (vnode, options, env) =
-                (whole.shard.vnode()?, vnode_options(&self.context.settings, database, part), self.storage.env.clone());
+            let vnode = whole.shard.vnode()?;
+            let options = vnode_options(&self.context.settings, database, part);
+            let env = self.storage.env.clone();
             let make = move |directory: &Path, begin| {
                 let copy = directory.with_extension(COPY_EXTENSION);
                 vnode.flush()?;

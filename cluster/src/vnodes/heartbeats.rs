@@ -25,7 +25,8 @@ impl HeartbeatBatch {
     /// Sends the batched heartbeats to one dnode, and tells each local Raft leader whether its heartbeat was accepted.
     /// A failed request is ignored here, because each leader's periodic check notices missing responses.
     async fn send(self, network: Arc<dyn Network>, endpoint: String) {
-        let (sent, request) = (Instant::now(), Request::QuietHeartbeats(self.heartbeats.clone()));
+        let sent = Instant::now();
+        let request = Request::QuietHeartbeats(self.heartbeats.clone());
         let Ok(Response::QuietHeartbeats(answers)) = network.call(&endpoint, request).await else { return };
         for ((leader, heartbeat), accepted) in self.leaders.iter().zip(self.heartbeats).zip(answers) {
             if accepted {
@@ -56,7 +57,8 @@ impl VnodeManager {
     /// Runs the periodic idleness check of every Raft group on this dnode. Returns the heartbeats that leaders of idle
     /// (quiescent) groups must send, grouped by destination endpoint.
     fn poll_groups(&self) -> BTreeMap<String, HeartbeatBatch> {
-        let (now, supported) = (Instant::now(), self.context.catalog().level >= feature_level::QUIESCENT_GROUPS);
+        let now = Instant::now();
+        let supported = self.context.catalog().level >= feature_level::QUIESCENT_GROUPS;
         let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
         let mut poll = |group: &Group| {
             // The mnode group never becomes quiescent, because its heartbeats show which dnodes are online.

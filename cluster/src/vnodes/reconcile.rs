@@ -210,7 +210,8 @@ impl VnodeManager {
         self.resume_rebuild(vgroup.id);
         let log = Some(store.log().state());
         let options = VnodeOptions { log, ..vnode_options(&self.context.settings, database, vgroup) };
-        let (path, env) = (directory.clone(), self.storage.env.clone());
+        let path = directory.clone();
+        let env = self.storage.env.clone();
         let opened = run_blocking(move || Shard::open(path, options, env)).await;
         let shard = opened.map_err(io::Error::other)??;
         let doubtful = self.storage.boot.check_unsynced(vgroup.id, policy, store.log())?;
@@ -331,7 +332,8 @@ impl VnodeManager {
     /// Reconciles the vnodes whenever the catalog changes, until shutdown.
     pub(crate) async fn follow_catalog(self: Arc<Self>) {
         let mut catalog = self.context.catalog.watch();
-        let (mut vgroups, mut level) = (None, None);
+        let mut vgroups = None;
+        let mut level = None;
         let mut seen: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
         loop {
             let now: (Vec<VgroupAssignment>, Vec<FsyncPolicy>) = {
@@ -390,9 +392,11 @@ impl VnodeManager {
 
     /// Subscribes to the role changes and flushes of a replica. Every flush is followed by a purge of the log.
     fn watch_flushes(&self, replica: &Arc<Replica>) {
-        let (weak, clock) = (Arc::downgrade(replica), self.context.world.clock.clone());
+        let weak = Arc::downgrade(replica);
+        let clock = self.context.world.clock.clone();
         replica.group.on_role_change(move || {
-            let (weak, now) = (weak.clone(), clock.now_ms());
+            let weak = weak.clone();
+            let now = clock.now_ms();
             async move {
                 if let Some(replica) = weak.upgrade() {
                     replica.group.record_role_change(now);

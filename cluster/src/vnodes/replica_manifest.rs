@@ -126,8 +126,8 @@ mod tests {
         let load = || ReplicaManifest::load(Arc::new(files.clone())).expect("reads");
         let occupants = load();
         assert_eq!(occupants.get(VgroupId(2)), None);
-        let (first, second) =
-            (ManifestEntry { replica: 5, founder: true }, ManifestEntry { replica: 1 << 40, founder: false });
+        let first = ManifestEntry { replica: 5, founder: true };
+        let second = ManifestEntry { replica: 1 << 40, founder: false };
         occupants.put(VgroupId(2), first).expect("written");
         occupants.put(VgroupId(3), second).expect("written");
         occupants.remove(VgroupId(4)).expect("nothing to do");

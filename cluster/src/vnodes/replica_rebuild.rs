@@ -119,7 +119,8 @@ impl VnodeManager {
         if crate::tests::simulation::rules::SafetyRule::LostReplicasAreRebuilt.is_broken() {
             return Ok(false);
         }
-        let (catalog, vgroup) = (self.context.catalog(), vgroup_of_log(id));
+        let catalog = self.context.catalog();
+        let vgroup = vgroup_of_log(id);
         let Some(of) = catalog.vgroups.get(&vgroup) else { return Ok(false) };
         let wanted =
             if id == vgroup { self.assigned_replica(&catalog, of) } else { self.assigned_witness(&catalog, vgroup) };
@@ -172,7 +173,9 @@ impl VnodeManager {
         };
         let free = self.context.world.disk.free_bytes(&self.context.settings.data_dir)?;
         if needed > free {
-            let (needed, free, directory) = (needed >> 20, free >> 20, self.vnode_directory(vgroup));
+            let needed = needed >> 20;
+            let free = free >> 20;
+            let directory = self.vnode_directory(vgroup);
             self.set_fault_hint(
                 vgroup,
                 format!(

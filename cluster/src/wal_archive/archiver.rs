@@ -97,10 +97,12 @@ impl WalArchiver {
     /// Archives a database periodically and takes its base backups, until archiving is turned off for it.
     pub(crate) async fn run_archiver(&self, database: DatabaseId, remote_wal: &RemoteWal) {
         self.await_archive_options(database).await;
-        let (mut made, mut based) = (None::<Instant>, None);
+        let mut made = None::<Instant>;
+        let mut based = None;
         loop {
             remote_wal.run_group_commit(database).await;
-            let (begun, catalog) = (Instant::now(), self.context.catalog());
+            let begun = Instant::now();
+            let catalog = self.context.catalog();
             let Some(own) = catalog.recovery.archives.get(&database) else { return };
             let due = made.is_none_or(|made| made.elapsed() >= Duration::from_secs(own.interval_s.into()));
             let when = if due { SegmentTrigger::Interval } else { SegmentTrigger::Backlog };
@@ -166,7 +168,8 @@ impl WalArchiver {
 
     /// Starts a base backup if one is due. `last` tracks the previous attempt.
     pub(super) async fn start_base_backup_if_due(&self, database: DatabaseId, last: &mut Option<BaseBackupAttempt>) {
-        let (catalog, now_ms) = (self.context.catalog(), self.context.wall_clock_ms());
+        let catalog = self.context.catalog();
+        let now_ms = self.context.wall_clock_ms();
         let Some(own) = catalog.recovery.archives.get(&database) else { return };
         // A remote WAL has many more segments to replay, so it needs base backups more often.
         let remote = catalog.remote_wals.contains_key(&database);
@@ -436,7 +439,8 @@ impl ArchiveRound<'_> {
     ) -> Result<(Vec<archive::Blob>, Position), RoundError> {
         let ArchiveState { url, timeline, segments: cuts, .. } = self.archiving;
         let task = RecoveryTask::UploadLog { url: url.clone(), timeline: *timeline, cut: *cuts, after, reach };
-        let (mut lacks, mut awaited) = (None, None);
+        let mut lacks = None;
+        let mut awaited = None;
         for dnode in self.archiver.tasks.vnode_hosts(reach.vgroup) {
             match self.archiver.tasks.run_on_dnode(dnode, task.clone()).await {
                 Ok(TaskResponse::Shipped(log, end)) => return Ok((log, end)),

@@ -36,7 +36,9 @@ impl<'a> ArchiveAudit<'a> {
 
     /// Checks the archive periodically for as long as the database is archived.
     pub(crate) async fn run(mut self) {
-        let (archiver, database, mut checked) = (self.archiver, self.database, Instant::now());
+        let archiver = self.archiver;
+        let database = self.database;
+        let mut checked = Instant::now();
         let archive = || archiver.context.catalog().recovery.archives.get(&database).cloned();
         while let Some(interval_s) = archive().map(|own| own.interval_s) {
             tokio::time::sleep(Duration::from_secs(
@@ -93,7 +95,8 @@ impl<'a> ArchiveAudit<'a> {
     /// Starts another base backup if `base` has lost a cold run, and returns the reason. The timeline goes on, because
     /// that backup may be unable to replace the run.
     async fn check_cold_runs(&self, archive: &Archive, mut base: Manifest) -> Result<Option<String>> {
-        let (saved, mut damage) = (&mut base.databases[0], Vec::new());
+        let saved = &mut base.databases[0];
+        let mut damage = Vec::new();
         saved.cold_runs.retain(|run| !saved.lost_runs.contains(&run.id));
         archive.verify_cold_runs(&[&base], false, &mut damage).await?;
         if !damage.is_empty() {
@@ -105,7 +108,8 @@ impl<'a> ArchiveAudit<'a> {
 
 /// Returns the manifest of a timeline's newest base backup, with all other databases removed from it.
 async fn newest_base_backup(archive: &Archive, timeline: u64) -> Result<Option<Manifest>> {
-    let (mut bases, mut unreadable) = (Vec::new(), None);
+    let mut bases = Vec::new();
+    let mut unreadable = None;
     for manifest in archive.list_backups(Vec::new()).await?.into_iter().filter_map(|found| found.manifest) {
         match manifest {
             Ok(mut manifest) => {

@@ -40,7 +40,8 @@ impl WalArchiver {
 
     async fn claim_store(&self, url: &str) -> Result<Vec<String>> {
         let archive = self.stores.open_store(url)?.as_guest();
-        let (url, catalog) = (archive.url(), self.context.catalog());
+        let url = archive.url();
+        let catalog = self.context.catalog();
         catalog.fenced_error().map_or(Ok(()), Err)?;
         archive.check_writable().await?;
         let Some(reason) = self.find_withhold_reason(&archive).await? else {
@@ -65,7 +66,8 @@ impl WalArchiver {
         // The reason must outlast the stale token, in case this is interrupted.
         self.stores.ownership.withhold([url.to_owned()].into(), reason).await?;
         self.stores.write_store_marker(url).await?;
-        let (catalog, found) = (self.context.catalog(), archive.list_backups(Vec::new()).await?);
+        let catalog = self.context.catalog();
+        let found = archive.list_backups(Vec::new()).await?;
         let mut notes = vec![format!("this cluster now owns {url}")];
         let archives = || catalog.recovery.archives.iter().filter(|(_, state)| state.url == url);
         match reason {
@@ -126,7 +128,8 @@ impl WalArchiver {
     /// Claims a store whose owner ran on this very path and machine, and so was replaced by an older directory. This
     /// keeps the procedures of version 1.0.0 working. A remote WAL has acknowledged writes, and needs the statement.
     pub(crate) async fn claim_after_rollback(&self, url: &str) -> Result<Vec<String>> {
-        let (archive, catalog) = (self.stores.open_store(url)?.as_guest(), self.context.catalog());
+        let archive = self.stores.open_store(url)?.as_guest();
+        let catalog = self.context.catalog();
         let has_remote_wal =
             catalog.recovery.archives.iter().any(|(id, state)| state.url == archive.url() && self.has_remote_wal(*id));
         if catalog.has_safe_defaults()
@@ -148,7 +151,8 @@ async fn record_divergences(archive: &Archive, catalog: &Catalog, found: &[Liste
     let mut manifests: Vec<_> =
         found.iter().filter_map(ListedBackup::complete).filter(|backup| backup.cluster == catalog.cluster_id).collect();
     manifests.sort_by_key(|backup| std::cmp::Reverse(backup.index));
-    let (mut seen, mut notes) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut notes = Vec::new();
     for (backup, saved) in manifests
         .into_iter()
         .flat_map(|backup| backup.databases.iter().map(move |saved| (backup, saved)))

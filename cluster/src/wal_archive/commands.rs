@@ -22,7 +22,8 @@ impl WalArchiver {
         url: Option<String>,
         interval_s: Option<u32>,
     ) -> Result<Vec<String>> {
-        let (url, timeline) = (self.canonical_url(url)?, self.context.world.randomness.id());
+        let url = self.canonical_url(url)?;
+        let timeline = self.context.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: url.clone(), interval_s, timeline };
         let mut notes = self.change_archives(&[database], url.as_deref(), change).await?;
         notes.extend(self.await_base_backups(&[database]).await);
@@ -40,7 +41,8 @@ impl WalArchiver {
         if before.level < feature_level::FINAL_SEGMENTS {
             return Err(feature_level::upgrade_required("does not support a cluster-wide WAL archive"));
         }
-        let (url, seed) = (self.canonical_url(url)?, self.context.world.randomness.id());
+        let url = self.canonical_url(url)?;
+        let seed = self.context.world.randomness.id();
         let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
         let catalog = self.context.catalog();

@@ -104,7 +104,8 @@ impl<'a> DatabaseDrop<'a> {
     /// Ensures that the leader of each of the database's vgroups has seen the lock with which DROP DATABASE blocks
     /// writes. Followers are notified too, because they may be elected.
     async fn announce_lock(&self) -> Result<()> {
-        let (coordinator, catalog) = (self.coordinator, self.coordinator.context.catalog());
+        let coordinator = self.coordinator;
+        let catalog = self.coordinator.context.catalog();
         if !catalog.archival.drop_locks.contains_key(&self.database) {
             return Ok(());
         }

@@ -89,7 +89,8 @@ fn missing_entries_error(replica: &Replica, after: Position) -> Error {
 /// Returns whether the log entries after `after` and up to `until` may change data, and so need to be archived. Raft's
 /// internal entries and bookkeeping entries do not count.
 pub(super) async fn has_data_changes(replica: &Replica, after: Position, until: Position) -> Result<bool> {
-    let (log, new) = (replica.group.store.log().clone(), until.index.saturating_sub(after.index));
+    let log = replica.group.store.log().clone();
+    let new = until.index.saturating_sub(after.index);
     if new > INSPECTED_ENTRIES_MAX || log.position_at(after.index) != Some(after) {
         return Ok(true);
     }
@@ -200,9 +201,11 @@ impl LogShipper {
         if store.log().synced() < Some(reach.upper) {
             store.sync().await.map_err(|_| self.lagging_error(reach.vgroup))?;
         }
-        let (mut pieces, mut more) = (Vec::new(), true);
+        let mut pieces = Vec::new();
+        let mut more = true;
         while more && after.index < reach.upper.index {
-            let (_slot, log) = (self.stores.shipping.acquire().await, store.log().clone());
+            let _slot = self.stores.shipping.acquire().await;
+            let log = store.log().clone();
             let mut records = run_disk_io(move || log.read(after.index + 1..reach.upper.index + 1, BLOB_BYTES)).await?;
             if records.first().is_none_or(|first| first.position.index != after.index + 1) {
                 return Err(missing_entries_error(replica, after));
@@ -254,7 +257,8 @@ impl LogShipper {
             |number| number <= known.last_archive && known.archives.values().all(|own| own.number != number);
         for heard in vnode.bookmarks().acks.into_values() {
             if matches!(heard.reader, LogConsumer::Archive(number) if has_ended(number)) {
-                let (replica, deadline) = (Arc::clone(replica), self.context.deadline());
+                let replica = Arc::clone(replica);
+                let deadline = self.context.deadline();
                 // If this fails, the next round retries it.
                 spawn_critical("archive release", async move {
                     let _ = replica.propose_reader_ack(ReaderAck { index: ReaderAck::ALL, ..heard }, deadline).await;

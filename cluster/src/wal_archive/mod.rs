@@ -102,17 +102,16 @@ impl WalArchiver {
         if !gap.ends_with(LOST_ENTRIES_SUFFIX) || own.segments <= 1 {
             return Ok(());
         }
-        let (archive, known) = (
-            self.stores.open_store(&own.url)?,
-            TimelinePosition { timeline: own.timeline, cut: own.segments - 1, edited: 0 },
-        );
+        let archive = self.stores.open_store(&own.url)?;
+        let known = TimelinePosition { timeline: own.timeline, cut: own.segments - 1, edited: 0 };
         archive.record_divergence(own.timeline, *archive.segments_after(known).await?.end()).await
     }
 
     /// Awaits `round`, one attempt to write an archive segment, and marks the archive as failing if it fails or takes
     /// too long. A slow attempt is not cancelled, because the next would have even more to upload.
     async fn monitor_round(&self, own: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {
-        let (mut round, patience) = (pin!(round), self.stores.store_timeout());
+        let mut round = pin!(round);
+        let patience = self.stores.store_timeout();
         let made = match timeout(patience, &mut round).await {
             Ok(made) => made,
             Err(_) => {

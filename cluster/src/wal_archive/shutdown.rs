@@ -145,7 +145,8 @@ impl FinalSegmentWriter<'_> {
     /// Tries to write the final segment. Returns `true` if everything is archived, or `false` if another dnode wrote
     /// the next segment first.
     async fn try_write(&self) -> Result<bool> {
-        let (catalog, author) = (self.archiver.context.catalog(), self.archiver.shutdown_author());
+        let catalog = self.archiver.context.catalog();
+        let author = self.archiver.shutdown_author();
         let Some(own) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
         let archive = self.archiver.stores.open_store(&own.url)?;
         let last = read_last_segment(&archive, &catalog, own).await?;

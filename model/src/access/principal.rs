@@ -32,10 +32,12 @@ impl Catalog {
     /// Returns the rights of a user. An unknown user has only those of [`EVERYONE`].
     #[must_use]
     pub fn principal<'a>(&'a self, user: &'a str) -> Principal<'a> {
-        let (access, record) = (&self.access, self.users.get(user));
+        let access = &self.access;
+        let record = self.users.get(user);
         let is_superuser = record.is_some_and(|user| user.superuser);
         let has_default_access = record.is_some() && !is_superuser && !access.is_restricted(user);
-        let (mut roles, mut grantees) = (BTreeSet::new(), BTreeSet::new());
+        let mut roles = BTreeSet::new();
+        let mut grantees = BTreeSet::new();
         if !is_superuser {
             roles = access.roles_of(user);
             grantees = roles.iter().copied().chain([user, EVERYONE]).collect();
@@ -48,7 +50,8 @@ impl Access {
     /// Returns the roles of which a user is a direct or indirect member.
     #[must_use]
     pub fn roles_of<'a>(&'a self, user: &'a str) -> BTreeSet<&'a str> {
-        let (mut found, mut pending) = (BTreeSet::new(), vec![user]);
+        let mut found = BTreeSet::new();
+        let mut pending = vec![user];
         while let Some(member) = pending.pop() {
             let direct = self.roles.get(member).into_iter().flat_map(|own| &own.member_of);
             pending.extend(direct.map(String::as_str).filter(|role| found.insert(*role)));

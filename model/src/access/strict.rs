@@ -48,7 +48,9 @@ impl PrivilegeMode {
     /// Returns the changes that select this mode.
     #[must_use]
     pub fn changes(self) -> Vec<super::AccessChange> {
-        let (grants, privileges, grantee) = (self == Self::Strict, Privileges::STRICT, EVERYONE.to_owned());
+        let grants = self == Self::Strict;
+        let privileges = Privileges::STRICT;
+        let grantee = EVERYONE.to_owned();
         let mark = super::AccessChange::Privileges { grants, privileges, object: None, condition: None, grantee };
         vec![super::AccessChange::Enforce(self > Self::Open), mark]
     }

@@ -130,7 +130,8 @@ impl Counter {
     /// `None` if the sequence is exhausted.
     #[must_use]
     pub fn advance(self, options: &SequenceOptions, count: u32) -> Option<(i64, Self)> {
-        let (step, is_descending) = (i128::from(options.increment), options.increment < 0);
+        let step = i128::from(options.increment);
+        let is_descending = options.increment < 0;
         let (origin, limit) = if is_descending { (options.max, options.min) } else { (options.min, options.max) };
         let mut first = i128::from(self.last) + if self.is_called { step } else { 0 };
         let has_ended = !(i128::from(options.min)..=i128::from(options.max)).contains(&first);

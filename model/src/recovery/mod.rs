@@ -155,7 +155,8 @@ impl DdlEdit {
     #[must_use]
     pub fn between(old: &Database, new: &Database, number: u64, time_ms: i64) -> Self {
         let options = (old.options != new.options).then(|| new.options.clone());
-        let (relations, views) = (differences(&old.relations, &new.relations), differences(&old.views, &new.views));
+        let relations = differences(&old.relations, &new.relations);
+        let views = differences(&old.views, &new.views);
         Self { number, time_ms, options, relations, views }
     }
 

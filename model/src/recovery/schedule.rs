@@ -111,7 +111,8 @@ mod tests {
             let status = ScheduleStatus { started_ms, succeeded_ms, ..ScheduleStatus::default() };
             Schedule { every_s: 86_400, at_ms: 242 * HOUR_MS, status, ..Schedule::default() }.next_run_ms(now_ms)
         };
-        let (five, far) = (Some(5 * HOUR_MS), Some(9_000 * HOUR_MS));
+        let five = Some(5 * HOUR_MS);
+        let far = Some(9_000 * HOUR_MS);
         assert_eq!(next(None, None, 7), 7, "the first run is due at once");
         assert_eq!(next(five, five, 6 * HOUR_MS), 26 * HOUR_MS);
         assert_eq!(next(five, None, 5 * HOUR_MS), 5 * HOUR_MS + RETRY_MS);

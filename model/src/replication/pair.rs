@@ -84,7 +84,8 @@ impl HashRange {
     /// Returns the intersection of two ranges, or `None` if they are disjoint.
     #[must_use]
     pub fn intersect(self, other: Self) -> Option<Self> {
-        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
+        let first = self.first.max(other.first);
+        let last = self.last.min(other.last);
         (first <= last).then_some(Self { first, last })
     }
 

@@ -218,7 +218,8 @@ mod tests {
     #[test]
     fn requests_without_new_parts_keep_the_encoding_of_1_0() {
         for min in [None, Some(Value::Int(3))] {
-            let (column, max) = (ColumnId(2), Some(Value::Int(9)));
+            let column = ColumnId(2);
+            let max = Some(Value::Int(9));
             assert_eq!(encode((column, &min, &max)), encode(ColumnFilter::between(column, min, max)));
         }
         for last_cache in [false, true] {

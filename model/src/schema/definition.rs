@@ -344,7 +344,8 @@ impl Database {
     #[must_use]
     pub fn list_needed_functions(&self, table: &Relation) -> Vec<&Arc<Relation>> {
         let mut others: Vec<_> = self.definitions().filter(|record| record.function().is_some()).collect();
-        let (mut callers, mut needed) = (vec![table.clone()], Vec::new());
+        let mut callers = vec![table.clone()];
+        let mut needed = Vec::new();
         while let Some(mut caller) = callers.pop() {
             for text in caller.sql_texts_mut() {
                 for record in others.extract_if(.., |record| may_call(text, record.defined_name())) {

@@ -445,7 +445,8 @@ impl Database {
     /// have run the same DDL can be paired.
     #[must_use]
     pub fn choose_series(&self, table: &str, placement: Placement) -> String {
-        let (prefix, hash) = (placement.prefix(), table_hash(table));
+        let prefix = placement.prefix();
+        let hash = table_hash(table);
         let mut names = (0..u32::MAX).map(|number| format!("{prefix}{hash:08x}{number:08x}"));
         names.find(|name| self.relations.get_by_series(name).is_none()).unwrap_or_default()
     }

@@ -211,7 +211,8 @@ impl Relation {
     pub fn adopt_sequence(&mut self, name: &str, sequence: &Sequence) {
         let Some(column) = self.columns.iter_mut().find(|column| column.name == name) else { return };
         column.default = Some(serial_default(sequence.relation.local_name()));
-        let (column, name) = (column.id, Some(sequence.relation.local_name().to_owned()));
+        let column = column.id;
+        let name = Some(sequence.relation.local_name().to_owned());
         self.put_sequence(SequenceDefinition { column, name, owned_by: None, ..sequence.definition.clone() });
     }
 

@@ -335,7 +335,8 @@ impl Stream {
     /// Returns the change that makes this site run the stream.
     #[must_use]
     pub fn plan_activation(&self) -> CatalogChange {
-        let (mut target, mut definition) = (Relation::clone(&self.target), StreamDefinition::clone(&self.definition));
+        let mut target = Relation::clone(&self.target);
+        let mut definition = StreamDefinition::clone(&self.definition);
         definition.activate();
         target.set_stream(Some(definition));
         CatalogChange::put_relation(self.database.id, target)
@@ -399,7 +400,8 @@ impl Topic {
     ///
     /// 42P01 if it was dropped.
     pub fn source(&self) -> Result<&Arc<Relation>> {
-        let (name, table) = (&self.record.name, &self.query.table);
+        let name = &self.record.name;
+        let table = &self.query.table;
         let source = self.database.relations.get(table).filter(|source| source.is_time_series());
         source.ok_or_else(|| error!(UndefinedTable, "table \"{table}\" of topic \"{name}\" does not exist"))
     }
@@ -450,7 +452,8 @@ impl Catalog {
     /// Lists the streams and topics that read a relation.
     #[must_use]
     pub fn readers(&self, source: Suid) -> (Vec<Stream>, Vec<Topic>) {
-        let (mut streams, mut topics) = (self.streams(), self.topics());
+        let mut streams = self.streams();
+        let mut topics = self.topics();
         streams.retain(|stream| stream.definition.source == source);
         topics.retain(|topic| topic.source().is_ok_and(|table| table.suid == source));
         (streams, topics)

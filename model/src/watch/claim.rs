@@ -33,7 +33,8 @@ impl Stream {
     pub async fn begin(&self, plane: &Arc<dyn DataPlane>) -> Result<Vec<WatchClient>> {
         let mut clients = vec![self.source_client(plane)?, self.target_client(plane)];
         clients.dedup_by_key(|client| client.database);
-        let (epoch, window) = (self.definition.epoch, self.definition.window);
+        let epoch = self.definition.epoch;
+        let window = self.definition.window;
         for (client, has_history) in clients.iter().zip([self.definition.fills_history, false]) {
             client.send(&[HashRange::ALL], WatchAction::Begin { epoch, window, has_history }).await?;
         }
@@ -108,7 +109,8 @@ impl StreamClaim {
         }
         // A runner with an outdated definition must not write after fencing its successor.
         stream.check_current(&*plane.refresh().await?)?;
-        let (source, target) = (stream.source_client(plane)?, stream.target_client(plane));
+        let source = stream.source_client(plane)?;
+        let target = stream.target_client(plane);
         Ok(Self { source, target, round: Round { generation, number: 0 } })
     }
 

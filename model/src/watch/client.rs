@@ -112,7 +112,8 @@ impl WatchClient {
     }
 
     async fn query_vgroup<T: DeserializeOwned>(&self, vgroup: Vgroup, query: WatchQuery) -> Result<(Vgroup, Vec<T>)> {
-        let (mut batches, mut items) = (self.plane.scan(vgroup.id, ScanRequest::Watchers(query)).await?, Vec::new());
+        let mut batches = self.plane.scan(vgroup.id, ScanRequest::Watchers(query)).await?;
+        let mut items = Vec::new();
         while let Some(batch) = batches.try_next().await? {
             for bytes in batch.column(0).as_binary::<i32>().iter().flatten() {
                 items.push(postcard::from_bytes(bytes).map_err(Error::internal)?);

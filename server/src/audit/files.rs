@@ -60,7 +60,8 @@ impl AuditFiles {
 pub(crate) fn read_latest(data_dir: &std::path::Path) -> std::io::Result<serde_json::Value> {
     use std::io::{Read, Seek, SeekFrom};
     const TAIL_BYTES: u64 = 128 << 10;
-    let (mut file, mut tail) = (std::fs::File::open(data_dir.join("audit/audit.jsonl"))?, Vec::new());
+    let mut file = std::fs::File::open(data_dir.join("audit/audit.jsonl"))?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
     file.take(TAIL_BYTES).read_to_end(&mut tail)?;
     // The first and the last line may be incomplete.

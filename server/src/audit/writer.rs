@@ -70,7 +70,8 @@ impl Writer {
 
     /// Handles requests until the log is closed.
     pub(super) fn run(mut self, requests: &Receiver<Request>) {
-        let (mut synced, mut summed) = (Instant::now(), Instant::now());
+        let mut synced = Instant::now();
+        let mut summed = Instant::now();
         loop {
             // A statement that waits shares its sync only with the records that are already queued.
             let delay = if self.batch.waiters.is_empty() { SYNC_INTERVAL } else { Duration::ZERO };

@@ -38,8 +38,8 @@ impl DdlArgs {
         };
         let mut lines = vec![line(["time", "restore to", "cluster", "database", "statement"].map(str::to_owned))];
         for row in rows {
-            let (restore_to, cluster) =
-                (row.restore_to_ms.map(format_time_ms).unwrap_or_default(), format!("{:016x}", row.cluster));
+            let restore_to = row.restore_to_ms.map(format_time_ms).unwrap_or_default();
+            let cluster = format!("{:016x}", row.cluster);
             lines.push(line([format_time_ms(row.time_ms), restore_to, cluster, row.database, row.statement]));
         }
         Ok(CommandOutput { lines, damaged: false })

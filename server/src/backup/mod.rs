@@ -196,7 +196,8 @@ fn scope_clause(databases: &[String]) -> String {
 
 impl CreateArgs {
     fn statement(&self) -> String {
-        let (subject, url) = (scope_clause(&self.database), quote_literal(self.url.as_deref().unwrap_or_default()));
+        let subject = scope_clause(&self.database);
+        let url = quote_literal(self.url.as_deref().unwrap_or_default());
         let users = if self.plain_users { "plain" } else { "encrypted" };
         let new_store = if self.new_store { ", NEW_STORE" } else { "" };
         format!("BACKUP {subject} TO {url} WITH (FULL = {}, USERS = '{users}'{new_store})", self.full)
@@ -207,7 +208,8 @@ impl RestoreArgs {
     fn statement(&self) -> String {
         let (subject, new_name) = match (&self.database, &self.table) {
             (Some(database), Some(table)) => {
-                let (into, new) = (self.into.as_ref().unwrap_or(database), self.name.as_ref().unwrap_or(table));
+                let into = self.into.as_ref().unwrap_or(database);
+                let new = self.name.as_ref().unwrap_or(table);
                 (
                     format!("TABLE {}.{}", double_quote(database), double_quote(table)),
                     Some(format!("{}.{}", double_quote(into), double_quote(new))),

@@ -286,8 +286,9 @@ fn in_condition(column: &str, values: &[String]) -> String {
 
 impl StartArgs {
     fn statement(&self) -> Result<String> {
-        let (id, databases, mut options) =
-            (self.id.as_deref().map(double_quote), database_clause(&self.database), self.options.to_sql());
+        let id = self.id.as_deref().map(double_quote);
+        let databases = database_clause(&self.database);
+        let mut options = self.options.to_sql();
         let id = id.unwrap_or_default();
         Ok(match &self.from {
             Some(from) => {

@@ -36,7 +36,8 @@ impl StoreArgs {
     /// Closes a root of cold storage and deletes the garbage that is due, or lists the roots.
     pub(super) async fn release(&self, root: Option<u64>) -> Result<CommandOutput> {
         const DELAY_MS: i64 = 86_400_000;
-        let (archive, now_ms) = (self.open_store()?, SystemClock.now_ms());
+        let archive = self.open_store()?;
+        let now_ms = SystemClock.now_ms();
         if let Some(root) = root {
             archive.close_root(root, now_ms, DELAY_MS).await?;
             archive.delete_cold_garbage(archive::DeletionTime::trusted(now_ms)).await?;
@@ -105,21 +106,24 @@ impl StoreArgs {
         if let Some(closed) = faults().find(|error| error.state() != SqlState::DataCorrupted) {
             return Err(closed.clone());
         }
-        let (complete, bar) = (found.iter().filter_map(ListedBackup::complete).collect::<Vec<_>>(), progress_bar());
+        let complete = found.iter().filter_map(ListedBackup::complete).collect::<Vec<_>>();
+        let bar = progress_bar();
         let progress = |done, all| {
             bar.set_length(all);
             bar.set_position(done);
         };
         let mut lines = archive.verify(&complete, read, progress).await?;
         lines.extend(faults().map(ToString::to_string));
-        let (wrong, how) = (lines.len(), if read { "read" } else { "checked" });
+        let wrong = lines.len();
+        let how = if read { "read" } else { "checked" };
         lines.push(format!("backups {how}: {}; objects missing or damaged: {wrong}", found.len()));
         Ok(CommandOutput { lines, damaged: wrong > 0 })
     }
 
     /// Deletes the backups that the retention policy `kept` does not keep. With `dry_run`, only lists them.
     pub(super) async fn delete(&self, kept: RetentionPolicy, dry_run: bool) -> Result<CommandOutput> {
-        let (archive, now_ms) = (self.open().await?.0, SystemClock.now_ms());
+        let archive = self.open().await?.0;
+        let now_ms = SystemClock.now_ms();
         let ((ids, bytes), deleted, freed) = if dry_run {
             (archive.preview_delete(kept, now_ms).await?, "would delete", "would be freed")
         } else {
@@ -136,7 +140,8 @@ impl StoreArgs {
 /// Catches SIGINT and SIGTERM, and returns a future that completes at the first of them.
 fn stop_signal() -> Result<impl Future<Output = ()>> {
     let catch = |kind| signal(kind).map_err(Error::internal);
-    let (mut interrupt, mut terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
+    let mut interrupt = catch(SignalKind::interrupt())?;
+    let mut terminate = catch(SignalKind::terminate())?;
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

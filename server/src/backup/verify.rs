@@ -45,7 +45,8 @@ impl VerifyOptions {
             };
             messages.iter().any(has_status)
         };
-        let (lines, damaged) = (format_results(&messages), found(FindingStatus::Different));
+        let lines = format_results(&messages);
+        let damaged = found(FindingStatus::Different);
         if !damaged && found(FindingStatus::Unknown) {
             return Err(error!(StatementCompletionUnknown, "could not compare all data of the sink and the source")
                 .with_detail(lines.join("\n"))

@@ -101,7 +101,8 @@ impl ClientConfig {
     /// Returns a tokio-postgres configuration with `address` as its only host. The other parameters are copied one by
     /// one, because tokio-postgres cannot remove hosts from a configuration.
     pub(super) fn for_address(&self, address: &Address) -> tokio_postgres::Config {
-        let (all, mut one) = (&self.login, tokio_postgres::Config::new());
+        let all = &self.login;
+        let mut one = tokio_postgres::Config::new();
         one.host(&address.host).port(address.port).ssl_mode(self.tls.ssl_mode());
         one.ssl_negotiation(all.get_ssl_negotiation()).channel_binding(all.get_channel_binding());
         one.target_session_attrs(all.get_target_session_attrs());
@@ -132,7 +133,8 @@ fn split_parameters(server: &str) -> (&str, Vec<&str>, &'static str) {
         let (head, query) = server.split_at(server[hosts..].find('?').map_or(server.len(), |at| hosts + at + 1));
         return (head, query.split('&').filter(|parameter| !parameter.is_empty()).collect(), "&");
     }
-    let (mut parameters, mut rest) = (Vec::new(), server.trim_start());
+    let mut parameters = Vec::new();
+    let mut rest = server.trim_start();
     while !rest.is_empty() {
         let value = rest.split_once('=').map_or("", |(_, value)| value.trim_start());
         let (parameter, after) = rest.split_at(rest.len() - value.len() + value_length(value));
@@ -159,7 +161,9 @@ fn value_length(text: &str) -> usize {
 
 /// Pairs hosts with their ports; None if there is no host or the lists do not match.
 fn pair_addresses(login: &tokio_postgres::Config) -> Option<Vec<Address>> {
-    let (hosts, ips, ports) = (login.get_hosts(), login.get_hostaddrs(), login.get_ports());
+    let hosts = login.get_hosts();
+    let ips = login.get_hostaddrs();
+    let ports = login.get_ports();
     let matching = (ports.len() <= 1 || ports.len() == hosts.len()) && (ips.is_empty() || ips.len() == hosts.len());
     let address = |(at, host): (usize, &Host)| Address {
         host: match host {

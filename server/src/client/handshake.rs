@@ -26,7 +26,8 @@ pub(super) async fn log_in(
     address: &Address,
 ) -> Result<(Box<dyn Stream>, BytesMut), ClientError> {
     let (mut stream, binding) = open_stream(address, &config.tls).await?;
-    let (mut settings, mut received) = (config.for_address(address), BytesMut::new());
+    let mut settings = config.for_address(address);
+    let mut received = BytesMut::new();
     // `open_stream` has applied `sslmode`. With these settings, tokio-postgres does not ask the server for TLS again.
     settings.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
     let recording = RecordingStream { stream: &mut stream, received: &mut received, binding: Cell::new(binding) };

@@ -173,7 +173,9 @@ async fn try_hosts<'a, S, F: Future<Output = Result<S, ClientError>>>(
     log_in_at: impl Fn(&'a Address) -> F,
     is_degraded: fn(&S) -> bool,
 ) -> Result<S, ClientError> {
-    let (mut degraded, mut refusal, mut reasons) = (None, None, Vec::new());
+    let mut degraded = None;
+    let mut refusal = None;
+    let mut reasons = Vec::new();
     for address in failed.sort_hosts(config) {
         match log_in_at(address).await {
             Ok(session) if !is_degraded(&session) => return Ok(session),
@@ -193,7 +195,8 @@ async fn try_hosts<'a, S, F: Future<Output = Result<S, ClientError>>>(
 }
 
 async fn log_in_at(config: &ClientConfig, address: &Address, notices: Sender<String>) -> Result<Session, ClientError> {
-    let (settings, tls) = (config.for_address(address), config.tls.connector().map_err(ClientError::Connection)?);
+    let settings = config.for_address(address);
+    let tls = config.tls.connector().map_err(ClientError::Connection)?;
     let login = async { settings.connect(tls).await.map_err(|fault| ClientError::from(&fault)) };
     let (client, mut connection) = await_login(config, address, login).await?;
     let is_on = |name| connection.parameter(name) == Some("on");

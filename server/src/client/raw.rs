@@ -116,7 +116,9 @@ impl RawConnection {
 
     /// Starts a task that asks the server to cancel the running statement.
     pub(crate) fn spawn_cancel_request(&self) -> JoinHandle<()> {
-        let (address, tls, key) = (self.address.clone(), self.tls.clone(), self.channel.cancel_key);
+        let address = self.address.clone();
+        let tls = self.tls.clone();
+        let key = self.channel.cancel_key;
         tokio::spawn(async move {
             let _ = tokio::time::timeout(PROBE_TIMEOUT, send_cancel_request(&address, &tls, key)).await;
         })

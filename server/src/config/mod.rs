@@ -497,7 +497,8 @@ impl ConfigLayers {
 /// All problems of all layers, each with its origin.
 pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<String>> {
     let mut config = Config::default();
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut warnings = Vec::new();
     let mut has_privileges = false;
     let mut set = |from: &str, key: &str, text: &str, problems: &mut Vec<String>| {
         let key = canonical_key(key);

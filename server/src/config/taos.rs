@@ -29,12 +29,16 @@ const DEFAULT_PORT: &str = "6030";
 /// Returns the settings in the file under Marigraph's names, and warnings about the ignored ones. The file may also use
 /// Marigraph's own names, which `is_ours` recognizes.
 pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, String)>, Vec<String>) {
-    let (mut settings, mut warnings, mut named) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let (mut unknown, mut databases) = (Vec::new(), Vec::new());
+    let mut settings = Vec::new();
+    let mut warnings = Vec::new();
+    let mut named = BTreeMap::new();
+    let mut unknown = Vec::new();
+    let mut databases = Vec::new();
     for line in text.lines() {
         let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         let Some(name) = words.next() else { continue };
-        let (key, value) = (name.to_ascii_lowercase(), words.next().unwrap_or_default().to_owned());
+        let key = name.to_ascii_lowercase();
+        let value = words.next().unwrap_or_default().to_owned();
         match EQUIVALENTS.iter().find(|(theirs, _)| *theirs == key) {
             Some((_, ours)) => {
                 // TDengine allows several data directories, each followed by its tier and a primary flag.

@@ -73,7 +73,8 @@ fn non_loopback_rpc_requires_tls_and_join_token() {
     let told =
         |pairs: &[(&str, &str)]| load(&ConfigLayers { flags: flags(pairs), ..ConfigLayers::default() }).map(|_| ());
     let open = ("rpc_listen", "10.0.0.1:6030");
-    let (tls, token) = (("rpc_tls_dir", "tls"), ("join_token", "t"));
+    let tls = ("rpc_tls_dir", "tls");
+    let token = ("join_token", "t");
     assert_eq!(told(&[open, tls, token]), Ok(()));
     for short in [&[open][..], &[open, tls], &[open, token]] {
         let problems = told(short).unwrap_err();

@@ -63,7 +63,8 @@ fn read_devices() -> Result<Vec<Vec<u8>>> {
 
 /// Generates loads with a daily cycle, and an oil temperature that follows the load and the weather.
 fn generate_readings(device: u32) -> Vec<u8> {
-    let (mut random, mut weather) = (StdRng::seed_from_u64(device.into()), 0.0_f64);
+    let mut random = StdRng::seed_from_u64(device.into());
+    let mut weather = 0.0_f64;
     let mut csv = "ts,hufl,hull,mufl,mull,lufl,lull,ot\n".to_owned();
     for hour in 0..GENERATED_HOURS {
         let day = f64::from(hour) / 24.0;

@@ -28,7 +28,8 @@ const CHART_QUERY: &str = "SELECT _wstart, station, avg(ot) FROM demo.transforme
 
 /// Loads the data into the server at these addresses, and prints the tour.
 pub(super) async fn present(pg: SocketAddr, http: SocketAddr) -> Result<()> {
-    let (pg, http) = (connectable_address(pg), connectable_address(http));
+    let pg = connectable_address(pg);
+    let http = connectable_address(http);
     // The parameters override PGSSLMODE and PGSSLROOTCERT, which are meant for other servers.
     let url = |database| format!("postgresql://{pg}/{database}?sslmode=disable&sslrootcert=");
     let mut session = TransferServer { server: url("postgres") }.connect(TimeZone::UTC).await?;

@@ -143,7 +143,8 @@ impl ExportArgs {
         let list = format_file_list(&self.out, &export.file_names)?;
         OutputFile::create(list_path, false)?.write(list.into_bytes()).await?.finish()?;
         let kept_files = export.file_names.len() as u64 - export.written_files;
-        let (rows, files) = (format_count(export.rows, "row"), format_count(export.written_files, "file"));
+        let rows = format_count(export.rows, "row");
+        let files = format_count(export.written_files, "file");
         let mut lines = vec![format!("Exported {rows} to {files} in {}.", self.out.display())];
         lines.extend(
             (kept_files > 0).then(|| format!("Kept {} from an earlier run.", format_count(kept_files, "file"))),
@@ -177,7 +178,9 @@ impl Export<'_> {
     /// Writes the table's definition or the query. Fails if the directory holds anything but the same export, because
     /// its files would be taken for finished ones.
     async fn write_manifest(&mut self) -> Result<()> {
-        let (directory, extension, query) = (&self.args.out, self.args.extension(), self.format_query());
+        let directory = &self.args.out;
+        let extension = self.args.extension();
+        let query = self.format_query();
         // A mistake in the query or a missing privilege must not claim the directory.
         self.session.query_row(&format!("EXPLAIN {query}")).await?;
         let (name, text) = match &self.table {
@@ -227,7 +230,8 @@ impl Export<'_> {
 
     /// Writes a file for each slice of time that has rows.
     async fn write_slices(&mut self, path: &TablePath, key: &str) -> Result<()> {
-        let (span, find_next) = (self.args.per.unwrap_or(DAY_SECONDS), format!("SELECT first({key}) FROM {path}"));
+        let span = self.args.per.unwrap_or(DAY_SECONDS);
+        let find_next = format!("SELECT first({key}) FROM {path}");
         let mut next = self.query_second(&find_next).await?;
         let (Some(first), Some(last)) = (next, self.query_second(&format!("SELECT last({key}) FROM {path}")).await?)
         else {
@@ -257,9 +261,11 @@ impl Export<'_> {
             self.written_files += 1;
             return self.copy_rows(condition, OutputFile::create(path, self.args.gzip)?).await;
         }
-        let (fresh, rows_before) = (path.with_added_extension("new"), self.rows);
+        let fresh = path.with_added_extension("new");
+        let rows_before = self.rows;
         self.copy_rows(condition, OutputFile::create(fresh.clone(), self.args.gzip)?).await?;
-        let (old, new) = (output::hash_lines(&path, self.args).await?, output::hash_lines(&fresh, self.args).await?);
+        let old = output::hash_lines(&path, self.args).await?;
+        let new = output::hash_lines(&fresh, self.args).await?;
         if new != old && new.len() >= old.len() {
             let mut unmatched = new.iter();
             if !old.iter().all(|line| unmatched.any(|other| other == line)) {

@@ -67,7 +67,9 @@ impl OutputFile {
 
 /// Returns the sorted hashes of the lines of a file.
 pub(super) async fn hash_lines(path: &Path, args: &super::ExportArgs) -> Result<Vec<u64>> {
-    let (file, format, gzip) = (File::open(path), args.format, args.gzip);
+    let file = File::open(path);
+    let format = args.format;
+    let gzip = args.gzip;
     let digest = move || {
         let input: Box<dyn io::Read> = match format {
             super::FileFormat::Parquet => {

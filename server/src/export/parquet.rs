@@ -33,8 +33,8 @@ pub(super) struct ParquetFormatter {
 fn choose_type(column: &Column, stored: Option<(DataType, Precision)>) -> Arrow {
     let is_nano = stored == Some((DataType::Timestamp, Precision::Nano))
         || stored == Some((DataType::TimestampTz(None), Precision::Nano));
-    let (unit, modifier) =
-        (if is_nano { TimeUnit::Nanosecond } else { TimeUnit::Microsecond }, column.type_modifier() - 4);
+    let unit = if is_nano { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
+    let modifier = column.type_modifier() - 4;
     match (column.type_().clone(), stored) {
         (_, Some((DataType::UBigInt, _))) => Arrow::UInt64,
         (Type::NUMERIC, _) if (1..=38).contains(&(modifier >> 16)) && modifier & 0xffff <= modifier >> 16 => {

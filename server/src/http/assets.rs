@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn file_is_sent_unless_its_version_is_cached() {
-        let (etag, other) = (ASSETS[0].compute_etag(), ASSETS[1].compute_etag());
+        let etag = ASSETS[0].compute_etag();
+        let other = ASSETS[1].compute_etag();
         for (cached, status) in [(etag.clone(), 304), (format!("{other}, W/{etag}"), 304), (other, 200)] {
             let mut request = HeaderMap::new();
             request.insert(header::IF_NONE_MATCH, cached.parse().expect("an ETag is a valid header"));

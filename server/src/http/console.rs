@@ -39,7 +39,8 @@ pub(super) fn routes() -> Router<HttpState> {
 }
 
 async fn log_in(State(state): State<HttpState>, client: Client) -> HttpResult {
-    let (token, user) = (client.issue_token(TOKEN_LIFETIME_S)?, &client.user.name);
+    let token = client.issue_token(TOKEN_LIFETIME_S)?;
+    let user = &client.user.name;
     // A login that would fail at its first statement fails here, and is audited.
     client.open_session(None, &[]).await?;
     let catalog = client.server.engine.plane().catalog();
@@ -83,7 +84,8 @@ async fn run_script(client: Client, body: Body) -> HttpResult {
     settings.extend(request.timezone.as_deref().map(|zone| ("TimeZone", zone)));
     settings.extend(request.read_only.then_some(("default_transaction_read_only", "on")));
     let session = client.open_session(request.database.as_deref().filter(|name| !name.is_empty()), &settings).await?;
-    let (plane, rows_max) = (client.server.engine.plane().clone(), request.limit.unwrap_or(DEFAULT_ROWS).min(ROWS_MAX));
+    let plane = client.server.engine.plane().clone();
+    let rows_max = request.limit.unwrap_or(DEFAULT_ROWS).min(ROWS_MAX);
     Ok(respond_streaming(client, "application/x-ndjson", |output| async move {
         let mut runner = ScriptRunner { session, output, rows_max, is_read_only: request.read_only };
         let result = runner.run_statements(request.sql).await;
@@ -191,7 +193,8 @@ async fn send_rows(mut result: TextRows, rows_max: usize, output: &mut ResponseW
         json!({"name": column.name, "type": format!("{prefix}{}", column.pg_type.name)})
     });
     put_event(output, &json!({"type": "columns", "columns": columns.collect::<Vec<_>>()}));
-    let (mut sent, mut is_cut) = (0, false);
+    let mut sent = 0;
+    let mut is_cut = false;
     while !is_cut && let Some((slice, texts)) = result.read_slice().await? {
         output.put(r#"{"type":"rows","rows":["#);
         for row in 0..slice.num_rows() {

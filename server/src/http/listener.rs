@@ -111,7 +111,8 @@ impl HttpConnection {
     }
 
     async fn serve_requests(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin + Send, is_encrypted: bool) {
-        let (busy, started) = (watch::Sender::new(()), tokio::sync::Notify::new());
+        let busy = watch::Sender::new(());
+        let started = tokio::sync::Notify::new();
         let router = TowerToHyperService::new(self.router.clone());
         let account = Arc::default();
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {

@@ -161,7 +161,8 @@ struct LoginAttempt<'a> {
 impl LoginAttempt<'_> {
     async fn authenticate(&self, credentials: &Credentials) -> Result<(User, Option<ClientKey>)> {
         check_transport(self.peer.address.ip(), self.peer.is_encrypted || self.state.config.http_plain_logins == 1)?;
-        let (name, plane) = (credentials.user(), self.server.engine.plane());
+        let name = credentials.user();
+        let plane = self.server.engine.plane();
         let known = self.server.wire.backend.user(name);
         let mut verdict = self.verify(known.clone(), credentials).await;
         // The user may just have been created or changed through another dnode.

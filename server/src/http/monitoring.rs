@@ -52,7 +52,8 @@ async fn health(State(site): State<HttpState>) -> impl IntoResponse {
     let (code, body) = match site.components.get() {
         Some(pages) => health_status(pages, &pages.node.gauges()),
         None => {
-            let (reason, is_empty) = (site.startup.reason(), !site.config.data_dir.join("mnode").exists());
+            let reason = site.startup.reason();
+            let is_empty = !site.config.data_dir.join("mnode").exists();
             let body = json!({"status": "starting", "version": VERSION, "reason": reason, "empty": is_empty});
             (StatusCode::SERVICE_UNAVAILABLE, body)
         }

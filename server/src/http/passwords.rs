@@ -46,7 +46,9 @@ impl PasswordChecker {
         if let Some(key) = recall() {
             return Some(key);
         }
-        let (password, salt, iterations) = (password.to_owned(), verifier.salt.clone(), verifier.iterations as usize);
+        let password = password.to_owned();
+        let salt = verifier.salt.clone();
+        let iterations = verifier.iterations as usize;
         let hashing = tokio::task::spawn_blocking(move || (gen_salted_password(&password, &salt, iterations), permit));
         let (salted, _permit) = hashing.await.ok()?;
         let key =
@@ -83,7 +85,8 @@ impl Token {
     /// Creates a token that is valid until `expiry_s`, in seconds since the epoch.
     pub(super) fn issue(user: &str, password: Option<(&ScramVerifier, ClientKey)>, expiry_s: i64) -> Self {
         let proof = password.map(|(verifier, key)| {
-            let (nonce, mut sealed) = (rand::random::<[u8; NONCE_LEN]>(), [&key[..], &expiry_s.to_be_bytes()].concat());
+            let nonce = rand::random::<[u8; NONCE_LEN]>();
+            let mut sealed = [&key[..], &expiry_s.to_be_bytes()].concat();
             derive_token_key(verifier)
                 .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(user), &mut sealed)
                 .expect("a short message can be encrypted");
@@ -106,7 +109,8 @@ impl Token {
     pub(super) fn is_valid(&self, verifier: &ScramVerifier, now_s: i64) -> bool {
         let read_expiry = || {
             let (nonce, sealed) = self.proof.split_first_chunk()?;
-            let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut sealed = sealed.to_vec();
             let opened = derive_token_key(verifier).open_in_place(nonce, Aad::from(&self.user), &mut sealed).ok()?;
             let (_, expiry) = opened.split_first_chunk().filter(|(key, _)| is_right(verifier, key))?;
             expiry.try_into().ok().map(i64::from_be_bytes)

@@ -66,7 +66,8 @@ impl Client {
 
     /// Opens a session with these settings. The database need not exist, since the request may be about to create it.
     pub(super) async fn open_session(&self, database: Option<&str>, settings: &[(&str, &str)]) -> Result<HttpSession> {
-        let (server, database) = (Arc::clone(&self.server), database.unwrap_or(DEFAULT_DATABASE));
+        let server = Arc::clone(&self.server);
+        let database = database.unwrap_or(DEFAULT_DATABASE);
         let seat = server.wire.registry.register_request();
         if *server.phase.borrow() >= ServerPhase::Draining {
             fail!(AdminShutdown, "the server is shutting down");
@@ -182,7 +183,8 @@ impl HttpSession {
 
     /// Runs one statement of the server's own, whose result is small, and returns the text of its first column.
     pub(super) async fn run(&mut self, text: String) -> HttpResult<Vec<String>> {
-        let (settings, mut values) = (Arc::new(self.sql.context.value_settings()), Vec::new());
+        let settings = Arc::new(self.sql.context.value_settings());
+        let mut values = Vec::new();
         self.read_batches(text, |batch| {
             let pg_type = syntax::pgtype::PgType::from_field(batch.schema().field(0));
             values.extend(
@@ -201,7 +203,8 @@ impl HttpSession {
         mut consume: impl FnMut(&RecordBatch) -> Result<()>,
     ) -> Result<()> {
         let result: Result<u64> = async {
-            let (parsed, mut count) = (self.parse_one(text).await?, 0);
+            let parsed = self.parse_one(text).await?;
+            let mut count = 0;
             let Outcome::Rows(mut rows) = self.start(parsed).await? else { return Ok(0) };
             while let Some(batch) = self.guard.run(futures::TryStreamExt::try_next(&mut rows.stream)).await? {
                 count += batch.num_rows() as u64;

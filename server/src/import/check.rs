@@ -74,7 +74,8 @@ impl CheckReport {
         evidence: Evidence,
         orders_repeated_hours: bool,
     ) -> Result<Self> {
-        let (mut report, mut finder) = (Self::default(), DuplicateFinder::new(KEYS_MAX));
+        let mut report = Self::default();
+        let mut finder = DuplicateFinder::new(KEYS_MAX);
         for file in files {
             report.plan_file(file, table, options, evidence).map_err(|error| prefix_error(&file.name, &error))?;
             if let Some(question) = &mut report.question {
@@ -122,7 +123,8 @@ impl CheckReport {
         evidence: Evidence,
     ) -> Result<()> {
         let stated = if file.is_parquet { file.open_parquet()?.columns } else { Vec::new() };
-        let (sample, options) = (file.read_sample()?, &ImportOptions { stated, ..options.clone() });
+        let sample = file.read_sample()?;
+        let options = &ImportOptions { stated, ..options.clone() };
         let mut layout = Layout::detect(&sample, options)?;
         layout.edits.insert_file_name(&file.path);
         self.question = layout.ask_encoding(&sample, options);

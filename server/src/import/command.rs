@@ -101,7 +101,8 @@ impl ImportArgs {
     }
 
     async fn import_csv(&mut self) -> Result<String> {
-        let (path, zone) = (TablePath::parse(&self.into)?, self.options.parse_timezone()?);
+        let path = TablePath::parse(&self.into)?;
+        let zone = self.options.parse_timezone()?;
         let table = Destination::look_up(&mut self.server.connect(zone).await?, path).await?;
         self.adapt_to_table(&table)?;
         let mut files = self.open_files()?;
@@ -134,7 +135,8 @@ impl ImportArgs {
         session.take_notices();
         // Repeating a chunk would duplicate the rows of a plain table, so each of its files is one COPY.
         let chunk_bytes = if first.table.key().is_some() { usize::from(self.chunk_mib) << 20 } else { usize::MAX };
-        let (mut loader, mut rows) = (CsvLoader { session, chunk_bytes, invalid_lines: report.invalid_lines }, 0);
+        let mut loader = CsvLoader { session, chunk_bytes, invalid_lines: report.invalid_lines };
+        let mut rows = 0;
         for (file, plan) in files.iter().zip(&report.plans) {
             let mut checkpoint = self.load_checkpoint(file, table.columns.is_empty() || table.key().is_none())?;
             let loaded = loader.load_file(file, plan, &mut checkpoint).await;
@@ -289,7 +291,8 @@ fn prompt(text: &str) -> Option<String> {
 
 /// Returns the files of a format in a directory and in its partitions.
 fn list_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
-    let (mut folders, mut paths) = (vec![directory.to_owned()], Vec::new());
+    let mut folders = vec![directory.to_owned()];
+    let mut paths = Vec::new();
     while let Some(folder) = folders.pop() {
         let entries = folder.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
         let mut entries: Vec<PathBuf> = entries.map_err(|fault| file_error("read", &folder, &fault))?;
@@ -310,7 +313,8 @@ fn list_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
 }
 
 fn explain_invalid_lines(report: &CheckReport, is_new_table: bool) -> Error {
-    let (first, count) = (&report.errors[0], report.invalid_lines);
+    let first = &report.errors[0];
+    let count = report.invalid_lines;
     let mut lines: Vec<String> =
         report.errors[1..].iter().map(Error::to_string).chain(first.fields().hint.clone()).collect();
     let advice = match report.rows {

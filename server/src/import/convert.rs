@@ -110,7 +110,8 @@ impl<'a> RowConverter<'a> {
         }
         let mut unused = plan.padding.iter().copied().chain(plan.layout.names.len()..record.width());
         if record.width() < self.width_min || unused.any(|index| !record.field(index).trim().is_empty()) {
-            let (expected, text) = (plan.layout.names.len() - plan.padding.len(), String::from_utf8_lossy(&record.raw));
+            let expected = plan.layout.names.len() - plan.padding.len();
+            let text = String::from_utf8_lossy(&record.raw);
             fail!(
                 BadCopyFileFormat,
                 "expected {}, but found {}: {:?}",
@@ -134,15 +135,13 @@ impl<'a> RowConverter<'a> {
     /// Chooses between the two instants of a key in a repeated hour. That needs the row's tags.
     fn place_repeated_key(&mut self) -> Result<()> {
         let Some((at, time)) = self.repeated_key.take() else { return Ok(()) };
-        let (is_earlier, zone) = (
-            self.repeated_hours.is_earlier(self.hash_series(false), &time),
-            time.zone.unwrap_or(self.context.timezone),
-        );
+        let is_earlier = self.repeated_hours.is_earlier(self.hash_series(false), &time);
+        let zone = time.zone.unwrap_or(self.context.timezone);
         self.unclear_times -= u64::from(self.plan.orders_repeated_hours);
         self.ordered_times += u64::from(self.plan.orders_repeated_hours);
         if is_earlier && self.plan.orders_repeated_hours {
-            let (cell, summer_offset) =
-                (&mut self.cells[at], zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60));
+            let cell = &mut self.cells[at];
+            let summer_offset = zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60);
             cell.text.clear();
             write_iso_time(&mut cell.text, time.local_seconds() - i64::from(summer_offset), time.nanos);
             cell.text.push('Z');
@@ -228,7 +227,8 @@ impl<'a> RowConverter<'a> {
 
     /// Returns the value of a field, or `None` for NULL. Quotes protect spaces and words such as NULL in text.
     fn read_field<'r>(&self, record: &'r Record, index: usize, data_type: DataType) -> Option<&'r str> {
-        let (text, is_quoted) = (record.field(index), record.is_quoted(index));
+        let text = record.field(index);
+        let is_quoted = record.is_quoted(index);
         let is_text = data_type.is_text() && !matches!(data_type, DataType::Uuid | DataType::Inet);
         if self.plan.options.exact || (is_quoted && is_text) {
             return Some(text).filter(|text| !text.is_empty() || (is_quoted && !self.plan.layout.quotes_everything));
@@ -237,8 +237,9 @@ impl<'a> RowConverter<'a> {
     }
 
     fn write_time(&mut self, at: usize, time: &DateTimeFields) -> Result<()> {
-        let (zone, data_type, out) =
-            (self.context.timezone, self.plan.mapping[at].1.data_type, &mut self.cells[at].text);
+        let zone = self.context.timezone;
+        let data_type = self.plan.mapping[at].1.data_type;
+        let out = &mut self.cells[at].text;
         match data_type {
             DataType::Date if nanos_of_day(time) != 0 => {
                 fail!(InvalidDatetimeFormat, "a DATE cannot store a time of day")
@@ -276,7 +277,8 @@ impl<'a> RowConverter<'a> {
     }
 
     fn check_retention(&mut self, at: usize) -> Result<()> {
-        let (limits, cell) = (self.plan.limits, &self.cells[at]);
+        let limits = self.plan.limits;
+        let cell = &self.cells[at];
         let oldest_ms = self.context.now_nanos / 1_000_000 - limits.keep_minutes * 60_000;
         let Some(ticks) = cell.validator.integer(0) else { return Ok(()) };
         let lifetime_ms = limits.precision.ticks_to_ms(ticks).saturating_sub(oldest_ms);

@@ -9,7 +9,9 @@ use super::table::ColumnRole;
 
 /// Returns warnings about times that are passed over, and about numbers that become text.
 pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_table: bool) -> Vec<String> {
-    let (names, options, mut warnings) = (&profile.layout.names, &profile.options, Vec::new());
+    let names = &profile.layout.names;
+    let options = &profile.options;
+    let mut warnings = Vec::new();
     let key = mapping.iter().find(|(_, column)| column.role == ColumnRole::Key).map(|(source, _)| *source);
     let is_forced_text =
         |index: usize| options.text.iter().any(|name| profile.layout.find_column(name).ok() == Some(index));
@@ -20,7 +22,8 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
             && (is_new_table || key.is_some() && mapping.iter().all(|(source, _)| source.index != *index))
     };
     for index in (0..names.len()).filter(is_open) {
-        let (name, column) = (&names[index], &profile.columns[index]);
+        let name = &names[index];
+        let column = &profile.columns[index];
         if options.time_column.is_none()
             && (key.is_some() || options.duplicates.is_none())
             && could_be_time(profile, index)

@@ -99,7 +99,9 @@ impl DuplicateFinder {
     /// Returns a question if rows replace each other. `describe` names the line at a position.
     pub(crate) fn ask(&self, is_new_table: bool, describe: impl Fn(u64) -> String) -> Option<Question> {
         let (later, earlier) = self.example?;
-        let (rows, later, earlier) = (format_count(self.replaced, "row"), describe(later), describe(earlier));
+        let rows = format_count(self.replaced, "row");
+        let later = describe(later);
+        let earlier = describe(earlier);
         let mut message =
             format!("{rows} would be replaced by later ones: {later} has the same time and tags as {earlier}");
         let mut choices = vec![Choice { value: "replace", label: "keep only the last row for each time".to_owned() }];
@@ -117,7 +119,8 @@ mod tests {
 
     /// Returns the number of replaced rows and of passes.
     fn count(ticks_at: impl Fn(i64) -> i64) -> (u64, u32) {
-        let (mut finder, mut passes) = (DuplicateFinder::new(100), 1);
+        let mut finder = DuplicateFinder::new(100);
+        let mut passes = 1;
         loop {
             (0..1000).for_each(|row| finder.add(RowKey { series: row % 2, ticks: ticks_at(row as i64 / 2) }, row));
             if !finder.finish_pass() {

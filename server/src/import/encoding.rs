@@ -51,7 +51,8 @@ fn infer_encoding(sample: &[u8]) -> &'static Encoding {
     let has_zeros_at =
         |offset| sample.iter().skip(offset).step_by(2).filter(|byte| **byte == 0).count() > sample.len() / 4;
     // A few damaged lines do not change the encoding of the others. The sample may end inside a character.
-    let (mut valid, mut invalid) = (0, 0);
+    let mut valid = 0;
+    let mut invalid = 0;
     for line in sample.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_ascii()) {
         match std::str::from_utf8(line) {
             Ok(_) => valid += 1,

@@ -34,8 +34,8 @@ impl ExportFilter {
             {
                 self.contexts.insert(context.clone());
             }
-            let (is_statement, is_complete) =
-                (self.is_in_ddl && self.line.iter().zip(b"CREATE ").all(|(a, b)| a == b), part.ends_with(b"\n"));
+            let is_statement = self.is_in_ddl && self.line.iter().zip(b"CREATE ").all(|(a, b)| a == b);
+            let is_complete = part.ends_with(b"\n");
             match is_statement || (self.wanted.is_some() && self.wanted != self.context) {
                 true => out.extend(is_complete.then_some(b'\n')),
                 false => out.extend_from_slice(part),

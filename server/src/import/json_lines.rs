@@ -21,7 +21,8 @@ impl JsonColumns {
             .split(['\n', '\r'])
             .filter(|line| !line.is_empty() && !line.starts_with(comment.as_slice()));
         split_object(lines.clone().next()?).filter(|members| !members.is_empty())?;
-        let (mut columns, mut header) = (HashMap::new(), Record::default());
+        let mut columns = HashMap::new();
+        let mut header = Record::default();
         for (key, _) in lines.filter_map(split_object).flatten() {
             if columns.len() < FIELDS_MAX && !columns.contains_key(&key) {
                 header.insert_field(columns.len(), &key, false);

@@ -97,10 +97,8 @@ impl Layout {
             Some(given @ [byte]) if !b"\"\r\n".contains(byte) => given,
             Some(_) => fail!(InvalidParameterValue, "the delimiter must be one ASCII character other than a quote"),
         };
-        let (notations, start) = (
-            TimeNotation::list_candidates(options.time_format.as_deref())?,
-            options.skip.unwrap_or(0).saturating_add(1),
-        );
+        let notations = TimeNotation::list_candidates(options.time_format.as_deref())?;
+        let start = options.skip.unwrap_or(0).saturating_add(1);
         let read = |delimiter: u8, quote| {
             read_records(sample, RecordReader::new(encoding, start).with_dialect(build_dialect(delimiter, quote)))
         };
@@ -120,7 +118,8 @@ impl Layout {
             .expect("there is a candidate");
         let Some((width, _)) = find_usual_width(&records) else { return Err(explain_no_records(sample, &records)) };
         let pattern = RowPattern::learn(&records, width, &notations);
-        let (header, mut edits) = (pattern.find_header(&records, options), RowEdits::default());
+        let header = pattern.find_header(&records, options);
+        let mut edits = RowEdits::default();
         edits.repeated_header =
             header.filter(|header| !options.exact && has_other_kinds(header, &records, &notations)).cloned();
         let width = header.map_or(width, Record::width);

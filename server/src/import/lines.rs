@@ -32,7 +32,8 @@ const SHOWN_MAX: u64 = 10;
 
 /// Imports the files into the database that `--into` names, and returns the summary.
 pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
-    let (database, options) = (parse_name(&args.into)?, &args.options);
+    let database = parse_name(&args.into)?;
+    let options = &args.options;
     if !database.qualifier.is_empty() {
         fail!(InvalidName, "line protocol names its own tables, so --into must be only a database");
     }
@@ -44,11 +45,9 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     let time_format = options.time_format.clone().or_else(|| args.find_manifest().map(|_| "epoch ns".to_owned()));
     let options = &ImportOptions { time_format, ..options.clone() };
     let unit = options.time_format.as_deref().unwrap_or("ns").trim_start_matches("epoch ");
-    let (unit_ns, files, mut check) = (
-        parse_precision(unit)?,
-        args.open_files()?,
-        SyntaxCheck { keys: DuplicateFinder::new(super::check::KEYS_MAX), ..SyntaxCheck::default() },
-    );
+    let unit_ns = parse_precision(unit)?;
+    let files = args.open_files()?;
+    let mut check = SyntaxCheck { keys: DuplicateFinder::new(super::check::KEYS_MAX), ..SyntaxCheck::default() };
     for file in &files {
         check
             .read_file(file, unit_ns, options, ExportFilter::new(args.context.as_ref()))
@@ -58,7 +57,8 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     check.check_context(args.context.as_ref())?;
     let mut session = args.server.connect(TimeZone::UTC).await?;
     let limits = look_up_database(&mut session, &database.name).await?;
-    let (is_new, name) = (limits.is_none(), quote_ident(&database.name));
+    let is_new = limits.is_none();
+    let name = quote_ident(&database.name);
     if is_new {
         let has_safe_defaults = super::table::look_up_defaults(&mut session).await?;
         let limits = TimeLimits {
@@ -113,7 +113,8 @@ impl SyntaxCheck {
         options: &ImportOptions,
         mut filter: ExportFilter,
     ) -> Result<()> {
-        let (mut blocks, mut position) = (file.read_blocks("checking")?, Position::default());
+        let mut blocks = file.read_blocks("checking")?;
+        let mut position = Position::default();
         let mut batch = LineBatch { data: Vec::new(), is_last: false, unit_ns };
         while let Some((block, is_last)) = blocks.next_block()? {
             batch.data.drain(..std::mem::take(&mut position.offset));
@@ -224,9 +225,11 @@ fn split_lines(mut data: &[u8], is_last: bool) -> impl Iterator<Item = (&[u8], u
 
 impl LineLoader<'_> {
     async fn load_file(&mut self, file: &InputFile, checkpoint: &mut Checkpoint) -> Result<()> {
-        let (mut blocks, chunk_bytes) =
-            (file.read_blocks("importing")?, usize::from(self.args.chunk_mib.min(CHUNK_MIB_MAX)) << 20);
-        let (mut pending, mut last_line, mut filter) = (Vec::new(), 0, ExportFilter::new(self.args.context.as_ref()));
+        let mut blocks = file.read_blocks("importing")?;
+        let chunk_bytes = usize::from(self.args.chunk_mib.min(CHUNK_MIB_MAX)) << 20;
+        let mut pending = Vec::new();
+        let mut last_line = 0;
+        let mut filter = ExportFilter::new(self.args.context.as_ref());
         while let Some((block, is_last)) = blocks.next_block()? {
             filter.append(block, &mut pending);
             pending.extend(is_last.then_some(b'\n'));
@@ -236,7 +239,8 @@ impl LineLoader<'_> {
             if pending.len() < chunk_bytes && !is_last {
                 continue;
             }
-            let (mut start, mut end) = (0, 0);
+            let mut start = 0;
+            let mut end = 0;
             for (line, newlines) in split_lines(&pending, is_last) {
                 (end, last_line) = (end + line.len(), last_line + newlines);
                 if last_line <= checkpoint.confirmed_line {
@@ -257,7 +261,8 @@ impl LineLoader<'_> {
         let mut copy = self.session.begin_copy(&self.statement).await?;
         copy.send(chunk.to_vec()).await?;
         self.written += copy.finish().await?;
-        let (mut named, mut count) = (HashSet::new(), 0);
+        let mut named = HashSet::new();
+        let mut count = 0;
         for notice in self.session.take_notices() {
             let skipped = notice.strip_prefix("skipping line ").and_then(|rest| rest.split_once(": "));
             if let Some((Ok(line), reason)) = skipped.map(|(line, reason)| (line.parse::<u64>(), reason)) {
@@ -295,7 +300,8 @@ impl LineLoader<'_> {
                 named.len()
             ));
         }
-        let (mut text, mut number) = (Vec::new(), 1);
+        let mut text = Vec::new();
+        let mut number = 1;
         for (line, newlines) in split_lines(chunk, true) {
             if named.contains(&number) {
                 text.extend_from_slice(line);

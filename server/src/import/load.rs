@@ -31,9 +31,13 @@ impl CsvLoader {
         plan: &ImportPlan,
         checkpoint: &mut Checkpoint,
     ) -> Result<u64> {
-        let (mut blocks, mut reader) = (file.read_blocks("importing")?, plan.layout.read_rows());
-        let (mut converter, statement) = (RowConverter::new(plan)?, plan.format_copy());
-        let (mut rows, mut chunk_bytes, mut last_line) = (0, 0, checkpoint.confirmed_line);
+        let mut blocks = file.read_blocks("importing")?;
+        let mut reader = plan.layout.read_rows();
+        let mut converter = RowConverter::new(plan)?;
+        let statement = plan.format_copy();
+        let mut rows = 0;
+        let mut chunk_bytes = 0;
+        let mut last_line = checkpoint.confirmed_line;
         let mut copy = self.session.begin_copy(&statement).await?;
         while let Some((block, is_last)) = blocks.next_block()? {
             let mut data = Vec::with_capacity(block.len());

@@ -48,7 +48,9 @@ impl ParquetText {
             return Err(error!(FeatureNotSupported, "Parquet files with Brotli or LZO compression cannot be imported")
                 .with_hint("Write the file with Snappy, zstd, LZ4 or gzip."));
         }
-        let (mut columns, mut names, mut line_end) = (Vec::new(), Vec::new(), String::new());
+        let mut columns = Vec::new();
+        let mut names = Vec::new();
+        let mut line_end = String::new();
         for (field, stored) in footer.schema().fields().iter().zip(footer.parquet_schema().root_schema().get_fields()) {
             let is_uuid = stored.get_basic_info().logical_type_ref() == Some(&LogicalType::Uuid);
             let data_type = if is_uuid { Some(DataType::Uuid) } else { convert_type(field.data_type()) };
@@ -135,7 +137,8 @@ fn open_columns(
 
 /// Batches with texts are short in any case, because the footer may not tell how often a long value repeats.
 fn choose_batch_rows(group: &RowGroupMetaData) -> usize {
-    let (mut bytes, mut rows_max) = (1_i64, 1024);
+    let mut bytes = 1_i64;
+    let mut rows_max = 1024;
     for chunk in group.columns() {
         let values = chunk.unencoded_byte_array_data_bytes().unwrap_or(chunk.uncompressed_size());
         bytes = bytes.saturating_add(values.max(chunk.num_values().saturating_mul(8)).max(0));
@@ -239,7 +242,8 @@ fn format_column(column: &ArrayRef) -> Result<StringArray, ArrowError> {
         _ => Arc::clone(column),
     };
     let prefix = if convert_type(column.data_type()) == Some(DataType::BYTEA) { "\\x" } else { "" };
-    let (formatter, nulls) = (ArrayFormatter::try_new(&column, &FormatOptions::new())?, column.logical_nulls());
+    let formatter = ArrayFormatter::try_new(&column, &FormatOptions::new())?;
+    let nulls = column.logical_nulls();
     // DuckDB stores infinity as the largest number.
     let infinity = if *column.data_type() == Arrow::Date32 { i32::MAX.into() } else { i64::MAX };
     let ticks = matches!(column.data_type(), Arrow::Date32 | Arrow::Timestamp(..))

@@ -167,7 +167,8 @@ impl ImportPlan {
         if matches!(notation, Ok(Notation::Number(_))) {
             self.placeholder_words.extend_from_slice(profile.columns[source.index].list_placeholder_words());
         }
-        let (clock, name) = (source.time_of_day.unwrap_or(source.index), &column.name);
+        let clock = source.time_of_day.unwrap_or(source.index);
+        let name = &column.name;
         if matches!(notation, Ok(Notation::Time(_))) && profile.columns[clock].has_slots() {
             self.slots.push(clock);
             self.warnings.push(format!("column \"{name}\" gets the start of each time slot"));
@@ -248,7 +249,8 @@ impl ImportPlan {
 
     /// Decides from a sample how repeated hours are read, for an import that sees its file only once.
     pub(crate) fn examine_repeated_hours(mut self, sample: &[u8]) -> Result<Self> {
-        let (mut converter, is_whole) = (super::RowConverter::new(&self)?, sample.len() < super::SAMPLE_BYTES);
+        let mut converter = super::RowConverter::new(&self)?;
+        let is_whole = sample.len() < super::SAMPLE_BYTES;
         // Invalid lines are reported later.
         self.layout.read_rows().feed(sample, is_whole, |record| {
             let _ = converter.convert(record);

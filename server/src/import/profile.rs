@@ -117,7 +117,8 @@ impl ColumnProfile {
             .clock_readings
             .map(|count| count + u64::from(matches!(text.len(), 4 | 7 | 8) && read_clock(text).is_some()));
         self.booleans += u64::from(is_boolean(text));
-        let (is_number, is_time) = (self.add_number(line, text), self.add_time(line, text, notations));
+        let is_number = self.add_number(line, text);
+        let is_time = self.add_time(line, text, notations);
         if !is_number && !is_time {
             self.add_word(text);
         }

@@ -19,11 +19,13 @@ const TAGS_MAX: usize = 16;
 
 /// Returns the columns of a new table in their order, each with its source in the file.
 pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
-    let (layout, options) = (&profile.layout, &profile.options);
+    let layout = &profile.layout;
+    let options = &profile.options;
     let find_all = |names: &[String]| -> Result<Vec<usize>> {
         names.iter().filter(|name| !name.is_empty()).map(|name| layout.find_column(name)).collect()
     };
-    let (texts, tags) = (find_all(&options.text)?, options.tags.as_deref().map(find_all).transpose()?);
+    let texts = find_all(&options.text)?;
+    let tags = options.tags.as_deref().map(find_all).transpose()?;
     let time = find_time_column(profile, |index| !texts.contains(&index))?;
     let time_of_day = time.and_then(|index| profile.find_time_of_day(index)).filter(|index| !texts.contains(index));
     let is_used = |index: &usize| Some(*index) != time_of_day && !is_padding(profile, *index);
@@ -96,7 +98,8 @@ pub(super) fn is_padding(profile: &Profile, index: usize) -> bool {
 /// Returns the column for the timestamp key. Dates are preferred to numbers, which count only under a fitting name or
 /// in the first column of a file without names.
 pub(super) fn find_time_column(profile: &Profile, is_available: impl Fn(usize) -> bool) -> Result<Option<usize>> {
-    let (layout, options) = (&profile.layout, &profile.options);
+    let layout = &profile.layout;
+    let options = &profile.options;
     if let Some(name) = &options.time_column {
         return layout.find_column(name).map(Some);
     }
@@ -202,7 +205,9 @@ pub(super) fn propose_keep_minutes(earliest_day: Option<i64>, has_safe_defaults:
 }
 
 pub(super) fn format_create_database(name: &str, limits: TimeLimits) -> String {
-    let (name, precision, days) = (quote_ident(name), limits.precision.name(), limits.keep_minutes / DAY_MINUTES);
+    let name = quote_ident(name);
+    let precision = limits.precision.name();
+    let days = limits.keep_minutes / DAY_MINUTES;
     format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' KEEP {days};")
 }
 

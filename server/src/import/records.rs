@@ -112,7 +112,8 @@ impl Record {
         let mut values = std::mem::take(&mut self.values).into_bytes();
         let mut at = if dialect.is_aligned { dialect.skip_spaces(data, 0) } else { 0 };
         self.fault = loop {
-            let (start, quote) = (values.len(), dialect.skip_spaces(data, at));
+            let start = values.len();
+            let quote = dialect.skip_spaces(data, at);
             let is_quoted = data.get(quote) == Some(&dialect.quote);
             if is_quoted {
                 match read_quoted(data, quote + 1, dialect.quote, &mut values) {
@@ -237,7 +238,8 @@ impl RecordReader {
 
     /// Reads the record at offset `at` of the buffer, and returns its length. Returns `None` if it is incomplete.
     fn read_record(&mut self, at: usize, is_last: bool) -> Option<usize> {
-        let (data, record) = (Some(&self.buffer[at..]).filter(|data| !data.is_empty())?, &mut self.record);
+        let data = Some(&self.buffer[at..]).filter(|data| !data.is_empty())?;
+        let record = &mut self.record;
         let end = record.read(data, &self.dialect, is_last)?;
         let length = match data[end..] {
             [] | [b'\r'] if !is_last => return None,
@@ -268,7 +270,8 @@ mod tests {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for (encoding, bytes) in [(UTF_8, text.as_bytes()), (encoding_rs::UTF_16LE, &utf16)] {
             for size in 1..=bytes.len() {
-                let (mut reader, mut seen) = (RecordReader::new(encoding, 1), Vec::new());
+                let mut reader = RecordReader::new(encoding, 1);
+                let mut seen = Vec::new();
                 for block in bytes.chunks(size).chain([&[][..]]) {
                     let visit = |record: &Record| {
                         seen.push(format!("{}:{}", record.line, record.trimmed_fields().collect::<Vec<_>>().join("|")));

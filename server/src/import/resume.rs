@@ -34,7 +34,8 @@ impl Checkpoint {
         let mut hash = Context::new(&SHA256);
         hash.update(format!("{} {modified:?} {settings}", file.bytes).as_bytes());
         hash.update(&file.read_sample()?);
-        let (fingerprint, path) = (BASE64_STANDARD.encode(hash.finish()), file.path.with_added_extension("import"));
+        let fingerprint = BASE64_STANDARD.encode(hash.finish());
+        let path = file.path.with_added_extension("import");
         let stored = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
         let mut checkpoint = Self { path: Some(path), fingerprint, confirmed_line: 0 };
         match stored {

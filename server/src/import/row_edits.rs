@@ -41,7 +41,8 @@ impl RowEdits {
             _ => fail!(InvalidParameterValue, "a time has two to six parts, starting with the year"),
         }
         let time_parts = options.time_parts.iter().map(|name| layout.find_column(name)).collect::<Result<_>>()?;
-        let (nulls, units) = (options.null.clone(), options.unit.clone());
+        let nulls = options.null.clone();
+        let units = options.unit.clone();
         Ok((
             Self {
                 width: layout.names.len(),

@@ -50,7 +50,8 @@ pub(super) fn split_slot(text: &str) -> Option<(&str, i64)> {
         let mut parts = clock.split(':').map(|part| part.parse::<u8>().ok().map(i64::from));
         Some((parts.next()?? * 60 + parts.next()??, parts.count()))
     };
-    let ((to, end_parts), (from, start_parts)) = (minutes(end)?, minutes(start.rsplit([' ', 'T']).next()?)?);
+    let (to, end_parts) = minutes(end)?;
+    let (from, start_parts) = minutes(start.rsplit([' ', 'T']).next()?)?;
     let length = (to - from).rem_euclid(DAY_MINUTES);
     (length > 0 && start_parts == end_parts).then_some((start, length))
 }

@@ -122,7 +122,8 @@ impl InputFile {
         layout: &Layout,
         mut visit: impl FnMut(&Record) -> Result<()>,
     ) -> Result<()> {
-        let (mut blocks, mut reader) = (self.read_blocks(activity)?, layout.read_rows());
+        let mut blocks = self.read_blocks(activity)?;
+        let mut reader = layout.read_rows();
         while let Some((block, is_last)) = blocks.next_block()? {
             reader.feed(block, is_last, &mut visit)?;
         }

@@ -75,7 +75,8 @@ impl RepeatedHours {
     /// Returns whether a series' next local time in a repeated hour is the earlier of its two instants.
     pub(super) fn is_earlier(&mut self, series: u64, time: &DateTimeFields) -> bool {
         const HOUR: i64 = 3600;
-        let (local, clear) = (time.local_seconds(), self.last_clear);
+        let local = time.local_seconds();
+        let clear = self.last_clear;
         let enter = || Pass {
             entered_from: clear,
             last: None,

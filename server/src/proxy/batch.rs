@@ -148,7 +148,8 @@ impl Batch {
         let portal = self.transaction.portals.get(&name).cloned().unwrap_or(Action::Read);
         Some(match message.kind() {
             request::PARSE => {
-                let (text, types) = (fields.string()?, fields.list(|fields| fields.int32().map(i32::cast_unsigned))?);
+                let text = fields.string()?;
+                let types = fields.list(|fields| fields.int32().map(i32::cast_unsigned))?;
                 let statement = PreparedStatement::new(text, types, format.escapes);
                 self.prepared.insert(name.clone(), Arc::clone(&statement));
                 RequestKind::Parse(name, statement)

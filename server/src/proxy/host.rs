@@ -67,7 +67,8 @@ impl Host {
     pub(super) async fn monitor(&self) {
         let mut unanswered_since = None;
         loop {
-            let (began, answered_before) = (Instant::now(), self.health().responsive);
+            let began = Instant::now();
+            let answered_before = self.health().responsive;
             match self.address.probe(self.timeout).await {
                 Ok(()) if answered_before => {}
                 Ok(()) => {

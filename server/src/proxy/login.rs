@@ -68,7 +68,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
     let _ = stream.set_nodelay(true);
     let server_address = stream.local_addr().ok();
     let (reader, writer) = stream.into_split();
-    let (mut input, mut output) = (Input::new(reader), Output::new(writer));
+    let mut input = Input::new(reader);
+    let mut output = Output::new(writer);
     let caller =
         PendingClient { address, server_address, pending: guest, server_chain: None, keep_alive: Default::default() };
     let admitted = timeout(STARTUP_TIMEOUT, authenticate_client(&proxy, &caller, &mut input, &mut output)).await;
@@ -123,7 +124,8 @@ async fn authenticate_client(
     let sql::statement::Login { user, database, .. } = startup::build_login(parameters.clone(), caller)?;
     let account = user_from_passfile(proxy, &database, &user)?;
     startup::authenticate(|_| Some(account.clone()), &proxy.throttle, caller, &user, input, output).await?;
-    let (is_local, has_password) = (caller.address.ip().to_canonical().is_loopback(), account.password.is_some());
+    let is_local = caller.address.ip().to_canonical().is_loopback();
+    let has_password = account.password.is_some();
     if is_local {
         parameters.extend(LocalAccount::find(caller.address, caller.server_address).await.to_parameter());
     }

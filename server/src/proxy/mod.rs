@@ -96,7 +96,8 @@ struct Proxy {
 /// If the proxy cannot start.
 pub(crate) async fn run(options: ProxyArgs) -> Result<(), String> {
     let listen_for = |kind| signal(kind).map_err(|fault| format!("cannot handle signals: {fault}"));
-    let (mut interrupt, mut terminate) = (listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?);
+    let mut interrupt = listen_for(SignalKind::interrupt())?;
+    let mut terminate = listen_for(SignalKind::terminate())?;
     let mut fail_back = listen_for(SignalKind::user_defined1())?;
     if options.passfile.is_none() && !options.listen.ip().is_loopback() {
         return Err(format!("--listen {} is not a loopback address, so --passfile is required", options.listen));

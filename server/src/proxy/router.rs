@@ -53,7 +53,8 @@ impl Site {
 impl Router {
     /// Creates a router from the command line. Fails if the servers of a site are invalid.
     pub(super) fn new(options: &ProxyArgs) -> Result<Self, String> {
-        let (mut hosts, timeout) = (Vec::new(), Duration::from_millis(options.server_timeout_ms.into()));
+        let mut hosts = Vec::new();
+        let timeout = Duration::from_millis(options.server_timeout_ms.into());
         let secondary = options.secondary.as_ref().map(|servers| (Site::Secondary, "--secondary", servers));
         for (site, flag, servers) in [(Site::Primary, "--primary", &options.primary)].into_iter().chain(secondary) {
             let ClientConfig { addresses, tls, .. } =
@@ -99,7 +100,8 @@ impl Router {
     /// 57P03 if no server is available. Otherwise the error with which an available server rejected the login, such as
     /// a wrong password.
     pub(super) async fn connect(&self, login: &Login, state: &SessionState) -> Result<ServerConnection> {
-        let (mut attempts, mut attempts_everywhere) = (0_u32, 0_u32);
+        let mut attempts = 0_u32;
+        let mut attempts_everywhere = 0_u32;
         loop {
             let may_switch = attempts >= self.retries || self.is_exhausted(self.current());
             let error = match self.try_sites(login, state, may_switch).await {
@@ -135,7 +137,8 @@ impl Router {
         state: &SessionState,
         may_switch: bool,
     ) -> Result<ServerConnection> {
-        let (current, mut reasons) = (self.current(), Vec::new());
+        let current = self.current();
+        let mut reasons = Vec::new();
         let standby = match self.try_site(current, login, state, &mut reasons).await? {
             Some(server) if !server.is_standby() => return Ok(server),
             None if !may_switch => return Err(unavailable(&reasons)),
@@ -168,7 +171,8 @@ impl Router {
         state: &SessionState,
         reasons: &mut Vec<String>,
     ) -> Result<Option<ServerConnection>> {
-        let (mut hosts, mut refusal) = (self.hosts_of(site).collect::<Vec<_>>(), None);
+        let mut hosts = self.hosts_of(site).collect::<Vec<_>>();
+        let mut refusal = None;
         hosts.sort_by_cached_key(|host| (host.health().failing_since.is_some(), host.health().cut_off_at));
         for host in hosts {
             let (available, reason) = match ServerConnection::connect(host, login, state).await {

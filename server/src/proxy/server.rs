@@ -93,7 +93,8 @@ impl ServerConnection {
     }
 
     async fn authenticate(&mut self, login: &Login) -> Result<(), ClientError> {
-        let (user, address) = (&login.user, self.host().address.clone());
+        let user = &login.user;
+        let address = self.host().address.clone();
         match self.read_authentication().await?.0 {
             // The server may trust the proxy's loopback address, which must not extend to clients on other machines.
             AUTHENTICATION_OK if !login.is_local => Err(ClientError::Rejected(
@@ -240,7 +241,8 @@ impl ServerConnection {
     ///
     /// The reason why the connection is lost.
     pub(super) async fn exchange(&mut self, read: bool) -> Result<(), String> {
-        let (host, last_received) = (&self.host, self.channel.last_received);
+        let host = &self.host;
+        let last_received = self.channel.last_received;
         self.channel.exchange(read, host.until_dead(last_received).map(|()| host.timeout_message())).await
     }
 

@@ -173,7 +173,8 @@ impl Session {
             && self.server.as_mut().is_none_or(|server| server.channel.unsent_bytes() < UNSENT_BYTES_MAX)
             && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
         let is_idle = unsent == 0 && !self.batch.started && !self.state.in_block();
-        let (server, mut stopping) = (&mut self.server, self.proxy.stopping.subscribe());
+        let server = &mut self.server;
+        let mut stopping = self.proxy.stopping.subscribe();
         let exchange = async move {
             match server {
                 Some(server) => server.exchange(read_server).await,

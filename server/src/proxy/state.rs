@@ -154,7 +154,8 @@ impl SessionState {
     pub(super) fn record_row(&mut self, calls: &[SetConfig], row: &[Option<String>]) {
         for call in calls.iter().filter(|call| parse_bool(&call.is_local) == Some(false)) {
             if let (Argument::Literal(name), Some(Some(value))) = (&call.name, call.column.and_then(|at| row.get(at))) {
-                let (name, values) = (name.to_ascii_lowercase(), Some(vec![value.clone()]));
+                let name = name.to_ascii_lowercase();
+                let values = Some(vec![value.clone()]);
                 self.settings.set(Setting { name, values, joined: true });
             }
         }
@@ -246,7 +247,8 @@ impl SessionState {
     /// The statement for `client_encoding` is returned separately. It must run last, because the others are sent as
     /// UTF-8.
     pub(super) fn restoring_statements(&self) -> (Vec<String>, String) {
-        let (mut statements, mut encoding) = (Vec::new(), "RESET client_encoding".to_owned());
+        let mut statements = Vec::new();
+        let mut encoding = "RESET client_encoding".to_owned();
         statements.extend(self.database.iter().map(|database| format!("USE {}", quote_with_backticks(database))));
         for setting in self.committed.changes.iter() {
             let name = setting.name.split('.').map(quote_with_backticks).collect::<Vec<_>>().join(".");

@@ -27,7 +27,8 @@ pub(super) struct ResultPrinter<'a> {
 
 /// Formats the replies to a query as an aligned table.
 pub(crate) fn format_result(replies: &[Message]) -> io::Result<String> {
-    let (mut out, options) = (Vec::new(), OutputOptions::default());
+    let mut out = Vec::new();
+    let options = OutputOptions::default();
     let mut printer = ResultPrinter::new(&mut out, &options);
     replies.iter().try_for_each(|message| printer.print(message, Charset::Utf8))?;
     Ok(String::from_utf8_lossy(&out).into_owned())
@@ -65,7 +66,8 @@ impl<'a> ResultPrinter<'a> {
 
     fn print_row(&mut self, values: Vec<Option<String>>) -> io::Result<()> {
         self.rows += 1;
-        let (values, null) = (values.into_iter(), &self.options.null);
+        let values = values.into_iter();
+        let null = &self.options.null;
         match &mut self.table {
             Some(_) if self.options.expanded => {
                 let values = values.map(|value| value.or_else(|| null.clone()).unwrap_or_default());
@@ -97,8 +99,12 @@ impl<'a> ResultPrinter<'a> {
 }
 
 fn read_column(fields: &mut FieldReader<'_>) -> Option<Column> {
-    let (name, _table, _attribute) = (fields.string()?, fields.int32()?, fields.int16()?);
-    let (oid, _length, _modifier) = (fields.int32()? as u32, fields.int16()?, fields.int32()?);
+    let name = fields.string()?;
+    let _table = fields.int32()?;
+    let _attribute = fields.int16()?;
+    let oid = fields.int32()? as u32;
+    let _length = fields.int16()?;
+    let _modifier = fields.int32()?;
     Some(Column {
         name,
         is_numeric: NUMERIC_TYPES.iter().any(|numeric| numeric.oid == oid),

@@ -188,7 +188,8 @@ impl ShellSession {
     }
 
     async fn run_statement(&mut self, statement: &str, line: u64, input: &mut Input) -> Result<(), Failure> {
-        let (began, mut out) = (Instant::now(), BufWriter::new(io::stdout()));
+        let began = Instant::now();
+        let mut out = BufWriter::new(io::stdout());
         let execution = Execution {
             connection: &mut self.connection,
             interrupts: &mut self.interrupts,
@@ -238,7 +239,8 @@ impl ShellSession {
     }
 
     async fn query_value(&mut self, query: &str) -> model::Result<String> {
-        let (replies, charset) = (self.connection.query(query).await?, self.connection.channel.charset());
+        let replies = self.connection.query(query).await?;
+        let charset = self.connection.channel.charset();
         replies.iter().for_each(|message| print_notice(message, charset, &Location::default()));
         let row = replies.iter().find(|message| message.kind() == reply::DATA_ROW);
         Ok(row.and_then(|row| row.fields(charset).values()?.pop()?).unwrap_or_default())
@@ -253,7 +255,8 @@ impl ShellSession {
     }
 
     fn announce_connection(&self) {
-        let (address, user) = (&self.connection.address, self.config.login.get_user().unwrap_or_default());
+        let address = &self.connection.address;
+        let user = self.config.login.get_user().unwrap_or_default();
         print_message(&format!("Connected to database \"{}\" on {address} as user \"{user}\".", self.database()));
     }
 

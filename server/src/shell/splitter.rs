@@ -177,7 +177,8 @@ mod tests {
     use super::*;
 
     fn split_lines(script: &str, options: ParserOptions) -> Vec<Entry> {
-        let (mut splitter, mut entries) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut entries = Vec::new();
         for (line, number) in script.split_inclusive('\n').zip(1..) {
             splitter.push_line(line.to_owned(), number);
             entries.extend(std::iter::from_fn(|| splitter.next_entry(options)));
@@ -188,7 +189,8 @@ mod tests {
     #[test]
     fn random_scripts_are_split_as_the_server_splits_them() {
         let parts: Vec<_> = ";|;|\n|\n| |'|\"|`|E|é|1|$$|$a$|$|--|/*|*/|*|/|'\\|\"\\".split('|').collect();
-        let (mut random, mut compared) = (StdRng::seed_from_u64(1), 0);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut compared = 0;
         for round in 0..20_000 {
             let options = ParserOptions {
                 backslash_escapes: round % 2 == 0,

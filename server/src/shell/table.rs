@@ -126,7 +126,8 @@ pub(super) fn escape_controls(text: String) -> String {
     if !text.contains(char::is_control) {
         return text;
     }
-    let (mut escaped, mut tab_stop) = (String::with_capacity(text.len()), 0);
+    let mut escaped = String::with_capacity(text.len());
+    let mut tab_stop = 0;
     for character in text.chars() {
         match character {
             '\n' => escaped.push('\n'),
@@ -150,7 +151,8 @@ mod tests {
     #[test]
     fn a_full_batch_is_printed_and_the_header_is_repeated_for_wider_columns() {
         let columns = ["a", "b"].map(|name| Column { name: name.to_owned(), is_numeric: false, is_binary: false });
-        let (mut table, mut out) = (AlignedTable::new(&columns, true), Vec::new());
+        let mut table = AlignedTable::new(&columns, true);
+        let mut out = Vec::new();
         table.push_row(["1".to_owned(), "x".repeat(BATCH_BYTES)].into_iter(), &mut out).unwrap();
         assert!((BATCH_BYTES..BATCH_BYTES + 3 * WIDTH_MAX).contains(&out.len()));
         for (value, start) in [("2", " 2 | y\n"), ("333", "  a  | ")] {

@@ -75,14 +75,16 @@ impl StatementLog {
 
     /// Records the end of a statement, with its row count or its error.
     pub(crate) fn record(&self, session: &Session, timer: StatementTimer, outcome: Result<u64, SqlState>) {
-        let (user, database) = (session.context.login().user.as_str(), session.context.database());
+        let user = session.context.login().user.as_str();
+        let database = session.context.database();
         let StatementTimer { text, elapsed, rows, .. } = timer.pause(outcome.unwrap_or(0));
         let duration_ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
         self.update_totals(user, database, &text, |totals| totals.add(duration_ns, rows, outcome.is_err()));
         if text.waits_for_data || self.slow_threshold.is_none_or(|threshold| elapsed < threshold) {
             return;
         }
-        let (duration_ms, sqlstate) = (duration_ns / 1_000_000, outcome.err().map_or("00000", SqlState::code));
+        let duration_ms = duration_ns / 1_000_000;
+        let sqlstate = outcome.err().map_or("00000", SqlState::code);
         // The server's log has other readers than the database, so it gets no literals.
         tracing::warn!(target: "slow_query", duration_ms, user, database, rows, sqlstate, query = text.normalized,
             "slow statement");

@@ -68,9 +68,12 @@ fn cut_text(text: &str, bytes: usize) -> &str {
 
 fn normalize(mut text: &str, options: ParserOptions, is_child: &dyn Fn(&[String], &str) -> bool) -> String {
     let mut output = String::with_capacity(text.len().min(KEPT_BYTES_MAX) + 16);
-    let (mut values, mut previous, mut is_insert) = (0, "", false);
+    let mut values = 0;
+    let mut previous = "";
+    let mut is_insert = false;
     // In a list after IN or ARRAY, the length of the output after its first value.
-    let (mut list_end, mut opens_list) = (None, false);
+    let mut list_end = None;
+    let mut opens_list = false;
     let precedes_sign = |token: &str| token.ends_with(['(', '[', ',', '=', '<', '>']);
     while let Some((kind, token)) = take_fragment(&mut text, options, precedes_sign(previous)) {
         let is_value = matches!(kind, Fragment::String | Fragment::Number | Fragment::Parameter);

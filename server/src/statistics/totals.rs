@@ -20,7 +20,9 @@ pub(super) struct Totals {
 
 impl Totals {
     pub(super) fn new(user: &str, database: &str, text: &StatementText) -> Self {
-        let (user, database, query) = (user.to_owned(), database.to_owned(), text.normalized.clone());
+        let user = user.to_owned();
+        let database = database.to_owned();
+        let query = text.normalized.clone();
         let sums = StatementTotals { user, database, query_id: text.id, query, min_ns: u64::MAX, ..Default::default() };
         Self { sums, squared_ns: 0.0, histogram: [0; BUCKETS], usage: 0.0 }
     }
@@ -50,7 +52,8 @@ impl Totals {
     pub(super) fn summarize(&self) -> StatementTotals {
         let calls = self.sums.calls as f64;
         let variance = self.squared_ns / calls - (self.sums.total_ns as f64 / calls).powi(2);
-        let (counted, mut slower) = (self.histogram.iter().copied().map(u64::from).sum::<u64>(), 0);
+        let counted = self.histogram.iter().copied().map(u64::from).sum::<u64>();
+        let mut slower = 0;
         let bucket = self.histogram.iter().rposition(|count| {
             slower += u64::from(*count);
             slower * 100 > counted

@@ -163,7 +163,8 @@ impl Charset {
     pub(crate) fn convert_data_rows(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
         self.rewrite(out, at, |mut rows, out| {
             while rows.has_remaining() {
-                let (kind, length) = (rows.get_u8(), rows.get_u32() as usize - 4);
+                let kind = rows.get_u8();
+                let length = rows.get_u32() as usize - 4;
                 put_frame(kind, out, |out| self.put_fields(&rows[..length], values, out))?;
                 rows.advance(length);
             }
@@ -175,7 +176,8 @@ impl Charset {
     /// names, errors, notices, command tags and settings.
     pub(crate) fn convert_message(self, out: &mut BytesMut, at: usize) {
         let done = self.rewrite(out, at, |message, out| {
-            let (kind, body) = (message[0], &message[5..]);
+            let kind = message[0];
+            let body = &message[5..];
             put_frame(kind, out, |out| match kind {
                 b'E' | b'N' | b'S' | b'C' => self.encode(body, Some(b'?'), out),
                 b'A' => {

@@ -211,7 +211,9 @@ where
         if let Some(known) = known.filter(|known| known.number == kept.number) {
             return Ok(known);
         }
-        let (text, types, number) = (kept.text.clone(), kept.types.clone(), kept.number);
+        let text = kept.text.clone();
+        let types = kept.types.clone();
+        let number = kept.number;
         let statement = Arc::new(Statement { number, ..self.prepare(&text, &types).await? });
         self.statements.insert(name.to_owned(), Arc::clone(&statement));
         Ok(statement)
@@ -350,7 +352,8 @@ where
         let rows = match std::mem::replace(&mut portal.state, PortalState::SqlCursor) {
             PortalState::Running(cursor) => cursor.into_remaining(),
             PortalState::Bound if portal.statement.description.columns.is_some() => {
-                let (statement, parameters) = (Arc::clone(&portal.statement), std::mem::take(&mut portal.parameters));
+                let statement = Arc::clone(&portal.statement);
+                let parameters = std::mem::take(&mut portal.parameters);
                 let Some(prepared) = &statement.prepared else { return Ok(()) };
                 self.audit_statement(S::prepared_syntax(prepared)).await?;
                 let outcome = self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?;

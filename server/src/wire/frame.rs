@@ -56,7 +56,8 @@ pub(crate) struct Input<R> {
 
 impl<R: AsyncRead + Unpin> Input<R> {
     pub(crate) fn new(reader: R) -> Self {
-        let (buffer, charset) = (BytesMut::new(), Charset::Utf8);
+        let buffer = BytesMut::new();
+        let charset = Charset::Utf8;
         Self { reader, buffer, reserve: None, reservation: None, announced: false, discard_bytes: 0, charset }
     }
 
@@ -273,13 +274,15 @@ fn decode(kind: u8, frame: BytesMut, charset: Charset) -> Result<Message> {
     let message = match kind {
         b'Q' => Message::Query(Query::new(fields.cstring()?)),
         b'P' => {
-            let (name, query) = (fields.name()?, fields.cstring()?);
+            let name = fields.name()?;
+            let query = fields.cstring()?;
             let count = fields.u16()?;
             let types = (0..count).map(|_| Ok(fields.i32()?.cast_unsigned())).collect::<Result<_>>()?;
             Message::Parse(Parse::new(name, query, types))
         }
         b'B' => {
-            let (portal, statement) = (fields.name()?, fields.name()?);
+            let portal = fields.name()?;
+            let statement = fields.name()?;
             let formats = fields.formats()?;
             let count = fields.u16()?;
             let values = (0..count).map(|_| fields.value()).collect::<Result<_>>()?;

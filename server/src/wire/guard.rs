@@ -179,7 +179,8 @@ impl StatementGuard {
     }
 
     async fn until_interrupted(&mut self) -> Interruption {
-        let (deadline, cancel) = (self.deadline, Arc::clone(&self.cancel));
+        let deadline = self.deadline;
+        let cancel = Arc::clone(&self.cancel);
         let timeout = async move {
             match deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,

@@ -135,7 +135,8 @@ pub(crate) async fn serve<B: Backend>(
             guest = shared.pre_auth.acquire(&stream) => guest,
         };
         let _ = stream.set_nodelay(true);
-        let (shared, phase) = (Arc::clone(&shared), phase.clone());
+        let shared = Arc::clone(&shared);
+        let phase = phase.clone();
         let caller = PendingClient {
             address: peer,
             server_address: stream.local_addr().ok(),

@@ -41,7 +41,8 @@ pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &Star
 /// Reads a client's startup packet, answers that the server is still starting (57P03), and closes the connection.
 async fn reject_client(stream: TcpStream, why: String) {
     let (reader, writer) = stream.into_split();
-    let (mut input, mut output) = (Input::new(reader), Output::new(writer));
+    let mut input = Input::new(reader);
+    let mut output = Output::new(writer);
     loop {
         match input.startup_packet() {
             Ok(None) if input.fill().await.is_ok() => continue,

@@ -225,9 +225,11 @@ mod tests {
 
     #[tokio::test]
     async fn longest_idle_connection_is_evicted() {
-        let (lobby, file) = (PreAuthPool::new(32), std::fs::File::open("/dev/null").unwrap());
+        let lobby = PreAuthPool::new(32);
+        let file = std::fs::File::open("/dev/null").unwrap();
         assert_eq!(lobby.slots, 2);
-        let (first, second) = (lobby.acquire(&file).await, lobby.acquire(&file).await);
+        let first = lobby.acquire(&file).await;
+        let second = lobby.acquire(&file).await;
         let began = Instant::now();
         let silent = tokio::spawn(async move { first.await_client(pending::<()>()).await });
         let third = lobby.acquire(&file).await;
@@ -244,7 +246,8 @@ mod tests {
     #[tokio::test]
     async fn sessions_cannot_use_reserved_descriptors() {
         let file = std::fs::File::open("/dev/null").unwrap();
-        let (many, few) = (PreAuthPool::new(1 << 20), PreAuthPool::new(1));
+        let many = PreAuthPool::new(1 << 20);
+        let few = PreAuthPool::new(1);
         assert!(many.check_file_limit().is_ok() && many.acquire(&file).await.check_file_limit().is_ok());
         assert!(few.check_file_limit().is_err() && few.acquire(&file).await.check_file_limit().is_err());
     }

@@ -252,7 +252,9 @@ impl SessionRegistry {
                 break pid;
             }
         };
-        let (secret, cancel, activity) = (rand::random(), Arc::clone(&entry.cancel), Arc::clone(&entry.activity));
+        let secret = rand::random();
+        let cancel = Arc::clone(&entry.cancel);
+        let activity = Arc::clone(&entry.activity);
         entries.insert(pid, Entry { secret, ..entry });
         ConnectionSlot { registry: Arc::clone(self), pid, secret, cancel, activity }
     }

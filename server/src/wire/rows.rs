@@ -77,7 +77,8 @@ impl ResultCursor {
             while batch.next < batch.rows && limit != Some(sent) {
                 let left = limit.and_then(|limit| usize::try_from(limit - sent).ok()).unwrap_or(usize::MAX);
                 let rows = batch.next..batch.rows.min(batch.next.saturating_add(left));
-                let (charset, at) = (output.charset, output.buffer().len());
+                let charset = output.charset;
+                let at = output.buffer().len();
                 let many = batch.encoder.put_data_rows(rows, FLUSH_BYTES, output.buffer())?;
                 charset.convert_data_rows(output.buffer(), at, &self.value_kinds)?;
                 batch.next += many;

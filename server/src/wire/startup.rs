@@ -115,7 +115,8 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let (mut ssl, mut gss) = (false, false);
+    let mut ssl = false;
+    let mut gss = false;
     loop {
         let mut packet = loop {
             match input.startup_packet().map_err(WireError::Fatal)? {
@@ -147,7 +148,8 @@ where
 }
 
 fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
-    let (major, minor) = (version >> 16, version as u16);
+    let major = version >> 16;
+    let minor = version as u16;
     if major != 3 {
         fail!(FeatureNotSupported, "unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
     }
@@ -177,7 +179,8 @@ fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
 
 /// Builds a login from the startup parameters, separating the user and the database from session settings.
 pub(crate) fn build_login(parameters: Vec<(String, String)>, caller: &PendingClient) -> Result<Login> {
-    let (address, encrypted) = (caller.address.to_string(), caller.server_chain.is_some());
+    let address = caller.address.to_string();
+    let encrypted = caller.server_chain.is_some();
     let mut login = Login { address, encrypted, ..Login::default() };
     for (name, value) in parameters {
         match name.as_str() {

@@ -50,7 +50,8 @@ impl LoginThrottle {
     /// Records a login, and logs it if its password was wrong. Returns the time at which to respond, unless that is
     /// now.
     pub(crate) fn record_attempt(&self, peer: SocketAddr, name: &str, accepted: bool) -> Option<Instant> {
-        let (address, now) = (peer.ip().to_canonical(), Instant::now());
+        let address = peer.ip().to_canonical();
+        let now = Instant::now();
         if accepted {
             return self.record_success(address, name, now);
         }
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn delays_double_until_the_right_password_arrives() {
-        let (throttle, mut now) = (LoginThrottle::default(), Instant::now());
+        let throttle = LoginThrottle::default();
+        let mut now = Instant::now();
         for expected_ms in [250, 500, 1000, 2000, 2000] {
             let answer_at = throttle.record_failure(LOOPBACK, "ann", now).answer_at;
             assert_eq!((answer_at - now).as_millis(), expected_ms);
@@ -117,7 +119,8 @@ mod tests {
 
     #[test]
     fn parallel_guesses_queue_and_delay_only_their_own_user_and_address() {
-        let (throttle, now) = (LoginThrottle::default(), Instant::now());
+        let throttle = LoginThrottle::default();
+        let now = Instant::now();
         let waits = (0..6).map(|_| (throttle.record_failure(LOOPBACK, "ann", now).answer_at - now).as_millis());
         assert_eq!(waits.collect::<Vec<_>>(), [250, 750, 1750, 3750, 5000, 5000]);
         assert_eq!(throttle.record_success(LOOPBACK, "ann", now), Some(now + WAIT_MAX));
@@ -127,7 +130,8 @@ mod tests {
 
     #[test]
     fn the_number_of_remembered_clients_is_bounded() {
-        let (throttle, now) = (LoginThrottle::default(), Instant::now());
+        let throttle = LoginThrottle::default();
+        let now = Instant::now();
         for user in 0..CLIENTS_MAX + 10 {
             throttle.record_failure(LOOPBACK, &user.to_string(), now);
         }

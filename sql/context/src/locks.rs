@@ -156,7 +156,8 @@ impl SessionLocks {
             return Ok(vec![holder.read_clock(table.address()).await?]);
         }
         loop {
-            let (vgroups, mut clocks) = (table.locate_shards(&*self.plane), Vec::new());
+            let vgroups = table.locate_shards(&*self.plane);
+            let mut clocks = Vec::new();
             for shards in vgroups.chunk_by(|one, next| one == next).map(<[_]>::len).collect::<Vec<_>>() {
                 let address = LockAddress { hash: table.relation.shard_hash(clocks.len() as u8), ..table.address() };
                 let clock = holder.read_clock(address).await?;

@@ -99,7 +99,8 @@ impl PlainTable {
 
     /// Builds `count` whole rows from the columns that `find` returns. The row id is [`ColumnId::KEY`].
     pub fn build_rows(&self, count: usize, find: &dyn Fn(ColumnId) -> Option<ArrayRef>) -> Result<RecordBatch> {
-        let (schema, ids) = (self.row_schema(), self.relation.columns.iter().map(|column| column.id));
+        let schema = self.row_schema();
+        let ids = self.relation.columns.iter().map(|column| column.id);
         let columns = ids.chain([ColumnId::KEY]).zip(schema.fields());
         let columns = columns.map(|(id, field)| find(id).unwrap_or_else(|| new_null_array(field.data_type(), count)));
         RecordBatch::try_new(Arc::clone(&schema), columns.collect()).map_err(Error::internal)
@@ -120,7 +121,8 @@ impl PlainTable {
 
     /// Builds a write of some columns of the rows with these keys.
     pub fn build_write(&self, keys: Keys, columns: Vec<WriteColumn>) -> InsertBatch {
-        let (suid, version) = (self.relation.suid, self.relation.version);
+        let suid = self.relation.suid;
+        let version = self.relation.version;
         let tables = vec![TableRef { name: self.relation.series().into(), create: None }];
         let rows = RowBatch { suid, version, tables, ordinals: Vec::new(), keys, columns };
         InsertBatch { database: self.database.id, rows, losses: Default::default() }

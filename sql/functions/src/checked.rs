@@ -104,7 +104,8 @@ impl ScalarUDFImpl for CheckedOperator {
         // A constant is converted before it is repeated.
         let operands = args.args.iter().map(|operand| operand.cast_to(to, None)).collect::<Result<_>>()?;
         invoke_on_arrays(&ScalarFunctionArgs { args: operands, ..args.clone() }, |arrays, _| {
-            let (left, right) = (&arrays[0], &arrays[1]);
+            let left = &arrays[0];
+            let right = &arrays[1];
             let result = match self.operator {
                 Operator::Plus => add(left, right),
                 Operator::Minus => sub(left, right),

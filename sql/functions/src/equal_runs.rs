@@ -16,7 +16,8 @@ pub fn add_changes(values: &ArrayRef, starts: &mut Vec<u32>) -> Result<()> {
         starts.extend(partition(std::slice::from_ref(values))?.ranges().iter().map(|rows| rows.start as u32));
         return Ok(());
     };
-    let (mut row, mut step) = (1, 1);
+    let mut row = 1;
+    let mut step = 1;
     while row < texts.len() {
         let end = texts.len().min(row + step);
         if repeat_previous_text(texts, row..end) {
@@ -33,7 +34,8 @@ pub fn add_changes(values: &ArrayRef, starts: &mut Vec<u32>) -> Result<()> {
 
 /// Returns whether all `rows` equal the row before them. Their bytes are then the same when shifted by one text.
 fn repeat_previous_text(texts: &StringArray, rows: Range<usize>) -> bool {
-    let (offsets, length) = (&texts.value_offsets()[rows.start..=rows.end], texts.value_length(rows.start - 1));
+    let offsets = &texts.value_offsets()[rows.start..=rows.end];
+    let length = texts.value_length(rows.start - 1);
     let bytes = |shift: i32| &texts.value_data()[(offsets[0] - shift) as usize..(offsets[rows.len()] - shift) as usize];
     bytes(0) == bytes(length)
         && offsets.iter().zip(&offsets[1..]).fold(true, |all, (start, end)| all & (end - start == length))

@@ -54,7 +54,8 @@ pub fn nearest_literal(value: &ScalarValue, to: &DataType) -> Option<ScalarValue
 /// Converts decimals to floats by printing and parsing their digits, because the standard library's parser rounds only
 /// once.
 fn parse<T: ArrowPrimitiveType<Native: FromStr>>(decimals: &ArrayRef, scale: i8) -> Result<ArrayRef> {
-    let (mut text, exponent) = (String::new(), -i16::from(scale));
+    let mut text = String::new();
+    let exponent = -i16::from(scale);
     let floats: PrimitiveArray<T> = to_unscaled(decimals)?
         .iter()
         .map(|digits| {

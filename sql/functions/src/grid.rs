@@ -345,7 +345,8 @@ fn first_instant(zone: TimeZone, wall: NaiveDateTime) -> Option<DateTime<TimeZon
         }
         back = back.checked_mul(2).filter(|back| *back < TimeDelta::days(4))?;
     };
-    let (mut early, mut late) = (before.timestamp(), before.timestamp() + back.num_seconds());
+    let mut early = before.timestamp();
+    let mut late = before.timestamp() + back.num_seconds();
     while late - early > 1 {
         let middle = early.midpoint(late);
         if zone.timestamp_opt(middle, 0).single()?.naive_local() < wall {
@@ -409,7 +410,8 @@ fn month_grid(width: Duration, offset: Duration, sliding: Duration, tick: i64) -
             error!(InvalidParameterValue, "duration {length} cannot be used for a window measured in months or years")
         })
     };
-    let (width, sliding) = (count(width)?, count(sliding)?);
+    let width = count(width)?;
+    let sliding = count(sliding)?;
     let (offset, after) = match offset.months() {
         Some(_) => (count(offset)?, 0),
         None => (0, duration_to_nanos(offset, tick)?),
@@ -422,8 +424,8 @@ fn month_grid(width: Duration, offset: Duration, sliding: Duration, tick: i64) -
 
 fn sliding_month_grid(width: Duration, offset: Duration, sliding: Duration, tick: i64) -> Result<Grid> {
     let months = width.months().and_then(|months| u32::try_from(months).ok()).unwrap_or(0);
-    let (sliding, offset) =
-        (duration_to_nanos(sliding, tick)?, if offset.count == 0 { 0 } else { duration_to_nanos(offset, tick)? });
+    let sliding = duration_to_nanos(sliding, tick)?;
+    let offset = if offset.count == 0 { 0 } else { duration_to_nanos(offset, tick)? };
     check_lengths(i128::from(months) * 28 * DAY, offset, sliding)?;
     if i128::from(months) * 31 * DAY / sliding > WINDOWS_PER_ROW_MAX as i128 {
         return Err(too_many_windows());

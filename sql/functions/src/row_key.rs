@@ -35,7 +35,9 @@ pub fn functions() -> [ScalarUDF; 2] {
 fn encode_keys(arrays: &[ArrayRef], is_reversed: bool) -> Result<ArrayRef> {
     let times = to_numbers::<Int64Type>(&arrays[0])?;
     let values = &arrays[1];
-    let (second_keys, mut keys, mut key) = (SecondKeys::new(values), BinaryBuilder::new(), Vec::new());
+    let second_keys = SecondKeys::new(values);
+    let mut keys = BinaryBuilder::new();
+    let mut key = Vec::new();
     for (row, time) in times.iter().enumerate() {
         let second_key = if values.is_valid(row) { second_keys.get(row) } else { Default::default() };
         second_key.encode_row_key(time.unwrap_or(0), &mut key);

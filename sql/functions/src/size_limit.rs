@@ -361,7 +361,9 @@ fn estimate_pad(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
 fn estimate_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
     let [text, from, to] = args else { return Ok(ResultSize::default()) };
     Ok(measure_rows(rows, |row| {
-        let (text, from, to) = (text.text(row), from.text(row), to.text(row));
+        let text = text.text(row);
+        let from = from.text(row);
+        let to = to.text(row);
         let more = to.len().saturating_sub(from.len());
         let times = |times: usize| text.len().saturating_add(times.saturating_mul(more));
         // Counting the matches takes time, so it is done only if the result could be large.
@@ -376,7 +378,9 @@ fn estimate_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
 fn estimate_regexp_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
     let [text, pattern, to, flags @ ..] = args else { return Ok(ResultSize::default()) };
     Ok(measure_rows(rows, |row| {
-        let (text, pattern, to) = (text.text(row), pattern.text(row), to.text(row));
+        let text = text.text(row);
+        let pattern = pattern.text(row);
+        let to = to.text(row);
         let flags = flags.first().map_or("", |flags| flags.text(row));
         // The fourth argument may be a start position instead of flags. A fifth argument of 0 then replaces all
         // matches.

@@ -88,7 +88,8 @@ fn subtract_to_doubles(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> 
         return Ok(pairs.map(|(low, high)| Some(high?.abs_diff(low?) as f64)).collect());
     }
     if matches!(of, DataType::Timestamp(..)) || of.is_integer() {
-        let (low, high) = (cast(low, &DataType::Int64)?, cast(high, &DataType::Int64)?);
+        let low = cast(low, &DataType::Int64)?;
+        let high = cast(high, &DataType::Int64)?;
         let pairs = low.as_primitive::<Int64Type>().iter().zip(high.as_primitive::<Int64Type>());
         return Ok(pairs.map(|(low, high)| Some((i128::from(high?) - i128::from(low?)) as f64)).collect());
     }
@@ -132,7 +133,8 @@ struct TwaEvaluator;
 impl PartitionEvaluator for TwaEvaluator {
     fn evaluate_all(&mut self, values: &[ArrayRef], _: usize) -> Result<ArrayRef> {
         let [start, end] = [cast(&values[1], &DataType::Int64)?, cast(&values[2], &DataType::Int64)?];
-        let (start, end) = (start.as_primitive::<Int64Type>(), end.as_primitive::<Int64Type>());
+        let start = start.as_primitive::<Int64Type>();
+        let end = end.as_primitive::<Int64Type>();
         // The last tick of a window is the one before its end.
         let spans: Vec<(i64, i64)> =
             start.values().iter().zip(end.values()).map(|(start, end)| (*start, end - 1)).collect();

@@ -171,7 +171,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
         }
         if self.kind == TimeWindowKind::QueryTicks {
             let [first, last] = [first, args.args[1].to_array(args.number_rows)?].map(|of| cast(&of, &DataType::Int64));
-            let (first, last) = (first?, last?);
+            let first = first?;
+            let last = last?;
             let pairs = first.as_primitive::<Int64Type>().iter().zip(last.as_primitive::<Int64Type>());
             let ticks = |(first, last): (Option<i64>, Option<i64>)| last?.checked_sub(first?)?.checked_add(1);
             return Ok(ColumnarValue::Array(Arc::new(pairs.map(ticks).collect::<Int64Array>())));
@@ -296,7 +297,8 @@ fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Op
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;
     for pair in args.chunks_exact(2) {
-        let (correction, value) = (constant_argument(&pair[0])?, constant_argument(&pair[1])?);
+        let correction = constant_argument(&pair[0])?;
+        let value = constant_argument(&pair[1])?;
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };
         let number = value.cast_to(&DataType::Int64);

@@ -78,7 +78,8 @@ struct JobClocks {
 
 impl JobClocks {
     fn update(&mut self, engine: &Engine) {
-        let (catalog, mut before) = (engine.plane.catalog(), std::mem::take(&mut self.clocks));
+        let catalog = engine.plane.catalog();
+        let mut before = std::mem::take(&mut self.clocks);
         let proven = engine.plane.proven_time_ms().map(|time_ms| PolicyClock::new(time_ms, true));
         for database in catalog.databases.values() {
             // Nobody has just added the policies that a start or a restore brings.
@@ -153,7 +154,8 @@ impl PolicyScheduler {
 
     /// Follows the catalog and the leaders, and returns the jobs. One with a new range starts a new history.
     fn update_jobs(&self, engine: &Engine, clocks: &JobClocks) -> BTreeMap<JobId, OwnJob> {
-        let (catalog, mut jobs) = (engine.plane.catalog(), self.0.lock());
+        let catalog = engine.plane.catalog();
+        let mut jobs = self.0.lock();
         let mut before = std::mem::take(&mut *jobs);
         for database in catalog.databases.values().filter(|_| !catalog.is_standby()) {
             let keeps_rows = catalog.presets.in_restore_grace_period(database.id, now_ms());

@@ -79,7 +79,9 @@ struct Results {
 
 impl Recomputer {
     pub(crate) async fn new(engine: &Arc<Engine>, stream: Stream) -> Result<Self> {
-        let (catalog, target, query) = (engine.plane.catalog(), &stream.target, &stream.definition.query);
+        let catalog = engine.plane.catalog();
+        let target = &stream.target;
+        let query = &stream.definition.query;
         let (database, source) = stream.source(&catalog)?;
         stream.definition.check_retention(database.options.precision)?;
         let context = open_owner_session(engine, &stream.database, target, query).await?;
@@ -92,7 +94,8 @@ impl Recomputer {
                 columns.iter().map(|column| SortField::new(column.data_type.arrow(database.options.precision)));
             RowConverter::new(fields.collect()).map_err(Error::internal)
         };
-        let (value_encoder, tag_encoder) = (encoder(&target.columns[1..])?, encoder(&target.tags)?);
+        let value_encoder = encoder(&target.columns[1..])?;
+        let tag_encoder = encoder(&target.tags)?;
         let key = TableKey::choose(&shape, source, target);
         Ok(Self {
             context,
@@ -114,7 +117,8 @@ impl Recomputer {
         mut regions: Vec<Region>,
         set_aside: &mut SetAside,
     ) -> Result<u64> {
-        let (mut count, mut time_splits) = (0, 0);
+        let mut count = 0;
+        let mut time_splits = 0;
         for failing in set_aside.list_changed(&regions) {
             match self.run_region(claim, failing.clone()).await {
                 Err(error) if is_data_error(&error) => {}
@@ -137,7 +141,8 @@ impl Recomputer {
 
     /// Splits a region with a bad value, by key and then by time. The newest part comes last, and so runs first.
     async fn narrow_failure(&self, region: &Region, time_splits: &mut usize) -> Result<Option<Vec<Region>>> {
-        let (grid, key) = (&self.shape.grid, self.key.as_ref().map(|key| key.source_name.as_str()));
+        let grid = &self.shape.grid;
+        let key = self.key.as_ref().map(|key| key.source_name.as_str());
         if let Some(key) = key.filter(|_| region.only_key().is_none()) {
             let mut keys = self.sample_keys(region, key, 0, 1).await?;
             if !keys.is_empty() {
@@ -237,7 +242,8 @@ impl Recomputer {
         let planner = &self.context.planner;
         let planned = planner.plan_query(&query, self.context.plan_context(), &[]).await?;
         let (_, mut batches) = planner.execute(&planned, Vec::new()).await?;
-        let (mut samples, mut next) = (Vec::new(), first);
+        let mut samples = Vec::new();
+        let mut next = first;
         while let Some(batch) = batches.try_next().await? {
             while next < batch.num_rows() {
                 samples.extend(KeyValue::new(&value_at(batch.column(0), next)?));
@@ -264,7 +270,8 @@ impl Recomputer {
 
     /// Returns the starts of the windows that are not final, and that the target keeps.
     fn changeable_starts(&self) -> TimeRange {
-        let (Stream { database, target, definition }, plane) = (&self.stream, &self.context.engine.plane);
+        let Stream { database, target, definition } = &self.stream;
+        let plane = &self.context.engine.plane;
         let kept = plane.catalog().retention_cutoff(database, target.suid, now_ms() - plane.clock_lead_ms());
         let final_before = self.final_before();
         let first =
@@ -295,7 +302,8 @@ impl Recomputer {
     }
 
     async fn adopt_row_type(&self) -> Result<()> {
-        let (stream, plane) = (&self.stream, &self.context.engine.plane);
+        let stream = &self.stream;
+        let plane = &self.context.engine.plane;
         let Some(definition) = whole_rows::invalidate_if_outdated(plane, stream).await? else { return Ok(()) };
         control::store(plane.as_ref(), stream, Some(definition)).await?;
         fail!(SerializationFailure, "the source of {} has other columns", stream.describe())
@@ -303,12 +311,14 @@ impl Recomputer {
 
     /// Marks the stored windows that are not final as changed, if they were computed with other time zone rules.
     async fn adopt_zone_rules(&self) -> Result<()> {
-        let (stream, plane) = (&self.stream, &self.context.engine.plane);
+        let stream = &self.stream;
+        let plane = &self.context.engine.plane;
         let catalog = plane.catalog();
         if !zone_rules::are_outdated(&stream.definition.query, &catalog) {
             return Ok(());
         }
-        let (grid, final_before) = (&self.shape.grid, self.final_before());
+        let grid = &self.shape.grid;
+        let final_before = self.final_before();
         let last_final = self.target().find_last_before(final_before).await?;
         let first_open = self.target().find_start("min", ast::BinaryOperator::GtEq, final_before).await?;
         let last_open = self.target().find_start("max", ast::BinaryOperator::GtEq, final_before).await?;
@@ -338,8 +348,8 @@ impl Recomputer {
     }
 
     async fn compute(&self, region: &Region, results: &mut Results) -> Result<()> {
-        let (mut select, mut times) =
-            (self.shape.select.clone(), region.rows.unwrap_or(self.shape.grid.contained_rows(region.starts)));
+        let mut select = self.shape.select.clone();
+        let mut times = region.rows.unwrap_or(self.shape.grid.contained_rows(region.starts));
         if let Some(seam) = Seam::find(&self.stream.definition.query, self.final_before())
             && self.shape.grid.extent.overlap == 0
         {
@@ -363,7 +373,8 @@ impl Recomputer {
 
     /// Converts columns of the query's result to the types of the target.
     fn convert(&self, arrays: &[ArrayRef], positions: &[usize], columns: &[Column]) -> Result<Vec<ArrayRef>> {
-        let (precision, context) = (self.stream.database.options.precision, self.context.literal_context());
+        let precision = self.stream.database.options.precision;
+        let context = self.context.literal_context();
         let pairs = positions.iter().zip(columns);
         pairs
             .map(|(at, column)| {
@@ -381,20 +392,24 @@ impl Recomputer {
         results: &mut Results,
         known_tags: &mut HashMap<Vec<u8>, u32>,
     ) -> Result<()> {
-        let (target, shape) = (&self.stream.target, &self.shape);
+        let target = &self.stream.target;
+        let shape = &self.shape;
         let starts = to_ticks(&self.convert(batch.columns(), &shape.columns[..1], &target.columns)?[0])?;
         let tags = self.convert(batch.columns(), &shape.tags, &target.tags)?;
         let second_keys =
             target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(shape.columns[1])));
         let encoded_tags = self.tag_encoder.convert_columns(&tags).map_err(Error::internal)?;
-        let (mut ids, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut ids = Vec::new();
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for (row, start) in starts.iter().enumerate() {
             let start = start.filter(|start| region.starts.contains(*start) && region.open_start != Some(*start));
             let Some(start) = start else { continue };
             let key = encoded_tags.row(row).data();
             if !known_tags.contains_key(key) {
                 let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
-                let (naming, at) = (&self.stream.definition.naming, self.naming_tag);
+                let naming = &self.stream.definition.naming;
+                let at = self.naming_tag;
                 let name = naming.name_child(if naming.affixes.is_some() { &values[at..=at] } else { &values })?;
                 if !region.hashes.contains_table(&name) {
                     continue;
@@ -430,7 +445,8 @@ impl Recomputer {
 
     /// Finds the results that the target already has, and deletes its rows that are no longer results.
     async fn compare_with_target(&self, claim: &StreamClaim, region: &Region, results: &mut Results) -> Result<()> {
-        let (target, suid) = (&self.stream.target, self.stream.target.suid);
+        let target = &self.stream.target;
+        let suid = self.stream.target.suid;
         let names = ["tbname"].into_iter().chain(target.columns.iter().map(|column| column.name.as_str()));
         let condition = region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str()));
         let mut batches = self.target().read(names.map(build::column).collect(), condition).await?;
@@ -438,8 +454,10 @@ impl Recomputer {
         while let Some(batch) = batches.try_next().await? {
             let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;
             let stored = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
-            let (starts, mut emptied, mut names, mut keys) =
-                (to_ticks(batch.column(1))?, BTreeSet::new(), Vec::new(), Vec::new());
+            let starts = to_ticks(batch.column(1))?;
+            let mut emptied = BTreeSet::new();
+            let mut names = Vec::new();
+            let mut keys = Vec::new();
             let stored_keys = target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(&values[0]));
             let mut second_keys = Vec::new();
             for (row, name) in to_strings(batch.column(0))?.into_iter().enumerate() {
@@ -514,8 +532,11 @@ impl Recomputer {
 
     async fn write_missing(&self, claim: &StreamClaim, batch: &ResultBatch, results: &Results) -> Result<()> {
         let target = &self.stream.target;
-        let (mut rows, mut keys, mut ordinals, mut tables, mut numbers) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new(), HashMap::new());
+        let mut rows = Vec::new();
+        let mut keys = Vec::new();
+        let mut ordinals = Vec::new();
+        let mut tables = Vec::new();
+        let mut numbers = HashMap::new();
         for (row, (table, start, _)) in (0_u32..).zip(&batch.ids).filter(|(_, id)| results.missing.contains_key(id)) {
             rows.push(row);
             keys.push(*start);

@@ -162,7 +162,8 @@ impl Region {
 
     /// Halves a region with too many results, some of which start within `seen`.
     pub(crate) fn split(self, seen: TimeRange) -> Option<[Self; 2]> {
-        let (mut first, mut second) = (self.clone(), self);
+        let mut first = self.clone();
+        let mut second = self;
         if seen.min < seen.max {
             first.starts.max = seen.min.midpoint(seen.max - 1);
             second.starts.min = first.starts.max + 1;

@@ -190,8 +190,8 @@ impl<'a> WindowFinder<'a> {
             selection: self.select_rows(region, times),
             ..self.shape.select.clone()
         };
-        let (mut batches, mut found) =
-            (Box::pin(self.context.stream_internal(select, Vec::new())).await?, FoundWindows::default());
+        let mut batches = Box::pin(self.context.stream_internal(select, Vec::new())).await?;
+        let mut found = FoundWindows::default();
         while let Some(batch) = batches.try_next().await? {
             for (min, max) in to_ticks(batch.column(0))?.values().iter().zip(to_ticks(batch.column(1))?.values()) {
                 found.first.get_or_insert(TimeRange { min: *min, max: *max });

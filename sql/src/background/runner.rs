@@ -158,7 +158,8 @@ impl Runner {
 
     /// Returns the changes to process now, according to the trigger.
     async fn find_work(&mut self, claim: &StreamClaim, recomputer: &Recomputer) -> Result<Option<Backlog>> {
-        let (definition, now) = (&self.stream.definition, Instant::now());
+        let definition = &self.stream.definition;
+        let now = Instant::now();
         let watermark = self.stream.database.options.precision.ms_to_ticks(now_ms() - definition.watermark_ms);
         let closed = || recomputer.shape.grid.closed_at(watermark);
         self.limits.due = if definition.trigger == Trigger::WindowClose { closed()? } else { TimeRange::ALL };
@@ -193,9 +194,11 @@ impl Runner {
         Box::pin(recomputer.settle_definition()).await?;
         let pool = Arc::clone(&self.pool);
         let _permit = pool.rounds.acquire().await.map_err(Error::internal)?;
-        let (started, grid) = (Instant::now(), &recomputer.shape.grid);
+        let started = Instant::now();
+        let grid = &recomputer.shape.grid;
         backlog.slice = grid.widen_slice(backlog.slice).intersect(self.limits.due);
-        let (due, has_caught_up) = (self.limits.due, backlog.slice == self.limits.due);
+        let due = self.limits.due;
+        let has_caught_up = backlog.slice == self.limits.due;
         let takes_future = backlog.slice.max == due.max && self.has_endless_change(claim).await?;
         if takes_future {
             backlog.slice.max = i64::MAX;

@@ -73,7 +73,8 @@ fn is_responsible(plane: &dyn DataPlane, catalog: &Catalog, stream: &Stream) -> 
 async fn supervise_runners(pool: &Arc<RunnerPool>) {
     let plane = &pool.engine.plane;
     let mut runners = TaskSet::new("stream");
-    let (mut streams, mut catalog_index) = (Vec::new(), None);
+    let mut streams = Vec::new();
+    let mut catalog_index = None;
     let mut definitions: BTreeMap<Suid, Arc<StreamDefinition>> = BTreeMap::new();
     loop {
         let catalog = plane.catalog();
@@ -95,7 +96,8 @@ async fn supervise_runners(pool: &Arc<RunnerPool>) {
 }
 
 async fn check_health(pool: &RunnerPool) -> StreamHealth {
-    let (plane, catalog) = (&pool.engine.plane, pool.engine.plane.catalog());
+    let plane = &pool.engine.plane;
+    let catalog = pool.engine.plane.catalog();
     let mut health = StreamHealth { results: pool.results.load(Ordering::Relaxed), ..StreamHealth::default() };
     let mut streams = catalog.streams();
     streams.retain(|stream| is_responsible(&**plane, &catalog, stream) && !stream.definition.is_paused);

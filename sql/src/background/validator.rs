@@ -38,14 +38,16 @@ pub fn run_validator(engine: Arc<Engine>, set_alert: &(dyn Fn(Option<String>) + 
 
 /// Makes one attempt for each table. Returns a message about the last one that could not finish.
 async fn validate_pending_tables(engine: &Arc<Engine>) -> Option<String> {
-    let (catalog, mut alert) = (engine.plane.catalog(), None);
+    let catalog = engine.plane.catalog();
+    let mut alert = None;
     let Ok(Reply::Owner(local)) = engine.plane.admin(Command::IdentifySession(0)).await else { return None };
     responsible_dnode(&catalog).filter(|dnode| *dnode == local.dnode)?;
     for (suid, _) in catalog.integrity.validations.iter().filter(|(_, failure)| failure.is_none()) {
         if let Some(table) = PlainTable::find(&engine.plane.catalog(), *suid)
             && let Err(error) = validate_table(engine, &table).await
         {
-            let (database, table) = (&table.database.name, &table.relation.name);
+            let database = &table.database.name;
+            let table = &table.relation.name;
             alert = Some(format!("table {database}.{table} could not be validated yet: {error}"));
         }
     }

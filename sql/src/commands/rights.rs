@@ -134,7 +134,8 @@ fn check_right(
     right: Right<'_>,
     database: Option<DatabaseId>,
 ) -> Result<()> {
-    let (catalog, user) = (context.plane().catalog(), context.current_user());
+    let catalog = context.plane().catalog();
+    let user = context.current_user();
     let principal = catalog.principal(&user);
     let owns_database = database.is_some_and(|id| principal.owns(id, &Object::Database));
     let (is_allowed, action) = match right {

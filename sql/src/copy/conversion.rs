@@ -47,7 +47,8 @@ impl CopyRows {
         if let Some(format) = &conversions.time_format
             && (data_type.is_timestamp() || data_type == DataType::Date)
         {
-            let (fields, mut iso) = (format.read(text)?, String::with_capacity(32));
+            let fields = format.read(text)?;
+            let mut iso = String::with_capacity(32);
             if matches!(data_type, DataType::Date | DataType::LocalTimestamp(_)) {
                 write_iso_time(&mut iso, fields.local_seconds(), fields.nanos);
             } else {

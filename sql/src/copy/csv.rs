@@ -81,7 +81,8 @@ fn unquoted_record_end(data: &[u8], shape: &CsvOptions<'_>) -> Option<usize> {
 fn parse_unquoted_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, text: &str) -> Result<()> {
     let record = &text[..text.len() - 1];
     rows.begin_row();
-    let (mut at, mut count) = (0, 0);
+    let mut at = 0;
+    let mut count = 0;
     loop {
         let rest = &text.as_bytes()[at..];
         let end = match rows.parse_number(count, rest, shape.delimiter) {
@@ -127,7 +128,8 @@ fn record_end(data: &[u8], shape: &CsvOptions<'_>, line_end: LineEnd) -> (Option
 
 fn parse_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, record: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
     rows.begin_row();
-    let (mut at, mut count) = (0, 0);
+    let mut at = 0;
+    let mut count = 0;
     loop {
         let end = memchr::memchr2(shape.delimiter, shape.quote, &record[at..]).map(|found| at + found);
         let plain = end.is_none_or(|end| record[end] == shape.delimiter);

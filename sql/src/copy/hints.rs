@@ -31,7 +31,8 @@ impl CopyRows {
 
     /// Returns advice to list the columns explicitly, if the header has them in a different order.
     pub(super) fn header_hint(&self) -> Option<String> {
-        let (table, columns) = (quote_ident(&self.name), self.reordered_header.as_ref()?);
+        let table = quote_ident(&self.name);
+        let columns = self.reordered_header.as_ref()?;
         Some(format!(
             "The header lists the columns in a different order, and HEADER only skips that line. List them \
                  explicitly: COPY {table} ({columns}) FROM …"

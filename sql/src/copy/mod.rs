@@ -95,7 +95,8 @@ impl TableCopy {
             CopyFormat::Text { delimiter, .. } | CopyFormat::Csv { delimiter, .. } => *delimiter,
             CopyFormat::Binary => 0,
         };
-        let (conversions, skipped) = (Conversions::new(options)?, SkippedRows::new(options));
+        let conversions = Conversions::new(options)?;
+        let skipped = SkippedRows::new(options);
         let mut rows = CopyRows {
             name: name.to_owned(),
             stage,

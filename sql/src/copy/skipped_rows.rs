@@ -19,7 +19,8 @@ pub(crate) struct SkippedRows {
 impl SkippedRows {
     /// Returns an empty list, or `None` if the first invalid row must fail the statement.
     pub(crate) fn new(options: &CopyInputOptions) -> Option<Self> {
-        let (limit, verbosity) = (options.reject_limit, options.verbosity);
+        let limit = options.reject_limit;
+        let verbosity = options.verbosity;
         options.ignores_errors.then(|| Self { limit, verbosity, count: 0, notices: Vec::new() })
     }
 

@@ -349,7 +349,8 @@ async fn spilled_rows_are_read_back_in_order() {
         TableCopy::new("st", get(&tables, "st"), Some(&columns), csv(false), &Default::default(), reading(), staged)
             .expect("a COPY")
     };
-    let (large, small) = (memory(256 << 20), memory(400 << 10));
+    let large = memory(256 << 20);
+    let small = memory(400 << 10);
     let mut copy = start(&large);
     copy.feed(data.as_bytes()).await.expect("good lines");
     let held = copy.finish().await.expect("good lines").0;
@@ -367,7 +368,9 @@ async fn spilled_rows_are_read_back_in_order() {
     assert!(small.usage().spilled > 1 << 20 && small.usage().files == 1, "{:?}", small.usage());
     // The rows can be read repeatedly, in groups of bounded size that list only their own tables.
     for _ in 0..2 {
-        let (mut reader, mut found, mut groups) = (whole.read_spilled(), Vec::new(), 0);
+        let mut reader = whole.read_spilled();
+        let mut found = Vec::new();
+        let mut groups = 0;
         while let Some(batches) = reader.next().await.expect("readable") {
             for batch in &batches {
                 assert!(batch.rows.ordinals.iter().all(|ordinal| (*ordinal as usize) < batch.rows.tables.len()));

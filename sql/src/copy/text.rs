@@ -76,7 +76,8 @@ fn parse_row(
 ) -> Result<()> {
     rows.begin_row();
     let plain = memchr::memchr(b'\\', line).is_none();
-    let (mut from, mut count) = (0, 0);
+    let mut from = 0;
+    let mut count = 0;
     loop {
         if let Some(length) = numbers.then(|| rows.parse_number(count, &line[from..], shape.delimiter)).flatten() {
             count += 1;

@@ -87,8 +87,10 @@ fn read_epoch(text: &str, digits: u32) -> Option<DateTimeFields> {
 
 /// Appends a time to `out` in ISO 8601, without a time zone. `seconds` counts from 1970.
 pub fn write_iso_time(out: &mut String, seconds: i64, nanos: i64) {
-    let (seconds, nanos) = (seconds + nanos / SECOND_NANOS as i64, nanos % SECOND_NANOS as i64);
-    let (date, time) = (Date::from_days(seconds.div_euclid(DAY_SECONDS)), seconds.rem_euclid(DAY_SECONDS));
+    let seconds = seconds + nanos / SECOND_NANOS as i64;
+    let nanos = nanos % SECOND_NANOS as i64;
+    let date = Date::from_days(seconds.div_euclid(DAY_SECONDS));
+    let time = seconds.rem_euclid(DAY_SECONDS);
     let _ = write!(out, "{:04}", date.year);
     for (separator, field) in
         [('-', date.month), ('-', date.day), (' ', time / 3600), (':', time / 60 % 60), (':', time % 60)]

@@ -186,7 +186,8 @@ impl BlockRunner<'_> {
 
     /// Returns the value of an expression as the session would print it.
     async fn evaluate(&mut self, statement: &ParsedStatement) -> Result<Option<String>> {
-        let (rows, context) = (self.query(statement).await?, &self.session.context);
+        let rows = self.query(statement).await?;
+        let context = &self.session.context;
         let result = LiteralRows::read_formatted(context, rows, context.value_settings()).await?;
         if result.rows.len() > 1 || result.columns.len() != 1 {
             fail!(CardinalityViolation, "the expression has more than one value");

@@ -127,7 +127,8 @@ impl Variables {
         context: &StatementContext,
         statement: &ParsedStatement,
     ) -> Result<ParsedStatement> {
-        let (mut result, is_new) = (statement.clone(), !self.checked.contains(&statement.offset));
+        let mut result = statement.clone();
+        let is_new = !self.checked.contains(&statement.offset);
         let mut visitor = Substitution {
             variables: self,
             failure: None,

@@ -63,7 +63,8 @@ impl Cursor {
         let mut stream = std::mem::replace(self.stream.get_mut(), futures::stream::repeat_with(failure).boxed());
         let mut rest = self.rest.take();
         let mut left = count.unwrap_or(u64::MAX);
-        let (mut taken, mut rows) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut rows = 0;
         while left > 0 {
             let batch = match rest.take() {
                 Some(batch) => batch,
@@ -156,7 +157,8 @@ impl Cursors {
     /// Adds a cursor or a portal to `pg_cursors`. It stays listed until the returned handle is dropped.
     #[must_use]
     pub fn register(&self, name: &str, statement: Arc<str>, is_holdable: bool, is_binary: bool) -> Arc<CursorInfo> {
-        let (name, created_us) = (name.to_owned(), wall_clock_us());
+        let name = name.to_owned();
+        let created_us = wall_clock_us();
         self.objects.cursors.add(CursorInfo { name, statement, is_holdable, is_binary, created_us })
     }
 

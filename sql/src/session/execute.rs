@@ -350,7 +350,8 @@ async fn start_query(
     bound: &BoundParameters<'_>,
     mut is_fresh: bool,
 ) -> Result<Rows> {
-    let (plans, mut retries) = (&context.plans, ScanRetries::default());
+    let plans = &context.plans;
+    let mut retries = ScanRetries::default();
     loop {
         let started = match &prepared.parsed.statement {
             Statement::Query(query) if is_fresh => {

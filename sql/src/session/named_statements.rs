@@ -119,7 +119,8 @@ impl NamedStatements {
 impl Session {
     /// Runs PREPARE.
     pub(super) async fn prepare_sql(&mut self, name: String, types: &[String], text: String) -> Result<String> {
-        let (catalog, path) = (self.context.plane().catalog(), self.context.search_path());
+        let catalog = self.context.plane().catalog();
+        let path = self.context.search_path();
         let is_enum = |name: &String| {
             catalog
                 .database(&self.context.database)

@@ -189,7 +189,8 @@ impl Session {
                 .plan_client_query(query, &given)
                 .await
                 .map_err(|error| shift_position(error, parsed.offset))?;
-            let (parameters, columns) = (planned.parameters.clone(), Some(Arc::clone(&planned.columns)));
+            let parameters = planned.parameters.clone();
+            let columns = Some(Arc::clone(&planned.columns));
             let plan = PlanCell::from_plan(planned);
             return Ok(PreparedStatement { parsed, parameters, columns, insert: None, batch: None, plan });
         }

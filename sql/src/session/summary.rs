@@ -133,7 +133,8 @@ pub fn find_privilege_warning(session: &Session) -> Option<&'static str> {
 /// Returns whether a table name can only refer to a child table, because the catalog has no such table or view.
 #[must_use]
 pub fn may_be_child_table(session: &Session, qualifier: &[String], name: &str) -> bool {
-    let (catalog, path) = (session.context.plane().catalog(), session.context.search_path());
+    let catalog = session.context.plane().catalog();
+    let path = session.context.search_path();
     let Ok((database, schema)) = path.split_qualifier(&catalog, &session.context.database, qualifier) else {
         return false;
     };

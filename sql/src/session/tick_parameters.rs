@@ -89,9 +89,11 @@ fn precisions_read_by(context: &StatementContext, statement: &Statement) -> Resu
         _ => Vec::new(),
     };
     let catalog = context.plane().catalog();
-    let (own_path, view_path) = (context.search_path(), context.search_path().for_views());
+    let own_path = context.search_path();
+    let view_path = context.search_path().for_views();
     let mut pending: Vec<_> = names.into_iter().map(|name| (context.database.clone(), &own_path, name)).collect();
-    let (mut precisions, mut seen) = (Vec::new(), HashSet::new());
+    let mut precisions = Vec::new();
+    let mut seen = HashSet::new();
     while let Some((current, path, parts)) = pending.pop() {
         let database = match lookup_in_catalog(&catalog, &current, &parts, path)? {
             CatalogMatch::View(database, view) => {

@@ -147,7 +147,9 @@ impl StagingBuffer {
         let first = self.spills.is_empty();
         let mut out = std::mem::take(&mut self.in_memory);
         out.push(batch);
-        let (memory, what, mut spills) = (self.memory.clone(), self.statement, std::mem::take(&mut self.spills));
+        let memory = self.memory.clone();
+        let what = self.statement;
+        let mut spills = std::mem::take(&mut self.spills);
         let written = tokio::task::spawn_blocking(move || {
             let mut grown = 0;
             for batch in out {
@@ -172,7 +174,8 @@ impl StagingBuffer {
     ///
     /// A disk error.
     pub(crate) async fn finish(self) -> Result<StagedRows> {
-        let (what, spills) = (self.statement, self.spills);
+        let what = self.statement;
+        let spills = self.spills;
         let files = if spills.is_empty() {
             Vec::new()
         } else {
@@ -384,10 +387,12 @@ impl SpillReader {
     ///
     /// A disk error.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<InsertBatch>>> {
-        let (mut files, mut open) = (std::mem::take(&mut self.files), self.open.take());
+        let mut files = std::mem::take(&mut self.files);
+        let mut open = self.open.take();
         let most = self.group_bytes;
         let read = tokio::task::spawn_blocking(move || {
-            let (mut group, mut bytes) = (Vec::new(), 0);
+            let mut group = Vec::new();
+            let mut bytes = 0;
             while bytes < most {
                 let current = match &mut open {
                     Some(current) => current,
@@ -439,7 +444,8 @@ impl SpillFileReader {
             let absent = if column.partial { Some(next()?.as_boolean().values().clone()) } else { None };
             written.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent });
         }
-        let (suid, version) = (shape.suid, shape.version);
+        let suid = shape.suid;
+        let version = shape.version;
         let rows = RowBatch { suid, version, tables, ordinals, keys, columns: written };
         Ok(Some(InsertBatch { database: shape.database, rows, losses: Default::default() }))
     }
@@ -450,7 +456,8 @@ impl FinishedSpill {
     /// list. Returns the tables that the batch uses, and each row's index into that shorter list.
     fn remap_tables(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
         let mut places: HashMap<u32, u32> = HashMap::new();
-        let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(of_rows.len()));
+        let mut tables = Vec::new();
+        let mut ordinals = Vec::with_capacity(of_rows.len());
         let mut last = None;
         for table in of_rows {
             if let Some((same, place)) = last

@@ -38,7 +38,9 @@ impl Spool {
             if self.tail.len() < IN_MEMORY_BYTES_MAX {
                 return Ok(());
             }
-            let (memory, open, tail) = (self.memory.clone(), self.file.take(), std::mem::take(&mut self.tail));
+            let memory = self.memory.clone();
+            let open = self.file.take();
+            let tail = std::mem::take(&mut self.tail);
             let write = move || {
                 let (file, mut writer) = match open {
                     Some(open) => open,

@@ -69,7 +69,9 @@ pub(super) async fn check_unique_results(context: &StatementContext, stream: &St
 
 /// Maps the stored child tables, and those that `rows` would create, to a hash of their tags.
 async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) -> Result<HashMap<String, Name>> {
-    let (mut groups, mut new_tables, naming) = (HashMap::new(), HashMap::new(), ChildNaming::default());
+    let mut groups = HashMap::new();
+    let mut new_tables = HashMap::new();
+    let naming = ChildNaming::default();
     let tags: Vec<ColumnId> = stream.target.tags.iter().map(|tag| tag.id).collect();
     for table in &rows.tables {
         let Some(given) = &table.create else { continue };
@@ -79,7 +81,8 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
         new_tables.insert(table.name.as_str(), values.clone());
         groups.insert(table.name.to_string(), naming.name_child(&values)?);
     }
-    let (relation, precision) = (Arc::clone(&stream.target), stream.database.options.precision);
+    let relation = Arc::clone(&stream.target);
+    let precision = stream.database.options.precision;
     let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };
     for vgroup in &stream.database.vgroups {
         let mut batches = plane.scan(*vgroup, ScanRequest::Tags(request.clone())).await?;

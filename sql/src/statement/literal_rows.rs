@@ -85,7 +85,8 @@ impl LiteralRows {
                 .then(|| field.data_type().to_string()),
             ..LiteralColumn::new(&column.name, column.pg_type)
         });
-        let (mut result, settings) = (Self::new(context, columns.collect()), Arc::new(settings));
+        let mut result = Self::new(context, columns.collect());
+        let settings = Arc::new(settings);
         while let Some(batch) = rows.stream.try_next().await? {
             let mut texts = vec![TextRow::new(); batch.num_rows()];
             for (column, values) in result.columns.iter().zip(batch.columns()) {

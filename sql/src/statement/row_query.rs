@@ -56,7 +56,8 @@ impl RowQuery {
         types: &[Option<PgType>],
     ) -> Result<PlannedQuery> {
         let row_number = |table: &ChangedRowsTable| build::qualified(&table.qualifier, ROW_NUMBER);
-        let (first, mut select) = (&self.tables[0], ast::Select { projection, ..build::empty_select() });
+        let first = &self.tables[0];
+        let mut select = ast::Select { projection, ..build::empty_select() };
         for table in &self.tables {
             let name = vec![build::ident(&table.name())].into();
             select.from.extend(build::from(build::table(name, Some(build::alias(&table.qualifier)))));

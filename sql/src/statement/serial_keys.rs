@@ -49,7 +49,8 @@ impl SerialKeys {
                 Err(error) => return Err(error),
             };
             missing = fill(&mut range);
-            let (catalog, mut ranges) = (plane.catalog(), self.0.lock());
+            let catalog = plane.catalog();
+            let mut ranges = self.0.lock();
             ranges.retain(|table, _| catalog.relation(*table).is_some());
             let newest = ranges.entry(suid).or_default();
             if newest.end < range.end {

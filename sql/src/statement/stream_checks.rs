@@ -73,7 +73,8 @@ pub(crate) fn check_database_drop(catalog: &Catalog, database: &Database) -> Res
         .into_iter()
         .filter(|stream| stream.database.id != database.id && !stream.definition.is_paused);
     others.find(|stream| database.relations.get_by_suid(stream.definition.source).is_some()).map_or(Ok(()), |stream| {
-        let (dependent, home) = (stream.describe(), &stream.database.name);
+        let dependent = stream.describe();
+        let home = &stream.database.name;
         Err(error!(
             DependentObjectsStillExist,
             "cannot drop database {} because {dependent} in {home} depends on it", database.name

@@ -146,7 +146,8 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
 /// `NumericValueOutOfRange`.
 pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Option<CellValue>> {
     let out_of_range = || {
-        let (name, of) = (&column.name, column.data_type);
+        let name = &column.name;
+        let of = column.data_type;
         error!(NumericValueOutOfRange, "value out of range for column \"{name}\" of type {of}")
     };
     let to = column.data_type.arrow(Precision::Milli);
@@ -293,7 +294,9 @@ pub(crate) fn assignment_text(
 }
 
 fn type_mismatch(values: &ArrayRef, column: &Column) -> model::Error {
-    let (name, wanted, given) = (&column.name, column.data_type, PgType::from_arrow(values.data_type()).name);
+    let name = &column.name;
+    let wanted = column.data_type;
+    let given = PgType::from_arrow(values.data_type()).name;
     error!(DatatypeMismatch, "column \"{name}\" is of type {wanted} but expression is of type {given}")
         .with_hint("You will need to rewrite or cast the expression.")
 }

@@ -57,7 +57,8 @@ impl<'a> BoundParameters<'a> {
 impl BoundParameters<'_> {
     /// Returns the type and the decoded value of the parameter at index `at`.
     pub(crate) fn value(&self, at: usize, settings: &pgvalue::ValueSettings) -> Option<(PgType, Result<ScalarValue>)> {
-        let (parameter, pg_type) = (self.values.get(at)?, *self.types.get(at)?);
+        let parameter = self.values.get(at)?;
+        let pg_type = *self.types.get(at)?;
         let value = match &parameter.value {
             Some(bytes) => pgvalue::decode(pg_type, parameter.binary, bytes, settings),
             None => ScalarValue::try_from(&pg_type.arrow()).map_err(model::Error::internal),

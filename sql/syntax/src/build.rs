@@ -98,7 +98,8 @@ pub fn all_of(conditions: Vec<Expr>) -> Option<Expr> {
 
 /// Splits nested ANDs, such as `a AND (b AND c)`, into their operands.
 pub fn conjuncts(expr: &Expr) -> Vec<&Expr> {
-    let (mut found, mut open) = (Vec::new(), vec![expr]);
+    let mut found = Vec::new();
+    let mut open = vec![expr];
     while let Some(expr) = open.pop() {
         match expr {
             Expr::Nested(inner) => open.push(inner),

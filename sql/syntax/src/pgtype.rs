@@ -201,7 +201,8 @@ impl PgType {
     /// Returns the PostgreSQL type of an Arrow field, taking its metadata into account.
     #[must_use]
     pub fn from_field(field: &Field) -> Self {
-        let (values, plain) = (field.data_type(), Self::from_arrow(field.data_type()));
+        let values = field.data_type();
+        let plain = Self::from_arrow(field.data_type());
         // A cast keeps the metadata of its operand, which then names the wrong type.
         let is_current = |declared: &Self| match values {
             DataType::Boolean | DataType::Binary => false,

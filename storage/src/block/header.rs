@@ -102,7 +102,8 @@ pub(super) struct ColumnLocation {
 impl ColumnLocation {
     /// Returns the bytes at this location, given the chunk that it refers to.
     pub(super) fn slice(self, chunk: &[u8]) -> Result<&[u8], Corrupt> {
-        let (start, length) = (self.offset as usize, self.length as usize);
+        let start = self.offset as usize;
+        let length = self.length as usize;
         let bytes = chunk.get(start..).and_then(|rest| rest.get(..length));
         bytes.ok_or_else(|| Corrupt::damaged(CHUNK_ERROR_CONTEXT, "shorter than the length in the block header"))
     }
@@ -257,7 +258,8 @@ impl Header {
         let mut sids = Vec::with_capacity(rows.len());
         let first = self.directory.partition_point(|run| run.end as usize <= rows.start);
         for run in &self.directory[first..] {
-            let (start, end) = (rows.start.max(run.start as usize), rows.end.min(run.end as usize));
+            let start = rows.start.max(run.start as usize);
+            let end = rows.end.min(run.end as usize);
             if start >= end {
                 break;
             }
@@ -410,7 +412,8 @@ fn put_directory(out: &mut Vec<u8>, directory: &[SidRun]) {
 
 fn take_directory(reader: &mut Reader<'_>, rows: usize) -> Result<Vec<SidRun>, Corrupt> {
     let series = reader.varint_up_to(rows)?;
-    let (mut sids, mut lengths) = (vec![0; series], vec![0; series]);
+    let mut sids = vec![0; series];
+    let mut lengths = vec![0; series];
     for part in sids.chunks_mut(VECTOR_ROWS).chain(lengths.chunks_mut(VECTOR_ROWS)) {
         int::decode(reader, part)?;
     }

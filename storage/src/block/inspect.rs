@@ -20,7 +20,8 @@ pub fn inspect(header: &[u8], chunks: &[Vec<u8>]) -> Result<String, Corrupt> {
     let header = Header::decode(header)?;
     let mut out = String::new();
     let series = header.directory.len();
-    let (low, high) = (header.sid_min(), header.sid_max());
+    let low = header.sid_min();
+    let high = header.sid_max();
     // Writing to a String cannot fail.
     let _ = writeln!(
         out,

@@ -144,7 +144,8 @@ pub fn rows_that_fit(columns: &[ArrayRef], rows: usize, from: usize) -> usize {
         return most;
     }
     // Binary search: the largest row count that fits is in `fits..too_many`.
-    let (mut fits, mut too_many) = (0, most);
+    let mut fits = 0;
+    let mut too_many = most;
     while fits + 1 < too_many {
         let middle = usize::midpoint(fits, too_many);
         if bytes(middle) <= TEXT_BYTES_MAX {

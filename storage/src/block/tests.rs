@@ -23,7 +23,9 @@ struct Rows {
 
 impl Rows {
     fn input(&self) -> BlockInput<'_> {
-        let (sids, keys, versions) = (&self.sids, &self.keys, &self.versions);
+        let sids = &self.sids;
+        let keys = &self.keys;
+        let versions = &self.versions;
         BlockInput {
             suid: Suid(9),
             precision: Precision::Milli,

@@ -92,7 +92,8 @@ fn decode_runs(reader: &mut Reader<'_>, count: usize) -> Result<BooleanBuffer, C
     let mut lengths = [0; VECTOR_ROWS];
     int::decode(reader, &mut lengths[..runs])?;
     let mut bits = BooleanBufferBuilder::new(count);
-    let (mut at, mut value) = (0_usize, false);
+    let mut at = 0_usize;
+    let mut value = false;
     for length in &lengths[..runs] {
         let end = usize::try_from(*length).ok().and_then(|length| at.checked_add(length)).filter(|end| *end <= count);
         let Some(end) = end else { return Err(reader.damaged("run lengths exceed the vector length")) };

@@ -27,8 +27,9 @@ impl CodedTexts {
         let bytes = decompress_column(bytes, total, &rows)?;
         let vectors = vectors_of(&bytes, total, &rows)?;
         let count = vectors.iter().map(|vector| vector.rows.len()).sum();
-        let (mut codes, mut cells, entries) =
-            (vec![0; count], CellBitmaps::default(), RefCell::new(text::Values::with_capacity(1)));
+        let mut codes = vec![0; count];
+        let mut cells = CellBitmaps::default();
+        let entries = RefCell::new(text::Values::with_capacity(1));
         entries.borrow_mut().push(&[]);
         let decode = |reader: &mut Reader<'_>, _, codes: &mut [i64]| {
             text::decode_codes(reader, &mut entries.borrow_mut(), codes)
@@ -65,7 +66,8 @@ impl CodedTexts {
         values: impl Iterator<Item = T>,
         valid: Option<&BooleanBuffer>,
     ) -> Self {
-        let (mut entries, mut last) = (text::Values::with_capacity(1), None);
+        let mut entries = text::Values::with_capacity(1);
+        let mut last = None;
         entries.push(&[]);
         let encode = |value: T| {
             if last.replace(value) != Some(value) {

@@ -138,7 +138,8 @@ pub(super) fn decode<T: Float>(reader: &mut Reader<'_>, total: usize, values: &m
         }
         DECIMAL => decode_decimal(reader, total, values)?,
         PACKED => {
-            let (rotation, mut patterns) = (u32::from(reader.u8()?), [0; VECTOR_ROWS]);
+            let rotation = u32::from(reader.u8()?);
+            let mut patterns = [0; VECTOR_ROWS];
             let patterns = patterns.get_mut(..values.len()).ok_or_else(|| reader.damaged("a vector is too long"))?;
             int::decode_first(reader, total, patterns)?;
             values.iter_mut().zip(patterns).for_each(|(value, bits)| {
@@ -238,7 +239,8 @@ fn unscaled<T: Float>(digits: i64, scale: f64) -> T {
 /// most sampled values exactly, or `None` if even that fails for over a quarter of them.
 fn choose_power<T: Float>(values: &[T]) -> Option<usize> {
     let step = (values.len() / 32).max(1);
-    let (mut best, mut fewest) = (0, usize::MAX);
+    let mut best = 0;
+    let mut fewest = usize::MAX;
     let sampled = values.len().div_ceil(step);
     for (power, scale) in POWERS.iter().enumerate() {
         let lost = |value: &&T| unscaled::<T>(scaled(value.widen(), *scale), *scale).bits() != value.bits();

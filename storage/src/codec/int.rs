@@ -118,7 +118,8 @@ fn plan_differences(values: &[i64]) -> PackingPlan {
     if count < 3 {
         return plan_mode(values, FRAME, 0);
     }
-    let (mut first, mut second) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
+    let mut first = [0; VECTOR_ROWS];
+    let mut second = [0; VECTOR_ROWS];
     differences(values, &mut first[..count]);
     differences(&first[..count], &mut second[..count]);
     let delta = plan_mode(&first[1..count], DELTA, 32);
@@ -182,7 +183,8 @@ pub(super) fn even_spacing(bytes: &[u8]) -> Option<(i64, i64)> {
     match reader.u8().ok()? & !CENTRED {
         CONSTANT => Some((reader.zigzag().ok()?, 0)),
         DELTA => {
-            let (step, first) = (reader.zigzag().ok()?, reader.zigzag().ok()?);
+            let step = reader.zigzag().ok()?;
+            let first = reader.zigzag().ok()?;
             // The bit width is zero and there are no patches.
             (reader.rest() == [0, 0]).then_some((first, step))
         }
@@ -238,7 +240,8 @@ fn plan(values: &[i64]) -> PackingPlan {
     let mut best = plan_mode(values, FRAME, 0);
     let count = values.len();
     if count > 2 && best.width > 0 {
-        let (mut first, mut second) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
+        let mut first = [0; VECTOR_ROWS];
+        let mut second = [0; VECTOR_ROWS];
         differences(values, &mut first[..count]);
         let delta = plan_mode(&first[1..count], DELTA, 32);
         if delta.bits < best.bits {
@@ -258,7 +261,8 @@ fn plan(values: &[i64]) -> PackingPlan {
 /// Plans how to bit-pack `values` as offsets from a base: their minimum, or their median if there are a few outliers.
 /// `extra` is the overhead of the encoding `mode` in bits, and is added to the estimated size.
 fn plan_mode(values: &[i64], mode: u8, extra: usize) -> PackingPlan {
-    let (mut min, mut max) = (i64::MAX, i64::MIN);
+    let mut min = i64::MAX;
+    let mut max = i64::MIN;
     for value in values {
         min = min.min(*value);
         max = max.max(*value);
@@ -321,9 +325,11 @@ fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u3
         counters[bit_width(offset) as usize][index % 4] += 1;
     }
     let histogram = counters.map(|counters| counters.iter().map(|count| usize::from(*count)).sum::<usize>());
-    let (mut best, mut best_bits) = (64, usize::MAX);
+    let mut best = 64;
+    let mut best_bits = usize::MAX;
     // The number of patches needed at the current width, and their total bits.
-    let (mut patches, mut high) = (0, 0);
+    let mut patches = 0;
+    let mut high = 0;
     for width in (0..=max as usize).rev() {
         let bits = count * width + patches * PATCH_BITS + high - patches * width;
         if bits < best_bits {
@@ -337,7 +343,8 @@ fn best_width(offsets: impl Iterator<Item = u64>, max: u32, count: usize) -> (u3
 
 fn encode_plan(values: &[i64], plan: PackingPlan, out: &mut Vec<u8>) {
     let count = values.len();
-    let (mut first, mut second) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
+    let mut first = [0; VECTOR_ROWS];
+    let mut second = [0; VECTOR_ROWS];
     out.push(if plan.centred { plan.mode | CENTRED } else { plan.mode });
     put_zigzag(out, plan.base);
     let skip = usize::from(plan.mode - FRAME);
@@ -396,13 +403,16 @@ fn decode_plain(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Re
             decode_packed(reader, (centred, base), total, values)?;
         }
         DELTA => {
-            let (base, first) = (reader.zigzag()?, reader.zigzag()?);
+            let base = reader.zigzag()?;
+            let first = reader.zigzag()?;
             decode_packed(reader, (centred, base), total, values)?;
             values[0] = first;
             prefix_sum(values);
         }
         DELTA2 => {
-            let (base, first, step) = (reader.zigzag()?, reader.zigzag()?, reader.zigzag()?);
+            let base = reader.zigzag()?;
+            let first = reader.zigzag()?;
+            let step = reader.zigzag()?;
             decode_packed(reader, (centred, base), total, values)?;
             if values.len() > 1 {
                 values[1] = step;
@@ -466,7 +476,8 @@ fn decode_packed(
 }
 
 fn encode_runs(values: &[i64], runs: usize, out: &mut Vec<u8>) {
-    let (mut heads, mut lengths) = (Vec::with_capacity(runs), Vec::with_capacity(runs));
+    let mut heads = Vec::with_capacity(runs);
+    let mut lengths = Vec::with_capacity(runs);
     for run in values.chunk_by(|a, b| a == b) {
         heads.push(run[0]);
         lengths.push(run.len() as i64);
@@ -485,7 +496,8 @@ fn decode_runs(reader: &mut Reader<'_>, values: &mut [i64]) -> Result<(), Corrup
     if runs == 0 {
         return Err(reader.damaged("a run-length encoded vector has no runs"));
     }
-    let (mut heads, mut lengths) = ([0; VECTOR_ROWS], [0; VECTOR_ROWS]);
+    let mut heads = [0; VECTOR_ROWS];
+    let mut lengths = [0; VECTOR_ROWS];
     if runs > VECTOR_ROWS {
         return Err(reader.damaged("a vector is too long"));
     }

@@ -68,7 +68,8 @@ impl Keys {
     /// range of keys was decoded, `before` counts as true below that range and as false above it.
     pub fn partition_point(&self, rows: Range<usize>, before: impl Fn(i64) -> bool) -> usize {
         let known = self.rows();
-        let (mut low, mut high) = (rows.start.max(known.start), rows.end.min(known.end));
+        let mut low = rows.start.max(known.start);
+        let mut high = rows.end.min(known.end);
         if low >= high {
             return rows.start.max(known.start.min(rows.end));
         }

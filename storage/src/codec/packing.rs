@@ -45,7 +45,8 @@ pub(super) fn unpack(reader: &mut Reader<'_>, width: u32, total: usize, values: 
 fn pack_lanes(values: &[u64; VECTOR_ROWS], width: usize, out: &mut Vec<u8>) {
     let mut words = [0_u64; VECTOR_ROWS];
     for (step, source) in values.as_chunks::<LANES>().0.iter().enumerate() {
-        let (word, shift) = (step * width / 64, step * width % 64);
+        let word = step * width / 64;
+        let shift = step * width % 64;
         let (low, high) = words[word * LANES..].split_at_mut(LANES);
         for (target, value) in low.iter_mut().zip(source) {
             *target |= value << shift;
@@ -76,7 +77,8 @@ fn unpack_lanes(packed: &[u8], width: usize, values: &mut [i64]) {
 #[inline(always)]
 fn unpack_step(words: &[[[u8; 8]; LANES]], width: usize, step: usize) -> [i64; LANES] {
     let mask = u64::MAX >> (64 - width);
-    let (word, shift) = (step * width / 64, step * width % 64);
+    let word = step * width / 64;
+    let shift = step * width % 64;
     let mut values = [0; LANES];
     for (value, low) in values.iter_mut().zip(&words[word]) {
         *value = (u64::from_le_bytes(*low) >> shift & mask) as i64;
@@ -90,7 +92,8 @@ fn unpack_step(words: &[[[u8; 8]; LANES]], width: usize, step: usize) -> [i64; L
 }
 
 fn pack_stream(values: &[u64], width: u32, out: &mut Vec<u8>) {
-    let (mut pending, mut bits) = (0_u128, 0);
+    let mut pending = 0_u128;
+    let mut bits = 0;
     for value in values {
         pending |= u128::from(*value) << bits;
         bits += width;
@@ -113,8 +116,10 @@ fn unpack_stream(packed: &[u8], width: u32, values: &mut [i64]) {
         return unpack_wide(packed, width, values);
     }
     let done = if width <= 8 { unpack_eights(packed, width as usize, values) } else { 0 };
-    let (packed, values) = (&packed[done / 8 * width as usize..], &mut values[done..]);
-    let (mask, width) = (u64::MAX >> (64 - width), width as usize);
+    let packed = &packed[done / 8 * width as usize..];
+    let values = &mut values[done..];
+    let mask = u64::MAX >> (64 - width);
+    let width = width as usize;
     // Count the leading values from whose first byte a full eight-byte load is possible.
     let whole = packed.len().checked_sub(8).map_or(0, |last| (last * 8 + 7) / width + 1).min(values.len());
     for (index, value) in values[..whole].iter_mut().enumerate() {

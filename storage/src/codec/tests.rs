@@ -99,7 +99,8 @@ fn fixed<T: arrow::datatypes::ArrowNativeType>(
     values: Vec<T>,
     nulls: Option<NullBuffer>,
 ) -> ArrayRef {
-    let (len, arrow) = (values.len(), data_type.arrow(Precision::Milli));
+    let len = values.len();
+    let arrow = data_type.arrow(Precision::Milli);
     let buffer = Buffer::from_vec(values);
     make_array(ArrayData::builder(arrow).len(len).add_buffer(buffer).nulls(nulls).build().expect("a valid array"))
 }
@@ -420,7 +421,8 @@ fn encoding_and_size(data_type: DataType, shape: u8, coding: Coding) -> (String,
 fn computed_doubles_are_packed_if_the_cluster_can_read_them() {
     for (offset, packs_floats, encoding) in [(0.0, true, "packed"), (9.0, true, "packed"), (9.0, false, "pco")] {
         let values: Vec<f64> = (1..=3000).map(|row| f64::from(row * row).sin() * 7.0 + offset).collect();
-        let (mut bytes, mut decoded) = (Vec::new(), super::NumberBuffer::<f64>::default());
+        let mut bytes = Vec::new();
+        let mut decoded = super::NumberBuffer::<f64>::default();
         let array = arrow::array::Float64Array::from(values.clone());
         encode_column_as(&array, DataType::Double, None, Coding { packs_floats, ..Coding::default() }, &mut bytes);
         assert!(describe_column(&bytes, DataType::Double, 3000).unwrap()[0].starts_with(encoding));
@@ -454,7 +456,8 @@ fn comp_is_respected() {
     // With both stages, the result is hardly ever larger, and smaller if the data is compressible.
     for data_type in TYPES {
         for shape in 0..SHAPES {
-            let (hot, cold) = (of(data_type, shape, 2, false), of(data_type, shape, 2, true));
+            let hot = of(data_type, shape, 2, false);
+            let cold = of(data_type, shape, 2, true);
             assert!(cold.1 <= hot.1 + hot.1 / 32 + 16, "{data_type} {shape}: {cold:?} after {hot:?}");
             let raw = of(data_type, shape, 0, false);
             assert!(hot.1 <= raw.1 + 160, "{data_type} {shape}: {hot:?}, as they are {raw:?}");

@@ -133,7 +133,8 @@ pub(super) fn decode(reader: &mut Reader<'_>, count: usize, values: &mut Values)
         reader.u8()?;
         return decode_list(reader, count, values);
     }
-    let (mut entries, mut codes) = (Values::with_capacity(1), [0; VECTOR_ROWS]);
+    let mut entries = Values::with_capacity(1);
+    let mut codes = [0; VECTOR_ROWS];
     let codes = codes.get_mut(..count).ok_or_else(|| reader.damaged("a vector is too long"))?;
     decode_codes(reader, &mut entries, codes)?;
     values.push_entries(entries, codes, 1).ok_or_else(|| reader.damaged("a vector of text is too large"))
@@ -202,7 +203,8 @@ impl Hasher for FoldHasher {
 fn build_dictionary<'a>(values: &[&'a [u8]]) -> Option<(Vec<&'a [u8]>, Vec<i64>)> {
     let most = DICTIONARY_MAX.min(values.len() / 2);
     let mut index: HashMap<&[u8], i64, BuildHasherDefault<FoldHasher>> = HashMap::default();
-    let (mut entries, mut codes) = (Vec::new(), Vec::with_capacity(values.len()));
+    let mut entries = Vec::new();
+    let mut codes = Vec::with_capacity(values.len());
     for value in values {
         let next = entries.len() as i64;
         let code = *index.entry(value).or_insert(next);

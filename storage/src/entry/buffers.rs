@@ -75,7 +75,8 @@ fn text_bytes(values: &ArrayRef, picked: Option<&[u32]>) -> usize {
 /// these values. The offset can be nonzero if the array is a slice of another.
 fn value_bytes<T: ByteArrayType<Offset = i32>>(values: &GenericByteArray<T>) -> (i32, &[u8]) {
     let offsets = values.value_offsets();
-    let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
+    let first = offsets[0];
+    let last = offsets[offsets.len() - 1];
     (first, &values.value_data()[first as usize..last as usize])
 }
 
@@ -225,7 +226,8 @@ impl BufferWriter {
         });
         let offsets: Vec<i32> = std::iter::once(0).chain(ends).collect();
         self.put_numbers(&offsets, |offset| offset.to_le_bytes());
-        let (offsets, data) = (values.value_offsets(), values.value_data());
+        let offsets = values.value_offsets();
+        let data = values.value_data();
         for row in rows {
             let row = *row as usize;
             self.out.extend_from_slice(&data[offsets[row] as usize..offsets[row + 1] as usize]);
@@ -261,7 +263,8 @@ impl BufferWriter {
             Arrow::Boolean => self.put_bits(values.as_boolean().values(), picked),
             arrow => {
                 let own = native_width(arrow);
-                let (data, width) = (values.to_data(), usize::from(own));
+                let data = values.to_data();
+                let width = usize::from(own);
                 let start = data.offset() * width;
                 let numbers = &data.buffers()[0].as_slice()[start..start + data.len() * width];
                 match (own, head.width) {

@@ -308,7 +308,8 @@ impl<'a> HeadChunk<'a> {
 
 impl<'a> HeadTargets<'a> {
     fn from_targets(targets: &'a [Target]) -> Self {
-        let (mut uids, mut sids) = ((u64::MAX, 0), (u32::MAX, 0));
+        let mut uids = (u64::MAX, 0);
+        let mut sids = (u32::MAX, 0);
         for target in targets {
             let Target::Existing { uid, sid } = target else { return Self::Listed(targets.into()) };
             uids = (uids.0.min(*uid), uids.1.max(*uid));

@@ -22,7 +22,8 @@ fn creation(uid: u64) -> TableCreation {
 
 /// Returns one of each operation that has no rows.
 fn small_operations() -> Vec<Operation> {
-    let (suid, range) = (Suid(4), TimeRange { min: i64::MIN, max: 7 });
+    let suid = Suid(4);
+    let range = TimeRange { min: i64::MIN, max: 7 };
     let text = vec![(ColumnId(3), Value::Float(2.5)), (ColumnId(4), Value::Null)];
     vec![
         Operation::CreateTables { suid, tables: vec![creation(1), creation(u64::MAX)], if_not_exists: true },
@@ -162,7 +163,8 @@ proptest! {
 fn columns_are_slices_of_the_entry() {
     let kinds: Vec<(usize, u8, u8, u8)> = (0..TYPES.len()).map(|kind| (kind, 7, 0, 0)).collect();
     let bytes = encode(&entry(vec![Operation::Write(chunk(100, &kinds, false, 0, 1))]));
-    let (start, end) = (bytes.as_ptr() as usize, bytes.as_ptr() as usize + bytes.len());
+    let start = bytes.as_ptr() as usize;
+    let end = bytes.as_ptr() as usize + bytes.len();
     let decoded = decode(bytes.clone()).unwrap();
     let Operation::Write(chunk) = &decoded.operations[0] else { panic!("rows came back as something else") };
     for column in &chunk.columns {
@@ -205,8 +207,8 @@ fn integers_use_the_narrowest_width() {
 /// Builds an entry of format 1 by hand. It stores every number at the full width of its type.
 #[test]
 fn entries_of_the_first_format_are_read() {
-    let (stamp, targets) =
-        (entry(Vec::new()).stamp, vec![Table::Existing { uid: 6, sid: Sid(5) }, Table::Create(creation(7).into())]);
+    let stamp = entry(Vec::new()).stamp;
+    let targets = vec![Table::Existing { uid: 6, sid: Sid(5) }, Table::Create(creation(7).into())];
     let column = (ColumnId(1), DataType::BigInt, Precision::Milli, true, false, 0_u64);
     let chunk = (Suid(8), 2_u32, &targets, true, (0_u32, 3_u64), vec![column]);
     // The variants are Write and DropTables.
@@ -238,7 +240,8 @@ fn entries_of_the_first_format_are_read() {
 /// Builds an entry of format 2 by hand. Unlike format 3, it lists the tables in the head.
 #[test]
 fn entries_of_the_second_format_are_read() {
-    let (stamp, targets) = (entry(Vec::new()).stamp, vec![Table::Existing { uid: 6, sid: Sid(5) }]);
+    let stamp = entry(Vec::new()).stamp;
+    let targets = vec![Table::Existing { uid: 6, sid: Sid(5) }];
     let column = (ColumnId(1), DataType::BigInt, Precision::Milli, false, false, 0_u64, 1_u8);
     let keys = (0_u32, 2_u64, 1000_i64, 1_u8);
     let chunk = (Suid(8), 2_u32, &targets, 0_u8, keys, vec![column]);

@@ -45,7 +45,8 @@ impl BootMarker {
     /// Returns the substitute for a damaged `boot.json`. It assumes that any acknowledged entry may have been lost.
     fn worst_case() -> Self {
         tracing::warn!("file {BOOT} is damaged: assuming that the machine lost power before this start");
-        let (boot_id, weakest) = (String::new(), FsyncPolicy::Never);
+        let boot_id = String::new();
+        let weakest = FsyncPolicy::Never;
         Self { format: FORMAT, boot_id, incarnation: 0, weakest, unsettled: true }
     }
 }

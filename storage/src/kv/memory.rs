@@ -277,8 +277,8 @@ impl BlockStore for MemoryStore {
         let mut linked = Vec::new();
         for (name, keys) in &self.content.lock().files {
             let Some(key) = keys.keys().next().filter(|key| wanted(key)) else { continue };
-            let (path, bytes) =
-                (dir.join(name), postcard::to_stdvec(keys).expect("a map of bytes is always serializable"));
+            let path = dir.join(name);
+            let bytes = postcard::to_stdvec(keys).expect("a map of bytes is always serializable");
             fs::write(&path, bytes).map_err(Halt::disk_at(format!("write {}", path.display())))?;
             linked.push(LinkedFile { key: key.clone(), path, origin: None });
         }

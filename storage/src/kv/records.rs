@@ -46,7 +46,8 @@ pub(super) fn find_torn_log(db: &Path) -> io::Result<Option<PathBuf>> {
 
 fn is_intact(log: &Path) -> io::Result<bool> {
     let mut file = File::open(log)?;
-    let (mut block, mut continues) = (Vec::new(), false);
+    let mut block = Vec::new();
+    let mut continues = false;
     loop {
         block.clear();
         let read = (&mut file).take(BLOCK_BYTES).read_to_end(&mut block)?;

@@ -43,7 +43,8 @@ impl RowBounds {
     /// Returns the bounds of written rows for each of their chunks.
     pub(crate) fn measure_chunks(ids: &[i64], columns: &[WriteColumn]) -> Vec<Self> {
         let columns: Vec<_> = columns.iter().filter_map(|column| Some((column.id, read_integers(column)?))).collect();
-        let (mut chunks, mut rows) = (BTreeMap::<u32, Self>::new(), 0..0);
+        let mut chunks = BTreeMap::<u32, Self>::new();
+        let mut rows = 0..0;
         for ids in ids.chunk_by(|one, next| chunk_of(*one) == chunk_of(*next)) {
             let bounds = chunks.entry(chunk_of(ids[0])).or_default();
             rows = rows.end..rows.end + ids.len();

@@ -103,7 +103,8 @@ impl RowIdAssigner {
         let Some(layout) = self.layout.clone() else { return self.take_plain_ids(rows).map(Iterator::collect) };
         let hashes =
             if layout.segments.is_empty() { vec![0; rows] } else { hash_written_rows(&layout.segments, columns, rows) };
-        let (mut ids, mut remaining) = (vec![0; rows], Vec::new());
+        let mut ids = vec![0; rows];
+        let mut remaining = Vec::new();
         for (start, members) in group_by_window(&layout, columns, rows) {
             let rows =
                 start.map(|start| self.count_rows(Some(start), members.len()).max(self.count_previous_rows(start)));
@@ -212,7 +213,8 @@ fn group_by_window(layout: &ChunkLayout, columns: &[WriteColumn], rows: usize) -
             }
             None => TimeRange::ALL,
         };
-    let (mut windows, mut first) = (BTreeMap::<_, Vec<usize>>::new(), 0);
+    let mut windows = BTreeMap::<_, Vec<usize>>::new();
+    let mut first = 0;
     while first < rows {
         let window = find_time(first).map(find_window);
         let is_member = |row: usize| window.zip(find_time(row)).is_some_and(|(window, time)| window.contains(time));
@@ -272,7 +274,8 @@ impl State {
         let last_plain_id = rows.keys.iter().filter(|id| chunk_of(**id) == 0).max();
         self.raise_next_row_id(suid, last_plain_id.map_or(FIRST_ROW_ID, |id| id + 1));
         if let last @ 1.. = chunk_of(rows.key_range.max) {
-            let (chunks, received) = (self.edit_chunks(suid), classify_keys(rows, chunk_of));
+            let chunks = self.edit_chunks(suid);
+            let received = classify_keys(rows, chunk_of);
             chunks.last_number = chunks.last_number.max(last);
             chunks.close_chunks(|number| received.contains(&number));
         }

@@ -88,7 +88,8 @@ impl Vnode {
         }
         let pinned = self.inner.read().cold.needed().cloned().collect();
         let cold = meta::read_cold_runs(&*self.store, &self.display_name())?;
-        let (position, meta) = (self.durable(), dir.join("meta"));
+        let position = self.durable();
+        let meta = dir.join("meta");
 
         // The metadata grows with the vnode. Once its first record is read, a flush no longer changes what follows.
         let mut paused = Some(paused);
@@ -124,7 +125,8 @@ impl Vnode {
     ///
     /// If the disk fails. The contents of `dir` are then unusable.
     pub fn remap_ids(dir: &Path, options: &VnodeOptions, adoption: &IdRemap, env: &StorageEnv) -> Result<(), Halt> {
-        let (store, place) = (env.open_store(dir, LogTail::Intact)?, options::display_name(dir));
+        let store = env.open_store(dir, LogTail::Intact)?;
+        let place = options::display_name(dir);
         let runs = |aliases: &Aliases| Run::open_all(&store, env.headers(), (0, aliases), &place);
         let numbers: Vec<u32> = runs(&Aliases::default())?.iter().map(|run| run.number).collect();
         let (batch, aliases) = meta::remap_batch(&*store, options, adoption, &numbers, &place)?;
@@ -165,7 +167,8 @@ fn read_meta(store: &dyn BlockStore, path: &Path) -> Result<(), Halt> {
         file.read_exact(&mut bytes).map_err(disk())?;
         Ok::<_, Halt>(bytes)
     };
-    let (mut batch, mut unwritten) = (MetaBatch::default(), left);
+    let mut batch = MetaBatch::default();
+    let mut unwritten = left;
     while left > 0 {
         let key = next(&mut left)?;
         batch.put(key, next(&mut left)?);

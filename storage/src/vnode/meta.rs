@@ -317,7 +317,8 @@ pub(crate) fn read(
         match key.first() {
             Some(b'F') => identity = Some(read_identity(place, value)?),
             Some(b'I') => {
-                let (id, identities) = (fixed_bytes(place, &key[1..])?, store.get_meta(&identities_key(key))?);
+                let id = fixed_bytes(place, &key[1..])?;
+                let identities = store.get_meta(&identities_key(key))?;
                 state.series.load_page(
                     u64::from_be_bytes(id),
                     decode(place, key, value)?,
@@ -379,7 +380,9 @@ pub(crate) fn split_batch(
     place: &str,
 ) -> Result<MetaBatch, Halt> {
     let own = Identity::from_options(options);
-    let (mut batch, mut found, mut gaps) = (MetaBatch::default(), None, BTreeSet::new());
+    let mut batch = MetaBatch::default();
+    let mut found = None;
+    let mut gaps = BTreeSet::new();
     let mut format = FORMAT_SPLIT;
     // Edit the records directly. Loading the state of all tables would be slow, and writers are waiting.
     store.visit_meta(&mut |key, value| {
@@ -450,7 +453,8 @@ pub(crate) fn remap_batch(
     runs: &[u32],
     place: &str,
 ) -> Result<(MetaBatch, Aliases), Halt> {
-    let (mut batch, mut aliases) = (MetaBatch::default(), Aliases::default());
+    let mut batch = MetaBatch::default();
+    let mut aliases = Aliases::default();
     if let Some(suids) = &adoption.suids {
         let before = remap_suids(store, suids, &mut batch, place)?;
         let next = runs.iter().max().map_or(0, |last| last + 1);
@@ -472,7 +476,8 @@ fn remap_suids(
     place: &str,
 ) -> Result<Aliases, Halt> {
     // Write the moved keys after all deletes, because one relation's new key may be another's old key.
-    let (mut moved, mut aliases) = (MetaBatch::default(), Aliases::default());
+    let mut moved = MetaBatch::default();
+    let mut aliases = Aliases::default();
     store.visit_meta(&mut |key, value| {
         match key.split_first() {
             Some((b'N', _)) => aliases = decode(place, key, value)?,

@@ -306,7 +306,8 @@ impl Vnode {
             }
         };
         if remember && entry.stamp.writer != 0 {
-            let (most, window) = (self.options.retries_max, self.options.retry_window_ms);
+            let most = self.options.retries_max;
+            let window = self.options.retry_window_ms;
             inner.state.retries.put(entry.stamp, version, applied.clone(), most, window);
         }
         inner.state.clock = inner.state.clock.max(version);

@@ -57,7 +57,8 @@ impl StoreContents {
         let flush = behind.peek().map(|run| run.number);
         let mut lost = behind.filter(|run| Some(run.number) != flush || !run.header.replaces.is_empty());
         if let Some(run) = lost.next() {
-            let (bucket, number) = (run.bucket, run.number);
+            let bucket = run.bucket;
+            let number = run.number;
             return Err(Halt::corrupt(format!(
                 "{place}: metadata changes were lost: the metadata is older than run {number} of bucket {bucket}"
             )));

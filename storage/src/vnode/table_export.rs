@@ -40,7 +40,9 @@ impl Vnode {
     /// If the disk fails.
     pub fn export_tables(self: Arc<Self>, dir: &Path, selection: &BTreeMap<Suid, Tables>) -> Result<TableExport, Halt> {
         self.flush()?;
-        let (mut batch, mut lists, mut buckets) = (MetaBatch::default(), Vec::new(), BTreeMap::new());
+        let mut batch = MetaBatch::default();
+        let mut lists = Vec::new();
+        let mut buckets = BTreeMap::new();
         let inner = self.inner.read();
         meta::put_counters(&mut batch, &inner.state);
         for (suid, tables) in selection {
@@ -76,7 +78,8 @@ impl Vnode {
 
     /// Adds some tables of a relation to the input of every bucket in which it has rows.
     fn select_buckets(&self, inner: &Inner, suid: Suid, sids: &Arc<[u32]>, inputs: &mut BTreeMap<i32, MergeInput>) {
-        let (chunks, map) = (inner.unflushed_chunks(suid), inner.state.bucket_map(suid, self.options.duration_ticks));
+        let chunks = inner.unflushed_chunks(suid);
+        let map = inner.state.bucket_map(suid, self.options.duration_ticks);
         let mut buckets = map.list(&chunks);
         for run in inner.run_index(suid).iter() {
             buckets.extend(map.find(run.header.key_range.min).map(|(_, keys)| (run.bucket, keys)));
@@ -106,12 +109,14 @@ impl TableExport {
     /// If the disk or cold storage fails.
     pub fn next_run(&mut self) -> Result<Option<ExportedRun>, Halt> {
         while let Some((bucket, input)) = self.buckets.pop_first() {
-            let (header, gaps) = (RunHeader::new(None, 0, 0, Vec::new()), VersionGaps::above(u64::MAX));
+            let header = RunHeader::new(None, 0, 0, Vec::new());
+            let gaps = VersionGaps::above(u64::MAX);
             let mut writer = RunWriter::new(&*self.scratch, (bucket, RUN_NUMBER), &self.vnode.options, header, gaps);
             self.vnode.transfer_rows(&input, &mut writer)?;
             let Some((file, header)) = writer.finish()? else { continue };
             self.scratch.ingest(&[file])?;
-            let (from, to) = (keys::run_prefix(bucket, RUN_NUMBER), keys::run_end(bucket, RUN_NUMBER));
+            let from = keys::run_prefix(bucket, RUN_NUMBER);
+            let to = keys::run_end(bucket, RUN_NUMBER);
             let mut digest = SipHasher24::new();
             self.scratch.visit(&from, &to, &mut |key, value| {
                 (key, value).hash(&mut digest);

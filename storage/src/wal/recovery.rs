@@ -117,7 +117,8 @@ impl GroupReplay {
         if let (Some(purged), Some(first)) = (self.state.purged, self.slots.front())
             && first.position.index != purged.index + 1
         {
-            let (purged, first) = (purged.index, first.position.index);
+            let purged = purged.index;
+            let first = first.position.index;
             self.mark_damaged(|| format!("entries between {purged} and {first} are missing"));
         }
         let mut carried = WriterGroupState { serial: self.serial, state: self.state, ..WriterGroupState::default() };

@@ -82,7 +82,8 @@ impl<'a> Iterator for Scan<'a> {
 /// Scans the newest segment and returns two offsets: how far its `Batch` records say it was synced, and where its last
 /// valid record ends. Both are at least `opening_end`, the end of the records synced when the segment was created.
 pub(crate) fn find_synced_and_valid_ends(bytes: &[u8], seed: u32, opening_end: u64) -> (u64, u64) {
-    let (mut synced, mut written) = (opening_end, opening_end);
+    let mut synced = opening_end;
+    let mut written = opening_end;
     for found in Scan::new(bytes, seed, None) {
         let ScanItem::Record { offset, header, payload } = found else { continue };
         written = written.max(offset + header.record_bytes() as u64);

@@ -259,7 +259,9 @@ impl Writer {
         let first = !self.groups.contains_key(&group.id);
         let header = RecordHeader::new(RecordKind::Entry, group.id, serial).with_first(first);
         let header = header.with_position(record.position).with_tag(record.kind);
-        let (at, length, index) = (self.batch.bytes.len(), record.payload.len(), record.position.index);
+        let at = self.batch.bytes.len();
+        let length = record.payload.len();
+        let index = record.position.index;
         put_record(&mut self.batch.bytes, self.active.segment.seed, header, &record.payload);
         self.batch.entries.push(BatchEntry { group: Arc::clone(group), index, serial, length, at });
         self.batch.groups.insert(group.id);
@@ -374,7 +376,9 @@ impl Writer {
             for note in same {
                 let place = RecordLocation { sequence, offset: start + note.at as u64 };
                 if core.mark_written(note.index, note.serial, place) {
-                    let (index, serial, length) = (note.index, note.serial, record_bytes(note.length));
+                    let index = note.index;
+                    let serial = note.serial;
+                    let length = record_bytes(note.length);
                     self.cache_bytes += length;
                     self.cache.push_back(CachedPayload { group: Arc::clone(group), index, serial, length });
                 }
@@ -581,7 +585,8 @@ impl SharedWriter {
     /// Writes a queued append on the calling thread, which saves two thread switches. Returns whether it did.
     pub(crate) fn try_write_inline(&self) -> bool {
         let Some(mut writer) = self.writer.try_lock() else { return false };
-        let (shared, now_ms) = (Arc::clone(&writer.shared), self.now_ms());
+        let shared = Arc::clone(&writer.shared);
+        let now_ms = self.now_ms();
         let Some(op) = shared.take_single(|op| writer.can_write_inline(op, now_ms)) else { return false };
         let _critical = supervisor::CriticalSection::enter("WAL writer");
         let outcome = writer.encode(op, now_ms).and_then(|()| writer.flush());

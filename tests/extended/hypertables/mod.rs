@@ -41,7 +41,8 @@ async fn commits_stay_whole_during_cluster_and_a_crash() {
         INSERT INTO r SELECT '2025-01-01', i % 10, 0, repeat('x', 1000) FROM generate_series(1, 12000) i;
         SELECT create_hypertable('r', 'ts', 'device', 2)";
     run_each(&admin, setup).await;
-    let (check, commits) = ("SELECT count(*), sum(n) - 1200 * (SELECT n FROM total) FROM r", Cell::new(0));
+    let check = "SELECT count(*), sum(n) - 1200 * (SELECT n FROM total) FROM r";
+    let commits = Cell::new(0);
     let write = async {
         while writer
             .batch_execute("BEGIN; UPDATE r SET n = n + 1 WHERE device = 3; UPDATE total SET n = n + 1; COMMIT")
@@ -85,7 +86,8 @@ async fn the_vgroup_computes_the_windows_of_grafana_for_any_time() {
 async fn retention_does_not_wait_for_an_open_transaction() {
     let site = Site::new();
     let server = Server::start(&site.path("data"), &with_small_chunks()).await;
-    let (admin, other) = (server.connect("postgres").await, server.connect("postgres").await);
+    let admin = server.connect("postgres").await;
+    let other = server.connect("postgres").await;
     run_each(&admin, &format!("{TABLE} WITH (tsdb.hypertable); {}", upsert("'2020-01-01'"))).await;
     run_each(&other, &format!("BEGIN; {}", upsert("now()"))).await;
     run(&admin, "SELECT drop_chunks('r', interval '1 day')").await;
@@ -98,7 +100,9 @@ async fn recent_rows_do_not_need_the_cold_store() {
     let site = Site::new();
     let options = with_store(&site, with_small_chunks());
     let server = Server::start(&site.path("data"), &options).await;
-    let (client, old, recent) = (server.connect("postgres").await, upsert("'2020-01-01'"), upsert("'2100-01-01'"));
+    let client = server.connect("postgres").await;
+    let old = upsert("'2020-01-01'");
+    let recent = upsert("'2100-01-01'");
     let setup = format!(
         "CREATE DATABASE d VGROUPS 1; USE d; ALTER DATABASE d COLD_STORAGE '{}';
          {TABLE} WITH (tsdb.hypertable); SELECT add_tiering_policy('r', interval '30 days'); {old}; {recent};
@@ -132,7 +136,8 @@ async fn recent_rows_do_not_need_the_cold_store() {
 async fn dumps_keep_the_options_and_archives_keep_the_ids() {
     let site = Site::new();
     let server = Server::start(&site.path("data"), &with_store(&site, with_small_chunks())).await;
-    let (client, url) = (server.connect("postgres").await, site.url());
+    let client = server.connect("postgres").await;
+    let url = site.url();
     let setup = format!(
         "CREATE DATABASE dumped; CREATE DATABASE d VGROUPS 2; USE d; {TABLE} {SHARDED};
          INSERT INTO r VALUES ('2020-01-02', 1, 1); BACKUP DATABASE d TO '{url}'; ALTER DATABASE d WAL_ARCHIVE '{url}';

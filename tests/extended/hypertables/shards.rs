@@ -20,7 +20,8 @@ async fn upserts_count_once_through_a_split_and_a_failover() {
     assert_eq!(vgroups.len(), 3);
 
     let writers = [cluster.servers[0].connect("d").await, cluster.servers[1].connect("d").await];
-    let (commits, is_done) = (Cell::new(1), Cell::new(false));
+    let commits = Cell::new(1);
+    let is_done = Cell::new(false);
     let write = async |client: &tokio_postgres::Client| {
         while !is_done.get() {
             match client.batch_execute(&upsert(&format!("date '2020-01-01' + {}", commits.get() / 4))).await {

@@ -158,7 +158,8 @@ async fn cached_plans_see_new_rows_tables_and_parameters() {
 async fn a_device_that_reports_during_a_self_join_is_not_lost() {
     let server = Server::start_temporary(&Options::default()).await;
     let client = with_setup(create_database(&server, "d", "VGROUPS 2").await, &insert_rows(0, "0, 1")).await;
-    let (writer, is_done) = (server.connect("d").await, Cell::new(false));
+    let writer = server.connect("d").await;
+    let is_done = Cell::new(false);
     let write = async {
         for time in (1_768_000_000_000_i64..).take_while(|_| !is_done.get()) {
             execute_on(&[&writer], &format!("INSERT INTO t0 (ts, v) VALUES ({time}, 1)")).await;

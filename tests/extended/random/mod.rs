@@ -178,7 +178,8 @@ fn read_number(name: &str, default: u64) -> u64 {
 
 /// Returns the seeds to check: a share of `full_count`, unless the environment asks for others.
 fn read_seeds(full_count: usize) -> Range<u64> {
-    let (first, count) = (read_number("SEED", 0), read_number("STATEMENTS", tests::scaled(full_count) as u64));
+    let first = read_number("SEED", 0);
+    let count = read_number("STATEMENTS", tests::scaled(full_count) as u64);
     println!("SEED={first} STATEMENTS={count}");
     first..first + count
 }
@@ -309,7 +310,8 @@ async fn stages_on_three_dnodes() {
 
 async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
     let cluster = Cluster::start_with(3, |_| with_partitions(2).set("query_batch_rows=200")).await;
-    let (coordinator, count) = (&cluster.servers[1], seeds.end - seeds.start);
+    let coordinator = &cluster.servers[1];
+    let count = seeds.end - seeds.start;
     load_databases(coordinator, dataset, &seeds, None).await;
     check_server(coordinator, "distributed_rows_min = 0", dataset, seeds, generate).await;
     for text in ["a query runs again without stages", "panicked"] {
@@ -335,7 +337,8 @@ async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Ra
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
     let postgres = if oracle == "optimizer" { None } else { Some(start_postgres(dataset).await) };
-    let (seeds, report) = (RefCell::new(seeds), RefCell::new(Report::default()));
+    let seeds = RefCell::new(seeds);
+    let report = RefCell::new(Report::default());
     let connect = async |setting: &str| {
         let settings = format!("SET statement_timeout = '60s'; SET {setting}");
         with_setup(server.connect("postgres").await, &settings).await

@@ -46,8 +46,8 @@ fn parse_types(result: &QueryResult) -> Vec<u32> {
 
 #[tokio::test]
 async fn declared_and_untyped_parameters() {
-    let (server, postgres) =
-        (Server::start_temporary(&with_partitions(2)).await, start_postgres(super::list_ordinary_statements).await);
+    let server = Server::start_temporary(&with_partitions(2)).await;
+    let postgres = start_postgres(super::list_ordinary_statements).await;
     // All statements share one database: that of this seed, whose rows are partly flushed.
     let seed = 2 * SEEDS_PER_SETUP;
     load_databases(&server, super::list_ordinary_statements, &(seed..seed + 1), None).await;

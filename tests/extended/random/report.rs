@@ -25,7 +25,9 @@ pub(super) struct Report {
 impl Report {
     /// Records the verdicts on one query. `case` describes how to reproduce it.
     pub(super) fn record(&mut self, case: &str, verdicts: Vec<(&'static str, Verdict)>) {
-        let (mut failures, mut refusal, mut skip) = (Vec::new(), None, None);
+        let mut failures = Vec::new();
+        let mut refusal = None;
+        let mut skip = None;
         for (oracle, verdict) in verdicts {
             match verdict {
                 Verdict::Equal => *self.equal.entry(oracle).or_default() += 1,

@@ -23,7 +23,8 @@ async fn read_counts(client: &Client, zone: &str, query: &str) -> BTreeMap<Strin
 async fn check_seed(client: &Client, seed: u64) {
     let mut state = seed;
     let mut pick = |choices: &[&'static str]| choices[random_below(&mut state, choices.len())];
-    let (time_type, width) = (pick(&["timestamptz", "timestamp", "date"]), pick(&["1 day", "1 week"]));
+    let time_type = pick(&["timestamptz", "timestamp", "date"]);
+    let width = pick(&["1 day", "1 week"]);
     let time = pick(&["ts", "ts", "ts::date"]);
     let [creator_zone, drop_zone, refresh_zone] = [(); 3].map(|()| pick(&ZONES));
     let side = pick(&["older_than", "newer_than"]);

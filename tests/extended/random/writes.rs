@@ -27,11 +27,13 @@ async fn record(client: &Client, statements: &str) -> Vec<String> {
 }
 
 async fn check_writes(table_options: &str, chunk_bits: u8) {
-    let (site, postgres) = (Site::new(), Postgres::start().await);
+    let site = Site::new();
+    let postgres = Postgres::start().await;
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let options = options.env("FAILPOINTS", &format!("chunks.small=return({chunk_bits})"));
     let mut server = Server::start(&site.path("data"), &options).await;
-    let (mut ours, theirs) = (server.connect("postgres").await, postgres.connect().await);
+    let mut ours = server.connect("postgres").await;
+    let theirs = postgres.connect().await;
     let setup = format!(
         "CREATE DATABASE d VGROUPS 2; USE d; ALTER DATABASE d COLD_STORAGE '{}';
          {TABLE} WITH (tsdb.hypertable, tsdb.chunk_interval = '1 day' {table_options});

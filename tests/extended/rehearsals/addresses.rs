@@ -28,9 +28,11 @@ impl Route {
     async fn forward(self: Arc<Self>, mut client: TcpStream) -> std::io::Result<()> {
         let mut server = TcpStream::connect(("127.0.0.1", self.target.load(Relaxed))).await?;
         client.set_nodelay(true).and(server.set_nodelay(true))?;
-        let ((mut requests, mut to_client), (mut responses, mut to_server)) = (client.split(), server.split());
+        let (mut requests, mut to_client) = client.split();
+        let (mut responses, mut to_server) = server.split();
         let respond = async {
-            let (mut buffer, mut passed) = (vec![0; 1 << 14], 0);
+            let mut buffer = vec![0; 1 << 14];
+            let mut passed = 0;
             while let count @ 1.. = responses.read(&mut buffer).await? {
                 passed += if self.breaks_scan.load(Relaxed) { count } else { 0 };
                 if passed > 1_500_000 && self.breaks_scan.swap(false, Relaxed) {
@@ -49,9 +51,12 @@ impl Route {
 
 /// Starts dnodes that know each other only by their routes. Also returns the ports on which they listen.
 async fn start_routed(dnodes: usize) -> (Cluster, Vec<Arc<Route>>, Vec<u16>) {
-    let (mut routes, mut ports, mut endpoints) = (Vec::new(), Vec::new(), Vec::new());
+    let mut routes = Vec::new();
+    let mut ports = Vec::new();
+    let mut endpoints = Vec::new();
     for _ in 0..dnodes {
-        let (listener, port) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), tests::free_port());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = tests::free_port();
         let route = Arc::new(Route { target: port.into(), ..Route::default() });
         endpoints.push(format!("endpoint={}", listener.local_addr().unwrap()));
         tokio::spawn(Arc::clone(&route).serve(listener));
@@ -71,10 +76,11 @@ async fn dnodes_exchange_addresses_under_load() {
         "CREATE DATABASE d REPLICA 3 VGROUPS 2; CREATE TABLE d.t (v int)",
     )
     .await;
-    let (mut values, mut acknowledged) = (0.., Vec::new());
+    let mut values = 0..;
+    let mut acknowledged = Vec::new();
     for (staying, pair) in [(0, [1, 2]), (1, [0, 2])] {
-        let (writer, observer) =
-            (cluster.servers[staying].connect("d").await, cluster.servers[staying].connect("d").await);
+        let writer = cluster.servers[staying].connect("d").await;
+        let observer = cluster.servers[staying].connect("d").await;
         let is_done = Cell::new(false);
         let write = async {
             for value in values.by_ref() {
@@ -121,7 +127,8 @@ async fn interrupted_scan_is_repeated() {
         [0]
     .parse()
     .unwrap();
-    let (route, client) = (&routes[leader - 1], cluster.servers[leader % 2].connect("d").await);
+    let route = &routes[leader - 1];
+    let client = cluster.servers[leader % 2].connect("d").await;
     for statement in [
         "UPDATE p SET v = v + 1 $",
         "BEGIN; UPDATE p SET v = v + 1 $; COMMIT",

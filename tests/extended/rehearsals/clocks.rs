@@ -11,7 +11,8 @@ const POLICY: &str = "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hype
 
 /// Returns the options of a server that obeys [`shift_clock`].
 fn with_clock(site: &Site, settings: &[&str]) -> Options {
-    let (source, library) = (tests::root().join("tests/extended/rehearsals/shifted_clock.c"), site.path("clock.so"));
+    let source = tests::root().join("tests/extended/rehearsals/shifted_clock.c");
+    let library = site.path("clock.so");
     let offset = format!("-DOFFSET_FILE={:?}", site.path("offset"));
     assert!(
         Command::new("cc")

@@ -84,7 +84,8 @@ async fn production_claims_its_store_from_a_copy_that_started_first() {
     let site = Site::new();
     Host::production(&site, ARCHIVE).await.stop().await;
     copy_folder(&site, "production", "copy");
-    let (copy, standby) = (Host::start(&site, "copy", &[]).await, Host::standby(&site, "standby", &[]).await);
+    let copy = Host::start(&site, "copy", &[]).await;
+    let standby = Host::standby(&site, "standby", &[]).await;
     copy.insert(9).await;
     standby.await_values("1 9").await;
     let production = Host::start(&site, "production", &[]).await;

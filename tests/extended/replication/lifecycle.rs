@@ -103,7 +103,8 @@ async fn a_handover_under_writers_loses_no_acknowledged_row() {
     let both = two.link_both_ways(DEVICES).await;
     let is_over = AtomicBool::new(false);
     let write = async |server: &Server| {
-        let (client, mut acknowledged) = (server.connect("d").await, Vec::new());
+        let client = server.connect("d").await;
+        let mut acknowledged = Vec::new();
         for row in (0_u64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
             let name = format!("{}-{row}", server.port);
             match client.batch_execute(&insert_sql(&name)).await {
@@ -330,7 +331,8 @@ async fn rolled_back_directory_interrupts_link_without_loss_on_other_side() {
     two.servers[0].stop().await;
     two.restart(0, &options).await;
     two.servers[0].stop().await;
-    let (data, older) = (two.servers[0].data.clone(), two.folder.path().join("older"));
+    let data = two.servers[0].data.clone();
+    let older = two.folder.path().join("older");
     copy_directory(&data, &older);
     let both = [two.restart(0, &options).await, second];
     let later = "CREATE TABLE later (ts TIMESTAMP, v INT) WITH (kind = 'series'); \
@@ -372,7 +374,8 @@ async fn rolled_back_sink_is_re_added_one_way() {
     two.servers[1].stop().await;
     wait_caught_up(&[two.restart(1, &options).await]).await;
     two.servers[1].stop().await;
-    let (data, older) = (two.servers[1].data.clone(), two.folder.path().join("older"));
+    let data = two.servers[1].data.clone();
+    let older = two.folder.path().join("older");
     copy_directory(&data, &older);
     let sink = two.restart(1, &options).await;
     two.run_cli(1, "update a --mode sync");

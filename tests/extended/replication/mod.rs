@@ -280,7 +280,8 @@ async fn sync_mode_has_acknowledged_writes_on_both_sides() {
 async fn incompatible_databases_are_rejected_or_reported() {
     let two = ClusterPair::start(&Options::default()).await;
     let both = two.link_both_ways("CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (x INT)").await;
-    let (source, sink) = (two.host(0), &both[1]);
+    let source = two.host(0);
+    let sink = &both[1];
     let there = "CREATE DATABASE fine; CREATE DATABASE ticks; CREATE DATABASE types; \
         CREATE TABLE types.t (ts TIMESTAMP, v INT) WITH (kind = 'series');
         CREATE DATABASE plain; CREATE TABLE plain.t (v INT); CREATE USER ann PASS 'Secret-123'";

@@ -55,7 +55,8 @@ async fn source_rollback_that_loses_only_rows_is_detected() {
     two.servers[0].stop().await;
     let source = two.restart(0, &options).await;
     wait_caught_up(std::slice::from_ref(&sink)).await;
-    let (data, older) = (two.servers[0].data.clone(), two.folder.path().join("older"));
+    let data = two.servers[0].data.clone();
+    let older = two.folder.path().join("older");
     two.servers[0].signal("STOP");
     copy_directory(&data, &older);
     two.servers[0].signal("CONT");

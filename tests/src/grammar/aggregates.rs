@@ -109,7 +109,8 @@ impl Grammar {
     fn window_call(&mut self, scope: &[String; 1]) -> String {
         let keys = self.several(1, 2, |this| this.column(scope)).join(", ");
         let partition = self.sometimes(2, |_| format!("PARTITION BY {keys} "));
-        let (unique, tied) = (self.unique_order(&scope[0]), self.column(scope) + self.direction());
+        let unique = self.unique_order(&scope[0]);
+        let tied = self.column(scope) + self.direction();
         let start = self.pick(&["UNBOUNDED PRECEDING", "2 PRECEDING", "CURRENT ROW"]);
         let frame =
             format!("BETWEEN {start} AND {}", self.pick(&["CURRENT ROW", "1 FOLLOWING", "UNBOUNDED FOLLOWING"]));

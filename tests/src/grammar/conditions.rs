@@ -41,7 +41,8 @@ impl Grammar {
 
     fn comparison(&mut self, scope: &[String], depth: usize) -> String {
         let of = self.pick(&ALL);
-        let (a, b) = (self.expression(of, scope, depth), self.expression(of, scope, depth));
+        let a = self.expression(of, scope, depth);
+        let b = self.expression(of, scope, depth);
         match self.below(9) {
             0 => format!("({a} IS DISTINCT FROM {b})"),
             1 => format!("({a} IS NOT DISTINCT FROM {b})"),
@@ -63,7 +64,9 @@ impl Grammar {
             let cells = of.iter().map(|of| self.expression(*of, scope, 0)).collect::<Vec<_>>();
             format!("({})", cells.join(", "))
         };
-        let (a, b, c) = (row(), row(), row());
+        let a = row();
+        let b = row();
+        let c = row();
         match self.below(4) {
             0 => format!("({a} IN ({b}, {c}))"),
             1 => format!("({a} IS DISTINCT FROM {b})"),

@@ -20,7 +20,8 @@ pub fn generate_edge_case(seed: u64) -> Query {
 #[must_use]
 pub fn generate_large_sort(seed: u64) -> Query {
     let mut grammar = Grammar::new(seed);
-    let (call, order) = (grammar.pick(&["lag(s)", "lead(s, 2)", "first_value(s)"]), grammar.pick(&["g", "g DESC"]));
+    let call = grammar.pick(&["lag(s)", "lead(s, 2)", "first_value(s)"]);
+    let order = grammar.pick(&["g", "g DESC"]);
     let keys = 100 + grammar.below(400);
     let rows = format!("SELECT g, g % {keys} AS k, repeat(md5(g::text), 8) AS s FROM generate_series(1, 100000) g");
     let windows = format!("SELECT s, {call} OVER (PARTITION BY k ORDER BY {order}) AS p FROM ({rows}) q1");

@@ -38,7 +38,8 @@ impl Grammar {
             0 => format!("coalesce({}, {})", self.expression(of, scope, next), self.expression(of, scope, next)),
             1 => format!("nullif({}, {})", self.expression(of, scope, next), self.leaf(of, scope)),
             2 => {
-                let (when, then) = (self.condition(scope, next), self.expression(of, scope, next));
+                let when = self.condition(scope, next);
+                let then = self.expression(of, scope, next);
                 let otherwise = self.expression(of, scope, next);
                 format!("CASE WHEN {when} THEN {then} ELSE {otherwise} END")
             }
@@ -56,8 +57,10 @@ impl Grammar {
         let (table, name) = self.table();
         let inner = [scope, std::slice::from_ref(&name)].concat();
         if self.below(5) == 0 {
-            let (value, condition) = (of.column(&name), self.condition(&inner, 0));
-            let (order, offset) = (self.unique_order(&name), self.below(2));
+            let value = of.column(&name);
+            let condition = self.condition(&inner, 0);
+            let order = self.unique_order(&name);
+            let offset = self.below(2);
             return format!("(SELECT {value} FROM {table} WHERE {condition} ORDER BY {order} LIMIT 1 OFFSET {offset})");
         }
         if self.below(2) == 0 {
@@ -88,7 +91,8 @@ impl Grammar {
 
     fn integer(&mut self, scope: &[String], depth: usize) -> String {
         let mut int = || self.expression(Type::Int, scope, depth);
-        let (a, b) = (int(), int());
+        let a = int();
+        let b = int();
         match self.below(9) {
             0 => format!("({a} + {b})"),
             1 => format!("({a} - {b})"),

@@ -29,7 +29,8 @@ impl Grammar {
                 _ => format!("to_{kind}({column})"),
             };
         }
-        let (first, second) = (self.json(kind, scope, depth - 1), self.json(kind, scope, 0));
+        let first = self.json(kind, scope, depth - 1);
+        let second = self.json(kind, scope, 0);
         match self.below(8) {
             0 => format!("{kind}_build_array({first}, {second})"),
             1 => format!("coalesce({first}, {second})"),

@@ -21,7 +21,8 @@ pub struct Statement {
 pub fn generate_with_parameters(seed: u64) -> Statement {
     let mut grammar = Grammar { parameters: Some(Vec::new()), ..Grammar::new(seed) };
     let marked = grammar.read_or_write();
-    let (parameters, mut used) = (grammar.parameters.unwrap_or_default(), Vec::new());
+    let parameters = grammar.parameters.unwrap_or_default();
+    let mut used = Vec::new();
     let mut statement = Statement { bare_sql: String::new(), cast_sql: String::new(), values: Vec::new() };
     let mut parts = marked.split(MARK);
     while let Some(text) = parts.next() {

@@ -93,7 +93,8 @@ impl Grammar {
     /// subquery's.
     fn limited_subquery(&mut self) -> String {
         let (table, name) = self.table();
-        let (first, second) = (self.pick(&ALL).column(&name), self.pick(&ALL).column(&name));
+        let first = self.pick(&ALL).column(&name);
+        let second = self.pick(&ALL).column(&name);
         let inner = self.pick(&["k", "k DESC", "a, k", "a DESC, k"]);
         let rows = format!("SELECT {name}.k, {first} AS a, {second} AS b FROM {table}");
         let page = format!("({rows} ORDER BY {inner}{}) page", self.limit());
@@ -115,7 +116,8 @@ impl Grammar {
 
     /// Generates a join of two time series on their timestamps.
     fn time_join(&mut self) -> String {
-        let ((left, a), (right, b)) = (self.series(), self.series());
+        let (left, a) = self.series();
+        let (right, b) = self.series();
         let names = [a.clone(), b.clone()];
         let (on, time) = match self.below(4) {
             0 => ("USING (ts)".to_owned(), "ts".to_owned()),
@@ -136,7 +138,8 @@ impl Grammar {
     /// comparison does not round it.
     fn doubles(&mut self) -> String {
         let (table, name) = self.table();
-        let (factor, divisor) = (1 + self.below(9999), self.pick(&["1.0", "10.0", "100.0", "1000.0", "0.8"]));
+        let factor = 1 + self.below(9999);
+        let divisor = self.pick(&["1.0", "10.0", "100.0", "1000.0", "0.8"]);
         let numeric = format!("({name}.{} * {factor} / {divisor})", self.pick(&["k", "i", "n"]));
         let double = match self.below(5) {
             0 => format!("({numeric} + {name}.f)"),

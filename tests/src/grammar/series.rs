@@ -85,8 +85,9 @@ impl Grammar {
         let mut having =
             self.sometimes(6, |this| format!(" HAVING {} IS {}NULL", aggregates[0], this.pick(&["", "NOT ", "NOT "])));
         let mut instead = |column: String| (aggregates, having) = (vec![column], String::new());
-        let (start, end, number) =
-            (time(5 * self.below(6)), time(60 + 20 * self.below(9)), self.pick(&["i", "k", "f"]));
+        let start = time(5 * self.below(6));
+        let end = time(60 + 20 * self.below(9));
+        let number = self.pick(&["i", "k", "f"]);
         let (times, window): (&[&str], _) = match self.below(if has_unique_times { 11 } else { 8 }) {
             0 | 1 => (&[], String::new()),
             2 | 3 => (&["_wstart"], self.interval()),
@@ -149,7 +150,8 @@ impl Grammar {
     /// Generates an ASOF or WINDOW join, or windows over an outer join. Returns the same parts as
     /// [`Self::series_select`].
     fn series_join(&mut self) -> (Vec<String>, String, bool) {
-        let ((left, a), (right, b)) = (self.series(), self.aliased_table("c2"));
+        let (left, a) = self.series();
+        let (right, b) = self.aliased_table("c2");
         let filter = self.series_filter(&[a.clone(), b.clone()]);
         let join = match self.below(3) {
             0 => format!(

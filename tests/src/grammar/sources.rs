@@ -37,7 +37,8 @@ impl Grammar {
         const OTHERS: &str = "n, f, s, b, d, z";
         let (table, name) = self.table();
         let scope = [name.clone()];
-        let (rows, order) = (format!("k, i, {OTHERS} FROM {table}"), self.unique_order(&name));
+        let rows = format!("k, i, {OTHERS} FROM {table}");
+        let order = self.unique_order(&name);
         match self.below(9) {
             0 => format!(
                 "SELECT {rows} UNION{} SELECT k + {}, i, {OTHERS} FROM y",
@@ -66,7 +67,8 @@ impl Grammar {
             0 => format!("{first} CROSS JOIN {second}"),
             _ => format!("{first} JOIN {second} ON {b}.k BETWEEN {a}.k - 2 AND {a}.k + 2"),
         };
-        let (kind, operator) = (self.pick(&["JOIN", "JOIN", "LEFT JOIN"]), self.pick(&["+", "-"]));
+        let kind = self.pick(&["JOIN", "JOIN", "LEFT JOIN"]);
+        let operator = self.pick(&["+", "-"]);
         (format!("{pair} {kind} {third} ON {c}.b = {a}.b AND {c}.k = {a}.k {operator} {b}.k"), vec![a, b, c])
     }
 

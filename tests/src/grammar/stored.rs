@@ -6,9 +6,11 @@ use super::{Grammar, Query};
 /// Returns the statements of a seed. Only the query that reads the stored result returns rows.
 #[must_use]
 pub fn generate(seed: u64) -> Query {
-    let (mut grammar, rules) = (Grammar::new(seed), include_str!("stored.txt"));
+    let mut grammar = Grammar::new(seed);
+    let rules = include_str!("stored.txt");
     let kind = grammar.pick(&["total", "rounded", "level", "any", "any"]);
-    let (query, name) = (grammar.expand_rule(rules, kind), format!("stored_{seed}"));
+    let query = grammar.expand_rule(rules, kind);
+    let name = format!("stored_{seed}");
     let read = format!("SELECT k, {} FROM", grammar.expand_rule(rules, &format!("{kind}_reader")));
     let store = |object: &str, refresh: &str| {
         let create = format!("CREATE {object} {name} AS {query}; SET timezone = 'Asia/Tokyo'; SET datestyle = DMY");

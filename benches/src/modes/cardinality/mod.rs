@@ -23,8 +23,10 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 }
 
 async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
-    let (form, clients) = (*arguments.forms.last().expect("there is a form"), arguments.clients[0]);
-    let (mut servers, mut subjects) = (Vec::new(), Vec::new());
+    let form = *arguments.forms.last().expect("there is a form");
+    let clients = arguments.clients[0];
+    let mut servers = Vec::new();
+    let mut subjects = Vec::new();
     for series in &arguments.series {
         let server = MarigraphServer::start(arguments, &arguments.database_options()).await;
         subjects.push(server.connect(&format_count(*series as f64), clients).await);
@@ -38,7 +40,8 @@ async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
         servers.push(other);
         counts.extend(arguments.series.last());
     }
-    let (mut lanes, mut made) = (Vec::new(), Vec::new());
+    let mut lanes = Vec::new();
+    let mut made = Vec::new();
     for (subject, series) in subjects.iter().zip(&counts) {
         let start = Instant::now();
         let source = Shape::Meters.source(*series);
@@ -48,7 +51,8 @@ async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
         eprintln!("{} series created", subject.name);
     }
     load_in_turns(&mut lanes).await;
-    let (base, base_cpu) = (lanes[0].load.rate(), lanes[0].load.cpu_rate());
+    let base = lanes[0].load.rate();
+    let base_cpu = lanes[0].load.cpu_rate();
     let mut rows = Vec::new();
     for (((lane, subject), server), made) in lanes.iter().zip(&subjects).zip(&servers).zip(made) {
         let load = lane.load;

@@ -22,7 +22,8 @@ const GENERATIONS: usize = 10;
 pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
     let series = *arguments.series.iter().max().expect("there is a number of series");
     let mut server = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let (mut steps, mut rows) = (Steps::connect(&server).await, Vec::new());
+    let mut steps = Steps::connect(&server).await;
+    let mut rows = Vec::new();
     steps.subject.run(&format!("{SCHEMA}; {PROBE}")).await;
     rows.push(steps.measure("create the series", create_series(0, series)).await);
 
@@ -54,7 +55,8 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) {
 /// Replaces all series again and again. They are dropped by name, because DROP_EMPTY_TABLES waits for KEEP.
 async fn measure_generations(arguments: &Arguments, series: usize) -> Vec<Vec<String>> {
     let mut server = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let (mut steps, mut rows) = (Steps::connect(&server).await, Vec::new());
+    let mut steps = Steps::connect(&server).await;
+    let mut rows = Vec::new();
     steps.subject.run(&format!("{SCHEMA}; {PROBE}")).await;
     for generation in 1..=GENERATIONS {
         let old = tests::column(steps.subject.client(), "SELECT tbname FROM requests").await;
@@ -103,7 +105,8 @@ impl Steps {
 
     /// Runs statements while a second connection writes to another super table.
     async fn measure(&self, name: &str, statements: impl IntoIterator<Item = String>) -> Vec<String> {
-        let (start, elapsed) = (Instant::now(), std::sync::OnceLock::new());
+        let start = Instant::now();
+        let elapsed = std::sync::OnceLock::new();
         let is_split = name.starts_with("SPLIT");
         let work = async {
             for sql in statements {

@@ -32,7 +32,8 @@ pub(super) fn configure(
         (url, Some(before)) if url.is_none_or(|url| url == before.url) => before,
         (Some(url), _) => {
             recovery.last_archive += 1;
-            let (number, url) = (recovery.last_archive, url.to_owned());
+            let number = recovery.last_archive;
+            let url = url.to_owned();
             ArchiveState { number, url, timeline, until_ms: stamp_ms, ..ArchiveState::default() }
         }
         (None, _) => {

@@ -46,7 +46,8 @@ fn configure(cold: &mut ColdCatalog, database: DatabaseId, options: &ColdOptions
         // A concurrent statement has retired this root, which may be closed by now. That statement counts as the later.
         None if cold.roots.contains_key(&options.root) => {}
         None => {
-            let (url, tokens) = (options.url.clone(), vec![options.root]);
+            let url = options.url.clone();
+            let tokens = vec![options.root];
             cold.roots.insert(
                 options.root,
                 ColdRoot { database, url, tokens, collected_ms: stamp_ms, garbage_bytes: 0, damage: None },

@@ -47,7 +47,8 @@ pub(super) fn begin(
         None if catalog.is_standby() => return Err(standby::read_only_error()),
         None => reassign_suids(catalog, &mut restore),
     }
-    let (database, vgroups) = (&mut restore.slice.database, &mut restore.slice.vgroups);
+    let database = &mut restore.slice.database;
+    let vgroups = &mut restore.slice.vgroups;
     let options = &mut database.options;
     options.replica = restore.options.replica.unwrap_or(options.replica);
     options.keep_minutes = restore.options.keep_minutes.unwrap_or(options.keep_minutes);

@@ -11,7 +11,8 @@ const STORES_MAX: usize = 256;
 /// Records that this cluster has written its marker object to an object store, so that an unmounted or emptied store
 /// can be detected later. At [`STORES_MAX`] stores, forgets the oldest that is not in use.
 pub(super) fn record_marker(catalog: &mut Catalog, store: &MarkedStore) {
-    let (stores, archives) = (&mut catalog.stores, &catalog.recovery.archives);
+    let stores = &mut catalog.stores;
+    let archives = &catalog.recovery.archives;
     stores.abandoned.remove(&store.url);
     stores.marked.retain(|known| known.url != store.url);
     let is_unused = |known: &MarkedStore| {

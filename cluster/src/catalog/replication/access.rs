@@ -196,7 +196,8 @@ impl AclMerger<'_> {
     /// Returns an entry with local ids, or `None` if its object does not exist here.
     fn translate(&self, (theirs, entry, time_ms): &(Object, AclEntry, i64)) -> Option<(Object, AclEntry, i64)> {
         let mut object = theirs.translate(|suid| Some(self.mappings.get(&suid)?.local))?;
-        let (mut entry, mut is_incomplete) = (entry.clone(), false);
+        let mut entry = entry.clone();
+        let mut is_incomplete = false;
         if let (Object::Relation(suid) | Object::Sequence(suid, _), AclEntry::Grant(_, grant)) = (theirs, &mut entry) {
             let mut mapping = self.mappings.get(suid)?;
             if let Some(topic) =
@@ -223,7 +224,8 @@ impl AclMerger<'_> {
     fn merge_entry(&self, catalog: &mut Catalog, theirs: &(Object, AclEntry, i64)) -> bool {
         let Some((object, entry, time_ms)) = self.translate(theirs) else { return false };
         let (AclEntry::Owner(name) | AclEntry::Grant(name, _)) = &entry;
-        let (id, key) = (self.database.id, (object, matches!(entry, AclEntry::Grant(..)).then(|| name.clone())));
+        let id = self.database.id;
+        let key = (object, matches!(entry, AclEntry::Grant(..)).then(|| name.clone()));
         let (own, own_ms) = dated_entry(catalog, id, &key);
         let lacks_creator =
             matches!(&key.0, Object::Defaults { creator, .. } if !is_same_role(catalog, creator, time_ms));

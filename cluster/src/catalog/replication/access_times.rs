@@ -18,7 +18,9 @@ pub(in crate::catalog) fn after_change(old: &Catalog, catalog: &mut Catalog, cha
 }
 
 fn record_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
-    let (before, after, times) = (&old.access, &catalog.access, &mut catalog.access_times);
+    let before = &old.access;
+    let after = &catalog.access;
+    let times = &mut catalog.access_times;
     // The previous change may come from a cluster whose clock is ahead.
     let advance = |time_ms: &mut i64| *time_ms = stamp_ms.max(*time_ms + 1);
     if before.enforced != after.enforced {
@@ -44,7 +46,8 @@ fn record_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
 
 /// Returns the keys of the owners and grants that differ.
 pub(super) fn changed_keys(before: &DatabaseAccess, after: &DatabaseAccess) -> BTreeSet<AclKey> {
-    let (mut keys, empty) = (BTreeSet::new(), Acl::default());
+    let mut keys = BTreeSet::new();
+    let empty = Acl::default();
     for (one, other) in [(before, after), (after, before)] {
         for (object, acl) in &one.acls {
             let other = other.acls.get(object).unwrap_or(&empty);

@@ -41,7 +41,8 @@ struct NewColumn {
 
 impl NewColumn {
     fn can_merge(&self, other: &Self) -> bool {
-        let (a, b) = (self.column.data_type, other.column.data_type);
+        let a = self.column.data_type;
+        let b = other.column.data_type;
         self.is_tag == other.is_tag && (a == b || is_wider(a, b) || is_wider(b, a))
     }
 

@@ -113,7 +113,9 @@ impl SourceDefinitions {
             SourceSchemaChange::View(..) => 3,
         };
         joined.sort_by_key(turn);
-        let (mut steps, mut step, mut columns) = (Vec::new(), self.empty_batch(), 0);
+        let mut steps = Vec::new();
+        let mut step = self.empty_batch();
+        let mut columns = 0;
         for joined in joined {
             if columns > BATCH_COLUMNS_MAX && turn(&joined) > 0 {
                 steps.push(std::mem::replace(&mut step, self.empty_batch()));
@@ -160,7 +162,9 @@ impl SourceDefinitions {
     ///
     /// The source's definitions in `self` must already have been merged into `catalog`.
     pub(crate) fn plain_table_changes(&self, catalog: &Catalog, id: DatabaseId) -> Option<SchemaChanges> {
-        let (cluster, shared, mut step) = (catalog.cluster_id, self.shared_tables(catalog, id), self.empty_batch());
+        let cluster = catalog.cluster_id;
+        let shared = self.shared_tables(catalog, id);
+        let mut step = self.empty_batch();
         for SharedTable { own, theirs, record } in &shared {
             // In an active-active pair both clusters decide, and they must agree: the older table remains the original.
             let is_younger = (own.created_ms, cluster) > (theirs.created_ms, self.schema.cluster);

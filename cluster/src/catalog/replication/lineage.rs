@@ -123,7 +123,8 @@ fn lost_changes_error(catalog: &Catalog, database: DatabaseId, side: &str) -> Er
     let Some((inbound, database)) = catalog.inbound(database).zip(catalog.database_by_id(database)) else {
         return super::link_ended_error();
     };
-    let (replica, name) = (&inbound.replica, &database.name);
+    let replica = &inbound.replica;
+    let name = &database.name;
     error!(ObjectNotInPrerequisiteState, "{side} has lost changes: its data directory was replaced by an older copy")
         .with_hint(format!(
             "Run ALTER REPLICA {replica} DROP DATABASE {name} and then ADD DATABASE {name} to resynchronize the two \

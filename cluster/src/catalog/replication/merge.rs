@@ -48,11 +48,12 @@ struct SchemaMerger<'a> {
 
 /// Applies the source's schema changes. Returns the conflicts that caused some of them to be skipped.
 pub(crate) fn apply(catalog: &mut Catalog, link: u64, changes: &SchemaChanges, stamp_ms: i64) -> Result<Vec<Error>> {
-    let (database, known) =
-        (database_of_link(catalog, link).ok_or_else(link_ended_error)?, inbound_mut(catalog, link)?);
+    let database = database_of_link(catalog, link).ok_or_else(link_ended_error)?;
+    let known = inbound_mut(catalog, link)?;
     schema_mapping::check_schema_order(changes.position.index, known)?;
     known.index = changes.position.index;
-    let (twins, partner) = (std::mem::take(&mut known.mappings), partner_mut(catalog, database)?);
+    let twins = std::mem::take(&mut known.mappings);
+    let partner = partner_mut(catalog, database)?;
     lineage::record_position(partner, changes.position);
     let source = partner.other.cluster;
     let mut merger =
@@ -71,8 +72,10 @@ impl<'a> SchemaMerger<'a> {
     /// Merges each changed relation of the source cluster into the local relation that it is mapped to. Returns the
     /// source's relations that are not mapped yet.
     fn merge_mapped(&mut self) -> Result<Vec<&'a Relation>> {
-        let (own, changes) = (Arc::clone(database(self.catalog, self.database)?), self.changes);
-        let (mut merged, mut newcomers) = (Vec::new(), Vec::new());
+        let own = Arc::clone(database(self.catalog, self.database)?);
+        let changes = self.changes;
+        let mut merged = Vec::new();
+        let mut newcomers = Vec::new();
         for joined in &changes.joined {
             let (theirs, taken) = match joined {
                 SourceSchemaChange::Relation(theirs, taken) => (&**theirs, taken),
@@ -187,7 +190,8 @@ impl<'a> SchemaMerger<'a> {
             let record = Ownership::new(self.source, TableRole::Copy);
             partner_mut(self.catalog, self.database)?.tables.insert(relation.suid, record);
         }
-        let (twin, old_name) = (RelationMapping { version: theirs.version, ..twin }, theirs.name.clone());
+        let twin = RelationMapping { version: theirs.version, ..twin };
+        let old_name = theirs.name.clone();
         Ok(MergedRelation {
             source: theirs.suid,
             mapping: twin,

@@ -137,7 +137,8 @@ pub(super) fn resolve(
             )
         });
     }
-    let (here, there) = (own.relation, theirs.relation);
+    let here = own.relation;
+    let there = theirs.relation;
     RelationDates {
         name_ms: keep_later(&mut merged.name, (&here.name, own.dates.name_ms), (&there.name, theirs.dates.name_ms)),
         comment_ms: keep_later(

@@ -83,7 +83,8 @@ fn start_links(catalog: &mut Catalog, beginning: &LinkStart) -> Result<()> {
             // A cluster that has lost changes reuses their suids, so the old mappings are invalid.
             let twins =
                 if own_loss || partner_loss { Default::default() } else { std::mem::take(&mut inbound.mappings) };
-            let (replica, stopped) = (inbound.replica.clone(), inbound.stopped);
+            let replica = inbound.replica.clone();
+            let stopped = inbound.stopped;
             *inbound = Inbound { link: *link, replica, stopped, mappings: twins, ..Inbound::default() };
         }
         (Some((link, replica)), None) => add_inbound_link(catalog, database, other, *link, replica)?,
@@ -119,7 +120,8 @@ pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
     let is_older_join =
         matches!(change, CatalogChange::Replication(change) if matches!(**change, ReplicationChange::MergeSchema(..)));
     for (id, paired) in catalog.replication.pairs.clone() {
-        let (takes, gives) = (paired.inbound.is_some(), paired.outbound.is_some());
+        let takes = paired.inbound.is_some();
+        let gives = paired.outbound.is_some();
         let is_current =
             |known: &Partner| known.other == paired.other && known.had_inbound >= takes && known.had_outbound >= gives;
         if catalog.partner(id).is_some_and(is_current) && !is_older_join {

@@ -120,7 +120,8 @@ pub(crate) fn apply(
     joined: &SourceSchemaChange,
     stamp_ms: i64,
 ) -> Result<()> {
-    let (id, known) = (database_of_link(catalog, link).ok_or_else(link_ended_error)?, inbound_mut(catalog, link)?);
+    let id = database_of_link(catalog, link).ok_or_else(link_ended_error)?;
+    let known = inbound_mut(catalog, link)?;
     check_schema_order(index, known)?;
     known.index = index;
     let (suid, twin) = match joined {

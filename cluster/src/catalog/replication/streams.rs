@@ -114,7 +114,8 @@ fn merge_definitions(own: &StreamDefinition, theirs: &StreamDefinition) -> Strea
         merged.source = own.source;
     }
     // What is final at one site is final at both, unless a user has opened it again.
-    let (here, there) = (time(own, Annotation::ReopenedMs), time(theirs, Annotation::ReopenedMs));
+    let here = time(own, Annotation::ReopenedMs);
+    let there = time(theirs, Annotation::ReopenedMs);
     (merged.since, merged.expired_before) = match here.cmp(&there) {
         Ordering::Less => (theirs.since, theirs.expired_before),
         Ordering::Equal => (own.since.max(theirs.since), own.expired_before.max(theirs.expired_before)),

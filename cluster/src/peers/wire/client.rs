@@ -132,7 +132,8 @@ impl WireNetwork {
                 Lane::Scans => SCAN_WINDOW_BYTES,
             })
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let (resolver, tls) = (Arc::clone(&self.resolver), self.tls.clone());
+        let resolver = Arc::clone(&self.resolver);
+        let tls = self.tls.clone();
         let channel = to.connect_with_connector_lazy(PeerConnector { endpoint: endpoint.to_owned(), resolver, tls });
         channels.insert(key, channel.clone());
         Ok(channel)

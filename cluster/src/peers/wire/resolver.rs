@@ -77,7 +77,8 @@ mod tests {
 
     #[tokio::test]
     async fn last_address_is_used_while_lookups_fail_or_hang() {
-        let (resolver, at) = (Resolver::default(), |port: u16| Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]));
+        let resolver = Resolver::default();
+        let at = |port: u16| Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]);
         for (lookup, expected) in [
             (ready(at(1)).boxed(), at(1)),
             (ready(Err("no name server".to_owned())).boxed(), at(1)),

@@ -110,7 +110,8 @@ fn filter_connections<T, F: Future<Output = io::Result<T>>>(
 /// Refuses a connection that does not come from a process of `only_user`.
 async fn check_user(stream: TcpStream, only_user: Option<u32>) -> io::Result<TcpStream> {
     let Some(allowed) = only_user else { return Ok(stream) };
-    let (client, server) = (stream.peer_addr()?, stream.local_addr()?);
+    let client = stream.peer_addr()?;
+    let server = stream.local_addr()?;
     let owner = match tokio::task::spawn_blocking(move || local_user::find_owner(client, server)).await? {
         Ok(owner) if owner == allowed => return Ok(stream),
         Ok(owner) => format!("the connection comes from operating-system user {owner}"),
@@ -236,7 +237,8 @@ impl ServerStreamingService<Bytes> for ScanHandler {
     type Future = Pin<Box<dyn Future<Output = Result<Response<Self::ResponseStream>, Status>> + Send>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let (network, near) = (Arc::clone(&self.network), self.is_follower_read);
+        let network = Arc::clone(&self.network);
+        let near = self.is_follower_read;
         Box::pin(async move {
             let (caller, reached, body) = match near {
                 true => {

@@ -86,7 +86,9 @@ fn read_build_id() -> io::Result<BuildId> {
     // This is the running program even after an upgrade has replaced its file.
     let mut program =
         std::fs::File::open("/proc/self/exe").or_else(|_| std::fs::File::open(std::env::current_exe()?))?;
-    let (mut buffer, mut length, mut checksum) = (vec![0; 1 << 20], 0, 0);
+    let mut buffer = vec![0; 1 << 20];
+    let mut length = 0;
+    let mut checksum = 0;
     loop {
         match program.read(&mut buffer)? {
             0 => return Ok((length, checksum)),
@@ -131,7 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn worker_is_reached_only_with_the_credentials_and_the_same_build() {
-        let (network, service) = (WireNetwork::new("a:1", None), Arc::new(TokenCheck) as Arc<dyn peers::Service>);
+        let network = WireNetwork::new("a:1", None);
+        let service = Arc::new(TokenCheck) as Arc<dyn peers::Service>;
         *network.service.write() = Some(Arc::downgrade(&service));
         network.serve_workers(Arc::new(|_| Box::pin(async { http::Response::new(Body::empty()) })));
         let own = build_id().await.expect("the program can be read");
@@ -142,7 +145,8 @@ mod tests {
             (Some((Some(TOKEN), (own.0, !own.1))), Err(Code::FailedPrecondition)),
             (Some((Some(TOKEN), own)), Ok(())),
         ] {
-            let (mut request, mut headers) = (http::Request::new(Body::empty()), MetadataMap::new());
+            let mut request = http::Request::new(Body::empty());
+            let mut headers = MetadataMap::new();
             if let Some((token, build)) = caller {
                 network.set_caller(Caller { token, ..Caller::default() });
                 headers.insert_bin(CALLER_HEADER, BinaryMetadataValue::from_bytes(&encode(&network.envelope(build))));

@@ -52,7 +52,8 @@ impl Group {
                 encode(&run_blocking(move || inbox.accept_offer(transfer, sender, files)).await??).into()
             }
             RaftCall::SnapshotInstall { transfer, vote, meta, parts } => {
-                let (vote, meta) = (Vote::decode(&vote)?, SnapshotMeta::decode(&meta)?);
+                let vote = Vote::decode(&vote)?;
+                let meta = SnapshotMeta::decode(&meta)?;
                 self.check_leader_is_heard(vote).await?;
                 let snapshot = match parts {
                     0 => Snapshot::MetadataOnly,

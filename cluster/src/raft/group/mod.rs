@@ -165,7 +165,8 @@ impl Group {
                 no_progress: Duration::from_millis(settings.leader_wait_ms / 2),
             },
         ));
-        let (log, waking) = (store.log().clone(), Arc::new(AtomicBool::new(false)));
+        let log = store.log().clone();
+        let waking = Arc::new(AtomicBool::new(false));
         let links = ConnectionFactory {
             group: id,
             network: network.clone(),
@@ -180,7 +181,8 @@ impl Group {
             .await
             .map_err(io::Error::other)?;
         let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
-        let (metrics, weak) = (raft.metrics(), Arc::downgrade(&quiescence));
+        let metrics = raft.metrics();
+        let weak = Arc::downgrade(&quiescence);
         gate.set_view_source(Box::new(move || {
             weak.upgrade().and_then(|quiet| LeaderView::from_metrics(&metrics.borrow_watched(), &quiet))
         }));
@@ -220,7 +222,8 @@ impl Group {
             return;
         }
         self.quiescence.set_may_campaign(false);
-        let (group, until) = (Arc::downgrade(self), self.votes_from);
+        let group = Arc::downgrade(self);
+        let until = self.votes_from;
         spawn_critical("election", async move {
             tokio::time::sleep_until(until).await;
             if let Some(group) = group.upgrade()
@@ -408,7 +411,8 @@ impl Group {
 
     /// Returns whether a quorum has recently responded to this leader, through either kind of heartbeat.
     pub(crate) fn reaches_quorum(&self) -> bool {
-        let (ages, voters) = (self.contact_ages(), self.voters());
+        let ages = self.contact_ages();
+        let voters = self.voters();
         let responds =
             |voter: &&u64| **voter == self.replica || ages.get(voter).is_some_and(|age| *age < self.lease * 4);
         2 * voters.iter().filter(responds).count() > voters.len()

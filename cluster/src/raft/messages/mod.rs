@@ -246,7 +246,8 @@ struct VoteRequestLayout {
 
 /// Encodes a request for a vote or a pre-vote.
 pub(super) fn encode_vote_request(request: &VoteRequest<Types>) -> Vec<u8> {
-    let (last, leader) = (request.last_log_id.as_ref().map(position), request.leadership_transfer_from);
+    let last = request.last_log_id.as_ref().map(position);
+    let leader = request.leadership_transfer_from;
     let layout = VoteRequestLayout { vote: request.vote.to_layout(), last, is_transfer: leader.is_some() };
     [encode(&layout).into(), leader.map(|leader| leader.encode()).unwrap_or_default()].concat()
 }

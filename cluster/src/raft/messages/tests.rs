@@ -66,7 +66,8 @@ fn released_transfer_vote_overrides_only_the_previous_leader() {
     let ordinary = VoteRequest::<Types>::new(Vote::new(4, 2), at(9));
     assert_eq!(encode_vote_request(&ordinary), [4, 2, 0, 1, 3, 1, 9, 0]);
     let transfer = VoteRequest { leadership_transfer_from: Some(leader()), ..ordinary.clone() };
-    let (bytes, newer_leader) = (encode_vote_request(&transfer), Vote::new_committed(4, 1));
+    let bytes = encode_vote_request(&transfer);
+    let newer_leader = Vote::new_committed(4, 1);
     assert!(bytes.starts_with(RELEASED));
     assert_eq!(decode_vote_request(&bytes, newer_leader).unwrap(), transfer);
     assert_eq!(decode_vote_request(RELEASED, leader()).unwrap(), transfer);

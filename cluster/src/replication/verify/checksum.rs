@@ -145,7 +145,8 @@ impl<'a> ChecksumReader<'a> {
         let mut relation = relation.clone();
         relation.tags.extend(ChildTable::hidden_tags());
         let tags = relation.tags.iter().map(|tag| tag.id).collect();
-        let (relation, precision) = (Arc::new(relation), self.database.options.precision);
+        let relation = Arc::new(relation);
+        let precision = self.database.options.precision;
         let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };
         let mut checksums = Checksums::new();
         for vgroup in &self.database.vgroups {
@@ -194,7 +195,9 @@ impl<'a> ChecksumReader<'a> {
     }
 
     async fn scan_rows(&self, probe: &RowProbe) -> Result<ChecksumPage> {
-        let (mut checksums, mut bytes, width) = (Checksums::new(), 0, probe.width.max(1));
+        let mut checksums = Checksums::new();
+        let mut bytes = 0;
+        let width = probe.width.max(1);
         let mut stopped_at: Option<(String, i64)> = None;
         for (vgroup, request) in self.row_scans(self.relation(&probe.relation)?, &probe.tables, probe.range) {
             let mut batches = self.manager.router.scan(vgroup, request).await?;
@@ -263,7 +266,8 @@ fn add_cells(sums: &mut [u64], seed: u64, values: &ArrayRef) {
         Arrow::Binary => add(&|row| hash_bytes(seed, values.as_binary::<i32>().value(row))),
         Arrow::Boolean => add(&|row| hash_bytes(seed, &[u8::from(values.as_boolean().value(row))])),
         number => {
-            let (data, width) = (values.to_data(), number.primitive_width().expect("all other types are numbers"));
+            let data = values.to_data();
+            let width = number.primitive_width().expect("all other types are numbers");
             let numbers = &data.buffers()[0].as_slice()[data.offset() * width..];
             add(&|row| hash_bytes(seed, &numbers[row * width..][..width]));
         }

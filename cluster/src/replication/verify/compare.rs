@@ -59,7 +59,8 @@ impl ClusterComparison<'_> {
         probe: &ChecksumProbe,
         suspects: &BucketDifferences,
     ) -> Result<BucketDifferences> {
-        let ([here, source], is_schema) = (&self.0, matches!(probe, ChecksumProbe::Definitions));
+        let [here, source] = &self.0;
+        let is_schema = matches!(probe, ChecksumProbe::Definitions);
         here.catch_up(source, is_schema).await?;
         source.catch_up(here, is_schema).await?;
         if is_schema {
@@ -96,7 +97,8 @@ impl ClusterComparison<'_> {
 
 /// Collects all checksums of a probe from one cluster, with further requests whenever a scan stops early.
 async fn read_all_checksums(party: &ClusterHandle<'_>, probe: &ChecksumProbe) -> Result<Checksums> {
-    let (mut all, mut pending) = (Checksums::new(), vec![probe.clone()]);
+    let mut all = Checksums::new();
+    let mut pending = vec![probe.clone()];
     while let Some(probe) = pending.pop() {
         let ChecksumPage { checksums, stopped_at } = party.request(DatabaseRequest::Checksums(probe.clone())).await?;
         if let (ChecksumProbe::Rows(probe), Some((table, key))) = (probe, stopped_at) {

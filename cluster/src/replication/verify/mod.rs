@@ -63,13 +63,15 @@ impl ReplicationService {
     /// Runs VERIFY REPLICA and returns its result rows. An error in one database is reported as a finding.
     pub(crate) async fn verify_replica(&self, request: Verification) -> Result<Vec<Finding>> {
         self.check_can_replicate()?;
-        let (catalog, mut result) = (self.router.refresh().await?, Vec::new());
+        let catalog = self.router.refresh().await?;
+        let mut result = Vec::new();
         for database in select_databases(&catalog, &request)? {
             let mut findings = Findings::new(&database.name);
             let verify = async {
                 let comparison = ClusterComparison(ClusterHandle::local_and_source(&self.links, database.id).await?);
                 let two_way = comparison.0[SOURCE].request::<LinkState>(DatabaseRequest::Links).await?.is_sink;
-                let (findings, repair) = (&mut findings, request.repair);
+                let findings = &mut findings;
+                let repair = request.repair;
                 ReplicaVerifier { service: self, database: &database, comparison, two_way, repair, findings }
                     .verify_database()
                     .await
@@ -283,7 +285,8 @@ impl ReplicaVerifier<'_> {
         if self.two_way {
             return Ok(());
         }
-        let (catalog, id) = (self.service.context.catalog(), self.database.id);
+        let catalog = self.service.context.catalog();
+        let id = self.database.id;
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
         let is_sound = |of: &&Arc<Relation>| !of.is_time_series() || !different.contains_key(&(of.name.clone(), 0));
         let relations = database.relations.values().filter(is_sound).map(|relation| relation.suid);

@@ -36,7 +36,8 @@ impl RepairWrite {
     /// Applies the repair to the local relation that `shape` describes.
     pub(crate) async fn apply(self, contents: &ChecksumReader<'_>, shape: &RelationShape) -> Result<()> {
         let relation = contents.relation(shape)?;
-        let (suid, database) = (relation.suid, contents.database.id);
+        let suid = relation.suid;
+        let database = contents.database.id;
         match self {
             Self::RewriteChildren(names) => {
                 let tables = contents.manager.router.lookup(database, &names).await?.into_iter().flatten();
@@ -91,7 +92,8 @@ fn set_all_tags(child: ChildTable) -> Change {
 
 /// Returns the distinct table names of the given rows, the index of each row's table among them, and the keys.
 fn index_tables<'a>(rows: impl Iterator<Item = (&'a str, i64)>) -> (Vec<String>, Vec<u32>, Vec<i64>) {
-    let (mut names, mut known) = (Vec::new(), BTreeMap::new());
+    let mut names = Vec::new();
+    let mut known = BTreeMap::new();
     let index = |(table, key): (&'a str, i64)| {
         let ordinal = *known.entry(table).or_insert_with(|| {
             names.push(table.to_owned());

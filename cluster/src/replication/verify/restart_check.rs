@@ -29,8 +29,8 @@ impl ReplicationService {
             let mut pause = LINK_RETRY_DELAY;
             // Ignore errors, because the status of the link shows why a copy fails.
             if let Ok(Some(name)) = self.await_initial_copy(database).await {
-                let (began, request) =
-                    (Instant::now(), Verification { replica: None, databases: vec![name], repair: false });
+                let began = Instant::now();
+                let request = Verification { replica: None, databases: vec![name], repair: false };
                 if let Err(error) = Box::pin(self.verify_replica(request)).await {
                     tracing::warn!(%database, %error, "could not compare a database with its source");
                 }

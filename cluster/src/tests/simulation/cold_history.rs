@@ -49,7 +49,8 @@ pub(super) fn run_history(sites: &mut Sites) -> SimResult {
     let mut history = ColdHistory { database: sites.database(site, DATABASE)?, sites, site, rows: BTreeSet::new() };
     history.sites.store.set_latency(100);
     history.configure(URL)?;
-    let (database, variant) = (history.database, history.sites.rng.random_range(1..3));
+    let database = history.database;
+    let variant = history.sites.rng.random_range(1..3);
     history.sites.retry(site, "a hypertable is created", |node| async move {
         transactions::create_table(&*node.plane(), database, variant).await
     })?;
@@ -103,11 +104,13 @@ impl ColdHistory<'_> {
 
     /// Writes new rows, starts to offload them, and deletes some as soon as they are in the store.
     fn edit_during_upload(&mut self) -> SimResult {
-        let (table, from) =
-            (CHILDREN[self.sites.rng.random_range(0..CHILDREN.len())], self.sites.rng.random_range(0..200));
+        let table = CHILDREN[self.sites.rng.random_range(0..CHILDREN.len())];
+        let from = self.sites.rng.random_range(0..200);
         self.edit(table, Edit::Write { from, count: 6 })?;
-        let (dnode, command) = (self.sites.dnode(self.site.first), Command::Cold(ColdCommand::Offload(self.database)));
-        let (plane, before) = (dnode.node().expect("it runs").plane(), self.sites.store.count_cold_writes());
+        let dnode = self.sites.dnode(self.site.first);
+        let command = Command::Cold(ColdCommand::Offload(self.database));
+        let plane = dnode.node().expect("it runs").plane();
+        let before = self.sites.store.count_cold_writes();
         let offload = dnode.spawn(async move { drop(plane.admin(command).await) }).expect("it runs");
         self.sites
             .run_until("the upload ends", |sites| offload.is_finished() || sites.store.count_cold_writes() > before)?;
@@ -141,10 +144,8 @@ impl ColdHistory<'_> {
             Episode::Recall => self.configure("").and_then(|()| self.configure(URL))?,
         }
         self.edit_during_upload()?;
-        let (database, compacted) = (
-            self.database,
-            (matches!(episode, Episode::Partition) || self.sites.rng.random()).then_some(TimeRange::ALL),
-        );
+        let database = self.database;
+        let compacted = (matches!(episode, Episode::Partition) || self.sites.rng.random()).then_some(TimeRange::ALL);
         self.sites.retry(site, "the runs are offloaded", |node| async move {
             node.jobs.cold.offload(database, compacted).await
         })?;

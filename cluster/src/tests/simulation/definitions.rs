@@ -57,7 +57,8 @@ impl DefinitionLedger {
             history.last_started
         });
 
-        let (name, query) = (view_name(dnode), format!("SELECT {version}"));
+        let name = view_name(dnode);
+        let query = format!("SELECT {version}");
         let replaced =
             node.plane().change_catalog(CatalogChange::CreateView { database, name, query, or_replace: true }).await;
         self.update(dnode, |history| match &replaced {

@@ -52,7 +52,9 @@ struct SimulatedDisk {
 
 impl SimulatedDisk {
     fn new() -> Self {
-        let (directories, past, losses) = (Mutex::default(), Mutex::default(), AtomicU64::new(0));
+        let directories = Mutex::default();
+        let past = Mutex::default();
+        let losses = AtomicU64::new(0);
         Self {
             directories,
             stores: MemoryStores::in_directories(),
@@ -228,20 +230,20 @@ impl Dnode {
         let runtime = runtime.expect("a runtime without I/O needs nothing");
         let node = Arc::new(Mutex::new(None));
         let randomness: Arc<dyn Randomness> = Arc::new(SystemRandomness);
-        let (disk, network, clock) = (self.disk.clone(), self.network.clone(), self.clock.clone());
-        let (world, settings) = (
-            World {
-                disk,
-                network,
-                clock,
-                randomness,
-                objects: Some(self.store.clone()),
-                sources: self.sources.clone(),
-                feature_level: model::feature_level::NEWEST,
-                tzdata_version: None,
-            },
-            self.settings.clone(),
-        );
+        let disk = self.disk.clone();
+        let network = self.network.clone();
+        let clock = self.clock.clone();
+        let world = World {
+            disk,
+            network,
+            clock,
+            randomness,
+            objects: Some(self.store.clone()),
+            sources: self.sources.clone(),
+            feature_level: model::feature_level::NEWEST,
+            tzdata_version: None,
+        };
+        let settings = self.settings.clone();
         let started = node.clone();
         runtime.spawn(async move {
             let outcome = Node::start(world, settings).await;

@@ -56,7 +56,8 @@ pub(super) enum Edit {
 
 impl Edit {
     fn random() -> Self {
-        let (from, count) = (rand::random_range(0..KEYS), rand::random_range(1..=KEYS / 2));
+        let from = rand::random_range(0..KEYS);
+        let count = rand::random_range(1..=KEYS / 2);
         match rand::random_range(0..100) {
             0..42 => Self::Write { from, count },
             42..62 => Self::Delete { from, count },
@@ -70,12 +71,14 @@ impl Edit {
 
     /// Applies the edit to [`NORMAL`] or to one of the [`CHILDREN`].
     pub(super) async fn apply(self, node: Arc<Node>, table: &str) -> Result<()> {
-        let (plane, is_child) = (node.plane(), table != NORMAL);
+        let plane = node.plane();
+        let is_child = table != NORMAL;
         let (database, relation) = match is_child {
             true => find_or_create(&node, SUPER, RelationKind::Super).await?,
             false => find_or_create(&node, NORMAL, RelationKind::Normal).await?,
         };
-        let (suid, name) = (relation.suid, table.to_owned());
+        let suid = relation.suid;
+        let name = table.to_owned();
         let range = |from: i64, count: i64| TimeRange { min: START + from * 1000, max: START + (from + count) * 1000 };
         let ttl = |days| Ttl::new(days, node.context.world.clock.now_ms() - plane.clock_lead_ms());
         let change = match self {
@@ -156,7 +159,8 @@ pub(super) struct Contents(BTreeSet<String>);
 impl Contents {
     /// Reads the contents through one dnode.
     pub(super) async fn read(node: Arc<Node>, database: &str) -> Result<Self> {
-        let (plane, mut lines) = (node.plane(), BTreeSet::new());
+        let plane = node.plane();
+        let mut lines = BTreeSet::new();
         let catalog = plane.refresh().await?;
         let database = catalog.database(database).ok_or_else(|| error!(InvalidCatalogName, "no database"))?;
         for relation in database.relations.values().filter(|relation| relation.name != METERS) {

@@ -61,7 +61,8 @@ impl SourceConnector for Dialer {
 impl SourceConnection for Connection {
     fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         Box::pin(async move {
-            let (node, host) = (self.node.clone(), self.host.clone());
+            let node = self.node.clone();
+            let host = self.host.clone();
             let subscribe = async move {
                 let node = node.upgrade().ok_or_else(|| no_response_error(&host))?;
                 match node.plane().admin(Command::Subscribe { request: question, is_superuser: true }).await? {

@@ -237,7 +237,9 @@ fn simulate_all(kind: Kind) {
 /// Runs histories of one kind, and fails with the first one that violates an invariant.
 fn simulate_seeds(kind: Kind, seeds: Range<u64>) {
     let minutes = time_limit();
-    let (next, total, failed) = (AtomicU64::new(seeds.start), Mutex::new(EventCounts::default()), Mutex::new(None));
+    let next = AtomicU64::new(seeds.start);
+    let total = Mutex::new(EventCounts::default());
+    let failed = Mutex::new(None);
     let begun = Instant::now();
     let work = || {
         while failed.lock().is_none() && begun.elapsed() < minutes {

@@ -101,7 +101,8 @@ impl SimulatedNetwork {
 
     /// Returns the network interface for the dnode with this number.
     pub(super) fn interface(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
-        let (caller, lanes) = (RwLock::default(), Lanes::default());
+        let caller = RwLock::default();
+        let lanes = Lanes::default();
         let links = Arc::new(Links::default());
         self.0.lock().links.insert(own, Arc::clone(&links));
         Arc::new(SimulatedInterface {
@@ -137,7 +138,8 @@ impl SimulatedNetwork {
 
     /// Returns whether a request is refused, by a firewall or because the receiver is down.
     fn is_refused(&self, from: usize, to: usize) -> bool {
-        let (is_down, state) = (self.service(to).is_none(), self.0.lock());
+        let is_down = self.service(to).is_none();
+        let state = self.0.lock();
         state.refused.contains(&(from, to)) || (is_down && !state.partitioned.contains(&(from, to)))
     }
 
@@ -212,7 +214,8 @@ impl SimulatedNetwork {
         work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
     ) -> Result<T, Unreachable> {
         let (answer, answered) = oneshot::channel();
-        let (post, to) = (self.clone(), dnode_number(endpoint));
+        let post = self.clone();
+        let to = dnode_number(endpoint);
         if self.is_refused(from, to) {
             tokio::time::sleep(std::time::Duration::from_millis(NORMAL_LATENCY_MS)).await;
             return Err(Unreachable {
@@ -248,7 +251,9 @@ impl SimulatedNetwork {
         work: impl FnOnce(Arc<dyn Service>) -> BoxFuture<'static, (T, usize)> + Send + 'static,
     ) -> Result<T, Unreachable> {
         let Some(relay) = &route.relay else { return self.call(from, route.endpoint, size, work).await };
-        let (network, relay_number, target) = (self.clone(), dnode_number(relay), route.endpoint.to_owned());
+        let network = self.clone();
+        let relay_number = dnode_number(relay);
+        let target = route.endpoint.to_owned();
         let forward = move |_| {
             // A real relay also checks its own link.
             if size.0 == Lane::Probes {

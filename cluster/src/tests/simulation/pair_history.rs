@@ -85,12 +85,15 @@ fn alter_replica(action: fn(Vec<String>) -> Action) -> Command {
 
 impl<'a> PairHistory<'a> {
     fn create(sites: &'a mut Sites) -> SimResult<Self> {
-        let (size, mode) = (sites.random_size(), if sites.rng.random_bool(0.5) { Mode::Sync } else { Mode::Async });
-        let (victim, partner) = (sites.create_cluster(size, "")?, sites.create_cluster(1, "")?);
+        let size = sites.random_size();
+        let mode = if sites.rng.random_bool(0.5) { Mode::Sync } else { Mode::Async };
+        let victim = sites.create_cluster(size, "")?;
+        let partner = sites.create_cluster(1, "")?;
         for site in [victim, partner] {
             // In `sync` mode a row survives a power loss whatever the WAL level.
             let wal_level = if mode == Mode::Sync && site.size == 1 { sites.rng.random_range(1..=2) } else { 2 };
-            let (vgroups, replica) = (sites.rng.random_range(1..=2), site.size as u8);
+            let vgroups = sites.rng.random_range(1..=2);
+            let replica = site.size as u8;
             let options = DatabaseOptions { vgroups, replica, wal_level, wal_fsync_period_ms: 0, ..Default::default() };
             sites.create_database(site, options)?;
         }
@@ -234,7 +237,8 @@ impl<'a> PairHistory<'a> {
         if let Some(reason) = self.interruption() {
             self.sites.trace.note("link", reason);
             // The manual says that one side is enough.
-            let (victim, partner) = (self.victim, self.partner);
+            let victim = self.victim;
+            let partner = self.partner;
             let choices = [vec![victim], vec![partner], vec![victim, partner]];
             let sinks = choices.choose(&mut self.sites.rng).expect("there are some");
             sinks.iter().try_for_each(|sink| self.remove_database(*sink))?;
@@ -312,7 +316,8 @@ impl<'a> PairHistory<'a> {
         let end = system::now_ms() + CONVERGENCE_MS;
         loop {
             self.sites.run_for(COMPARE_MS)?;
-            let (difference, reason) = (self.difference()?, self.interruption());
+            let difference = self.difference()?;
+            let reason = self.interruption();
             if is_settled(difference.as_deref(), reason.as_deref()) {
                 return Ok(());
             }
@@ -329,12 +334,13 @@ impl<'a> PairHistory<'a> {
 
     /// Describes how the victim differs from its partner, if it does.
     fn difference(&mut self) -> SimResult<Option<String>> {
-        let (first, second) =
-            (self.sites.contents(self.victim, DATABASE)?, self.sites.contents(self.partner, DATABASE)?);
+        let first = self.sites.contents(self.victim, DATABASE)?;
+        let second = self.sites.contents(self.partner, DATABASE)?;
         if let Some(difference) = first.difference(&second) {
             return Ok(Some(difference));
         }
-        let (first, second) = (self.sites.rows(self.victim, DATABASE)?, self.sites.rows(self.partner, DATABASE)?);
+        let first = self.sites.rows(self.victim, DATABASE)?;
+        let second = self.sites.rows(self.partner, DATABASE)?;
         Ok((first != second)
             .then(|| format!("the first has {} rows of the writers, the second {}", first.len(), second.len())))
     }

@@ -120,8 +120,10 @@ impl<'a> StreamHistory<'a> {
     /// Makes a few edits. Many undo the one before, which a late write of a runner must not undo in turn.
     fn edit(&mut self) -> SimResult {
         for _ in 0..2 {
-            let (site, rng) = (self.pick_site(), &mut self.sites.rng);
-            let (table, from) = (CHILDREN[rng.random_range(0..CHILDREN.len())], rng.random_range(1..8));
+            let site = self.pick_site();
+            let rng = &mut self.sites.rng;
+            let table = CHILDREN[rng.random_range(0..CHILDREN.len())];
+            let from = rng.random_range(1..8);
             let second = match rng.random_range(0..10) {
                 0 => Edit::Drop,
                 1 => Edit::DeleteEverywhere { from, count: 1 },
@@ -183,7 +185,8 @@ impl<'a> StreamHistory<'a> {
             let mut sums = Vec::new();
             for site in &self.clusters {
                 sums.extend(self.sites.retry(*site, "the sums are read", |node| async move {
-                    let (plane, catalog) = (node.plane(), node.catalog());
+                    let plane = node.plane();
+                    let catalog = node.catalog();
                     let stream = catalog.streams().remove(0);
                     Ok([
                         read_sums(&*plane, stream.source(&catalog)?.1).await?,

@@ -24,7 +24,9 @@ pub(super) const DELAY_MS_MAX: u64 = 900;
 
 /// Returns the sums of a super table for each tag and window. For the target, these are just its rows.
 pub(super) async fn read_sums(plane: &dyn DataPlane, table: &Arc<Relation>) -> Result<BTreeMap<(String, i64), f64>> {
-    let (catalog, mut request, mut sums) = (plane.catalog(), full_scan_request(table), BTreeMap::new());
+    let catalog = plane.catalog();
+    let mut request = full_scan_request(table);
+    let mut sums = BTreeMap::new();
     if let ScanRequest::Rows(rows) = &mut request {
         rows.output[0] = Output::Tag(table.tags[0].id);
     }
@@ -63,8 +65,8 @@ async fn run_round(plane: &dyn DataPlane, stream: &Stream, claim: &mut StreamCla
         SliceLimits { due: TimeRange::ALL, rows: rows_max, reads_all_tables: true, is_newest_first: rand::random() };
     let Some(backlog) = claim.poll(limits).await? else { return Ok(()) };
     let changes = claim.take(&backlog).await?;
-    let (wanted, stored) =
-        (read_sums(plane, stream.source(&catalog)?.1).await?, read_sums(plane, &stream.target).await?);
+    let wanted = read_sums(plane, stream.source(&catalog)?.1).await?;
+    let stored = read_sums(plane, &stream.target).await?;
     for id in wanted.keys().chain(stored.keys()).collect::<BTreeSet<_>>() {
         if wanted.get(id) != stored.get(id) && changes.iter().any(|change| affects(change, id)) {
             claim.write(store_sum(&stream.target, id, wanted.get(id))).await?;

@@ -143,7 +143,8 @@ impl Transaction {
 
     /// References a key, inserts it, or deletes it with its references.
     async fn change_key(&self) -> Result<()> {
-        let (key, suid) = (rand::random_range(0..2), self.relation.suid);
+        let key = rand::random_range(0..2);
+        let suid = self.relation.suid;
         let mode = if rand::random() { LockMode::Shared } else { LockMode::Exclusive };
         self.lock(Lock::single(LockTarget::Keys(suid, 0), mode, i64::from(self.shard) << (63 - SHARD_BITS) | key))
             .await?;
@@ -225,8 +226,8 @@ impl Transaction {
         let scan = self.plane.scan(vgroup, ScanRequest::Rows(RowsRequest { output, series, ..request })).await?;
         let mut rows = Vec::new();
         for batch in scan.try_collect::<Vec<RecordBatch>>().await? {
-            let (ids, kinds) =
-                (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_primitive::<Date32Type>());
+            let ids = batch.column(0).as_primitive::<Int64Type>();
+            let kinds = batch.column(1).as_primitive::<Date32Type>();
             let values = batch.column(2).as_primitive::<Float64Type>();
             rows.extend((0..batch.num_rows()).map(|row| (ids.value(row), kinds.value(row), values.value(row) as i64)));
         }

@@ -98,7 +98,8 @@ impl LockTable {
     ) {
         let reserve = || async {
             let Some(handover) = handover.await else { return self.created + RECLAIM_PERIOD };
-            let (now, mut state) = (Instant::now(), self.state.lock());
+            let now = Instant::now();
+            let mut state = self.state.lock();
             for (owner, locks) in handover.owners {
                 let mut reserved =
                     OwnerLocks { expires: now + RECLAIM_PERIOD, is_reserved: true, ..OwnerLocks::new(new_lease()) };
@@ -342,7 +343,8 @@ impl LockState {
     /// Returns whether `start` waits for `goal`, directly or through others. With `follows_queue`, an owner also waits
     /// for those ahead of it in the queue.
     fn waits_for(&self, start: LockOwner, goal: LockOwner, follows_queue: bool) -> bool {
-        let (mut pending, mut visited) = (vec![start], BTreeSet::new());
+        let mut pending = vec![start];
+        let mut visited = BTreeSet::new();
         while let Some(current) = pending.pop() {
             for Waiter { owner, lock, .. } in self.queue.iter().filter(|waiter| is_same_client(waiter.owner, current)) {
                 let ahead = follows_queue.then(|| self.earlier_waiters(*owner, lock));

@@ -76,7 +76,8 @@ impl RemoteWal {
     /// backup.
     async fn prepare_remote_wal(&self, database: DatabaseId, url: &str) -> Result<()> {
         let (archive, claim) = self.probe_remote_wal(url).await?;
-        let (catalog, url) = (self.context.catalog(), archive.url());
+        let catalog = self.context.catalog();
+        let url = archive.url();
         let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
         if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
             let option = if self.archiver.has_remote_wal(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
@@ -114,7 +115,8 @@ impl RemoteWal {
     /// Tells all dnodes about a new remote WAL, by asking them to refresh their catalogs. Until a dnode has done so, it
     /// acknowledges writes without waiting for the upload. Returns a notice for each dnode that did not confirm.
     async fn announce_remote_wal(&self) -> Vec<String> {
-        let (catalog, deadline) = (self.context.catalog(), self.context.deadline());
+        let catalog = self.context.catalog();
+        let deadline = self.context.deadline();
         let tell = |dnode| async move {
             let told =
                 matches!(timeout_at(deadline, self.tasks.run_on_dnode(dnode, RecoveryTask::Refresh)).await, Ok(Ok(_)));
@@ -134,7 +136,8 @@ impl RemoteWal {
         self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms: None }).await?;
         let (url, interval_s) =
             self.context.catalog().archival.cluster.clone().map(|of| (of.url, of.interval_s)).unzip();
-        let (url, timeline) = (url.unwrap_or_default(), self.context.world.randomness.id());
+        let url = url.unwrap_or_default();
+        let timeline = self.context.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.clone()), interval_s, timeline };
         let mut notes = self.archiver.change_archives(&[database], Some(&url), change).await?;
         if !notes.is_empty() {

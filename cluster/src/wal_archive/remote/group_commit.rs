@@ -38,8 +38,10 @@ impl RemoteWal {
     /// Waits for an upload to the remote WAL that starts after this call, and so covers all writes applied before it.
     /// Returns the upload's result.
     pub(crate) async fn await_commit_round(&self, database: DatabaseId) -> Result<()> {
-        let (rounds, asked) = (self.group_commit(database), Instant::now());
-        let (next, mut ended) = (rounds.started.load(Ordering::Acquire) + 1, rounds.finished.subscribe());
+        let rounds = self.group_commit(database);
+        let asked = Instant::now();
+        let next = rounds.started.load(Ordering::Acquire) + 1;
+        let mut ended = rounds.finished.subscribe();
         rounds.requested.notify_one();
         loop {
             if let Ok(Ok(last)) = timeout(STORE_RETRY_DELAY, ended.wait_for(|(number, _)| *number >= next)).await {
@@ -69,13 +71,16 @@ impl RemoteWal {
     /// Uploads batches of writes to a database's remote WAL and wakes the writers that wait for them, until the remote
     /// WAL is turned off.
     pub(crate) async fn run_group_commit(&self, database: DatabaseId) {
-        let (rounds, mut owner, mut based) = (self.group_commit(database), None, None);
+        let rounds = self.group_commit(database);
+        let mut owner = None;
+        let mut based = None;
         // Periodic rounds also run without a waiting writer. They store changes that no client made, or write an idle
         // note.
         let mut due = Instant::now();
         while self.archiver.has_remote_wal(database) {
             let asked = timeout_at(due, rounds.requested.notified()).await.is_ok();
-            let (number, begun) = (rounds.started.fetch_add(1, Ordering::AcqRel) + 1, Instant::now());
+            let number = rounds.started.fetch_add(1, Ordering::AcqRel) + 1;
+            let begun = Instant::now();
             let catalog = self.context.catalog();
             let Some(own) = catalog.recovery.archives.get(&database) else { return };
             let rested = asked && !matches!(own.health, ArchiveHealth::Failing(_));

@@ -27,7 +27,8 @@ impl RemoteWal {
     /// Starts using `topic` for an archived store. The owner record must name the topic in use, or none, before writes
     /// rely on that, because a takeover finds it there.
     pub(super) async fn set_topic(&self, url: &str, topic: Option<&str>) -> Result<()> {
-        let (new, mut archive) = (self.probe_topic(url, topic).await?, self.stores.open_store(url)?);
+        let new = self.probe_topic(url, topic).await?;
+        let mut archive = self.stores.open_store(url)?;
         if let Some((topic, offset)) = &new {
             archive.start_topic(*offset).await?;
             archive = archive.with_topic(Some(Arc::clone(topic)));

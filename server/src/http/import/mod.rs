@@ -108,7 +108,8 @@ fn describe_proposal(sample: &[u8], table: &Destination, options: &ImportOptions
         answer["questions"] = json!(plan.questions);
         return Ok(answer);
     }
-    let (mut checker, mut preview) = (RowChecker::new(&plan, u64::MAX)?, Vec::new());
+    let mut checker = RowChecker::new(&plan, u64::MAX)?;
+    let mut preview = Vec::new();
     plan.layout.read_rows().feed(sample, sample.len() < SAMPLE_BYTES, |record| {
         if checker.check_record(record)? && preview.len() < PREVIEW_ROWS {
             preview.push(checker.converter.values().collect::<Value>());
@@ -207,10 +208,12 @@ async fn copy_rows(
     let Outcome::CopyIn(mut copy) = session.start(statement).await? else {
         return Err(Error::internal("COPY FROM did not ask for data").into());
     };
-    let (mut reader, mut reservations) = (checker.plan.layout.read_rows(), Vec::new());
+    let mut reader = checker.plan.layout.read_rows();
+    let mut reservations = Vec::new();
     reader.record_bytes_max = RECORD_BYTES_MAX;
     loop {
-        let (is_last, mut data) = (block.len() < SAMPLE_BYTES, Vec::new());
+        let is_last = block.len() < SAMPLE_BYTES;
+        let mut data = Vec::new();
         let convert = |record: &Record| {
             if checker.check_record(record)? {
                 checker.converter.write_row(&mut data);
@@ -249,8 +252,9 @@ struct RowChecker<'a> {
 
 impl<'a> RowChecker<'a> {
     fn new(plan: &'a ImportPlan, max_errors: u64) -> Result<Self> {
-        let (converter, finder, warnings) =
-            (RowConverter::new(plan)?, DuplicateFinder::new(KEYS_MAX), plan.warnings.clone());
+        let converter = RowConverter::new(plan)?;
+        let finder = DuplicateFinder::new(KEYS_MAX);
+        let warnings = plan.warnings.clone();
         Ok(Self { plan, converter, finder, max_errors, rows: 0, rejected_count: 0, rejected: Vec::new(), warnings })
     }
 

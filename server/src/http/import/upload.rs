@@ -29,7 +29,8 @@ impl Upload {
 
     /// Reads the line of JSON.
     pub(super) async fn read_request<T: DeserializeOwned>(&mut self) -> HttpResult<T> {
-        let (mut start, mut newline) = (Vec::new(), None);
+        let mut start = Vec::new();
+        let mut newline = None;
         while newline.is_none_or(|at| start.len() <= at + GZIP_MAGIC.len()) {
             check_size(start.len() as u64, REQUEST_BYTES_MAX)?;
             let Some(chunk) = self.body.read_chunk().await? else { break };

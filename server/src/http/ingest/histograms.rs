@@ -108,7 +108,8 @@ fn read_native_side(histogram: Message<'_>, [spans, deltas, floats]: [u64; 3]) -
     });
     let counts: Vec<f64> =
         integers.chain(histogram.fixed_numbers(floats, BUCKETS_MAX)?.into_iter().map(f64::from_bits)).collect();
-    let (mut indices, mut next) = (Vec::new(), 0);
+    let mut indices = Vec::new();
+    let mut next = 0;
     for span in histogram.list(spans) {
         let span = span?;
         let first = next + span.signed(native::SPAN_OFFSET)?;

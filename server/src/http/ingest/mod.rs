@@ -67,14 +67,16 @@ impl Format {
 
     /// Opens a session in `database`, and creates that if it is missing.
     async fn open_database(&self, client: &Client, database: &str) -> HttpResult<HttpSession> {
-        let (mut session, plane) = (self.open_session(client, Some(database)).await?, client.server.engine.plane());
+        let mut session = self.open_session(client, Some(database)).await?;
+        let plane = client.server.engine.plane();
         if plane.catalog().database(database).is_some() || plane.refresh().await?.database(database).is_some() {
             return Ok(session);
         }
         // A collector's database is replicated with any defaults.
         let DatabaseOptions { replica, comment, .. } = DatabaseOptions::default().with_replicas_for(&plane.catalog());
         let comment = comment.map(|comment| format!(" COMMENT '{comment}'")).unwrap_or_default();
-        let (name, precision) = (double_quote(database), self.precision.name());
+        let name = double_quote(database);
+        let precision = self.precision.name();
         match session
             .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}{comment}"))
             .await

@@ -101,7 +101,8 @@ async fn write_body(client: Client, body: Body, is_json: bool) -> HttpResult {
     let database = client.header("x-marigraph-db").or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
     let mut body = BodyReader::new(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
     if is_json {
-        let (memory, json) = (client.memory(), std::mem::take(&mut body.data));
+        let memory = client.memory();
+        let json = std::mem::take(&mut body.data);
         let reserved = await_memory(&memory, otlp_json::estimate_memory(&json)).await?;
         let translate = move || otlp_json::translate(&json).inspect(|_| drop(reserved));
         body.data = tokio::task::spawn_blocking(translate).await.map_err(model::Error::internal)??;
@@ -199,7 +200,8 @@ impl MetricSource<'_> {
 
     fn read_point(&self, point: Message<'_>, kind: MetricKind, is_delta: bool) -> Result<DataPoint> {
         check_series_bytes(self.scope.len() + self.version.len())?;
-        let ((attributes, flags), mut labels) = (kind.point_fields(), self.resource.clone()?);
+        let (attributes, flags) = kind.point_fields();
+        let mut labels = self.resource.clone()?;
         labels.insert("otel_scope_name".to_owned(), self.scope.to_owned());
         labels.insert("otel_scope_version".to_owned(), self.version.to_owned());
         labels.extend(is_delta.then(|| ("temporality".to_owned(), "delta".to_owned())));
@@ -227,7 +229,8 @@ impl DataPoint {
 }
 
 fn read_name(metric: Message<'_>, kind: MetricKind, is_counter: bool) -> Result<String> {
-    let (name, unit) = (metric.text(field::NAME)?, metric.text(field::UNIT)?);
+    let name = metric.text(field::NAME)?;
+    let unit = metric.text(field::UNIT)?;
     check_series_bytes(name.len() + unit.len())?;
     if name.is_empty() {
         fail!(InvalidName, "the metric has no name");
@@ -253,10 +256,8 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
     components.extend(sum.map(|bits| plain("_sum", f64::from_bits(bits))));
     match kind {
         MetricKind::Histogram => {
-            let (bounds, counts) = (
-                point.fixed_numbers(field::BOUNDS, BUCKETS_MAX)?,
-                point.fixed_numbers(field::BUCKET_COUNTS, BUCKETS_MAX)?,
-            );
+            let bounds = point.fixed_numbers(field::BOUNDS, BUCKETS_MAX)?;
+            let counts = point.fixed_numbers(field::BUCKET_COUNTS, BUCKETS_MAX)?;
             if counts.len().saturating_sub(1) != bounds.len() {
                 fail!(InvalidParameterValue, "a histogram has {} buckets for {} bounds", counts.len(), bounds.len());
             }

@@ -26,7 +26,8 @@ const LENGTH_BYTES: usize = 4;
 
 /// Returns an upper bound for the result of [`translate`]. Only short objects and the numbers of arrays grow.
 pub(super) fn estimate_memory(body: &[u8]) -> usize {
-    let (mut bytes, mut is_in_array) = (body.len(), false);
+    let mut bytes = body.len();
+    let mut is_in_array = false;
     for byte in body {
         match byte {
             b'{' => bytes += LENGTH_BYTES - 1,
@@ -63,11 +64,12 @@ impl io::Read for NumberQuoter<'_> {
 }
 
 pub(super) fn translate(body: &[u8]) -> Result<Vec<u8>> {
-    let (mut json, mut out) =
-        (serde_json::Deserializer::from_reader(NumberQuoter { unread: body, ..NumberQuoter::default() }), Vec::new());
+    let mut json = serde_json::Deserializer::from_reader(NumberQuoter { unread: body, ..NumberQuoter::default() });
+    let mut out = Vec::new();
     let request = FieldEncoder { out: &mut out, path: ["", "request"], number: 0, kind: Kind::Message };
     json.deserialize_map(request).and_then(|()| json.end()).map_err(|fault| {
-        let (format, cause) = (if fault.is_data() { "OTLP" } else { "JSON" }, fault.to_string());
+        let format = if fault.is_data() { "OTLP" } else { "JSON" };
+        let cause = fault.to_string();
         error!(InvalidTextRepresentation, "the body is not valid {format}: {cause:.200}")
     })?;
     // The request is not a field of another message.

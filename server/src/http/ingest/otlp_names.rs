@@ -54,7 +54,8 @@ pub(super) fn translate_metric(name: &str, unit: &str, suffix: Option<&str>) -> 
 
 /// Reads the attributes in field `number`. The values of keys that get the same name are joined with semicolons.
 pub(super) fn read_labels(message: Message<'_>, number: u64) -> Result<Labels> {
-    let (mut attributes, mut bytes) = (Vec::new(), 0);
+    let mut attributes = Vec::new();
+    let mut bytes = 0;
     for attribute in message.list(number) {
         let attribute = attribute?;
         bytes += attribute.0.len();

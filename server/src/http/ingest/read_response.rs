@@ -81,7 +81,9 @@ impl ReadResponse {
     }
 
     pub(super) async fn send(mut self, mut out: ResponseWriter) -> Result<()> {
-        let (mut results, mut start, mut total) = (Vec::new(), (0, 0), self.size.0);
+        let mut results = Vec::new();
+        let mut start = (0, 0);
+        let mut total = self.size.0;
         for end in self.result_ends {
             let mut head = Vec::new();
             push_field_start(&mut head, RESULTS, end.0 - start.0);
@@ -89,7 +91,8 @@ impl ReadResponse {
             (start, total) = (end, total + head.len());
         }
         push_varint(&mut out.buffer, total as u64);
-        let (mut pieces, mut piece) = (self.spool.read(), bytes::Bytes::new());
+        let mut pieces = self.spool.read();
+        let mut piece = bytes::Bytes::new();
         for (head, mut unsent) in results {
             out.buffer.extend(head);
             while unsent > 0 {

@@ -165,7 +165,8 @@ impl<'a> SeriesReader<'a> {
         }
         let samples_max = SAMPLES_PER_QUERY.min(self.memory.staging_max() / 16 / size_of::<Sample>());
         while !self.found.is_empty() {
-            let (mut group, mut count) = (Vec::new(), 0);
+            let mut group = Vec::new();
+            let mut count = 0;
             while count <= samples_max
                 && group.len() < SERIES_PER_QUERY
                 && let Some((labels, series)) = self.found.pop_first()
@@ -185,7 +186,9 @@ impl<'a> SeriesReader<'a> {
 
     /// Adds the matching child tables that have samples in the range.
     async fn find_series(&mut self, table: &'a Relation, metric: &str) -> Result<()> {
-        let (mut keys, mut texts, mut conditions) = ("tbname".to_owned(), String::new(), self.range.clone());
+        let mut keys = "tbname".to_owned();
+        let mut texts = String::new();
+        let mut conditions = self.range.clone();
         for (at, tag) in table.tags.iter().enumerate() {
             let text = format!("{}::text", quote_ident(&tag.name));
             let fixed = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(tag)));
@@ -232,7 +235,8 @@ impl<'a> SeriesReader<'a> {
     }
 
     async fn read_samples(&mut self, group: &[(Labels, Series<'a>)]) -> Result<Vec<Vec<Sample>>> {
-        let (mut tables, mut samples) = (BTreeMap::<&str, BTreeMap<&str, usize>>::new(), Vec::new());
+        let mut tables = BTreeMap::<&str, BTreeMap<&str, usize>>::new();
+        let mut samples = Vec::new();
         for (at, (_, series)) in group.iter().enumerate() {
             for (table, child) in &series.children {
                 tables.entry(table).or_default().insert(child, at);
@@ -250,7 +254,8 @@ impl<'a> SeriesReader<'a> {
                     .values()
                     .iter()
                     .zip(batch.column(2).as_primitive::<Float64Type>());
-                let (names, mut current) = (read_texts(batch, 0)?, ("", 0));
+                let names = read_texts(batch, 0)?;
+                let mut current = ("", 0);
                 for (child, (ticks, value)) in names.iter().flatten().zip(points) {
                     if child != current.0 {
                         current = (

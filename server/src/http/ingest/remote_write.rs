@@ -159,7 +159,8 @@ fn resolve_labels<'a>(
 }
 
 fn build_key<'a>(labels: impl Iterator<Item = Result<(&'a str, &'a str)>>) -> Result<SeriesKey> {
-    let (mut metric, mut tags) = (None, Vec::new());
+    let mut metric = None;
+    let mut tags = Vec::new();
     for label in labels {
         match label? {
             ("__name__", name) if metric.is_none() => metric = Some(name),
@@ -176,8 +177,8 @@ fn read_sample(key: &Result<SeriesKey>, sample: Message<'_>) -> Result<Sample> {
 }
 
 fn read_time_and_value(sample: Message<'_>) -> Result<(i128, Option<f64>)> {
-    let (bits, time_ms) =
-        (sample.number(SAMPLE_VALUE)?.unwrap_or(0), sample.number(SAMPLE_TIME)?.unwrap_or(0).cast_signed());
+    let bits = sample.number(SAMPLE_VALUE)?.unwrap_or(0);
+    let time_ms = sample.number(SAMPLE_TIME)?.unwrap_or(0).cast_signed();
     let value = (bits != STALE_MARKER).then(|| f64::from_bits(bits));
     Ok((i128::from(time_ms) * 1_000_000, value))
 }
@@ -200,7 +201,8 @@ async fn push_histogram(
         Ok(read) => read,
         Err(error) => return sink.push(Err(error)).await,
     };
-    let (sum, time_ms) = (histogram.double(native::SUM)?, histogram.number(native::TIME)?.unwrap_or(0).cast_signed());
+    let sum = histogram.double(native::SUM)?;
+    let time_ms = histogram.number(native::TIME)?.unwrap_or(0).cast_signed();
     let is_stale = sum.to_bits() == STALE_MARKER;
     // A staleness marker names no buckets, and ends all of them.
     let buckets: Vec<_> = if is_stale {
@@ -210,7 +212,8 @@ async fn push_histogram(
     };
     let buckets = buckets.into_iter().map(|(bound, value)| ("_bucket", Some(bound), value));
     for (suffix, bound, value) in buckets.chain([("_count", None, count), ("_sum", None, sum)]).collect::<Vec<_>>() {
-        let (series, value) = (key.derive(suffix, bound.as_deref()), (!is_stale).then_some(value));
+        let series = key.derive(suffix, bound.as_deref());
+        let value = (!is_stale).then_some(value);
         sink.push(Ok(Sample { series, time_ns: i128::from(time_ms) * 1_000_000, value })).await?;
         converted.samples += 1;
     }

@@ -32,7 +32,8 @@ impl RowFormat {
         output.put(r#"{"code":0,"column_meta":"#);
         output.put_json(&described.collect::<Vec<_>>());
         output.put(r#","data":["#);
-        let (mut sent, (open, close)) = (0, if self.as_objects { ("{", "}") } else { ("[", "]") });
+        let mut sent = 0;
+        let (open, close) = if self.as_objects { ("{", "}") } else { ("[", "]") };
         while let Some((slice, texts)) = result.read_slice().await? {
             for row in 0..slice.num_rows() {
                 output.put(if sent == 0 { "" } else { "," });

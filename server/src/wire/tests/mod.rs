@@ -275,7 +275,8 @@ impl Client {
     async fn join(shared: Arc<WireState<MockBackend>>, hello: &[u8], address: &str) -> (Self, Vec<String>) {
         let (stream, server) = tokio::io::duplex(1 << 20);
         let (phase, watching) = watch::channel(ServerPhase::Serving);
-        let (caller, of) = (caller(&shared, address).await, Arc::clone(&shared));
+        let caller = caller(&shared, address).await;
+        let of = Arc::clone(&shared);
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(server);
             serve_connection(&of, caller, Input::new(Box::new(reader)), Box::new(writer), watching).await;
@@ -579,7 +580,9 @@ async fn suspended_portals_survive_sync_in_transaction() {
 #[tokio::test]
 async fn cancel_timeout_and_shutdown() {
     let (mut client, _) = Client::open(None, &startup(&["user", "root"]), "127.0.0.1").await;
-    let (pid, secret, shared) = (client.pid, client.secret, Arc::clone(&client.shared));
+    let pid = client.pid;
+    let secret = client.secret;
+    let shared = Arc::clone(&client.shared);
     // Nothing is running, so the cancel request is discarded.
     shared.registry.cancel(pid, secret);
     assert_eq!(client.ask(&query("rows 0")).await.last().unwrap(), "Ready I");

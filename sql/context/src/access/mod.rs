@@ -86,7 +86,8 @@ impl AccessCheck<'_> {
         object: &Object,
         name: &str,
     ) -> Result<Option<TagCondition>> {
-        let (principal, (schema, local)) = (self.catalog.principal(self.user), split_name(name));
+        let principal = self.catalog.principal(self.user);
+        let (schema, local) = split_name(name);
         let owns_schema =
             || Object::schema(database, schema).is_some_and(|schema| principal.owns(database.id, &schema));
         let wanted = match need {

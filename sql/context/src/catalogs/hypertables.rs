@@ -98,7 +98,8 @@ async fn add_hypertable(
     time: &Column,
     rows: &mut RowsBuilder,
 ) -> Result<()> {
-    let (PlainTable { database, relation }, object) = (table, Object::Relation(table.relation.suid));
+    let PlainTable { database, relation } = table;
+    let object = Object::Relation(table.relation.suid);
     // The bounds are values of rows.
     let chunks = match visibility::read_permission(context, database, relation) {
         model::access::Permission::Full => Some(fetch_chunks(context.plane.as_ref(), table, time.id).await?),
@@ -202,7 +203,8 @@ fn find_source<'a>(database: &'a Database, view: &View) -> Option<&'a Relation> 
     };
     let found = syntax::visit::visit_relations(&query, |name| {
         let mut parts = syntax::build::fold_name_parts(name);
-        let (table, schema) = (parts.pop().unwrap_or_default(), parts.pop().filter(|schema| *schema != database.name));
+        let table = parts.pop().unwrap_or_default();
+        let schema = parts.pop().filter(|schema| *schema != database.name);
         let source = database.relations.get(&*stored_name(schema.as_deref().unwrap_or("public"), &table));
         source
             .filter(|source| source.hypertable().is_some())

@@ -33,7 +33,8 @@ pub fn find_next_start(job: &PolicyJob, history: &JobHistory) -> Option<i64> {
 
 /// Returns the first time of a fixed schedule after `after_ms`.
 fn find_fixed_start(PolicyJob { policy, options, .. }: &PolicyJob, after_ms: i64) -> Option<i64> {
-    let (origin, period) = (options.initial_start_ms?, i64::try_from(policy.schedule_ms.max(PAUSE_MS_MIN)).ok()?);
+    let origin = options.initial_start_ms?;
+    let period = i64::try_from(policy.schedule_ms.max(PAUSE_MS_MIN)).ok()?;
     let zone = options.timezone.as_deref().filter(|_| period % DAY_MS == 0).and_then(|name| TimeZone::parse(name).ok());
     let local_origin =
         origin.checked_add(zone.map_or(0, |zone| i64::from(zone.offset_at(origin.div_euclid(1000))) * 1000))?;

@@ -124,7 +124,8 @@ impl CatalogContext {
         database: impl Into<String>,
         user: impl Into<String>,
     ) -> Self {
-        let (database, user) = (database.into(), user.into());
+        let database = database.into();
+        let user = user.into();
         Self {
             catalog,
             plane,
@@ -168,7 +169,8 @@ impl CatalogContext {
 
     /// Returns the classes and constraints of the current database. They are listed once per statement.
     pub fn database_objects(&self) -> Arc<objects::DatabaseObjects> {
-        let (database, is_dump) = (self.current_database(), dump::is_dumping(self));
+        let database = self.current_database();
+        let is_dump = dump::is_dumping(self);
         let mut listed = self.listed.lock();
         listed.take_if(|objects| !objects.describes(database, is_dump));
         Arc::clone(listed.get_or_insert_with(|| Arc::new(objects::DatabaseObjects::new(database, is_dump))))

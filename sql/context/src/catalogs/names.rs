@@ -139,7 +139,8 @@ pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
         },
         PgType::NUMERIC => with("numeric", "", modifier.map(numeric_modifier)),
         PgType::INTERVAL if let Some(typmod) = modifier => {
-            let (fields, digits) = (IntervalFields((typmod >> 16) as u16), u8::try_from(typmod & 0xffff).ok());
+            let fields = IntervalFields((typmod >> 16) as u16);
+            let digits = u8::try_from(typmod & 0xffff).ok();
             DataType::Interval(fields, digits).to_string().to_lowercase()
         }
         PgType::TIME => with("time", " without time zone", modifier.map(|n| n.to_string())),

@@ -73,7 +73,8 @@ impl<T> Default for WeakList<T> {
 impl<T> WeakList<T> {
     /// Adds `value` to the list. It stays in the list until the returned `Arc` is dropped.
     pub fn add(&self, value: T) -> Arc<T> {
-        let (value, mut list) = (Arc::new(value), self.0.lock());
+        let value = Arc::new(value);
+        let mut list = self.0.lock();
         if list.len() == list.capacity() {
             list.retain(|entry| entry.strong_count() > 0);
         }

@@ -246,7 +246,8 @@ impl QueryPool {
     }
 
     fn with_state(all: &Arc<Admission>, slot: &Arc<QuerySlot>, standing: AdmissionState) -> Self {
-        let (begun, waits) = (standing == AdmissionState::Streaming || slot.non_blocking, false);
+        let begun = standing == AdmissionState::Streaming || slot.non_blocking;
+        let waits = false;
         let held = PoolState {
             status: standing,
             has_output: begun,
@@ -363,7 +364,8 @@ impl PoolState {
     ///
     /// Those merges get equal shares of 50% of `quota`. A merge may exceed its share as long as 50% stays free.
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
-        let (all, wanted) = (self.bytes.saturating_add(more), size.saturating_add(more));
+        let all = self.bytes.saturating_add(more);
+        let wanted = size.saturating_add(more);
         if is_channel(consumer) {
             return self.channel_bytes.saturating_add(more) <= quota / CHANNEL_DIVISOR;
         }
@@ -492,7 +494,8 @@ mod tests {
         let channel = register("RepartitionExec[0]", true);
         channel.try_grow(300).expect("what channels may have");
         channel.try_grow(1).expect_err("and no more");
-        let (a, b) = (register("a", true), register("b", true));
+        let a = register("a", true);
+        let b = register("b", true);
         a.try_grow(400).expect("more than its share, while there is enough");
         a.try_grow(1).expect_err("and no more");
         b.try_grow(200).expect("what leaves a quarter");

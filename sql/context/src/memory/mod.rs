@@ -165,7 +165,8 @@ impl SqlMemory {
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
         let staging_max = settings.staging_bytes;
         let pool = users::StagingPool::new(staging_max);
-        let (runtime, staging) = (runtime.build_arc()?, pool.open_account(model::access::ROOT, true));
+        let runtime = runtime.build_arc()?;
+        let staging = pool.open_account(model::access::ROOT, true);
         Ok(Self { runtime, staging, pool, staging_max, partitions, admission, spilled: Arc::default() })
     }
 
@@ -198,7 +199,8 @@ impl SqlMemory {
 
     /// Returns a guard for a query that is starting. Dropping the guard counts the bytes that the query spilled.
     pub fn track_spills(&self, plan: &Arc<dyn ExecutionPlan>) -> SpillGuard {
-        let (admission, total) = (Arc::clone(&self.admission), Arc::clone(&self.spilled));
+        let admission = Arc::clone(&self.admission);
+        let total = Arc::clone(&self.spilled);
         SpillGuard { plan: Arc::clone(plan), rejections: admission.rejections(), admission, total }
     }
 

@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn wide_rows_restart_query_with_smaller_batches() {
-        let (all, slot) = (Admission::new(1 << 30), Arc::new(QuerySlot::default()));
+        let all = Admission::new(1 << 30);
+        let slot = Arc::new(QuerySlot::default());
         let query = || Arc::new(QueryPool::new(&all, &slot));
         let first = query();
         QUERY.sync_scope(Arc::clone(&first), || reserve_batch("repeat", 1 << 30, 8192).expect_err("it starts over"));

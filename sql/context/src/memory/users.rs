@@ -60,7 +60,8 @@ impl StagingPool {
     pub(super) fn describe_pressure(&self) -> Option<String> {
         let accounts = (self.used() > self.bytes_max / 10 * 9).then(|| self.accounts.lock())?;
         let (bytes, user) = accounts.iter().filter_map(|(user, own)| Some((own.upgrade()?.reserved(), user))).max()?;
-        let (held, total) = (bytes >> 20, self.bytes_max >> 20);
+        let held = bytes >> 20;
+        let total = self.bytes_max >> 20;
         Some(format!("uncommitted rows fill their memory: user \"{user}\" holds {held} of {total} MiB"))
     }
 }
@@ -87,7 +88,8 @@ impl MemoryPool for UserAccount {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        let (own, size) = (self.reserved().saturating_add(bytes), self.pool.bytes_max);
+        let own = self.reserved().saturating_add(bytes);
+        let size = self.pool.bytes_max;
         let reserve = size / RESERVE_DIVISOR;
         let has_reserve = own <= if self.is_superuser.load(Relaxed) { size } else { reserve };
         let limit = if has_reserve { size.saturating_add(reserve) } else { size };

@@ -119,7 +119,8 @@ impl WideType for Decimal256Type {
     }
 
     fn finish(call: &ExactTotal, sums: &PrimitiveArray<Self>, counts: &[u64]) -> Result<ArrayRef> {
-        let (input, result) = (shape_of(&call.input), shape_of(&call.result));
+        let input = shape_of(&call.input);
+        let result = shape_of(&call.result);
         let finish = |(sum, count): (Option<i256>, &u64)| match sum {
             Some(sum) if call.is_average => {
                 numeric::quotient((sum, input), (i256::from_i128((*count).into()), COUNT), result).map(Some)
@@ -213,12 +214,14 @@ impl<W: WideType> GroupsAccumulator for Totals<W> {
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let (sums, counts) = (emit.take_needed(&mut self.sums), emit.take_needed(&mut self.counts));
+        let sums = emit.take_needed(&mut self.sums);
+        let counts = emit.take_needed(&mut self.counts);
         W::finish(&self.call, &self.to_array(sums, &counts), &counts)
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
-        let (sums, counts) = (emit.take_needed(&mut self.sums), emit.take_needed(&mut self.counts));
+        let sums = emit.take_needed(&mut self.sums);
+        let counts = emit.take_needed(&mut self.counts);
         Ok(self.to_state(sums, counts))
     }
 

@@ -53,7 +53,8 @@ pub fn parse_edges(kind: &str, description: &str) -> model::Result<Vec<f64>> {
 }
 
 fn generate_edges(json: &Value, step: &str, edge: fn(f64, f64, f64) -> f64) -> Option<Vec<f64>> {
-    let (start, step) = (json["start"].as_f64()?, json[step].as_f64()?);
+    let start = json["start"].as_f64()?;
+    let step = json[step].as_f64()?;
     let count = json["count"].as_u64().filter(|count| (1..=BINS_MAX as u64).contains(count))?;
     let mut edges: Vec<f64> = (0..=count).map(|n| edge(start, step, n as f64)).collect();
     if json["infinity"].as_bool()? {
@@ -145,7 +146,8 @@ impl Accumulator for HistogramAccumulator {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let total = self.counts.iter().sum::<i64>().max(1) as f64;
         let describe = |(edges, count): (&[f64], &i64)| {
-            let (lower, upper) = (format_edge(edges[0]), format_edge(edges[1]));
+            let lower = format_edge(edges[0]);
+            let upper = format_edge(edges[1]);
             let count = if self.normalized { format!("{:.6}", *count as f64 / total) } else { count.to_string() };
             ScalarValue::from(format!(r#"{{"lower_bin":{lower}, "upper_bin":{upper}, "count":{count}}}"#))
         };

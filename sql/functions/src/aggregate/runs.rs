@@ -14,7 +14,9 @@ pub(super) fn for_each_run(
     mut add: impl FnMut(usize, &[f64]),
 ) {
     let passed = filter.and_then(|filter| NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls()));
-    let (valid, mut selected, mut start) = (NullBuffer::union(values.nulls(), passed.as_ref()), Vec::new(), 0);
+    let valid = NullBuffer::union(values.nulls(), passed.as_ref());
+    let mut selected = Vec::new();
+    let mut start = 0;
     let valid = valid.filter(|valid| valid.null_count() > 0);
     while let Some(&group) = groups.get(start) {
         let run = &values.values()[start..][..count_leading(&groups[start..])];

@@ -203,7 +203,10 @@ impl std::fmt::Debug for SelectionAccumulator {
 
 impl SelectionAccumulator {
     fn new(kind: SelectionKind, result: DataType, value: DataType) -> Self {
-        let (keys, places, arrays, values) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let keys = Vec::new();
+        let places = Vec::new();
+        let arrays = Vec::new();
+        let values = Vec::new();
         let compared = kind.compares_values().then_some(1);
         Self { kind, compared, result, value, keys, positions: places, arrays, bytes: 0, compacted_bytes: 0, values }
     }
@@ -237,7 +240,8 @@ impl SelectionAccumulator {
             let array = self.arrays.len() as u32;
             let mut used = false;
             for row in rows {
-                let (key, group) = (keys.value(row), groups[row]);
+                let key = keys.value(row);
+                let group = groups[row];
                 let known = self.keys[group];
                 let better = if oldest { key < known } else { key > known };
                 if better || self.positions[group].0 == NO_ROW {
@@ -285,10 +289,12 @@ impl SelectionAccumulator {
                 chosen[groups[row]] = row;
             }
         }
-        let (array, mut used) = (self.arrays.len() as u32, false);
+        let array = self.arrays.len() as u32;
+        let mut used = false;
         for group in touched {
             let row = chosen[group];
-            let (key, value) = (keys.value(row), ScalarValue::try_from_array(values, row)?);
+            let key = keys.value(row);
+            let value = ScalarValue::try_from_array(values, row)?;
             let order = value.partial_cmp(&self.values[group]).unwrap_or(Ordering::Equal);
             if self.positions[group].0 == NO_ROW || better(key, self.keys[group], order) {
                 (self.keys[group], self.positions[group]) = (key, (array, row as u32));
@@ -328,7 +334,8 @@ impl SelectionAccumulator {
     /// Removes the groups selected by `emit`. Returns three columns that describe their chosen rows: the timestamp, the
     /// function's result, and the compared value (only for `__at_max` and `__at_min`).
     fn emit(&mut self, emit: EmitTo) -> Result<(Int64Array, ArrayRef, Vec<ScalarValue>)> {
-        let (keys, places) = (take_emitted(&mut self.keys, emit), take_emitted(&mut self.positions, emit));
+        let keys = take_emitted(&mut self.keys, emit);
+        let places = take_emitted(&mut self.positions, emit);
         let values = if self.compared.is_some() { take_emitted(&mut self.values, emit) } else { Vec::new() };
         let results = self.values_at(&places)?;
         if self.keys.is_empty() {

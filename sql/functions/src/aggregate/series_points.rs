@@ -104,7 +104,8 @@ impl PointsBySeries {
     fn add(&mut self, group: usize, series: u32, points: impl Iterator<Item = Point>) {
         let start = self.points.len();
         self.points.extend(points);
-        let (group, added) = (group as u32, start..self.points.len());
+        let group = group as u32;
+        let added = start..self.points.len();
         match self.runs.last_mut() {
             _ if added.is_empty() => {}
             Some(last) if (last.group, last.series) == (group, series) => last.points.end = added.end,
@@ -114,7 +115,8 @@ impl PointsBySeries {
 
     fn number_series(&mut self, name: &str) -> u32 {
         self.numbers.get(name).copied().unwrap_or_else(|| {
-            let (name, number) = (Arc::<str>::from(name), self.names.len() as u32);
+            let name = Arc::<str>::from(name);
+            let number = self.names.len() as u32;
             self.name_bytes += name.len() + 6 * size_of::<Arc<str>>();
             self.names.push(Arc::clone(&name));
             self.numbers.insert(name, number);
@@ -127,7 +129,8 @@ impl PointsBySeries {
     fn emit(&mut self, emit: EmitTo, has_names: bool) -> [ArrayRef; 2] {
         let Self { points, mut runs, names, groups, .. } = std::mem::take(self);
         let count = if let EmitTo::First(count) = emit { count } else { groups };
-        let (mut by_name, mut ranks) = (Vec::from_iter(0..names.len()), vec![0_u32; names.len()]);
+        let mut by_name = Vec::from_iter(0..names.len());
+        let mut ranks = vec![0_u32; names.len()];
         by_name.sort_unstable_by_key(|series| &names[*series]);
         by_name.into_iter().zip(0..).for_each(|(series, rank)| ranks[series] = rank);
         runs.sort_by_key(|run| u64::from(run.group) << 32 | u64::from(ranks[run.series as usize]));
@@ -139,10 +142,8 @@ impl PointsBySeries {
         ));
         let mut point_lists =
             ListBuilder::new(Float64Builder::with_capacity(emitted.iter().map(|run| 2 * run.points.len() + 2).sum()));
-        let (mut all, mut sorted) = (
-            runs.chunk_by(|one, next| (one.group, one.series) == (next.group, next.series)).peekable(),
-            Vec::<Point>::new(),
-        );
+        let mut all = runs.chunk_by(|one, next| (one.group, one.series) == (next.group, next.series)).peekable();
+        let mut sorted = Vec::<Point>::new();
         for group in 0..count as u32 {
             while let Some(series) = all.next_if(|series| series[0].group == group) {
                 sorted.clear();
@@ -176,21 +177,25 @@ impl GroupsAccumulator for PointsBySeries {
         filter: Option<&BooleanArray>,
         total: usize,
     ) -> Result<()> {
-        let (ys, xs, names) =
-            (to_doubles(&arguments[0])?, to_doubles(&arguments[1])?, cast(&arguments[2], &DataType::Utf8)?);
+        let ys = to_doubles(&arguments[0])?;
+        let xs = to_doubles(&arguments[1])?;
+        let names = cast(&arguments[2], &DataType::Utf8)?;
         self.groups = total;
         let mut borders = vec![0];
         add_changes(&names, &mut borders)?;
         borders.push(names.len() as u32);
         borders.dedup();
-        let (times, values, has_gaps) =
-            (xs.values(), ys.values(), filter.is_some() || xs.null_count() + ys.null_count() > 0);
+        let times = xs.values();
+        let values = ys.values();
+        let has_gaps = filter.is_some() || xs.null_count() + ys.null_count() > 0;
         for table in
             borders.windows(2).map(|pair| pair[0] as usize..pair[1] as usize).filter(|rows| names.is_valid(rows.start))
         {
-            let (series, mut start) = (self.number_series(names.as_string::<i32>().value(table.start)), table.start);
+            let series = self.number_series(names.as_string::<i32>().value(table.start));
+            let mut start = table.start;
             for run in groups[table].chunk_by(|one, next| one == next) {
-                let (rows, to_point) = (start..start + run.len(), |row: usize| [times[row], values[row]]);
+                let rows = start..start + run.len();
+                let to_point = |row: usize| [times[row], values[row]];
                 start = rows.end;
                 match has_gaps {
                     true => self.add(
@@ -229,7 +234,8 @@ impl GroupsAccumulator for PointsBySeries {
     }
 
     fn convert_to_state(&self, arguments: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let (mut rows, groups) = (Self::default(), Vec::from_iter(0..arguments[0].len()));
+        let mut rows = Self::default();
+        let groups = Vec::from_iter(0..arguments[0].len());
         GroupsAccumulator::update_batch(&mut rows, arguments, &groups, filter, groups.len())?;
         Ok(rows.emit(EmitTo::All, true).into())
     }

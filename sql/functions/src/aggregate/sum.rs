@@ -214,7 +214,8 @@ impl GroupsAccumulator for CompensatedSums {
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
         self.resize(total);
-        let (sums, lost) = (states[0].as_primitive::<Float64Type>(), states[1].as_primitive::<Float64Type>());
+        let sums = states[0].as_primitive::<Float64Type>();
+        let lost = states[1].as_primitive::<Float64Type>();
         let counts = states[2].as_primitive::<UInt64Type>();
         for (row, group) in groups.iter().enumerate() {
             if counts.is_valid(row) && counts.value(row) > 0 {

@@ -146,7 +146,8 @@ pub(crate) fn duplicate_timestamp(function: &str) -> model::Error {
 
 /// Returns the area under the lines between `points`, divided by the time they span.
 fn average(points: &[Point]) -> Option<f64> {
-    let (first, last) = (points.first()?, points.last()?);
+    let first = points.first()?;
+    let last = points.last()?;
     if first.0 == last.0 {
         return Some(first.1);
     }
@@ -168,8 +169,10 @@ fn interpolate(from: Point, to: Point, key: i64) -> Point {
 /// that point is searched for in all earlier or all later windows, not only in the adjacent one.
 pub(crate) fn window_averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
     let one = |at: usize| {
-        let ((start, last), own) = (spans[at], &windows[at]);
-        let (first, end) = (*own.first()?, *own.last()?);
+        let (start, last) = spans[at];
+        let own = &windows[at];
+        let first = *own.first()?;
+        let end = *own.last()?;
         let before = windows[..at].iter().rev().find(|points| points.first().is_some_and(|point| point.0 < start));
         let before = before.and_then(|points| points.iter().rev().find(|point| point.0 < start));
         let after = windows[at + 1..].iter().find(|points| points.last().is_some_and(|point| point.0 > last));
@@ -252,12 +255,14 @@ impl GroupsAccumulator for PointsAccumulator {
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
         self.groups.resize(total, Vec::new());
-        let (keys, values) = (states[0].as_list::<i32>(), states[1].as_list::<i32>());
+        let keys = states[0].as_list::<i32>();
+        let values = states[1].as_list::<i32>();
         for (row, group) in groups.iter().enumerate() {
             if keys.is_null(row) {
                 continue;
             }
-            let (keys, values) = (keys.value(row), values.value(row));
+            let keys = keys.value(row);
+            let values = values.value(row);
             let keys = keys.as_primitive::<Int64Type>().values().iter().copied();
             let values = values.as_primitive::<Float64Type>().values().iter().copied();
             let before = self.groups[*group].len();

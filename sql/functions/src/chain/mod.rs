@@ -74,7 +74,8 @@ pub fn flatten_chain(
         return expr;
     }
     let Some(returns) = type_of(&expr).filter(|of| of.is_numeric() || of.is_string()) else { return expr };
-    let (mut last_steps, mut last_args) = (Vec::new(), Vec::new());
+    let mut last_steps = Vec::new();
+    let mut last_args = Vec::new();
     let mut first = expr;
     while let Some(step) = top(&first) {
         let (left, right) = match first {
@@ -101,7 +102,8 @@ pub fn flatten_chain(
 /// Returns whether `expr` should be flattened into one function call. This holds for a chain `a + b - c …` of at least
 /// [`FLATTEN_THRESHOLD`] operators. It also holds if the leftmost operand is already a flattened chain.
 fn is_long(expr: &Expr, is_operator: impl Fn(&Expr) -> bool) -> bool {
-    let (mut at, mut operators) = (expr, 0);
+    let mut at = expr;
+    let mut operators = 0;
     while operators < FLATTEN_THRESHOLD && is_operator(at) {
         at = match at {
             Expr::BinaryExpr(binary) => &binary.left,

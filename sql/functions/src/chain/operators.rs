@@ -58,7 +58,8 @@ impl ScalarUDFImpl for OperatorFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         invoke_on_arrays(&args, |arrays, rows| {
-            let (left, right) = (&arrays[0], &arrays[1]);
+            let left = &arrays[0];
+            let right = &arrays[1];
             let coercer = BinaryTypeCoercer::new(left.data_type(), &self.operator, right.data_type());
             let (left_type, right_type) = coercer.get_input_types()?;
             let schema = Schema::new(vec![
@@ -67,7 +68,8 @@ impl ScalarUDFImpl for OperatorFunction {
             ]);
             let sides = vec![cast(left, &left_type)?, cast(right, &right_type)?];
             let sides = RecordBatch::try_new(Arc::new(schema), sides)?;
-            let (left, right) = (Arc::new(Column::new("left", 0)), Arc::new(Column::new("right", 1)));
+            let left = Arc::new(Column::new("left", 0));
+            let right = Arc::new(Column::new("right", 1));
             BinaryExpr::new(left, self.operator, right).evaluate(&sides)?.into_array(rows).map(normalize_nan)
         })
     }

@@ -31,7 +31,8 @@ fn hash(bytes: &[u8]) -> u32 {
     last[8..].rotate_right(1);
     add_block(&mut state, &last);
     for (step, rotation) in [14, 11, 25, 16, 4, 14, 24].into_iter().enumerate() {
-        let (target, source) = ((step + 2) % 3, state[(step + 1) % 3]);
+        let target = (step + 2) % 3;
+        let source = state[(step + 1) % 3];
         state[target] = (state[target] ^ source).wrapping_sub(source.rotate_left(rotation));
     }
     state[2]

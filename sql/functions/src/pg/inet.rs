@@ -49,8 +49,10 @@ pub fn to_text() -> ScalarUDF {
 /// Returns the function that applies the operator in its second argument to the two others.
 pub fn test_containment() -> ScalarUDF {
     RowFunction::new("__inet_containment", "ttt", PgType::BOOL, |_, args| {
-        let (left, right) = (parse(&args[0])?, parse(&args[2])?);
-        let (contains, is_contained) = (left.contains(right), right.contains(left));
+        let left = parse(&args[0])?;
+        let right = parse(&args[2])?;
+        let contains = left.contains(right);
+        let is_contained = right.contains(left);
         Ok(Cell::Bool(match text(&args[1])? {
             "<<" => is_contained && !contains,
             "<<=" => is_contained,

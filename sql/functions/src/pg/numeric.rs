@@ -104,7 +104,8 @@ pub fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRe
 
 impl NumericOperator {
     fn result_shape(&self, types: &[DataType]) -> Result<NumericShape> {
-        let (left, right) = (shape(&types[0])?, shape(&types[1])?);
+        let left = shape(&types[0])?;
+        let right = shape(&types[1])?;
         Ok(match self.operator {
             Operator::Multiply => left.product(right),
             Operator::Divide => left.quotient(right),
@@ -197,7 +198,8 @@ impl ScalarUDFImpl for NumericOperator {
         }
         invoke_on_arrays(&args, |arrays, rows| {
             let shapes = [shape(arrays[0].data_type())?, shape(arrays[1].data_type())?];
-            let (left, right) = (to_unscaled(&arrays[0])?, to_unscaled(&arrays[1])?);
+            let left = to_unscaled(&arrays[0])?;
+            let right = to_unscaled(&arrays[1])?;
             let shape = shape(to)?;
             let one = |row: usize| {
                 if left.is_null(row) || right.is_null(row) {

@@ -66,7 +66,8 @@ fn extract_bits(args: &[ArrayRef], width: usize) -> Result<ArrayRef> {
         let bit = index as usize * width;
         Ok(i32::from(bytes[bit / 8] >> (bit % 8)) & ((1 << width) - 1))
     };
-    let (data, indexes) = (cast(&args[0], &DataType::Binary)?, to_integers(&args[1])?);
+    let data = cast(&args[0], &DataType::Binary)?;
+    let indexes = to_integers(&args[1])?;
     let values =
         data.as_binary::<i32>().iter().zip(&indexes).map(|(bytes, index)| bytes.zip(index).map(extract).transpose());
     Ok(Arc::new(values.collect::<model::Result<Int32Array>>().map_err(to_datafusion)?))
@@ -81,14 +82,16 @@ pub fn bytea_substring() -> ScalarUDF {
             _ => result_field("substring", fields, true, PgType::TEXT),
         },
         |_, args, rows, _| {
-            let (data, starts) = (cast(&args[0], &DataType::Binary)?, to_integers(&args[1])?);
+            let data = cast(&args[0], &DataType::Binary)?;
+            let starts = to_integers(&args[1])?;
             let counts = args.get(2).map_or_else(|| Ok(Int64Array::from_value(i64::MAX, rows)), to_integers)?;
             if counts.iter().flatten().any(i64::is_negative) {
                 return Err(to_datafusion(error!(SubstringError, "negative substring length not allowed")));
             }
             let parts =
                 data.as_binary::<i32>().iter().zip(starts.iter().zip(&counts)).map(|(bytes, (start, count))| {
-                    let (bytes, start) = (bytes?, start?.saturating_sub(1));
+                    let bytes = bytes?;
+                    let start = start?.saturating_sub(1);
                     let [from, to] =
                         [start, start.saturating_add(count?)].map(|at| at.clamp(0, bytes.len() as i64) as usize);
                     Some(&bytes[from..to])

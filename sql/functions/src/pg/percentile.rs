@@ -160,10 +160,12 @@ fn interpolate(sorted: &ArrayRef, fraction: f64) -> Result<ScalarValue> {
     let nearest = take(sorted, &UInt32Array::from(vec![place.floor() as u32, place.ceil() as u32]), None)?;
     if nearest.data_type().is_numeric() {
         let nearest = to_numbers::<Float64Type>(&nearest)?;
-        let (low, high) = (nearest.value(0), nearest.value(1));
+        let low = nearest.value(0);
+        let high = nearest.value(1);
         return Ok(ScalarValue::from(if low == high { low } else { low + place.fract() * (high - low) }));
     }
-    let (nearest, overflow) = (to_intervals(&nearest)?, || out_of_range("interval"));
+    let nearest = to_intervals(&nearest)?;
+    let overflow = || out_of_range("interval");
     let distance = nearest.value(1).checked_sub(nearest.value(0)).ok_or_else(overflow)?;
     let between = nearest.value(0).checked_add(scale_interval(distance, |length| length * place.fract())?);
     Ok(ScalarValue::IntervalMonthDayNano(Some(between.ok_or_else(overflow)?)))

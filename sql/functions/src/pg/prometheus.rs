@@ -55,11 +55,13 @@ fn describe(name: &str, fields: &[FieldRef], count: usize) -> Result<FieldRef> {
 
 /// The arguments are the points and the bounds of the window. The outermost sample stands in for a NULL bound.
 fn add_increases(args: &[ArrayRef], is_per_second: bool) -> Result<ArrayRef> {
-    let (starts, ends) = (to_doubles(&args[1])?, to_doubles(&args[2])?);
+    let starts = to_doubles(&args[1])?;
+    let ends = to_doubles(&args[2])?;
     let totals = args[0].as_list::<i32>().iter().zip(starts.iter().zip(&ends)).map(|(list, (start, end))| {
         let list = list?;
         let times = || split_series(&list).flatten().map(|[time, _]| *time);
-        let (start, end) = (start.or_else(|| times().reduce(f64::min))?, end.or_else(|| times().reduce(f64::max))?);
+        let start = start.or_else(|| times().reduce(f64::min))?;
+        let end = end.or_else(|| times().reduce(f64::max))?;
         let total = split_series(&list)
             .filter_map(|samples| extrapolate_increase(samples, start, end))
             .reduce(|sum, next| sum + next)?;
@@ -70,7 +72,8 @@ fn add_increases(args: &[ArrayRef], is_per_second: bool) -> Result<ArrayRef> {
 
 /// Returns the increase of one counter, or `None` unless it has samples at two times.
 fn extrapolate_increase(samples: &[Point], start: f64, end: f64) -> Option<f64> {
-    let ([first_time, first], [last_time, last]) = (*samples.first()?, *samples.last()?);
+    let [first_time, first] = *samples.first()?;
+    let [last_time, last] = *samples.last()?;
     let span = Some(last_time - first_time).filter(|span| *span > 0.0)?;
     let lost_in_resets: f64 = samples.windows(2).filter(|pair| pair[1][1] < pair[0][1]).map(|pair| pair[0][1]).sum();
     let increase = last - first + lost_in_resets;
@@ -86,7 +89,8 @@ fn extrapolate_increase(samples: &[Point], start: f64, end: f64) -> Option<f64> 
 fn add_histograms<'a>(histograms: impl Iterator<Item = &'a [Point]>) -> Result<Vec<Point>> {
     let mut increments = Vec::new();
     for points in histograms {
-        let (mut total, mut largest_fall) = (0.0_f64, 0.0_f64);
+        let mut total = 0.0_f64;
+        let mut largest_fall = 0.0_f64;
         for equal in points.chunk_by(|one, other| one[0] == other[0]) {
             let count: f64 = equal.iter().map(|[_, count]| count).sum();
             increments.push([equal[0][0], (count - total).max(0.0)]);

@@ -94,7 +94,8 @@ impl WindowUDFImpl for StreamingFunction {
     }
 
     fn field(&self, args: WindowUDFFieldArgs) -> Result<FieldRef> {
-        let (name, fields) = (self.name.trim_start_matches('_'), args.input_fields());
+        let name = self.name.trim_start_matches('_');
+        let fields = args.input_fields();
         if fields.len() < self.arguments_min {
             return Err(to_datafusion(error!(
                 UndefinedFunction,

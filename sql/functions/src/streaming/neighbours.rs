@@ -22,7 +22,8 @@ fn repeat_default(arguments: &[ArrayRef]) -> Result<ArrayRef> {
 pub fn start_lag(arguments: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     let mut delayed = repeat_default(arguments)?;
     Ok(Box::new(move |arguments: &[ArrayRef]| {
-        let (all, rows) = (concat(&[&delayed, &arguments[0]])?, arguments[0].len());
+        let all = concat(&[&delayed, &arguments[0]])?;
+        let rows = arguments[0].len();
         delayed = all.slice(rows, delayed.len());
         Ok(all.slice(0, rows))
     }))
@@ -40,7 +41,8 @@ struct Lead {
 
 impl StreamingEvaluator for Lead {
     fn process_rows(&mut self, arguments: &[ArrayRef]) -> Result<ArrayRef> {
-        let (values, skipped) = (&arguments[0], arguments[0].len().min(self.defaults.len() - self.skipped));
+        let values = &arguments[0];
+        let skipped = arguments[0].len().min(self.defaults.len() - self.skipped);
         self.skipped += skipped;
         Ok(values.slice(skipped, values.len() - skipped))
     }

@@ -75,7 +75,8 @@ fn row_evaluator<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
 ) -> Box<dyn StreamingEvaluator> {
     let mut clock = DuplicateTimeCheck { function, last: None };
     Box::new(move |arguments: &[ArrayRef]| {
-        let (ticks, values) = (clock.checked_ticks(arguments)?, to_numbers::<I>(&arguments[1])?);
+        let ticks = clock.checked_ticks(arguments)?;
+        let values = to_numbers::<I>(&arguments[1])?;
         let mut cells = PrimitiveArray::<O>::builder(values.len());
         for (tick, value) in ticks.values().iter().zip(&values) {
             cells.append_option(value.map_or(Ok(None), |value| step(*tick, value))?);
@@ -126,7 +127,8 @@ fn derivative_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator
             Ok(before.map(|(then, before)| rise(before, now) * ticks / time.abs_diff(then) as f64))
         })
     }
-    let ((tick, unit), falls) = (tick_and_unit_nanos(first)?, constant_argument(&first[3])? == 0);
+    let (tick, unit) = tick_and_unit_nanos(first)?;
+    let falls = constant_argument(&first[3])? == 0;
     let ticks = unit as f64 / tick as f64;
     Ok(match first[1].data_type() {
         DataType::UInt64 => of::<UInt64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64),
@@ -163,7 +165,8 @@ fn statecount_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
 }
 
 fn stateduration_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    let ((tick, unit), mut since) = (tick_and_unit_nanos(first)?, None);
+    let (tick, unit) = tick_and_unit_nanos(first)?;
+    let mut since = None;
     Ok(row_evaluator::<Int8Type, Int64Type>("stateduration", move |time, holds| {
         since = since.or(Some(time)).filter(|_| holds != 0);
         let length = |since| i128::from(time.abs_diff(since)) * i128::from(tick) / i128::from(unit);
@@ -176,7 +179,8 @@ fn fill_forward_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluat
     let mut last = new_null_array(first[1].data_type(), 1);
     Ok(Box::new(move |arguments: &[ArrayRef]| {
         clock.checked_ticks(arguments)?;
-        let (values, mut known) = (concat(&[&last, &arguments[1]])?, 0);
+        let values = concat(&[&last, &arguments[1]])?;
+        let mut known = 0;
         let rows = UInt32Array::from_iter_values((1..values.len()).map(|row| {
             known = if values.is_valid(row) { row } else { known };
             known as u32

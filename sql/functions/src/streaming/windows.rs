@@ -31,9 +31,11 @@ pub(super) fn all() -> [StreamingFunction; 4] {
 /// Creates the evaluator that gives each row the number of its SESSION window. It receives the row's timestamp, and
 /// that timestamp plus the allowed gap. If the next row is later than that sum, it starts a new window.
 fn session_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    let (mut window, mut reach) = (0, i64::MAX);
+    let mut window = 0;
+    let mut reach = i64::MAX;
     Ok(Box::new(move |arguments: &[ArrayRef]| {
-        let (times, reaches) = (to_numbers::<Int64Type>(&arguments[0])?, to_numbers::<Int64Type>(&arguments[1])?);
+        let times = to_numbers::<Int64Type>(&arguments[0])?;
+        let reaches = to_numbers::<Int64Type>(&arguments[1])?;
         let windows = times.values().iter().zip(reaches.values()).map(|(time, next)| {
             window += i64::from(*time > reach);
             reach = *next;
@@ -47,9 +49,11 @@ fn session_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
 /// receives the timestamp and the results of the START WITH and END WITH conditions. The rows of a final window that
 /// never ends are numbered too.
 fn event_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    let (mut window, mut open) = (0, false);
+    let mut window = 0;
+    let mut open = false;
     Ok(Box::new(move |arguments: &[ArrayRef]| {
-        let (starts, ends) = (cast(&arguments[1], &DataType::Boolean)?, cast(&arguments[2], &DataType::Boolean)?);
+        let starts = cast(&arguments[1], &DataType::Boolean)?;
+        let ends = cast(&arguments[2], &DataType::Boolean)?;
         let windows = starts.as_boolean().iter().zip(ends.as_boolean()).map(|(starts, ends)| {
             let inside = open || starts == Some(true);
             window += i64::from(inside && !open);
@@ -62,7 +66,8 @@ fn event_evaluator(_: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
 
 /// Creates the evaluator for COUNT_WINDOW. Its arguments are `(time, rows per window)`. Windows are numbered from 0.
 fn count_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    let (size, mut seen) = (constant_argument(&first[1])?.max(1), 0);
+    let size = constant_argument(&first[1])?.max(1);
+    let mut seen = 0;
     Ok(Box::new(move |arguments: &[ArrayRef]| {
         let rows = seen..seen + arguments[0].len() as i64;
         seen = rows.end;

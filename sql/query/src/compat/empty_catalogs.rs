@@ -125,7 +125,8 @@ pub(super) fn remove_empty_recursion(query: &mut Query) {
         && matches!(relation, TableFactor::Table { name, alias: None, .. }
             if name.to_string() == cte.alias.name.to_string())
     {
-        let (subquery, alias) = (cte.query.clone(), Some(cte.alias.clone()));
+        let subquery = cte.query.clone();
+        let alias = Some(cte.alias.clone());
         *relation = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
         query.with = None;
     }

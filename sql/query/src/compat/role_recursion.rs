@@ -27,8 +27,9 @@ pub(super) fn decorrelate(query: &Query) -> Option<Query> {
         return None;
     };
     let mut result = Query { with: None, ..query.clone() };
-    let (first, step, reader) =
-        (as_column_select(left)?, as_column_select(right)?, as_column_select(&mut result.body)?);
+    let first = as_column_select(left)?;
+    let step = as_column_select(right)?;
+    let reader = as_column_select(&mut result.body)?;
     let name = fold_ident(&cte.alias.name);
     if reads_members.is_continue() || !cte.alias.columns.is_empty() || find_only_table(reader)? != name {
         return None;

@@ -61,8 +61,8 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
             let (Some(row), Some(low), Some(high)) = (row_fields(row), row_fields(low), row_fields(high)) else {
                 return Ok(None);
             };
-            let (low, high) =
-                (compare_rows(&row, &BinaryOperator::GtEq, &low)?, compare_rows(&row, &BinaryOperator::LtEq, &high)?);
+            let low = compare_rows(&row, &BinaryOperator::GtEq, &low)?;
+            let high = compare_rows(&row, &BinaryOperator::LtEq, &high)?;
             negate(combine_balanced(vec![low, high], &BinaryOperator::And), *negated)
         }
         Expr::InList { expr: row, list, negated } => {

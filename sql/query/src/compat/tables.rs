@@ -117,7 +117,8 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
     if ordinality {
         columns.push(("ordinality".to_owned(), unnest(&call("pg_ordinals", lists))));
     }
-    let (has, given) = (columns.len(), alias.columns.len());
+    let has = columns.len();
+    let given = alias.columns.len();
     if given > has {
         fail!(
             InvalidColumnReference,

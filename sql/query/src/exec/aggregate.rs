@@ -85,7 +85,8 @@ impl VgroupAggregateExec {
             EmissionType::Incremental,
             Boundedness::Bounded,
         );
-        let (parts, properties) = (parts.into(), Arc::new(properties));
+        let parts = parts.into();
+        let properties = Arc::new(properties);
         Self {
             plane: Arc::clone(scan.plane()),
             table: scan.table().to_owned(),
@@ -255,7 +256,8 @@ impl ExecutionPlan for VgroupAggregateExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (vgroup, request) = &self.requests[partition];
         let baseline = BaselineMetrics::new(&self.metrics, partition);
-        let (schema, parts) = (self.schema(), Arc::clone(&self.state_columns));
+        let schema = self.schema();
+        let parts = Arc::clone(&self.state_columns);
         // Keys of text can be of any width, so their batches are limited like those of a scan.
         let batch_rows = (request.groups_by_column() || !self.derived.keys.is_empty())
             .then(|| context.session_config().batch_size());
@@ -266,7 +268,8 @@ impl ExecutionPlan for VgroupAggregateExec {
             &self.metrics,
             partition,
         );
-        let (output, derived) = (Arc::clone(&schema), Arc::clone(&self.derived));
+        let output = Arc::clone(&schema);
+        let derived = Arc::clone(&self.derived);
         let mut metrics = Some(self.metrics.clone());
         let batches = groups.map(move |batch| {
             let batch = batch?;
@@ -312,9 +315,11 @@ impl Portable for VgroupAggregateExec {
 
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
         let snapshot = from.take()?;
-        let (all, scan_schema) = (from.take_properties()?, from.take_schema()?);
+        let all = from.take_properties()?;
+        let scan_schema = from.take_schema()?;
         let (table, requests, state_columns, valid, sources, window): (_, Vec<_>, _, _, _, _) = from.take()?;
-        let (keys, conditions) = (from.take_exprs(&scan_schema)?, from.take_exprs(&scan_schema)?);
+        let keys = from.take_exprs(&scan_schema)?;
+        let conditions = from.take_exprs(&scan_schema)?;
         let own = PlanProperties::clone(&all).with_partitioning(Partitioning::UnknownPartitioning(requests.len()));
         let leaf = Self {
             plane: SnapshotPlane::attach(from.converter.plane(), snapshot),

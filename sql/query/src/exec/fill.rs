@@ -400,7 +400,8 @@ impl FillStream {
     fn continues_partition(&self, rows: &RecordBatch) -> Result<bool> {
         let Some(held) = self.buffered.last() else { return Ok(true) };
         for at in 1..=self.params.groups {
-            let (old, new) = (held.column(at), rows.column(at));
+            let old = held.column(at);
+            let new = rows.column(at);
             if ScalarValue::try_from_array(old, 0)? != ScalarValue::try_from_array(new, 0)? {
                 return Ok(false);
             }

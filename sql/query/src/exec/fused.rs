@@ -104,7 +104,8 @@ impl ShortExec {
 
     /// Returns a fused operator that is equivalent to `plan`, or `None` if one of its operators cannot be fused.
     pub(crate) fn try_from_plan(plan: &Plan) -> Option<Self> {
-        let (mut steps, mut plan) = (Vec::new(), plan);
+        let mut steps = Vec::new();
+        let mut plan = plan;
         while !plan.is::<VgroupAggregateExec>() && !plan.is::<VgroupScanExec>() {
             if !plan.is::<CooperativeExec>() {
                 steps.push(FusedStep::from_plan(plan)?);
@@ -131,7 +132,8 @@ impl FusedStep {
         }
         let whole = plan.downcast_ref::<WholeGroupsExec>().map(WholeGroupsExec::aggregate);
         let aggregate = whole.or_else(|| plan.downcast_ref::<AggregateExec>())?;
-        let (groups, functions) = (aggregate.group_expr().clone(), Arc::from(aggregate.aggr_expr()));
+        let groups = aggregate.group_expr().clone();
+        let functions = Arc::from(aggregate.aggr_expr());
         let finish = FinalAggregate { groups, functions, input_schema: aggregate.input_schema(), schema };
         can_finalize(aggregate).then_some(Self::Aggregate(finish))
     }
@@ -194,8 +196,10 @@ impl FinalAggregate {
     }
 
     fn build_operator(&self, input: Plan) -> Result<Plan> {
-        let (functions, no_filters) = (self.functions.to_vec(), vec![None; self.functions.len()]);
-        let (groups, rows) = (self.groups.clone(), Arc::clone(&self.input_schema));
+        let functions = self.functions.to_vec();
+        let no_filters = vec![None; self.functions.len()];
+        let groups = self.groups.clone();
+        let rows = Arc::clone(&self.input_schema);
         let aggregate = AggregateExec::try_new(AggregateMode::Final, groups, functions, no_filters, input, rows)?;
         let whole = WholeGroupsExec::try_from_aggregate(&aggregate);
         Ok(whole.map_or_else(|| Arc::new(aggregate) as Plan, |whole| Arc::new(whole)))
@@ -261,7 +265,8 @@ impl ExecutionPlan for ShortExec {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
         let leaf = children.swap_remove(0);
-        let (steps, properties) = (Arc::clone(&self.steps), Arc::clone(&self.properties));
+        let steps = Arc::clone(&self.steps);
+        let properties = Arc::clone(&self.properties);
         Ok(Arc::new(Self { leaf, steps, properties, fallback: Arc::default() }))
     }
 
@@ -273,7 +278,8 @@ impl ExecutionPlan for ShortExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        let (mut all, mut next) = (MetricsSet::new(), self.fallback.get());
+        let mut all = MetricsSet::new();
+        let mut next = self.fallback.get();
         while let Some(plan) = next {
             plan.metrics().iter().flat_map(MetricsSet::iter).for_each(|metric| all.push(Arc::clone(metric)));
             next = plan.children().first().copied();
@@ -310,7 +316,8 @@ mod tests {
         let count = count.schema(Arc::clone(&rows)).alias("n").build().expect("an aggregate");
         let by = groups.iter().enumerate().map(|(at, (name, _))| (column(name, at), (*name).to_owned())).collect();
         let results = schema(&[groups, &[("n", DataType::Int64)]].concat());
-        let (groups, functions) = (PhysicalGroupBy::new_single(by), Arc::from([Arc::new(count)]));
+        let groups = PhysicalGroupBy::new_single(by);
+        let functions = Arc::from([Arc::new(count)]);
         FinalAggregate { groups, functions, input_schema: rows, schema: results }
     }
 
@@ -329,8 +336,8 @@ mod tests {
     /// Groups are finalized, sorted, limited and projected identically, regardless of the number of input batches.
     #[tokio::test]
     async fn fused_and_fallback_plans_agree() {
-        let (groups, states) =
-            ([("g", DataType::Utf8)], schema(&[("g", DataType::Utf8), ("n[count]", DataType::Int64)]));
+        let groups = [("g", DataType::Utf8)];
+        let states = schema(&[("g", DataType::Utf8), ("n[count]", DataType::Int64)]);
         let many = ROWS_MAX as i64 + 1;
         let names = (0..many).map(|n| format!("{n:06}"));
         let large: Vec<(String, i64)> = names.map(|name| (name, 1)).collect();
@@ -354,7 +361,8 @@ mod tests {
             FusedStep::Limit { skip: 1, fetch: Some(2) },
             FusedStep::Project { exprs, schema: listed },
         ];
-        let (one, two) = (small(&[("a", 1), ("c", 2), ("b", 3), ("d", 4)]), small(&[("c", 5), ("a", 6)]));
+        let one = small(&[("a", 1), ("c", 2), ("b", 3), ("d", 4)]);
+        let two = small(&[("c", 5), ("a", 6)]);
         let cases = [
             (vec![], vec![], false),
             (vec![&one], vec![(2, "c"), (3, "b")], false),
@@ -364,7 +372,8 @@ mod tests {
         for (batches, expected, many) in cases {
             let (rows, operators) =
                 run_steps(Arc::clone(&states), batches.into_iter().map(of).collect(), steps.clone()).await;
-            let (counts, names) = (rows.column(0).as_primitive::<Int64Type>(), rows.column(1).as_string::<i32>());
+            let counts = rows.column(0).as_primitive::<Int64Type>();
+            let names = rows.column(1).as_string::<i32>();
             let found: Vec<_> = counts.values().iter().copied().zip(names.iter().flatten()).collect();
             assert_eq!((found, operators), (expected, many));
         }

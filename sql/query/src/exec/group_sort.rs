@@ -103,7 +103,8 @@ impl GroupSortExec {
         }
         BaselineMetrics::new(&self.metrics, partition).record_output(rows.len());
         memory.shrink(memory.size() / 2);
-        let (rows, step) = (UInt32Array::from(rows), context.session_config().batch_size());
+        let rows = UInt32Array::from(rows);
+        let step = context.session_config().batch_size();
         let sorted = (0..rows.len()).step_by(step).map(move |start| {
             let _held = &memory;
             Ok(take_record_batch(&all, &rows.slice(start, step.min(rows.len() - start)))?)
@@ -115,9 +116,11 @@ impl GroupSortExec {
 /// Sorts a permutation of the rows of `key`. Rows with equal values keep their order.
 fn sort_by_key(rows: &[u32], key: SortColumn) -> Result<Vec<u32>> {
     let schema = Schema::new(vec![Field::new("key", key.values.data_type().clone(), true)]);
-    let (mut distinct, mut numbers) = (new_group_values(schema.into(), &GroupOrdering::None)?, Vec::new());
+    let mut distinct = new_group_values(schema.into(), &GroupOrdering::None)?;
+    let mut numbers = Vec::new();
     distinct.intern(&[key.values], &mut numbers)?;
-    let (mut positions, mut end) = (vec![0; distinct.len()], 0);
+    let mut positions = vec![0; distinct.len()];
+    let mut end = 0;
     numbers.iter().for_each(|number| positions[*number] += 1);
     for number in sort_to_indices(&distinct.emit(EmitTo::All)?[0], key.options, None)?.values() {
         end += std::mem::replace(&mut positions[*number as usize], end);

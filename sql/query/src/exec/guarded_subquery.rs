@@ -122,7 +122,8 @@ impl ExecutionPlan for GuardedSubqueryExec {
     plan_methods!(name = "GuardedSubqueryExec", properties, leaf, no_expressions);
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (input, stored) = (Arc::clone(&self.input), Arc::clone(&self.error));
+        let input = Arc::clone(&self.input);
+        let stored = Arc::clone(&self.error);
         let rows = async move {
             let error = match execute_and_collect(input, context).await {
                 Ok((batches, _)) if batches.iter().map(|batch| batch.num_rows()).sum::<usize>() < 2 => {

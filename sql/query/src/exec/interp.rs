@@ -59,10 +59,8 @@ pub(super) fn interpolate_partition(
     let (firsts, lasts) = rows.columns()[columns.len()..].split_at(2 * filling.values.len());
     let mut kept = vec![false; grid.len()];
     for ((firsts, lasts), value) in firsts.chunks(2).zip(lasts.chunks(2)).zip(&filling.values) {
-        let (mut ahead, mut behind) = (
-            collect_samples(&firsts[0], FIRSTS)?.into_iter().peekable(),
-            collect_samples(&lasts[0], LASTS)?.into_iter().peekable(),
-        );
+        let mut ahead = collect_samples(&firsts[0], FIRSTS)?.into_iter().peekable();
+        let mut behind = collect_samples(&lasts[0], LASTS)?.into_iter().peekable();
         let mut before = None;
         let found = grid.iter().map(|point| {
             while ahead.next_if(|sample| sample.time < *point).is_some() {}

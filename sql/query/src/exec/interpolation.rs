@@ -42,7 +42,8 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
         let integers = cast(values, &DataType::Decimal128(38, 0))?;
         let compute = |point: LinePoint| {
             let [from, to] = point.rows.map(|row| integers.as_primitive::<Decimal128Type>().value(row));
-            let (elapsed, span) = (i128::from(point.elapsed), i128::from(point.span));
+            let elapsed = i128::from(point.elapsed);
+            let span = i128::from(point.span);
             let total = from.checked_mul(span - elapsed)?.checked_add(to.checked_mul(elapsed)?)?;
             (total + if rounding == Rounding::Gapfill { total.signum() * (span / 2) } else { 0 }).checked_div(span)
         };
@@ -51,8 +52,9 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
     }
     let doubles = to_numbers::<Float64Type>(values)?;
     let compute = |point: LinePoint| {
-        let ([from, to], elapsed, span) =
-            (point.rows.map(|row| doubles.value(row)), point.elapsed as f64, point.span as f64);
+        let [from, to] = point.rows.map(|row| doubles.value(row));
+        let elapsed = point.elapsed as f64;
+        let span = point.span as f64;
         match rounding {
             _ if *data_type == DataType::Boolean => from.min(to),
             Rounding::Fill => from + (to - from) * (elapsed / span),

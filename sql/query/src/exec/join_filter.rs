@@ -162,7 +162,8 @@ fn weaken_to_tag_predicate(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> 
 
 /// Returns whether a predicate reads only tags and table names.
 fn reads_only_tags(expr: &Arc<dyn PhysicalExpr>, outputs: &[Output]) -> Result<bool> {
-    let (mut some, mut others) = (false, false);
+    let mut some = false;
+    let mut others = false;
     expr.apply(|node| {
         if let Some(column) = node.downcast_ref::<Column>() {
             some = true;

@@ -61,7 +61,8 @@ pub(super) fn split_into_runs(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatc
 
 /// Returns the rows of a non-empty batch at which a key may change, without evaluating the keys. None may be volatile.
 pub(super) fn find_run_starts(keys: &[Arc<dyn PhysicalExpr>], batch: &RecordBatch) -> Result<Vec<u32>> {
-    let (mut starts, mut pending) = (vec![0], Vec::from_iter(keys));
+    let mut starts = vec![0];
+    let mut pending = Vec::from_iter(keys);
     while let Some(expr) = pending.pop() {
         if let Some(MemoizedExpr { operand, windows: Some(windows), .. }) = expr.downcast_ref()
             && let times = to_numbers::<Int64Type>(&operand.evaluate(batch)?.into_array(batch.num_rows())?)?

@@ -266,7 +266,8 @@ mod tests {
         let count = count.schema(Arc::clone(&rows)).alias("n").build().expect("an aggregate");
         let by = PhysicalGroupBy::new_single(vec![(Arc::new(Column::new("g", 0)), "g".to_owned())]);
         let input = Arc::new(EmptyExec::new(Arc::clone(&states)));
-        let (count, mode) = (vec![Arc::new(count)], AggregateMode::FinalPartitioned);
+        let count = vec![Arc::new(count)];
+        let mode = AggregateMode::FinalPartitioned;
         let aggregate = Arc::new(AggregateExec::try_new(mode, by, count, vec![None], input, rows).expect("a plan"));
         let batch = |groups: &[(&str, i64)]| {
             let names = StringArray::from_iter_values(groups.iter().map(|(name, _)| name));
@@ -283,7 +284,8 @@ mod tests {
             let results: Vec<RecordBatch> = results.await.expect("it begins").try_collect().await.expect("it ends");
             let mut found = BTreeMap::new();
             for batch in &results {
-                let (names, counts) = (batch.column(0).as_string::<i32>(), batch.column(1).as_primitive::<Int64Type>());
+                let names = batch.column(0).as_string::<i32>();
+                let counts = batch.column(1).as_primitive::<Int64Type>();
                 for (name, count) in names.iter().flatten().zip(counts.values()) {
                     assert_eq!(found.insert(name.to_owned(), *count), None, "{name} comes twice");
                 }

@@ -153,7 +153,8 @@ impl ExecutionPlan for OnceExec {
     plan_methods!(name = "OnceExec", properties, leaf, no_expressions);
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (input, batches) = (Arc::clone(&self.input), Arc::clone(&self.batches));
+        let input = Arc::clone(&self.input);
+        let batches = Arc::clone(&self.batches);
         Ok(read_shared_rows(input, batches, self.columns.clone(), self.schema(), context))
     }
 }

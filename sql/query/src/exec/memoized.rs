@@ -103,7 +103,8 @@ impl ConstantWindows {
         let precision =
             [Precision::Milli, Precision::Micro, Precision::Nano].into_iter().find(|own| own.unit() == *unit)?;
         let [min, max] = USUAL_TIMES_MS.map(|time| precision.ms_to_ticks(time));
-        let (valid, mut borders) = (TimeRange { min, max }, Vec::new());
+        let valid = TimeRange { min, max };
+        let mut borders = Vec::new();
         TimeSteps::new(schema, Some(time), precision, valid).collect_borders(expr, &mut borders).then_some(())?;
         Some(Self { windows: borders.into_iter().reduce(Borders::union)?.to_windows(precision)?, valid })
     }
@@ -161,7 +162,9 @@ impl MemoizedExpr {
 
     /// Reads what [`Self::encode`] has written. `rows` is the schema of the operand.
     pub(crate) fn decode(from: &mut Decoder<'_>, rows: &Schema) -> Result<Self> {
-        let (operand, windows, schema) = (from.take_expr(rows)?, from.take()?, from.take_schema()?);
+        let operand = from.take_expr(rows)?;
+        let windows = from.take()?;
+        let schema = from.take_schema()?;
         Ok(Self { operand, windows, body: from.take_expr(&schema)?, schema, result: from.take_field()? })
     }
 
@@ -221,10 +224,12 @@ struct DistinctRows {
 impl DistinctRows {
     /// Needs no hashing. Returns `None` unless the range of `numbers` is small compared with their count.
     fn find_in_narrow_range(numbers: &Int64Array) -> Option<Self> {
-        let (min, max) = (arrow::compute::min(numbers)?, arrow::compute::max(numbers)?);
+        let min = arrow::compute::min(numbers)?;
+        let max = arrow::compute::max(numbers)?;
         let null_slot = Some(max.abs_diff(min)).filter(|span| *span < numbers.len() as u64 / 2)? as usize + 1;
-        let (mut firsts, mut known, mut positions) =
-            (Vec::new(), vec![u32::MAX; null_slot + 1], vec![0; numbers.len()]);
+        let mut firsts = Vec::new();
+        let mut known = vec![u32::MAX; null_slot + 1];
+        let mut positions = vec![0; numbers.len()];
         for (row, (number, position)) in numbers.values().iter().zip(&mut positions).enumerate() {
             let slot = &mut known[if numbers.is_null(row) { null_slot } else { number.abs_diff(min) as usize }];
             if *slot == u32::MAX {
@@ -238,8 +243,12 @@ impl DistinctRows {
 
     /// Compares `values` by their `keys`. Returns `None` if they hardly repeat.
     fn find<K: Copy + Eq + Hash>(values: &ArrayRef, keys: impl Iterator<Item = K>) -> Option<Self> {
-        let (mut firsts, mut positions, nulls) = (Vec::new(), vec![0; values.len()], values.nulls());
-        let (mut known, mut last_key, mut last_position) = (FastMap::default(), None, 0);
+        let mut firsts = Vec::new();
+        let mut positions = vec![0; values.len()];
+        let nulls = values.nulls();
+        let mut known = FastMap::default();
+        let mut last_key = None;
+        let mut last_position = 0;
         for (row, (key, position)) in keys.zip(&mut positions).enumerate() {
             let key = nulls.is_none_or(|nulls| nulls.is_valid(row)).then_some(key);
             if last_key.replace(key) != Some(key) {

@@ -32,7 +32,8 @@ const INPUT_COPIES: usize = 2;
 /// on the shape of the plan.
 pub(crate) fn replace_window(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(window) = node.downcast_ref::<WindowAggExec>() else { return Ok(Transformed::no(node)) };
-    let (input, properties) = (Arc::clone(window.input()), Arc::clone(window.properties()));
+    let input = Arc::clone(window.input());
+    let properties = Arc::clone(window.properties());
     Ok(Transformed::yes(Arc::new(PartitionWindowExec { input, calls: window.window_expr().into(), properties })))
 }
 

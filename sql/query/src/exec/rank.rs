@@ -84,7 +84,8 @@ impl RankExec {
         let is_comparable = keys.iter().all(|key| {
             key.data_type(&input.schema()).is_ok_and(|of| of.is_integer() || of.is_temporal() || of.is_string())
         });
-        let (properties, metrics) = (Arc::clone(window.properties()), ExecutionPlanMetricsSet::new());
+        let properties = Arc::clone(window.properties());
+        let metrics = ExecutionPlanMetricsSet::new();
         (is_comparable && window.input_order_mode == InputOrderMode::Sorted).then_some(Self {
             input,
             function,
@@ -154,7 +155,8 @@ impl ExecutionPlan for RankExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (operator, mut state) = (self.clone(), RankState::default());
+        let operator = self.clone();
+        let mut state = RankState::default();
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let batches = self.input.execute(partition, context)?.map(move |batch| {
             let _timer = baseline.elapsed_compute().timer();
@@ -173,8 +175,10 @@ impl Portable for RankExec {
     }
 
     fn decode(from: &mut Decoder<'_>) -> Result<Plan> {
-        let (input, (function, partition_keys)) = (from.take_plan()?, from.take()?);
-        let (keys, properties) = (from.take_exprs(&input.schema())?, from.take_properties()?);
+        let input = from.take_plan()?;
+        let (function, partition_keys) = from.take()?;
+        let keys = from.take_exprs(&input.schema())?;
+        let properties = from.take_properties()?;
         Ok(Arc::new(Self {
             input,
             function,

@@ -116,7 +116,8 @@ impl Portable for RunAggregateExec {
         let rows = input.schema();
         let keys = from.take_exprs(&rows)?;
         let calls = from.take_list(|from| {
-            let (function, filter) = (from.take_aggregate(&rows)?, from.take_exprs(&rows)?.pop());
+            let function = from.take_aggregate(&rows)?;
+            let filter = from.take_exprs(&rows)?.pop();
             Ok(AggregateCall { function, filter, input: from.take()? })
         })?;
         Ok(Arc::new(Self::new(input, keys.into(), calls.into(), from.take_schema()?)))
@@ -224,7 +225,8 @@ impl RunReader {
     }
 
     fn assign_groups(&mut self, known: &mut dyn GroupValues, batch: &RecordBatch) -> Result<BatchGroups> {
-        let (mut groups, rows) = (Vec::new(), batch.num_rows());
+        let mut groups = Vec::new();
+        let rows = batch.num_rows();
         if self.paused_batches > 0 {
             self.paused_batches -= 1;
             known.intern(&evaluate_keys(&self.plan.keys, batch)?, &mut groups)?;

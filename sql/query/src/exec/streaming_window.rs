@@ -211,7 +211,8 @@ impl Portable for WalkExec {
     }
 
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
-        let (input, input_order) = (from.take_plan()?, from.take()?);
+        let input = from.take_plan()?;
+        let input_order = from.take()?;
         let functions = from.take_list(|from| {
             let call = StreamingCall::try_new(&from.take_window(&input.schema())?, input_order);
             call.ok_or_else(|| coding_error("a window function does not stream"))

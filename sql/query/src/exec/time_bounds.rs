@@ -23,7 +23,8 @@ pub(crate) fn comparison_to_range(op: Operator, value: &ScalarValue, tick: i64) 
     }
     let nanos = nullable_instant_nanos(value)??;
     let tick = i128::from(tick);
-    let (floor, whole) = (nanos.div_euclid(tick), nanos.rem_euclid(tick) == 0);
+    let floor = nanos.div_euclid(tick);
+    let whole = nanos.rem_euclid(tick) == 0;
     let ceil = if whole { floor } else { floor + 1 };
     let (min, max) = match op {
         Operator::Eq if whole => (floor, floor),

@@ -119,7 +119,10 @@ impl TopRows {
         let mut requested = if is_paging || self.is_lookup { 2 * self.ranking.rows.max(1) } else { usual_rows };
         'attempts: while requested <= RANKED_ROWS_MAX {
             let mut batches = scan(Some(Ranking { rows: requested, ..self.ranking })).fuse();
-            let (mut held, mut held_bytes, mut matches, mut rows) = (Vec::new(), 0, 0, 0);
+            let mut held = Vec::new();
+            let mut held_bytes = 0;
+            let mut matches = 0;
+            let mut rows = 0;
             while matches < self.ranking.rows
                 && let Some(batch) = batches.try_next().await?
             {

@@ -140,7 +140,8 @@ impl ExecutionPlan for SharedWorkTableExec {
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let step = self.step.lock();
-        let (source, batches) = (Arc::clone(&step.source), Arc::clone(&step.batches));
+        let source = Arc::clone(&step.source);
+        let batches = Arc::clone(&step.batches);
         Ok(read_shared_rows(source, batches, self.columns.clone(), self.schema(), context))
     }
 }

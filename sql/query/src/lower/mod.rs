@@ -335,7 +335,8 @@ impl<'a> Lowering<'a> {
     }
 
     fn lower_cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<CteBinding> {
-        let (mut inner, name) = (env.clone(), fold_ident(&cte.alias.name));
+        let mut inner = env.clone();
+        let name = fold_ident(&cte.alias.name);
         let once = has_volatile_call(&*cte.query);
         let mut called = name.clone();
         // A name with `#` could be the unique name of a table.
@@ -426,7 +427,8 @@ fn check_recursion(query: &Query, name: &str) -> Result<()> {
 /// extended with the remaining names.
 fn apply_column_aliases(mut outs: Vec<QueryColumn>, alias: &mut TableAlias) -> Result<Vec<QueryColumn>> {
     if alias.columns.len() > outs.len() {
-        let (has, given) = (outs.len(), alias.columns.len());
+        let has = outs.len();
+        let given = alias.columns.len();
         fail!(
             InvalidColumnReference,
             "table \"{}\" has {has} columns available but {given} columns specified",

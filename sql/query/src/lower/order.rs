@@ -178,7 +178,8 @@ impl Lowering<'_> {
             }
         }
         if keeps_sets && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
-            let (position, number) = (self.unique_name("position"), build::over("row_number", vec![], vec![], vec![]));
+            let position = self.unique_name("position");
+            let number = build::over("row_number", vec![], vec![], vec![]);
             keys.push(build::ordered(build::column(&position), true));
             rows = Select {
                 projection: vec![SelectItem::Wildcard(Default::default()), build::aliased_item(number, position)],

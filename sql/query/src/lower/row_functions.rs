@@ -490,7 +490,8 @@ impl RowQueryBuilder<'_> {
             .map_or(Ok(1), |count| integer_in_range(count, 1..=most, &format!("the second argument of {name}")))?;
         let skipped =
             args.get(2).map_or(Ok(0), |skipped| integer_in_range(skipped, 0..=100, "the third argument of tail"))?;
-        let (value, mut together) = (self.rewrite(args[0].clone())?, self.row_set_keys());
+        let value = self.rewrite(args[0].clone())?;
+        let mut together = self.row_set_keys();
         let best = match name.as_str() {
             "top" | "bottom" => Some(value.clone()),
             "sample" => Some(build::case(build::not_null(value.clone()), build::column(RANDOM_COLUMN), build::null())),
@@ -517,7 +518,8 @@ fn streaming_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let place = if at == 1 { "second" } else { "third" };
         integer_in_range(&or_zero(at), range, &format!("the {place} argument of {name}")).map(build::number)
     };
-    let (time, value) = (build::column(TIME_COLUMN), args[0].clone());
+    let time = build::column(TIME_COLUMN);
+    let value = args[0].clone();
     Ok(match name {
         "diff" => vec![time, value, checked(1, 0..=3)?],
         "mavg" => vec![time, value, checked(1, 1..=1000)?],

@@ -57,7 +57,8 @@ impl SetOpChain {
             None => of == op && can_chain(op, this, quantifier),
             Some(beside) => of == op && this == beside && op != SetOperator::Except,
         };
-        let (mut sides, mut open) = (Vec::new(), vec![(*right, Some(quantifier)), (*left, None)]);
+        let mut sides = Vec::new();
+        let mut open = vec![(*right, Some(quantifier)), (*left, None)];
         while let Some((body, beside)) = open.pop() {
             match body {
                 SetExpr::SetOperation { op: of, set_quantifier: this, left, right } if is_one(of, this, beside) => {

@@ -170,8 +170,8 @@ impl OrderInjector {
             "row_number" | "ntile" | "lag" | "lead" => window.window_frame = None,
             _ if counts_rows => {}
             "first_value" | "last_value" | "nth_value" | "array_agg" | "string_agg" if window.order_by.is_empty() => {
-                let (start_bound, end_bound) =
-                    (WindowFrameBound::Preceding(None), Some(WindowFrameBound::Following(None)));
+                let start_bound = WindowFrameBound::Preceding(None);
+                let end_bound = Some(WindowFrameBound::Following(None));
                 window.window_frame = Some(WindowFrame { units: WindowFrameUnits::Rows, start_bound, end_bound });
             }
             _ => return,

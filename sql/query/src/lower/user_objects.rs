@@ -69,8 +69,8 @@ pub(super) fn expand_query(
     path: &SearchPath,
     context: &PlanContext,
 ) -> Result<()> {
-    let (double_division, checks_integers) =
-        (context.double_division, context.has_safe_defaults && !context.double_division);
+    let double_division = context.double_division;
+    let checks_integers = context.has_safe_defaults && !context.double_division;
     Expander { database, path, double_division, checks_integers, depth: 0, nodes: 0 }.run(query)
 }
 
@@ -82,7 +82,8 @@ fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Resul
 
 /// Returns the number of expressions in a tree, and the bytes of its strings.
 fn measure_tree(tree: &Expr) -> (usize, usize) {
-    let (mut nodes, mut bytes) = (0, 0);
+    let mut nodes = 0;
+    let mut bytes = 0;
     for_each_expr(tree, |part| {
         nodes += 1;
         if let Expr::Value(_) = part {
@@ -306,7 +307,9 @@ pub fn inline_function(
     let find_named = |given: &ast::Ident| {
         function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(given))
     };
-    let (mut body, mut is_used, mut nodes) = (parse_expression(&text)?, vec![false; arguments.len()], 0);
+    let mut body = parse_expression(&text)?;
+    let mut is_used = vec![false; arguments.len()];
+    let mut nodes = 0;
     let mut copied_bytes = 0;
     try_visit(&mut body, |expr| {
         if let Expr::BinaryOp { op: ast::BinaryOperator::Divide, right, .. } = expr {
@@ -335,7 +338,8 @@ pub fn inline_function(
             _ => None,
         };
         let Some(at) = at else { return Ok(()) };
-        let (is_copy, size) = (std::mem::replace(&mut is_used[at], true), measure_tree(&arguments[at]));
+        let is_copy = std::mem::replace(&mut is_used[at], true);
+        let size = measure_tree(&arguments[at]);
         if is_copy && has_volatile_call(&arguments[at]) {
             return Err(repeated_call_error(name));
         }

@@ -149,7 +149,8 @@ impl AsofJoinPlanner {
                 needs_sort: false,
             })
         };
-        let (kept, mut other) = (side(0)?, side(1)?);
+        let kept = side(0)?;
+        let mut other = side(1)?;
         let reach = parse_match_range(marker, &time_type(&kept, &other)?)?;
         if let Some(scan) = narrow_other_scan(&kept, &other, &reach).await? {
             other.input = replace_scan(&other.input, scan)?;
@@ -163,7 +164,8 @@ impl ExtensionPlanner for AsofJoinPlanner {
 }
 
 fn time_type(kept: &JoinInput, other: &JoinInput) -> Result<DataType> {
-    let (one, other) = (kept.time.data_type(&kept.input.schema())?, other.time.data_type(&other.input.schema())?);
+    let one = kept.time.data_type(&kept.input.schema())?;
+    let other = other.time.data_type(&other.input.schema())?;
     let whole = |of: &DataType| of.is_integer() && *of != DataType::UInt64;
     match (&one, &other) {
         (DataType::Timestamp(_, zone), DataType::Timestamp(_, other)) if zone.is_some() == other.is_some() => Ok(one),
@@ -195,7 +197,8 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
         Some(ScalarValue::Int64(Some(limit))) => *limit as usize,
         _ => usize::MAX,
     };
-    let (from, to) = (ticks(from)?, ticks(to)?);
+    let from = ticks(from)?;
+    let to = ticks(to)?;
     if from.zip(to).is_some_and(|(from, to)| from > to) {
         return Err(to_datafusion(error!(InvalidParameterValue, "time window of the join ends before it starts")));
     }

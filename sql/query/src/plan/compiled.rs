@@ -61,7 +61,9 @@ impl CompiledExpressions {
         state: &QueryState,
         context: &PlanContext,
     ) -> Option<Self> {
-        let (mut parameters, mut fields, mut items) = (Vec::new(), Vec::new(), Vec::new());
+        let mut parameters = Vec::new();
+        let mut fields = Vec::new();
+        let mut items = Vec::new();
         for (position, expr) in exprs.into_iter().enumerate() {
             let has_type = |is_wanted: fn(&DataType) -> bool| {
                 expr.exists(|part| Ok(is_wanted(&part.get_type(input)?))).unwrap_or(true)

@@ -106,7 +106,8 @@ impl Planner {
     }
 
     async fn analyze(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<ExplainedPlan> {
-        let (begun, mut rows) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut rows = 0;
         let (state, plan, obstacle) = match self.worker_for(&planned.context) {
             None => self
                 .build_physical(planned, values, Strategy::FASTEST)
@@ -118,7 +119,8 @@ impl Planner {
                     while let Some(batch) = run.next_batch().await? {
                         rows += batch.num_rows();
                     }
-                    let (planning, reports) = (run.started - begun, Some(run.collect_reports().await?));
+                    let planning = run.started - begun;
+                    let reports = Some(run.collect_reports().await?);
                     return Ok(ExplainedPlan { plan: run.plan, obstacle: None, planning, rows: Some(rows), reports });
                 }
             },
@@ -227,8 +229,10 @@ fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadS
     lines.push(line);
     for (dnode, (of, vgroups)) in ran.map(|leaders| leaders.stats_by_dnode(plan)).unwrap_or_default() {
         let vgroups = vgroups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let (indent, waited) = ("  ".repeat(depth + 2), of.waited.as_secs_f64() * 1e3);
-        let (rows, bytes) = (of.rows, of.bytes);
+        let indent = "  ".repeat(depth + 2);
+        let waited = of.waited.as_secs_f64() * 1e3;
+        let rows = of.rows;
+        let bytes = of.bytes;
         lines.push(format!(
             "{indent}dnode {}: rows={rows}, bytes={bytes}, waited={waited:.3} ms, vgroups=[{vgroups}]",
             dnode.0

@@ -132,7 +132,8 @@ impl Planner {
     pub fn new(plane: Arc<dyn DataPlane>, settings: &PlannerSettings) -> Result<Self> {
         sql_functions::pg::series::set_memory_limit(settings.memory_bytes);
         let memory = SqlMemory::new(settings).map_err(from_datafusion)?;
-        let (states, layouts) = (Arc::new(SharedStates::new(settings, &memory)?), Arc::default());
+        let states = Arc::new(SharedStates::new(settings, &memory)?);
+        let layouts = Arc::default();
         let threads = settings.threads.clone();
         Ok(Self {
             plane,
@@ -225,7 +226,10 @@ impl Planner {
         if !names.size.is_large() {
             return self.plan_inline(query, names, context, parameter_types, values);
         }
-        let (planner, query, types, values) = (self.clone(), query.clone(), parameter_types.to_vec(), values.to_vec());
+        let planner = self.clone();
+        let query = query.clone();
+        let types = parameter_types.to_vec();
+        let values = values.to_vec();
         self.pool.run(move || planner.plan_inline(&query, names, context, &types, &values)).await
     }
 
@@ -273,7 +277,8 @@ impl Planner {
         let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
         let columns = output::describe_plan(&plan);
         let dependencies = Arc::new(PlanDependencies::new(&names));
-        let (large, lookups) = (names.size.is_large(), names.lookups.into());
+        let large = names.size.is_large();
+        let lookups = names.lookups.into();
         Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, dependencies, unbound_frames })
     }
 
@@ -413,7 +418,8 @@ impl Planner {
         snapshots: &QuerySnapshots,
     ) -> Result<(SchemaRef, RowStream)> {
         let may_restart = snapshots.can_be_replaced() || self.plane.catalog().pending_vgroups().next().is_some();
-        let (mut strategy, mut built) = (Strategy::FASTEST, None);
+        let mut strategy = Strategy::FASTEST;
+        let mut built = None;
         if let Some(worker) = self.worker_for(&planned.context) {
             match Box::pin(self.start_stages(worker, planned, &values, snapshots)).await? {
                 Staging::Running(run) => return Ok((run.plan.schema(), run.into_stream())),
@@ -427,7 +433,8 @@ impl Planner {
                 Some(built) => built,
                 None => self.build_physical(planned, values.clone(), strategy).await?,
             };
-            let (schema, fallback) = (plan.schema(), strategy.fallback(&plan));
+            let schema = plan.schema();
+            let fallback = strategy.fallback(&plan);
             let plan = crate::exec::ordered_union::keep_branch_order(plan).map_err(from_datafusion)?;
             let mut stream = self.run_plan(plan, state.task_ctx())?;
             if fallback.is_none() && !may_restart {
@@ -479,7 +486,9 @@ impl Planner {
         if !planned.large {
             return with_deadline(deadline, self.build_physical_inline(planned, values, strategy)).await;
         }
-        let (planner, planned, here) = (self.clone(), planned.clone(), Handle::current());
+        let planner = self.clone();
+        let planned = planned.clone();
+        let here = Handle::current();
         let making = move || here.block_on(planner.build_physical_inline(&planned, values, strategy));
         with_deadline(deadline, self.pool.run(making)).await
     }
@@ -521,7 +530,8 @@ impl Planner {
 
     /// Returns the logical plan with `values` substituted for its parameters.
     pub fn bind_parameters(&self, planned: &PlannedQuery, mut values: Vec<ScalarValue>) -> Result<LogicalPlan> {
-        let (given, wanted) = (values.len(), planned.parameters.len());
+        let given = values.len();
+        let wanted = planned.parameters.len();
         if given != wanted {
             fail!(ProtocolViolation, "bind message supplies {given} parameters, but the statement requires {wanted}");
         }

@@ -63,7 +63,9 @@ fn has_literal_scale(plan: &LogicalPlan, at: usize) -> bool {
     if !plan.schema().field(at).data_type().is_decimal() {
         return false;
     }
-    let (mut columns, mut visited, mut has_literal) = (vec![(plan, at)], HashSet::new(), false);
+    let mut columns = vec![(plan, at)];
+    let mut visited = HashSet::new();
+    let mut has_literal = false;
     while let Some((plan, at)) = columns.pop() {
         if !plan.schema().field(at).data_type().is_decimal() || !visited.insert((std::ptr::from_ref(plan), at)) {
             continue;

@@ -343,7 +343,8 @@ impl PlanInference<'_> {
         let select = |wanted: Parameter| -> Vec<&Expr> {
             signature.bind(arguments).filter(|(parameter, _)| *parameter == wanted).map(|(_, value)| value).collect()
         };
-        let (elements, arrays) = (select(Parameter::Element), select(Parameter::Array));
+        let elements = select(Parameter::Element);
+        let arrays = select(Parameter::Array);
         let [array] = arrays[..] else { return self.infer_same_type(elements.into_iter()) };
 
         let element_type = self.type_of(array).and_then(|array| PgType::from_oid(array.element));
@@ -358,7 +359,8 @@ impl PlanInference<'_> {
             self.record(right, Some(PgType::BOOL));
             return;
         }
-        let (left_type, right_type) = (self.comparison_type(left), self.comparison_type(right));
+        let left_type = self.comparison_type(left);
+        let right_type = self.comparison_type(right);
         self.record(left, right_type);
         self.record(right, left_type);
     }

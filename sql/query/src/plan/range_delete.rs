@@ -39,7 +39,8 @@ impl Planner {
         }
         let Some((scanned, filters)) = only_scan(&plan).filter(|_| all_nodes(&plan, reads)) else { return Ok(None) };
         let Some(table) = scanned.downcast_ref::<RelationTable>() else { return Ok(None) };
-        let (mut range, mut chosen) = (TimeRange::ALL, Vec::new());
+        let mut range = TimeRange::ALL;
+        let mut chosen = Vec::new();
         for filter in filters {
             match table.classify(&filter) {
                 ScanPredicate::ExactRange(keys) => range = range.intersect(keys),

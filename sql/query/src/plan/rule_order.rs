@@ -111,7 +111,8 @@ impl RuleSet {
     /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
     /// available to all queries.
     pub(super) fn physical(self, memory_bytes: usize) -> Vec<PhysicalRule> {
-        let (optimizes, joins) = (self != Self::Required, self != Self::OneTable);
+        let optimizes = self != Self::Required;
+        let joins = self != Self::OneTable;
         let before = [
             (true, plan_rule("pushdowns", pushdown::push_into_scans)),
             (true, node_rule("grouping_sets", grouping_sets::hide_input_properties)),
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn our_rules_keep_their_order() {
-        let (first, sorts) = ("pushdowns grouping_sets", "separate_top_rows whole_merges large_limits");
+        let first = "pushdowns grouping_sets";
+        let sorts = "separate_top_rows whole_merges large_limits";
         let joins = format!("{sorts} feeds partition_windows gather_cross_joins nested_loop_spills");
         for (set, expected) in [
             (

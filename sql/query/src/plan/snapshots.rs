@@ -30,8 +30,10 @@ struct SnapshotLease {
 
 impl SnapshotLease {
     fn start(inner: &Arc<dyn DataPlane>, id: SnapshotId, opener: Option<Opener>) -> Self {
-        let (is_owner, plane) = (opener.is_some(), SnapshotPlane::new(inner, id, opener));
-        let (renewed, (sender, mut dropped)) = (Arc::clone(&plane), oneshot::channel());
+        let is_owner = opener.is_some();
+        let plane = SnapshotPlane::new(inner, id, opener);
+        let renewed = Arc::clone(&plane);
+        let (sender, mut dropped) = oneshot::channel();
         tokio::spawn(async move {
             while tokio::time::timeout(SNAPSHOT_LEASE / 4, &mut dropped).await.is_err() {
                 renewed.broadcast(SnapshotAction::Renew).await;
@@ -131,8 +133,11 @@ pub(super) struct QuerySnapshots {
 
 impl QuerySnapshots {
     pub(super) fn choose(planner: &Planner, plan: &LogicalPlan) -> Result<Self> {
-        let (mut chosen, mut relations, mut source) = (Self::default(), Vec::new(), None);
-        let (mut may_repeat, mut has_plain_tables) = (false, false);
+        let mut chosen = Self::default();
+        let mut relations = Vec::new();
+        let mut source = None;
+        let mut may_repeat = false;
+        let mut has_plain_tables = false;
         plan.visit_nodes(|node| {
             may_repeat |= matches!(node, LogicalPlan::RecursiveQuery(_) | LogicalPlan::Subquery(_));
             let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };

@@ -220,7 +220,8 @@ async fn parameters_have_types_and_values() {
 async fn redundant_parameter_cast_is_removed() {
     let f = Fixture::new();
     let plan = async |query: &str| {
-        let (query, types) = (parse(query).expect("the SQL is right"), [Some(PgType::TIMESTAMPTZ), Some(PgType::TEXT)]);
+        let query = parse(query).expect("the SQL is right");
+        let types = [Some(PgType::TIMESTAMPTZ), Some(PgType::TEXT)];
         let planned = f.planner.plan_query(&query, Arc::new(f.context.clone()), &types).await.expect("it is right");
         planned.plan.display_indent().to_string()
     };

@@ -174,7 +174,8 @@ pub fn common_type(construct: &str, all: &[ExprType]) -> Result<ExprType, (Error
         if chosen == PgType::UNKNOWN {
             chosen = next.pg;
         } else if category(chosen) != category(next.pg) {
-            let (have, got) = (type_name(chosen), type_name(next.pg));
+            let have = type_name(chosen);
+            let got = type_name(next.pg);
             return Err((error!(DatatypeMismatch, "{construct} types {have} and {got} cannot be matched"), at));
         } else if !is_preferred(chosen) && has_implicit_cast(chosen, next.pg) && !has_implicit_cast(next.pg, chosen) {
             chosen = next.pg;
@@ -239,7 +240,9 @@ mod tests {
 
     #[test]
     fn numbers_widen() {
-        let (int, big, float) = (expr_type(DataType::Int32), expr_type(DataType::Int64), expr_type(DataType::Float64));
+        let int = expr_type(DataType::Int32);
+        let big = expr_type(DataType::Int64);
+        let float = expr_type(DataType::Float64);
         let numeric = expr_type(DataType::Decimal128(2, 1));
         assert_eq!(format_common_type(&[int.clone(), big.clone()]), "bigint");
         assert_eq!(format_common_type(&[int.clone(), numeric.clone()]), "numeric");
@@ -251,7 +254,8 @@ mod tests {
 
     #[test]
     fn other_categories_do_not_mix() {
-        let (int, text) = (expr_type(DataType::Int32), expr_type(DataType::Utf8));
+        let int = expr_type(DataType::Int32);
+        let text = expr_type(DataType::Utf8);
         assert_eq!(
             format_common_type(&[int.clone(), text.clone()]),
             "UNION types integer and text cannot be matched at 1"

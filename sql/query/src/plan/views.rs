@@ -71,16 +71,14 @@ impl Planner {
         if let Some(known) = self.views.get(catalog, context) {
             return known;
         }
-        let (database, meaning) = (
-            context.database.clone(),
-            [
-                context.double_division,
-                context.has_safe_defaults,
-                context.tdengine_functions,
-                context.tdengine_results,
-                context.postgres_values,
-            ],
-        );
+        let database = context.database.clone();
+        let meaning = [
+            context.double_division,
+            context.has_safe_defaults,
+            context.tdengine_functions,
+            context.tdengine_results,
+            context.postgres_values,
+        ];
         let search_path = context.search_path.for_views();
         let own =
             PlanContext { catalog: Arc::clone(catalog), search_path, text: Arc::from(""), ..context.as_ref().clone() };
@@ -131,7 +129,8 @@ impl Planner {
         if planned.is_err_and(|error| invalid.contains(&error.state())) {
             return Ok(None);
         }
-        let (catalogs, change) = (system::catalog_context(&self.plane, &names.catalog, &context), change.clone());
+        let catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
+        let change = change.clone();
         self.pool.run(move || rewrite_view(&view, query, &change, &names, &context, &catalogs)).await.map(Some)
     }
 

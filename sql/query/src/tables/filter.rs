@@ -327,16 +327,19 @@ fn comparison_bounds(filter: &Expr, relation: &Relation, precision: Precision) -
     if let Expr::Between(Between { expr, negated: false, low, high }) = filter {
         let column = relation.column(column_under_cast(expr, None)?)?;
         let (Expr::Literal(low, _), Expr::Literal(high, _)) = (low.as_ref(), high.as_ref()) else { return None };
-        let (min, max) = (to_column_value(low, column, precision), to_column_value(high, column, precision));
+        let min = to_column_value(low, column, precision);
+        let max = to_column_value(high, column, precision);
         return (min.is_some() || max.is_some()).then_some(ColumnFilter::between(column.id, min, max));
     }
     if let Some((name, yes)) = as_boolean_test(filter) {
-        let (column, value) = (relation.column(name)?, Some(Value::Bool(yes)));
+        let column = relation.column(name)?;
+        let value = Some(Value::Bool(yes));
         return Some(ColumnFilter::between(column.id, value.clone(), value));
     }
     if let Some((expr, least, greatest)) = in_list_extremes(filter) {
         let column = relation.column(column_under_cast(expr, None)?)?;
-        let (min, max) = (to_column_value(least, column, precision)?, to_column_value(greatest, column, precision)?);
+        let min = to_column_value(least, column, precision)?;
+        let max = to_column_value(greatest, column, precision)?;
         return Some(ColumnFilter::between(column.id, Some(min), Some(max)));
     }
     let (name, op, value) = split_comparison(filter, None)?;

@@ -38,8 +38,10 @@ pub struct TableLayout {
 
 impl TableLayout {
     fn new(relation: &Relation, precision: Precision) -> Self {
-        let (oid, totals) = (table_oid(relation.suid), relation.list_totals());
-        let (mut fields, mut outputs) = (Vec::new(), Vec::new());
+        let oid = table_oid(relation.suid);
+        let totals = relation.list_totals();
+        let mut fields = Vec::new();
+        let mut outputs = Vec::new();
         for column in &relation.columns {
             // A query that runs during ALTER TABLE may meet rows that were written under the next definition.
             let nullable = column.id != ColumnId::KEY && (column.nullable || !relation.properties.is_empty());

@@ -50,7 +50,8 @@ pub(super) fn build_view(
     {
         return Ok(None);
     }
-    let (stored, time) = (quote_stored_name(database, table), double_quote(&bucket.name));
+    let stored = quote_stored_name(database, table);
+    let time = double_quote(&bucket.name);
     let columns = table.columns.iter().map(|column| double_quote(&column.name)).collect::<Vec<_>>().join(", ");
     let zone = table.time_zone().map(|zone| format!("{ZONE_MARKER}{zone}{ZONE_MARKER}")).unwrap_or_default();
     let recent = double_quote(&format!("__recent{zone}"));

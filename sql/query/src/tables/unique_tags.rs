@@ -27,8 +27,10 @@ impl WindowKeys {
         plane: &dyn DataPlane,
         requests: &mut [(VgroupId, ScanRequest)],
     ) -> Result<Option<Vec<ColumnId>>> {
-        let (mut tags, mut hashes, mut compared, hasher) =
-            (Vec::new(), HashSet::new(), Vec::new(), RandomState::default());
+        let mut tags = Vec::new();
+        let mut hashes = HashSet::new();
+        let mut compared = Vec::new();
+        let hasher = RandomState::default();
         for (vgroup, request) in requests {
             let ScanRequest::Rows(rows) = request else { return Ok(None) };
             tags = self.0.iter().filter_map(|name| Some(rows.relation.tag(name)?.id)).collect();
@@ -36,10 +38,11 @@ impl WindowKeys {
             if tags.len() < self.0.len() || !rows.overlay.is_empty() {
                 return Ok(None);
             }
-            let (relation, series) = (Arc::clone(&rows.relation), rows.series.clone());
+            let relation = Arc::clone(&rows.relation);
+            let series = rows.series.clone();
             let request = TagsRequest { relation, precision: rows.precision, tags: tags.clone(), series, bare: true };
-            let (mut tables, mut sids) =
-                (plane.scan(*vgroup, ScanRequest::Tags(request)).await.map_err(to_datafusion)?, Vec::new());
+            let mut tables = plane.scan(*vgroup, ScanRequest::Tags(request)).await.map_err(to_datafusion)?;
+            let mut sids = Vec::new();
             while let Some(batch) = tables.try_next().await.map_err(to_datafusion)? {
                 let mut own = vec![0; batch.num_rows()];
                 create_hashes(&batch.columns()[1..], &hasher, &mut own)?;

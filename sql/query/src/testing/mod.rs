@@ -188,7 +188,8 @@ impl FakePlane {
                 let list = |columns: &[Column]| {
                     columns.iter().map(|column| (column.name.clone(), column.data_type)).collect::<Vec<_>>()
                 };
-                let (columns, tags) = (list(&columns), list(&tags));
+                let columns = list(&columns);
+                let tags = list(&tags);
                 fn borrowed(list: &[(String, DataType)]) -> Vec<(&str, DataType)> {
                     list.iter().map(|(name, of)| (name.as_str(), *of)).collect()
                 }

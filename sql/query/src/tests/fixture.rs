@@ -271,7 +271,8 @@ impl SchemaProvider for FixtureSchema {
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        let (Self(schema, context), system) = (self, if self.0 == "public" { "pg_catalog" } else { self.0 });
+        let Self(schema, context) = self;
+        let system = if self.0 == "public" { "pg_catalog" } else { self.0 };
         let own = *schema == "public" && context.current_database().is_some_and(|of| of.relations.contains_key(name));
         own || sql_context::catalogs::relations::find(system, name).is_some()
     }

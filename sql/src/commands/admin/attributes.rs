@@ -27,7 +27,8 @@ pub(super) fn plan_user_attributes(
     name: &str,
     options: &UserOptions,
 ) -> Result<Option<CatalogChange>> {
-    let (catalog, manager) = (context.plane().catalog(), context.current_user());
+    let catalog = context.plane().catalog();
+    let manager = context.current_user();
     let mut entries = Vec::new();
     if !catalog.is_superuser(&manager) {
         check_delegation(&catalog, &manager, options)?;
@@ -108,7 +109,8 @@ pub(crate) async fn set_database_attributes(
     name: &str,
     given: &[DatabaseOption],
 ) -> Result<()> {
-    let (catalog, mut entries) = (context.plane().catalog(), Vec::new());
+    let catalog = context.plane().catalog();
+    let mut entries = Vec::new();
     for option in given {
         let DatabaseOption::Attribute(attribute, value) = *option else { continue };
         if value == catalog.database(name).and_then(|own| catalog.database_attribute(own.id, attribute)) {

@@ -59,7 +59,8 @@ fn check_own_password(password: &str, length_min: usize) -> Result<()> {
 /// Parses `iterations:salt$StoredKey:ServerKey`, in which the last three are base64.
 fn parse_verifier(text: &str) -> Option<ScramVerifier> {
     let (parameters, keys) = text.split_once('$')?;
-    let ((iterations, salt), (stored_key, server_key)) = (parameters.split_once(':')?, keys.split_once(':')?);
+    let (iterations, salt) = parameters.split_once(':')?;
+    let (stored_key, server_key) = keys.split_once(':')?;
     let decode_key = |text| <[u8; 32]>::try_from(decode_base64(text).ok()?).ok();
     Some(ScramVerifier {
         iterations: iterations.parse().ok().filter(|count| (1..=ITERATIONS_MAX).contains(count))?,

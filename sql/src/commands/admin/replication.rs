@@ -38,6 +38,7 @@ pub(crate) async fn subscribe(context: &StatementContext, parameters: &[Paramete
         other => fail!(InternalError, "unexpected reply to SUBSCRIBE: {other:?}"),
     };
     let batch = RecordBatch::try_from_iter([("answer", answer)]).map_err(Error::internal)?;
-    let (schema, stream) = (batch.schema(), Box::pin(futures::stream::iter([Ok(batch)])));
+    let schema = batch.schema();
+    let stream = Box::pin(futures::stream::iter([Ok(batch)]));
     Ok(Rows { columns: subscribe_columns(), schema, stream, tag: "SELECT", binary: false })
 }

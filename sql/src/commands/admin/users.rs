@@ -31,7 +31,8 @@ pub(crate) async fn create_user(
         check_new_user(&catalog, name)?;
     }
     // A user that is not created by a superuser never has default access.
-    let (privileges, grantee) = (model::access::Privileges::NONE, name.to_owned());
+    let privileges = model::access::Privileges::NONE;
+    let grantee = name.to_owned();
     let restriction = AccessChange::Privileges { grants: false, privileges, object: None, condition: None, grantee };
     let mut access = Vec::from_iter(is_delegated.then_some(restriction));
     for role in grants::resolve_roles(context, &options.in_roles)? {

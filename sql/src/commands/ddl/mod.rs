@@ -256,7 +256,8 @@ async fn create_table_in(
     for tag in create.tags.iter_mut().flatten() {
         tag.data_type = column_types::type_rules(context, kind).resolve_tag(tag.data_type)?;
     }
-    let (name, expiries) = (create.table.name.clone(), std::mem::take(&mut create.expiries));
+    let name = create.table.name.clone();
+    let expiries = std::mem::take(&mut create.expiries);
     let on_commit = create.on_commit;
     let defined = match series.or_else(|| plain::create::choose_series(context, database.id, &create, kind)) {
         Some(series) => Box::pin(plain::create::create_table(context, &database, create, series)).await?,
@@ -339,7 +340,8 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
         objects::check_child_name(context, &child.table)?;
         let stable = resolve_stable(context, &child.using.stable).await?;
         if stable.database.id != database.id {
-            let (child, database) = (&child.table.name, &stable.database.name);
+            let child = &child.table.name;
+            let database = &stable.database.name;
             fail!(InvalidTableDefinition, "table \"{child}\" must be in its super table's database, \"{database}\"");
         }
         if database.relations.contains_key(&child.table.name) {
@@ -447,7 +449,8 @@ pub(super) async fn drop_tables(
         await_remote_wal(context, name).await?;
         notice_skipped(context, "00000", &format!("table \"{}\" does not exist", name.name));
     }
-    let (mut children, mut parents) = (BTreeMap::<_, BTreeSet<&str>>::new(), BTreeSet::new());
+    let mut children = BTreeMap::<_, BTreeSet<&str>>::new();
+    let mut parents = BTreeSet::new();
     for found in found.iter().flatten() {
         match &found.object {
             TableOrView::Table(Table::Child(child)) => {
@@ -485,7 +488,8 @@ async fn drop_children(
             Err(error) if if_exists && error.state() == SqlState::UndefinedTable => error,
             result => return result.map(drop),
         };
-        let (count, mut found) = (names.len(), plane.lookup(database, &names).await?.into_iter());
+        let count = names.len();
+        let mut found = plane.lookup(database, &names).await?.into_iter();
         names.retain(|_| matches!(found.next().flatten(), Some(Table::Child(child)) if child.parent.suid == suid));
         if names.len() == count {
             return Err(error);

@@ -28,7 +28,8 @@ pub(crate) async fn rename_database(context: &mut StatementContext, old: &str, n
     }
     for stream in context.plane().catalog().streams() {
         if stream.database.id != database.id && database.relations.get_by_suid(stream.definition.source).is_some() {
-            let (what, home) = (stream.describe(), &stream.database.name);
+            let what = stream.describe();
+            let home = &stream.database.name;
             context.notice(
                 "00000",
                 format!("{what} in \"{home}\" now reads \"{new}\"; ALTER STREAM … SET SOURCE changes that"),

@@ -107,7 +107,8 @@ pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: Stag
     }
     let mut reader = whole.read_spilled();
     let mut group = reader.next().await?;
-    let (mut written, mut effective) = (0, 0);
+    let mut written = 0;
+    let mut effective = 0;
     while let Some(batches) = group {
         let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
         twice.iter_mut().for_each(|twice| twice.add(&batches));

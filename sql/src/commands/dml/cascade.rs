@@ -60,7 +60,9 @@ async fn new_references(
     update: &ReferenceUpdate,
     old: &RowKeys,
 ) -> Result<Vec<WriteColumn>> {
-    let (table, rows, mut columns) = (&foreign.table, old.hashes.len(), Vec::new());
+    let table = &foreign.table;
+    let rows = old.hashes.len();
+    let mut columns = Vec::new();
     for (part, id) in foreign.input_columns().into_iter().enumerate() {
         let column = &table.relation.columns[table.position(id)?];
         let values = match (update.action, &update.replacements) {

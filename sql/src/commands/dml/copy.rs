@@ -42,7 +42,8 @@ pub(crate) async fn begin_copy(context: &mut StatementContext, copy: CopyStateme
     };
     // COPY data is not subject to the dialect's rules for literals.
     let resolved = ResolvedTable { rules: Default::default(), ..table_with_rules(context, &found.database, what) };
-    let (literals, staged) = (context.literal_context(), staging_buffer(context, "COPY"));
+    let literals = context.literal_context();
+    let staged = staging_buffer(context, "COPY");
     let copy = TableCopy::new(&table.name, &resolved, columns.as_deref(), format, &input, literals, staged)?;
     Ok(Outcome::CopyIn(Box::new(CopyIn { target: CopyTarget::Table(Box::new(copy)), encoding })))
 }
@@ -82,7 +83,8 @@ pub(crate) async fn finish_copy(context: &mut StatementContext, copy: CopyIn) ->
 }
 
 async fn write_copied_rows(context: &mut StatementContext, copy: TableCopy) -> Result<u64> {
-    let (needs_defaults, warning) = (copy.needs_defaults(), copy.header_warning());
+    let needs_defaults = copy.needs_defaults();
+    let warning = copy.header_warning();
     let (mut whole, notices) = copy.finish().await?;
     if let Some(warning) = warning {
         context.warn("01000", &warning);

@@ -69,7 +69,8 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
             }
             None => {
                 let values = evaluate_default(context, database, relation, column, rows).await?;
-                let (id, data_type) = (column.id, column.data_type);
+                let id = column.id;
+                let data_type = column.data_type;
                 batch.rows.columns.push(WriteColumn { id, data_type, values, absent: None });
             }
         }
@@ -173,12 +174,14 @@ pub(crate) async fn evaluate_default(
             Arc::new(Int64Array::from(context.sequences.take(&sequence, rows, &|| context.plan_context()).await?));
         return context.coerce_to_column(&numbers, column, precision);
     }
-    let (expr, reading) = (default_expression(database, relation, column)?, context.literal_context());
+    let expr = default_expression(database, relation, column)?;
+    let reading = context.literal_context();
     if let Some(constant) = insert::constant_array(&expr, column, precision, &reading)? {
         let all = UInt32Array::from(vec![0; rows]);
         return take(&constant, &all, None).map_err(model::Error::internal);
     }
-    let (projection, settings) = (vec![ast::SelectItem::UnnamedExpr(expr)], Arc::new(context.value_settings()));
+    let projection = vec![ast::SelectItem::UnnamedExpr(expr)];
+    let settings = Arc::new(context.value_settings());
     if rows == 1
         && let Some(values) = evaluate_list(context, &projection, &BoundParameters { values: &[], types: &[] }).await
     {

@@ -40,12 +40,14 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
     if !context.literal_context().checks_tags && !context.settings().search_path().listed.iter().all(String::is_empty) {
         return Ok(());
     }
-    let (mut different, mut missing) = (BTreeSet::new(), Vec::new());
+    let mut different = BTreeSet::new();
+    let mut missing = Vec::new();
     for batch in batches.iter().filter(|batch| has_tags(batch)) {
         different.extend(batch.losses.table_with_other_tags.clone());
         // The warning would let a user without the right to read tags test guesses.
-        let (catalog, user, object) =
-            (context.plane().catalog(), context.current_user(), Object::Relation(batch.rows.suid));
+        let catalog = context.plane().catalog();
+        let user = context.current_user();
+        let object = Object::Relation(batch.rows.suid);
         if catalog.principal(&user).permission(Privileges::SELECT, batch.database, &object) != Permission::Full {
             continue;
         }

@@ -137,7 +137,8 @@ async fn add_series_rows(
     }
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
-    let (user, tables_max) = (context.current_user(), context.authorizer().tables_max());
+    let user = context.current_user();
+    let tables_max = context.authorizer().tables_max();
     sql_context::access::tags::check_returned_rows(context.plane(), &user, &write, tables_max).await?;
     if let [rows] = batches
         && locations.values().map(HashMap::len).sum::<usize>() == rows.rows()
@@ -151,11 +152,13 @@ async fn add_series_rows(
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);
-    let (mut stream, mut found) =
-        (Box::pin(context.stream_in_context(select, Vec::new(), planning)).await?, Vec::new());
+    let mut stream = Box::pin(context.stream_in_context(select, Vec::new(), planning)).await?;
+    let mut found = Vec::new();
     while let Some(batch) = stream.try_next().await? {
-        let (keys, names) = (to_ticks(batch.column(0))?, to_strings(batch.column(batch.num_columns() - 1))?);
-        let (mut is_new, mut kept) = (vec![false; batch.num_rows()], 0);
+        let keys = to_ticks(batch.column(0))?;
+        let names = to_strings(batch.column(batch.num_columns() - 1))?;
+        let mut is_new = vec![false; batch.num_rows()];
+        let mut kept = 0;
         let second_keys = relation.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(1)));
         for (row, name) in names.iter().enumerate() {
             let key = (keys.value(row), second_keys.get(row).into_owned());
@@ -239,7 +242,8 @@ fn concurrent_change(relation: &Relation) -> Error {
 
 /// Reads all staged rows into memory.
 pub(super) async fn load_staged_rows(staged: &StagedRows, reserved: &MemoryReservation) -> Result<Vec<InsertBatch>> {
-    let (mut batches, mut spilled) = (staged.memory_batches().to_vec(), staged.read_spilled());
+    let mut batches = staged.memory_batches().to_vec();
+    let mut spilled = staged.read_spilled();
     while let Some(group) = spilled.next().await? {
         reserve(reserved, group.iter().map(|batch| batch.rows.bytes()).sum())?;
         batches.extend(group);

@@ -96,7 +96,8 @@ pub(crate) async fn run(
         }
     }
     let batch = batch.project(&Vec::from_iter(0..columns.len())).map_err(Error::internal)?;
-    let (schema, stream) = (batch.schema(), futures::stream::iter([Ok(batch)]).boxed());
+    let schema = batch.schema();
+    let stream = futures::stream::iter([Ok(batch)]).boxed();
     locking.reserved.free();
     buffer_rows(Rows { columns, schema, stream, tag: "SELECT", binary: false }, locking.reserved).await.map(Some)
 }
@@ -226,7 +227,8 @@ impl LockingQuery<'_> {
     async fn read_and_lock<'s>(&'s self, mut planned: GeneratedQuery<'s>) -> Result<RecordBatch> {
         let mut lockers = self.create_lockers().await?;
         loop {
-            let (mut batch, mut is_current) = (self.read(planned).await?, true);
+            let mut batch = self.read(planned).await?;
+            let mut is_current = true;
             for (column, locker) in (batch.num_columns() - lockers.len()..).zip(&mut lockers) {
                 match self.query.limit_clause {
                     Some(_) => locker.add(&batch, column)?,
@@ -244,8 +246,10 @@ impl LockingQuery<'_> {
     /// Runs the query with SKIP LOCKED. It reads more rows than its LIMIT, and more again if too many are locked.
     async fn read_unlocked_rows(&mut self) -> Result<RecordBatch> {
         let (offset, limit) = self.take_limits().await?;
-        let (wanted, first_lock) = (offset.saturating_add(limit), self.context.locks.next_number());
-        let (mut window, mut reads) = (wanted.saturating_add(SPARE_ROWS), 1);
+        let wanted = offset.saturating_add(limit);
+        let first_lock = self.context.locks.next_number();
+        let mut window = wanted.saturating_add(SPARE_ROWS);
+        let mut reads = 1;
         loop {
             let limit = i64::try_from(window).ok().map(build::number);
             self.query.limit_clause = Some(LimitClause::LimitOffset { limit, offset: None, limit_by: Vec::new() });
@@ -268,7 +272,9 @@ impl LockingQuery<'_> {
         batch: &RecordBatch,
         wanted: usize,
     ) -> Result<(Vec<usize>, bool)> {
-        let (mut chosen, mut pending, mut is_stale) = (Vec::new(), Vec::from_iter(0..batch.num_rows()), false);
+        let mut chosen = Vec::new();
+        let mut pending = Vec::from_iter(0..batch.num_rows());
+        let mut is_stale = false;
         while chosen.len() < wanted && !pending.is_empty() {
             let mut rows = pending.clone();
             for (index, locker) in lockers.iter().enumerate() {

@@ -194,7 +194,8 @@ impl<'a> ResolvedMerge<'a> {
             .iter()
             .map(|assigned| RowEditor::new(context, self.table.clone(), assigned_columns(assigned)));
         let mut changes = MergeChanges { editors: editors.collect(), inserted: staging_buffer(context, "MERGE") };
-        let (mut seen, reserved) = (HashSet::new(), context.planner.memory().query_reservation("the rows of MERGE"));
+        let mut seen = HashSet::new();
+        let reserved = context.planner.memory().query_reservation("the rows of MERGE");
         while let Some(batch) = batches.try_next().await? {
             let chosen = to_ticks(batch.column(0))?;
             reserve(&reserved, (chosen.len() - chosen.null_count()) * SEEN_BYTES)?;

@@ -56,7 +56,8 @@ pub(crate) async fn run_modification(
     let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
     context.authorizer().check_modification(statement, &mut table).await?;
-    let (target, command) = (TargetQuery::build(context, statement, table)?, statement.command());
+    let target = TargetQuery::build(context, statement, table)?;
+    let command = statement.command();
     if let Some(rows) = try_range_delete(context, &target, cell, bound).await? {
         return Ok(Outcome::Command(format!("{command} {rows}")));
     }
@@ -166,7 +167,8 @@ impl<'a> RowChanges<'a> {
         if !self.target.repeats_rows {
             return Ok(batch);
         }
-        let (tables, keys) = (self.tables.number_rows(self.target, &batch)?, to_ticks(batch.column(0))?);
+        let tables = self.tables.number_rows(self.target, &batch)?;
+        let keys = to_ticks(batch.column(0))?;
         let second_keys = read_second_keys(self.target, &batch);
         let rows = (0..batch.num_rows()).map(|row| (tables[row], keys.value(row), second_keys.get(row).into_owned()));
         let is_first: BooleanArray = rows.map(|row| Some(self.seen.insert(row))).collect();
@@ -188,7 +190,8 @@ impl<'a> RowChanges<'a> {
         self.reserved.try_grow(batch.num_rows() * DELETE_BYTES).map_err(from_datafusion)?;
         self.keys.extend_from_slice(to_ticks(batch.column(0))?.values());
         self.ordinals.extend(self.tables.number_rows(self.target, batch)?);
-        let (second_keys, known) = (read_second_keys(self.target, batch), self.second_keys.len());
+        let second_keys = read_second_keys(self.target, batch);
+        let known = self.second_keys.len();
         if second_keys.is_present() {
             self.second_keys.extend((0..batch.num_rows()).map(|row| second_keys.get(row).into_owned()));
             self.reserved

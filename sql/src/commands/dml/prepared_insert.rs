@@ -58,7 +58,8 @@ pub(crate) async fn insert_template(
     append_rows(buffer, at, bound, &computed, settings)?;
     let outcome = match &resolved.plain_table {
         Some(table) => {
-            let (mut batches, mut columns) = (Vec::new(), Vec::new());
+            let mut batches = Vec::new();
+            let mut columns = Vec::new();
             for batch in buffer.take() {
                 let batch = fill_defaults(context, batch).await?;
                 if batch.rows.suid == table.relation.suid && resolved.returning.is_some() {
@@ -94,7 +95,8 @@ pub(crate) fn try_insert_sync(
     template: &Arc<InsertTemplate>,
     bound: &BoundParameters<'_>,
 ) -> Option<Result<Outcome>> {
-    let (pending, catalog) = (context.pending_rows.as_ref()?, context.plane().catalog());
+    let pending = context.pending_rows.as_ref()?;
+    let catalog = context.plane().catalog();
     let at = pending.buffer.find_template(template).filter(|_| pending.buffer.matches_catalog(&catalog))?;
     if pending.inserts[at].as_ref()?.plain_table.is_some() {
         return None;
@@ -168,7 +170,8 @@ async fn find_returned_columns(
     if !context.authorizer().may_return_all_rows(&table)? {
         return Ok(None);
     }
-    let (width, select) = (table.relation()?.columns.len(), returning.compile(context, bound.types).await);
+    let width = table.relation()?.columns.len();
+    let select = returning.compile(context, bound.types).await;
     let returned =
         select.and_then(|select| Some(ReturnedColumns { columns: select.expressions.as_columns()?, select }));
     Ok(returned.filter(|returned| returned.columns.iter().all(|column| *column < width)))

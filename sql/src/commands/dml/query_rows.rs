@@ -222,7 +222,8 @@ fn distinct_tables(
         fail!(NotNullViolation, "tbname must not be null");
     }
     let mut index: HashMap<&str, u32> = HashMap::new();
-    let (mut tables, mut ordinals) = (Vec::new(), Vec::with_capacity(names.len()));
+    let mut tables = Vec::new();
+    let mut ordinals = Vec::with_capacity(names.len());
     for (row, name) in names.as_string::<i32>().iter().enumerate() {
         let name = name.unwrap_or_default();
         let next = tables.len() as u32;

@@ -73,7 +73,8 @@ async fn count_rows(
         let tbname = Box::new(Expr::Identifier(ast::Ident::new("tbname")));
         select.selection = Some(Expr::InList { expr: tbname, list, negated: false });
     }
-    let (mut rows, planning) = (0, context.plan_context().with_read_access(ReadAccess::Unchecked));
+    let mut rows = 0;
+    let planning = context.plan_context().with_read_access(ReadAccess::Unchecked);
     let mut found = context.stream_in_context(select, Vec::new(), planning).await?;
     while let Some(batch) = found.try_next().await? {
         rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();

@@ -55,7 +55,8 @@ impl<'a> Returning<'a> {
         qualifier: &str,
         table: &ResolvedObject,
     ) -> Result<Self> {
-        let (relation, precision) = (table.relation()?, table.database.options.precision);
+        let relation = table.relation()?;
+        let precision = table.database.options.precision;
         let rows = empty_table_like(context, &table.database, relation, qualifier);
         let reserved = context.planner.memory().query_reservation("the rows of RETURNING");
         let mut returning =
@@ -113,7 +114,8 @@ impl<'a> Returning<'a> {
 
     /// Makes `*` read the table [`ALL_TABLES`], except for its first `fields`, which are the old values of the row.
     fn expand_star(&mut self, fields: Vec<Field>) {
-        let (target, hidden_name) = (&self.query.tables[0], |index: usize| format!("#{index}"));
+        let target = &self.query.tables[0];
+        let hidden_name = |index: usize| format!("#{index}");
         let mut star = vec![select_all_of(std::slice::from_ref(&target.qualifier))];
         // In a join, `*` has no tags.
         let old_values = target.target.as_ref().map_or(0, |(_, relation)| relation.columns.len());
@@ -135,7 +137,8 @@ impl<'a> Returning<'a> {
 
     /// Adds rows like [`Self::push`]. `was_updated` tells which of them have existed before.
     pub(super) fn push_upserted(&mut self, values: &[ArrayRef], was_updated: impl Fn(usize) -> bool) -> Result<()> {
-        let (rows, mut start) = (values.first().map_or(0, |first| first.len()), 0);
+        let rows = values.first().map_or(0, |first| first.len());
+        let mut start = 0;
         for table in &mut self.query.tables {
             if table.qualifier == SYSTEM_COLUMNS {
                 let xmax: Int64Array = (0..rows).map(|row| i64::from(was_updated(row))).collect();
@@ -210,7 +213,8 @@ impl<'a> Returning<'a> {
 
 /// Returns the result of a compiled clause.
 pub(super) fn batch_to_rows(select: &CompiledSelect, batch: RecordBatch, tag: &'static str) -> Rows {
-    let (columns, schema) = (Arc::clone(&select.columns), batch.schema());
+    let columns = Arc::clone(&select.columns);
+    let schema = batch.schema();
     Rows { columns, schema, stream: futures::stream::iter([Ok(batch)]).boxed(), tag, binary: false }
 }
 

@@ -26,7 +26,8 @@ pub(super) struct RowEditor {
 impl RowEditor {
     /// Creates an editor that updates the `assigned` columns, or that deletes rows if this is `None`.
     pub(super) fn new(context: &StatementContext, table: PlainTable, assigned: Option<Vec<ColumnId>>) -> Self {
-        let (checker, updates) = (RowChecker::new(context, table, assigned), staging_buffer(context, "UPDATE"));
+        let checker = RowChecker::new(context, table, assigned);
+        let updates = staging_buffer(context, "UPDATE");
         let reserved = context.planner.memory().query_reservation("the rows to delete");
         Self { checker, updates, deleted: Vec::new(), reserved }
     }
@@ -69,7 +70,8 @@ impl RowEditor {
             if keys.is_empty() {
                 return write_staged(context, updates.finish().await?, true).await;
             }
-            let (rows, names) = (keys.len(), vec![relation.series().to_owned()]);
+            let rows = keys.len();
+            let names = vec![relation.series().to_owned()];
             let change = Change::DeleteKeys {
                 suid: relation.suid,
                 ordinals: vec![0; rows],

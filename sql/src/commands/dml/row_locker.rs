@@ -90,7 +90,8 @@ impl RowLocker {
 
     /// Locks the rows of the current read. Returns false if the statement must discard its result and read again.
     pub(super) async fn confirm(&mut self, context: &StatementContext) -> Result<bool> {
-        let (mut ids, is_partial) = (std::mem::take(&mut self.found), std::mem::take(&mut self.has_left_out_rows));
+        let mut ids = std::mem::take(&mut self.found);
+        let is_partial = std::mem::take(&mut self.has_left_out_rows);
         self.reads += 1;
         if ids.iter().all(|id| self.holds(*id)) || (is_partial && ids.iter().any(|id| self.holds(*id))) {
             return Ok(true);

@@ -57,7 +57,8 @@ impl<'a> TargetQuery<'a> {
         statement: &'a Modification,
         table: ResolvedObject,
     ) -> Result<Self> {
-        let (relation, qualifier) = (Arc::clone(table.relation()?), statement.table.qualifier());
+        let relation = Arc::clone(table.relation()?);
+        let qualifier = statement.table.qualifier();
         let assignments = match &statement.action {
             RowAction::Update(written) => resolve_assignments(written, &table)?,
             RowAction::Delete => Vec::new(),

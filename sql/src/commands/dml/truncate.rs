@@ -23,7 +23,8 @@ pub(crate) async fn truncate_tables(
     restart_identity: bool,
     cascade: bool,
 ) -> Result<String> {
-    let (mut plain, mut others) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut others = Vec::new();
     for name in &names {
         match context
             .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))

@@ -212,9 +212,11 @@ impl<'a> Upsert<'a> {
 
     /// Finds the conflicts, and takes the locks that keep the decision valid.
     async fn decide(&self, context: &StatementContext, proposed: &RecordBatch) -> Result<Decision> {
-        let (mut hashes, mut sets) = (Vec::new(), Vec::new());
+        let mut hashes = Vec::new();
+        let mut sets = Vec::new();
         for arbiter in &self.arbiters {
-            let (keys, mut set) = (arbiter.compute(context, proposed).await?, KeySet::default());
+            let keys = arbiter.compute(context, proposed).await?;
+            let mut set = KeySet::default();
             set.add(&keys, &|_| true, &self.reserved)?;
             set.sort();
             hashes.push(keys.hashes);
@@ -247,16 +249,18 @@ impl<'a> Upsert<'a> {
         hashes: &[Vec<Option<u128>>],
         sets: &[KeySet],
     ) -> Result<Decision> {
-        let (mut taken, mut inserted) = (HashSet::new(), Vec::new());
+        let mut taken = HashSet::new();
+        let mut inserted = Vec::new();
         for (index, (arbiter, set)) in self.arbiters.iter().zip(sets).enumerate() {
-            let (existing, first_lock) = (find_existing(context, arbiter, set).await?, context.locks.next_number());
+            let existing = find_existing(context, arbiter, set).await?;
+            let first_lock = context.locks.next_number();
             // Wait for the transactions that are removing these keys.
             context.locks.lock_keys(&self.table, arbiter.index.id, LockMode::Shared, &existing.hashes).await?;
             let remaining = find_existing(context, arbiter, &existing).await?;
             if context.planner.snapshot.is_some() {
                 // A conflict with a row that the snapshot lacks is a serialization failure.
-                let (mut locker, mut scan) =
-                    (RowLocker::new(context, self.table.clone()).await?, arbiter.find_rows(context, &remaining).await?);
+                let mut locker = RowLocker::new(context, self.table.clone()).await?;
+                let mut scan = arbiter.find_rows(context, &remaining).await?;
                 while let Some((rows, _)) = scan.next().await? {
                     locker.add(&rows, rows.num_columns() - 1)?;
                 }
@@ -285,7 +289,8 @@ impl<'a> Upsert<'a> {
     ) -> Result<Decision> {
         let mut locker = RowLocker::new(context, self.table.clone()).await?;
         let (batches, found) = loop {
-            let (mut batches, mut found) = (Vec::new(), Vec::new());
+            let mut batches = Vec::new();
+            let mut found = Vec::new();
             let mut scan = self.arbiters[0].find_rows(context, keys).await?;
             while let Some((rows, keys)) = scan.next().await? {
                 reserve(&self.reserved, 2 * cell_bytes(&rows))?;
@@ -298,7 +303,9 @@ impl<'a> Upsert<'a> {
             }
         };
         let partners: HashMap<Option<u128>, usize> = found.into_iter().zip(0..).collect();
-        let (mut inserted, mut conflicts, mut new_keys) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut inserted = Vec::new();
+        let mut conflicts = Vec::new();
+        let mut new_keys = HashSet::new();
         for (row, hash) in hashes.iter().enumerate() {
             match partners.get(hash) {
                 Some(partner) => conflicts.push((row, *partner)),
@@ -323,7 +330,8 @@ impl<'a> Upsert<'a> {
             return Ok((proposed.slice(0, 0), Vec::new()));
         }
         let (origins, partners) = decision.conflicts.iter().copied().unzip();
-        let (excluded, old) = (take_rows(proposed, origins)?, take_rows(&decision.existing, partners)?);
+        let excluded = take_rows(proposed, origins)?;
+        let old = take_rows(&decision.existing, partners)?;
         let values = match self.evaluate_compiled(context, &old, &excluded, bound).await {
             Some(values) => values,
             None => {

@@ -15,7 +15,8 @@ pub(super) struct Converter {
 impl Converter {
     /// Returns the value of a field in the type of `column`.
     pub(super) fn convert_field(&self, field: &Field<'_>, column: &Column) -> Result<Value> {
-        let (name, wanted) = (&column.name, column.data_type);
+        let name = &column.name;
+        let wanted = column.data_type;
         let is_numeric = wanted.is_integer() || wanted.is_float() || matches!(wanted, DataType::Decimal(..));
         let digits = match &field.value {
             Value::Null => return Ok(Value::Null),

@@ -39,7 +39,8 @@ impl Refusals {
 
     /// Records the tables that the user may not write, create or extend. Returns whether there is none.
     pub(super) async fn check_tables(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
-        let (authorizer, database) = (context.authorizer(), &round.database);
+        let authorizer = context.authorizer();
+        let database = &round.database;
         let admit = |need, stored: &Arc<Relation>| {
             // The results of a stream can be written only in a transaction.
             check_final_windows(&context.plane().catalog(), stored.suid, None)?;
@@ -59,7 +60,8 @@ impl Refusals {
             true => objects::authorize_creation(context, database, PUBLIC).await,
             false => Ok(()),
         };
-        let (mut room, known) = (DefinitionRoom::measure(database), self.tables.len() + self.changes.len());
+        let mut room = DefinitionRoom::measure(database);
+        let known = self.tables.len() + self.changes.len();
         for table in &round.tables {
             if let Err(error) = may_insert(table) {
                 context.note_implied_objects([table.draft.name.clone()]);
@@ -99,13 +101,16 @@ impl Refusals {
     /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
     /// there is none.
     pub(super) async fn check_children(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
-        let (checks_all, known) = (self.checks_children, self.children.len());
+        let checks_all = self.checks_children;
+        let known = self.children.len();
         // After an ALTER, an existing child may lack the tags that its name was derived from.
         let is_doubtful = |table: &TableStage| checks_all || (table.draft.version > 1 && !table.new_series.is_empty());
         for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super && is_doubtful(table)) {
-            let (catalog, user) = (context.plane().catalog(), context.current_user());
+            let catalog = context.plane().catalog();
+            let user = context.current_user();
             let uncached: Vec<_> = table.children.iter().filter(|child| child.create.is_some()).collect();
-            let (stable, object) = (&table.draft, Object::Relation(table.draft.suid));
+            let stable = &table.draft;
+            let object = Object::Relation(table.draft.suid);
             let permission = catalog.principal(&user).permission(Privileges::INSERT, round.database.id, &object);
             for children in uncached.chunks(LOOKUP_TABLES_MAX) {
                 let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
@@ -226,7 +231,8 @@ fn estimate_bytes(relation: &Relation) -> usize {
 
 /// Returns whether one of `tables` has been created, changed or dropped since its draft was made.
 pub(super) fn is_outdated(context: &StatementContext, database: &Database, tables: &[&TableStage]) -> bool {
-    let (catalog, identify) = (context.plane().catalog(), |relation: &Arc<Relation>| (relation.suid, relation.version));
+    let catalog = context.plane().catalog();
+    let identify = |relation: &Arc<Relation>| (relation.suid, relation.version);
     catalog.database_by_id(database.id).is_none_or(|newest| {
         tables
             .iter()
@@ -278,7 +284,8 @@ async fn audit_change(
 fn list_single_changes(database: &Database, table: &TableStage) -> Vec<CatalogChange> {
     let Relation { name, kind, columns, tags, .. } = Relation::clone(&table.draft);
     let Some(stored) = &table.stored else {
-        let (database, primary_key) = (database.id, Vec::new());
+        let database = database.id;
+        let primary_key = Vec::new();
         return vec![CatalogChange::CreateRelation {
             database,
             name,

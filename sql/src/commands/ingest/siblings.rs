@@ -22,7 +22,8 @@ pub(super) async fn list_tag_values(
     series: &Series<'_>,
     varying: &str,
 ) -> Result<Vec<String>> {
-    let (catalog, name) = (context.plane().catalog(), to_table_name(&series.measurement, options)?);
+    let catalog = context.plane().catalog();
+    let name = to_table_name(&series.measurement, options)?;
     let table = catalog.database(&options.database).and_then(|database| database.relations.get(&name));
     let tags = table.map_or(&[][..], |table| &table.tags);
     let Some(varying) = tags.iter().find(|tag| original_name(tag) == varying) else { return Ok(Vec::new()) };

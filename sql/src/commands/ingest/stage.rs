@@ -120,7 +120,8 @@ impl PointStage {
 
     /// Stages the points from `start` on, until the source ends or the stage is full.
     pub(super) fn read_round(mut self, source: &dyn PointSource, start: Position) -> Result<Round> {
-        let (mut point, mut end) = (Point::default(), start);
+        let mut point = Point::default();
+        let mut end = start;
         let is_full = loop {
             let before = end;
             point.series_key = &[];
@@ -261,7 +262,8 @@ impl PointStage {
 
     /// Returns the name and the tags of the child table for a series.
     fn define_child(&mut self, table: usize, series: &Series<'_>) -> Result<TableRef> {
-        let (table, options) = (&mut self.tables[table], &self.context.options);
+        let table = &mut self.tables[table];
+        let options = &self.context.options;
         let mut tags: Vec<(&str, &str)> = series.tags.iter().map(|(name, value)| (&**name, &**value)).collect();
         tags.retain(|(_, value)| !value.is_empty());
         tags.sort_unstable();
@@ -293,7 +295,8 @@ impl PointStage {
             .unwrap_or(&table.draft.name);
         let mut key = (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(measurement, &tags))));
         tags.retain(|(name, _)| *name != "tbname");
-        let (values, refused) = (table.bind_tags(&tags, &self.context.converter)?, &self.context.refusals.children);
+        let values = table.bind_tags(&tags, &self.context.converter)?;
+        let refused = &self.context.refusals.children;
         // The usual name is taken if the super table was renamed, or if a tag was dropped and has come back.
         if is_derived && refused.get(&key).is_some_and(|error| error.state() == model::SqlState::DuplicateTable) {
             key.1 = format!("{}_{}_{}", key.1, key.0.0, values.last().map_or(0, |(id, _)| id.0)).into();
@@ -321,7 +324,8 @@ impl PointStage {
     /// Returns the key of a row, and whether digits of its time were cut.
     fn convert_time(&self, time_ns: Option<i128>, keep: TimeRange) -> Result<(i64, bool)> {
         let Converter { precision, context } = &self.context.converter;
-        let (nanos, unit) = (time_ns.unwrap_or(context.now_nanos.into()), i128::from(precision.nanos_per_tick()));
+        let nanos = time_ns.unwrap_or(context.now_nanos.into());
+        let unit = i128::from(precision.nanos_per_tick());
         let ticks = nanos.div_euclid(unit);
         if let Some(key) = i64::try_from(ticks).ok().filter(|key| keep.contains(*key)) {
             syntax::literal::check_epoch_number(key, *precision, context)

@@ -138,7 +138,8 @@ impl TableStage {
     ) -> Result<usize> {
         self.targets.clear();
         let mut conflicts = Vec::new();
-        let (mut bytes, mut highest) = ((self.builder_count + 2) * CELL_BYTES, 0);
+        let mut bytes = (self.builder_count + 2) * CELL_BYTES;
+        let mut highest = 0;
         for field in fields.iter_mut() {
             // Fields mostly come in the order of the columns.
             let next = self.targets.last().map_or(1, |previous| previous + 1);
@@ -188,7 +189,8 @@ impl TableStage {
             return Ok(*index);
         }
         let data_type = if as_double && field.data_type.is_integer() { DataType::Double } else { field.data_type };
-        let (column, index) = (self.allocate_column(&field.name, "_field", data_type)?, self.draft.columns.len());
+        let column = self.allocate_column(&field.name, "_field", data_type)?;
+        let index = self.draft.columns.len();
         self.by_name.insert(original_name(&column).to_owned(), index);
         Arc::make_mut(&mut self.draft).columns.push(column);
         Ok(index)

@@ -104,7 +104,9 @@ impl PointWriter {
         let bytes_max =
             source.bytes().saturating_mul(8).clamp(ROUND_BYTES.0, ROUND_BYTES.1).min(shared.rows.capacity / 2);
         let _memory = shared.rows.reserve(context.planner.memory(), bytes_max).await?;
-        let (mut refusals, mut schema_lock, mut is_fresh) = (Refusals::default(), None, false);
+        let mut refusals = Refusals::default();
+        let mut schema_lock = None;
+        let mut is_fresh = false;
         let mut failure = error!(SerializationFailure, "other sessions keep changing the tables of this write");
         for _ in 0..ATTEMPTS_MAX {
             let index = context.plane().catalog().index;
@@ -138,7 +140,8 @@ impl PointWriter {
             if !refusals.check_children(context, &round).await? {
                 continue;
             }
-            let (end, is_full) = (round.end, round.is_full);
+            let end = round.end;
+            let is_full = round.is_full;
             match store_rows(context, round).await {
                 Ok(report) => {
                     for (measurement, (_, error)) in report.measurements.iter().zip(&report.errors) {
@@ -178,7 +181,8 @@ impl PointWriter {
             refusals,
             bytes_max,
         });
-        let (source, start) = (Arc::clone(source), self.position);
+        let source = Arc::clone(source);
+        let start = self.position;
         if source.bytes() < LONG_MESSAGE_BYTES {
             return stage.read_round(&*source, start);
         }
@@ -218,9 +222,11 @@ fn concerns_tables(error: &Error) -> bool {
 
 /// Writes the rows of a round, and caches its new series.
 async fn store_rows(context: &StatementContext, round: Round) -> Result<IngestReport> {
-    let (mut batches, mut new_series) = (Vec::new(), Vec::new());
+    let mut batches = Vec::new();
+    let mut new_series = Vec::new();
     for table in round.tables {
-        let (suid, version) = (table.draft.suid, table.draft.version);
+        let suid = table.draft.suid;
+        let version = table.draft.version;
         new_series.extend(table.new_series.iter().map(|(hash, child)| {
             (*hash, CachedSeries { suid, version, child: table.children[*child as usize].name.clone() })
         }));

@@ -94,7 +94,8 @@ impl SequenceBinder<'_> {
         else {
             return;
         };
-        let (column, name) = (self.column().id, self.choose_name());
+        let column = self.column().id;
+        let name = self.choose_name();
         if own.identity.is_some() {
             self.table.columns[self.at].default = with_identity.then(|| serial_default(&name));
             if with_identity {
@@ -155,7 +156,8 @@ impl SequenceBinder<'_> {
     }
 
     fn add_identity(&mut self, kind: Identity, clauses: &SequenceClauses) -> Result<()> {
-        let (column, described) = (self.column(), self.describe_column());
+        let column = self.column();
+        let described = self.describe_column();
         if column.nullable {
             fail!(ObjectNotInPrerequisiteState, "{described} must be declared NOT NULL before identity can be added");
         }

@@ -38,7 +38,8 @@ pub(crate) async fn run(context: &mut StatementContext, statement: DefinitionSta
     let tag = statement.command_tag().to_owned();
     let DefinitionStatement { kind, names, is_tolerant, action } = statement;
     context.plane().refresh().await?;
-    let (database, name) = (resolve::database(context.plane(), &context.database).await?, &names[0].0);
+    let database = resolve::database(context.plane(), &context.database).await?;
+    let name = &names[0].0;
     match action {
         Action::CreateFunction(function) => Box::pin(create_function(context, name, function, is_tolerant)).await?,
         Action::CreateExtension => create_extension(context, &database, &name.name, is_tolerant).await?,
@@ -252,10 +253,12 @@ async fn create_function(
 /// Checks that no stream calls a function, even through another one. Its results would mix two definitions.
 fn check_unused_by_streams(database: &Database, record: &Arc<Relation>) -> Result<()> {
     for (table, stream) in database.relations.values().filter_map(|table| Some((table, table.stream()?))) {
-        let (mut pending, mut seen) = (list_required(database, table), std::collections::BTreeSet::new());
+        let mut pending = list_required(database, table);
+        let mut seen = std::collections::BTreeSet::new();
         while let Some(next) = pending.pop() {
             if next.suid == record.suid {
-                let (name, noun) = (record.defined_name(), stream.kind.noun());
+                let name = record.defined_name();
+                let noun = stream.kind.noun();
                 fail!(
                     DependentObjectsStillExist,
                     "cannot replace function {name} while {noun} {} uses it",
@@ -315,8 +318,8 @@ async fn alter(
     action: Action,
     if_not_exists: bool,
 ) -> Result<()> {
-    let (mut record, mut labels) =
-        (Relation::clone(old), old.enum_type().map(|own| own.labels.clone()).unwrap_or_default());
+    let mut record = Relation::clone(old);
+    let mut labels = old.enum_type().map(|own| own.labels.clone()).unwrap_or_default();
     let locate = |labels: &[String], label: &String| {
         labels
             .iter()

@@ -206,7 +206,8 @@ impl DatabaseDrop {
                 self.database.views.values().cloned().chain(self.database.tables().filter_map(|table| table.as_view()));
             for view in views.filter(|view| !self.names.contains_key(&view.name)) {
                 let Some(name) = find_source(&self.database, &view, &newly_dropped) else { continue };
-                let (source, dependent) = (format!("{} {name}", newly_dropped[&name]), format!("view {}", view.name));
+                let source = format!("{} {name}", newly_dropped[&name]);
+                let dependent = format!("view {}", view.name);
                 match behavior {
                     Some(behavior) => {
                         context.notice("00000", check_cascade(&source, &dependent, behavior == DropBehavior::Cascade)?);
@@ -365,7 +366,8 @@ fn follow_owner(
     };
     let name = stored_name(table.schema_name(), sequence.relation.local_name()).into_owned();
     if name != sequence.name || column.name != *owner {
-        let (record, owned_by) = (edited(edit, &sequence.relation), Some((series.clone(), column.name.clone())));
+        let record = edited(edit, &sequence.relation);
+        let owned_by = Some((series.clone(), column.name.clone()));
         record.name.clone_from(&name);
         record.put_sequence(SequenceDefinition { owned_by, ..sequence.definition.clone() });
     }

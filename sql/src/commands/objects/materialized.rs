@@ -35,7 +35,8 @@ pub(crate) async fn create(
     if reads_temporary || view.name.is_temporary() {
         fail!(FeatureNotSupported, "materialized views must not use temporary tables or views");
     }
-    let (name, query) = (resolve::full_name(&database, &stored), parse_internal_query(&text)?);
+    let name = resolve::full_name(&database, &stored);
+    let query = parse_internal_query(&text)?;
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &database, &text)).await? } else { None };
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
     let is_real_time = view.is_real_time && buckets.is_some() && allows_real_time(context, &database);
@@ -136,7 +137,8 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
         None => delete_all_rows(context, view).await?,
     }
     let columns: Vec<_> = relation.columns.iter().map(|column| double_quote(&column.name)).collect();
-    let (columns, condition) = (columns.join(", "), condition.unwrap_or("true"));
+    let columns = columns.join(", ");
+    let condition = condition.unwrap_or("true");
     let insert =
         format!("INSERT INTO {table} SELECT {columns} FROM ({query}\n) AS result ({columns}) WHERE {condition}");
 

@@ -335,8 +335,8 @@ pub(crate) async fn set_comment(
     comment: Option<String>,
 ) -> Result<bool> {
     context.plane().refresh().await?;
-    let (database, mut edit) =
-        (resolve::database_of(context.plane(), &context.name_scope(), name).await?, RelationEdit::default());
+    let database = resolve::database_of(context.plane(), &context.name_scope(), name).await?;
+    let mut edit = RelationEdit::default();
     if kind == ObjectKind::Schema {
         context.authorizer().require_on_schema(Need::Alter, &database, &name.name).await?;
         match database.schema(&name.name) {

@@ -74,7 +74,8 @@ pub(super) fn alter_options(
     sequence: &Sequence,
     clauses: &SequenceClauses,
 ) -> Result<(Sequence, Option<i64>)> {
-    let (options, state) = (resolve_options(Some(sequence.options), clauses)?, context.sequences.state(sequence));
+    let options = resolve_options(Some(sequence.options), clauses)?;
+    let state = context.sequences.state(sequence);
     // An unused sequence has no counter, so a new START would otherwise change its next value.
     let unchanged = (!state.is_called && options.start != sequence.options.start).then_some(state.last);
     let restart = clauses.restart.map(|value| value.unwrap_or(options.start)).or(unchanged);
@@ -142,7 +143,8 @@ pub(super) fn resolve_options(old: Option<SequenceOptions>, clauses: &SequenceCl
     let Some((least, most)) = SequenceOptions::type_bounds(data_type) else {
         fail!(InvalidParameterValue, "the type of a sequence or identity column must be smallint, integer or bigint");
     };
-    let (increment, cache) = (clauses.increment.unwrap_or(base.increment), clauses.cache.unwrap_or(base.cache));
+    let increment = clauses.increment.unwrap_or(base.increment);
+    let cache = clauses.cache.unwrap_or(base.cache);
     if increment == 0 {
         fail!(InvalidParameterValue, "INCREMENT must not be zero");
     }

@@ -54,7 +54,8 @@ pub(crate) async fn run_commit_actions(context: &mut StatementContext) -> Result
         .retain(|(suid, _)| catalog.relation(*suid).is_some_and(|(_, table)| !table.is_hidden()));
     // A failure is reported once, rather than after every later statement.
     let has_written = std::mem::take(&mut context.temporary.has_written);
-    let (mut dropped, mut emptied) = (DropSet::default(), Vec::new());
+    let mut dropped = DropSet::default();
+    let mut emptied = Vec::new();
     for (suid, action) in &context.temporary.on_commit {
         let Some((database, table)) = catalog.relation(*suid) else { continue };
         match action {

@@ -67,8 +67,8 @@ impl ViewUpdates {
             let Ok(Some(rewritten)) = adapted else { continue };
             let lost = &rewritten.lost_columns;
             if let Some(column) = lost.iter().find(|column| cascaded.contains(column)).or(lost.first()) {
-                let (source, dependent) =
-                    (format!("column {column} of table {}", before.name), format!("view {}", view.name));
+                let source = format!("column {column} of table {}", before.name);
+                let dependent = format!("view {}", view.name);
                 let cascade = cascaded.contains(column);
                 let is_materialized = owner.relations.get_by_suid(view.suid).is_some();
                 if owner.id == database.id
@@ -105,7 +105,8 @@ impl ViewUpdates {
         }
 
         // Users replace a view that no longer works in order to repair it.
-        let (query, planning) = (parse_view(replaced)?, view_context(context, database, replaced));
+        let query = parse_view(replaced)?;
+        let planning = view_context(context, database, replaced);
         let Ok(planned) = Box::pin(context.planner.plan_query(&query, planning, &[])).await else { return Ok(all) };
         let old_columns = planned.columns.iter().map(|column| column.name.clone()).collect();
         let Some(change) = ColumnChange::of_view(replaced.suid, old_columns, columns) else { return Ok(all) };
@@ -131,7 +132,8 @@ impl ViewUpdates {
         if old == new {
             return;
         }
-        let (catalog, (schema, name)) = (context.plane().catalog(), split_name(new));
+        let catalog = context.plane().catalog();
+        let (schema, name) = split_name(new);
         for (owner, view) in list_candidates(&catalog, database, Some(old)) {
             let path = view_context(context, &owner, &view).search_path.clone();
             let rename = |parts: &[String]| {
@@ -235,7 +237,9 @@ impl ViewUpdates {
 
 impl ViewUpdate {
     async fn store(&self, context: &mut StatementContext, is_deferred: bool) -> Result<()> {
-        let (database, name, query) = (self.database.id, self.view.name.clone(), self.view.query.clone());
+        let database = self.database.id;
+        let name = self.view.name.clone();
+        let query = self.view.query.clone();
         let plane = Arc::clone(&context.engine.plane);
         if !is_supported(context, &self.database) {
             let change = CatalogChange::CreateView { database, name, query, or_replace: true };
@@ -252,7 +256,8 @@ impl ViewUpdate {
 
     /// Checks that the new query can be planned.
     async fn check(&self, context: &StatementContext) -> Result<()> {
-        let (query, planning) = (parse_view(&self.view)?, view_context(context, &self.database, &self.view));
+        let query = parse_view(&self.view)?;
+        let planning = view_context(context, &self.database, &self.view);
         Box::pin(context.planner.plan_query(&query, planning, &[])).await.map(drop)
     }
 }
@@ -273,7 +278,8 @@ fn list_candidates(catalog: &Catalog, database: &Database, name: Option<&str>) -
 
 /// Returns a context that resolves names as a view does, even if it is a temporary view of another session.
 fn view_context(context: &StatementContext, database: &Database, view: &View) -> Arc<PlanContext> {
-    let (mut context, schema) = (context.committed_context(), split_name(&view.name).0);
+    let mut context = context.committed_context();
+    let schema = split_name(&view.name).0;
     context.read_access = ReadAccess::Unchecked;
     context.database.clone_from(&database.name);
     context.search_path = context.search_path.for_views();

@@ -48,7 +48,8 @@ pub(crate) async fn create(
     }
     let query = bind_sequences(context, &database, split_name(&name).0, &query)?;
     let replaced = database.views.get(&name).filter(|_| or_replace);
-    let (catalog, user) = (context.plane().catalog(), context.current_user());
+    let catalog = context.plane().catalog();
+    let user = context.current_user();
     let principal = catalog.principal(&user);
     // A view reads as its owner, so it must not keep that owner for another user's query.
     let keeps_owner = replaced.is_none_or(|old| principal.owns(database.id, &Object::Relation(old.suid)));
@@ -101,7 +102,9 @@ pub(super) async fn bind_query(context: &StatementContext, database: &Database, 
 
 /// Qualifies the tables that the search path finds outside `public`. Also returns whether any of them is temporary.
 fn bind_tables(context: &StatementContext, database: &Database, query: &str) -> Result<(String, bool)> {
-    let (catalog, path, mut reads_temporary) = (context.plane().catalog(), context.search_path(), false);
+    let catalog = context.plane().catalog();
+    let path = context.search_path();
+    let mut reads_temporary = false;
     let mut bound = syntax::parser::qualify_tables(query, |parts| {
         let schema = match lookup_in_catalog(&catalog, &database.name, parts, &path).ok()? {
             CatalogMatch::Table(table) => table.location().1,

@@ -53,7 +53,9 @@ pub(super) struct Adoption<'a> {
 impl Adoption<'_> {
     /// Returns the edit that stores the stream, its target and its view.
     pub(super) async fn plan_edit(mut self) -> Result<RelationEdit> {
-        let (database, mut edit, precision) = (self.database, RelationEdit::default(), self.database.options.precision);
+        let database = self.database;
+        let mut edit = RelationEdit::default();
+        let precision = self.database.options.precision;
         if self.definition.since.is_some() {
             let open = self.shape.find_window_start(self.context, precision.ms_to_ticks(now_ms()), precision).await?;
             warn_if_frozen(self.context, self.definition.since, open, precision);
@@ -72,7 +74,8 @@ impl Adoption<'_> {
             }
             None => objects::check_name_free(database, &self.schema.table.name).map(|()| self.schema.table)?,
         };
-        let (name, query) = (self.definition.name.clone(), self.schema.view);
+        let name = self.definition.name.clone();
+        let query = self.schema.view;
         match database.views.get(&name).filter(|_| target.suid != Suid::NEW) {
             _ if self.definition.kind != StreamKind::View => {}
             Some(old) if target.stream().is_some() && old.query != query => {
@@ -95,7 +98,8 @@ impl Adoption<'_> {
     }
 
     async fn adopt(&mut self, existing: &Relation) -> Result<Relation> {
-        let (name, mut target) = (&existing.name, existing.clone());
+        let name = &existing.name;
+        let mut target = existing.clone();
         if !self
             .context
             .plane()
@@ -130,8 +134,8 @@ impl Adoption<'_> {
 
     /// Checks that the new windows continue the final ones of an earlier stream, as they do not in another time zone.
     async fn check_window_starts(&mut self, target: &Relation) -> Result<()> {
-        let (reader, precision) =
-            (TargetReader { context: self.context, database: self.database, target }, self.database.options.precision);
+        let reader = TargetReader { context: self.context, database: self.database, target };
+        let precision = self.database.options.precision;
         let Some(border) = target.final_before() else { return Ok(()) };
         let mut is_shifted = [false; 2];
         for (is_shifted, bound) in is_shifted.iter_mut().zip([border, precision.max_ticks()]) {
@@ -172,7 +176,8 @@ impl Adoption<'_> {
     /// Takes over the final windows of `old`. A materialized view gets its new columns, which are NULL in those.
     fn replace_stream(&mut self, old: &StreamDefinition, target: &mut Relation) -> Result<()> {
         check_stream_state(self.context)?;
-        let (definition, wanted) = (&mut self.definition, &self.schema.table);
+        let definition = &mut self.definition;
+        let wanted = &self.schema.table;
         let setting = |query: &SourceQuery| query.settings.iter().find(|(name, _)| name == "TimeZone").cloned();
         if definition.window != old.window
             || (old.window.length != old.window.step && setting(&definition.query) != setting(&old.query))

@@ -25,7 +25,8 @@ pub(super) async fn set_since(
     time: &Expr,
     is_forced: bool,
 ) -> Result<StreamDefinition> {
-    let (mut definition, precision) = (StreamDefinition::clone(&stream.definition), stream.database.options.precision);
+    let mut definition = StreamDefinition::clone(&stream.definition);
+    let precision = stream.database.options.precision;
     definition.since = evaluate_time(context, Some(time), precision).await?;
     if is_forced {
         definition.expired_before = definition.expired_before.min(definition.since);
@@ -76,7 +77,8 @@ async fn warn_if_outdated(context: &mut StatementContext, stream: &Stream, since
 }
 
 async fn analyze_as_owner(context: &StatementContext, stream: &Stream) -> Result<(StatementContext, QueryShape)> {
-    let (catalog, query) = (context.plane().catalog(), &stream.definition.query);
+    let catalog = context.plane().catalog();
+    let query = &stream.definition.query;
     let (database, source) = stream.source(&catalog)?;
     let owner = open_owner_session(&context.engine, &stream.database, &stream.target, query).await?;
     let shape = QueryShape::analyze(&owner, query, database, source).await?;
@@ -96,11 +98,12 @@ pub(super) fn warn_if_frozen(context: &mut StatementContext, since: Option<i64>,
 
 /// Warns if the target of a stream that is being dropped has results that cannot be computed again.
 pub(super) async fn warn_about_drop(context: &mut StatementContext, stream: &Stream) {
-    let (reader, border) =
-        (TargetReader { context, database: &stream.database, target: &stream.target }, stream.border_at(now_ms()));
+    let reader = TargetReader { context, database: &stream.database, target: &stream.target };
+    let border = stream.border_at(now_ms());
     // A table that cannot be read can still be dropped.
     if let Ok(Some(last)) = reader.find_last_before(border).await {
-        let (what, last) = (stream.describe(), format_ticks(last, stream.database.options.precision));
+        let what = stream.describe();
+        let last = format_ticks(last, stream.database.options.precision);
         context.warn(
             "01000",
             &format!("dropping {what} destroys its final results up to {last}, and ROLLBACK does not bring them back"),
@@ -110,7 +113,8 @@ pub(super) async fn warn_about_drop(context: &mut StatementContext, stream: &Str
 
 /// Renames a stream. Its target keeps its name.
 pub(super) async fn rename(context: &mut StatementContext, stream: &Stream, name: &str) -> Result<()> {
-    let (database, mut definition) = (&stream.database, StreamDefinition::clone(&stream.definition));
+    let database = &stream.database;
+    let mut definition = StreamDefinition::clone(&stream.definition);
     if database.relations.values().filter_map(|table| table.stream()).any(|other| other.name == name) {
         fail!(DuplicateObject, "a stream or materialized view named \"{name}\" already exists");
     }
@@ -136,7 +140,8 @@ pub(super) async fn set_source(
 ) -> Result<StreamDefinition> {
     super::check_stream_state(context)?;
     let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::SELECT)).await?;
-    let (source, mut definition) = (found.relation()?, StreamDefinition::clone(&stream.definition));
+    let source = found.relation()?;
+    let mut definition = StreamDefinition::clone(&stream.definition);
     if !source.is_time_series() || found.database.options.precision != stream.database.options.precision {
         fail!(FeatureNotSupported, "the source must be a time series with the PRECISION of the target");
     }

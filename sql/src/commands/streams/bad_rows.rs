@@ -42,8 +42,10 @@ pub(super) async fn read_without(
     state: &WatcherSummary,
     error: Error,
 ) -> Result<BatchRead> {
-    let (keys, query) = (list_rows(consumer, batch).await?, consumer.load_query()?);
-    let (mut suspects, mut bad) = (vec![&keys[..]], Vec::<&RowKey>::new());
+    let keys = list_rows(consumer, batch).await?;
+    let query = consumer.load_query()?;
+    let mut suspects = vec![&keys[..]];
+    let mut bad = Vec::<&RowKey>::new();
     while let Some(rows) = suspects.pop() {
         let Some((first, last)) = rows.first().zip(rows.last()) else { continue };
         if bad.len() > BAD_ROWS_MAX {
@@ -93,7 +95,8 @@ async fn drain(rows: Result<Option<Rows>>) -> Result<()> {
 /// Returns the rows of a batch in ascending order, before the topic's WHERE.
 async fn list_rows(consumer: &Consumer, batch: BatchId) -> Result<Vec<RowKey>> {
     let projection = numbered_items(vec![row_time(), build::column("tbname")]);
-    let (select, mut keys) = (ast::Select { projection, selection: None, ..consumer.load_query()? }, Vec::new());
+    let select = ast::Select { projection, selection: None, ..consumer.load_query()? };
+    let mut keys = Vec::new();
     let Some(mut rows) = consumer.read(batch, select).await? else { return Ok(keys) };
     while let Some(part) = rows.stream.try_next().await? {
         keys.extend(to_ticks(part.column(1))?.values().iter().copied().zip(to_strings(part.column(2))?));
@@ -123,10 +126,8 @@ fn exclude(mut select: ast::Select, conditions: Vec<Expr>) -> ast::Select {
     let literal = |value| Expr::Value(ast::Value::Boolean(value).into());
     let conditions =
         conditions.into_iter().map(|condition| ast::CaseWhen { condition, result: literal(false) }).collect();
-    let (else_result, token) = (
-        Some(Box::new(select.selection.take().unwrap_or(literal(true)))),
-        ast::helpers::attached_token::AttachedToken::empty,
-    );
+    let else_result = Some(Box::new(select.selection.take().unwrap_or(literal(true))));
+    let token = ast::helpers::attached_token::AttachedToken::empty;
     select.selection =
         Some(Expr::Case { case_token: token(), end_token: token(), operand: None, conditions, else_result });
     select

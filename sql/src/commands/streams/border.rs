@@ -52,7 +52,8 @@ impl TargetReader<'_> {
 
     /// Returns the tick before which the stored results must be final. A window that has not ended never becomes final.
     pub(crate) async fn find_border(&self, shape: &QueryShape) -> Result<Option<i64>> {
-        let (precision, recorded) = (self.database.options.precision, self.target.final_before());
+        let precision = self.database.options.precision;
+        let recorded = self.target.final_before();
         let open = shape.find_window_start(self.context, precision.ms_to_ticks(now_ms()), precision).await?;
         let oldest_row = shape.find_row_times(self.context, None).await?.map_or(open, |times| times.min.min(open));
         let last_without_rows =

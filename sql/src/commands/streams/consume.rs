@@ -162,9 +162,11 @@ impl Consumer {
     /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
     async fn fetch(&self, context: &mut StatementContext, consume: &Consume) -> Result<Rows> {
         let deadline_ms = now_ms() + consume.wait_ms;
-        let (mut drained, mut shortened) = (Vec::new(), BTreeMap::new());
+        let mut drained = Vec::new();
+        let mut shortened = BTreeMap::new();
         loop {
-            let (is_late, mut vgroups) = (now_ms() >= deadline_ms, self.poll(consume.rows).await?);
+            let is_late = now_ms() >= deadline_ms;
+            let mut vgroups = self.poll(consume.rows).await?;
             self.check_access()?;
             vgroups.retain(|(hashes, state)| {
                 state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
@@ -214,9 +216,12 @@ impl Consumer {
         consume: &Consume,
         has_consumed: bool,
     ) -> Result<()> {
-        let (from, precision) = (consume.from.as_deref().map(build::text), self.topic.database.options.precision);
+        let from = consume.from.as_deref().map(build::text);
+        let precision = self.topic.database.options.precision;
         let from = super::evaluate_time(context, from.as_ref(), precision).await?;
-        let (plane, topic, user) = (&self.group.plane, &self.topic, context.current_user());
+        let plane = &self.group.plane;
+        let topic = &self.topic;
+        let user = context.current_user();
         let vgroups = self.group.poll(HashRange::ALL, PollOptions::default()).await?;
         let missing = vgroups.iter().filter(|(_, state)| state.is_none()).count();
         let catalog = if missing > 0 { plane.refresh().await? } else { plane.catalog() };

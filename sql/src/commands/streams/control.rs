@@ -38,7 +38,8 @@ pub(super) async fn run(
                 fail!(WrongObjectType, "\"{}\" is a {}", name.name, stream.definition.kind.noun())
             }
             Some(stream) => {
-                let (object, name) = (Object::Relation(stream.target.suid), &stream.definition.name);
+                let object = Object::Relation(stream.target.suid);
+                let name = &stream.definition.name;
                 context.authorizer().require(Need::Alter, &stream.database, object, name).await?;
                 streams.push(stream);
             }
@@ -92,7 +93,8 @@ pub(super) fn skip_or_fail(context: &mut StatementContext, may_skip: bool, error
 
 /// Finds a stream. The word STREAM also stands for the other kinds.
 pub(super) async fn find(context: &StatementContext, kind: StreamKind, name: &TableName) -> Result<Option<Stream>> {
-    let (catalog, object) = (context.engine.plane.catalog(), objects::find(context, name).await?);
+    let catalog = context.engine.plane.catalog();
+    let object = objects::find(context, name).await?;
     let view =
         object.as_ref().and_then(|(database, object)| catalog.stream(database.materialized_table(object.name())?.suid));
     match kind {
@@ -114,7 +116,8 @@ pub(super) async fn find(context: &StatementContext, kind: StreamKind, name: &Ta
 }
 
 async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamAction) -> Result<()> {
-    let (plane, precision) = (Arc::clone(&context.engine.plane), stream.database.options.precision);
+    let plane = Arc::clone(&context.engine.plane);
+    let precision = stream.database.options.precision;
     let mut definition = StreamDefinition::clone(&stream.definition);
     match action {
         StreamAction::Drop(behavior) => return drop(context, stream, *behavior).await,
@@ -153,7 +156,8 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
         StreamAction::Resume => {
             let catalog = plane.catalog();
             if stream.source(&catalog).is_err() {
-                let (database, table) = (&definition.query.database, &definition.query.table);
+                let database = &definition.query.database;
+                let table = &definition.query.table;
                 let candidate = catalog.database(database).filter(|database| database.options.precision == precision);
                 let source =
                     candidate.and_then(|database| database.relations.get(table)).filter(|table| table.is_time_series());
@@ -195,7 +199,8 @@ pub(super) async fn drop(
     stream: &Stream,
     behavior: Option<DropBehavior>,
 ) -> Result<()> {
-    let (plane, database) = (Arc::clone(&context.engine.plane), &stream.database);
+    let plane = Arc::clone(&context.engine.plane);
+    let database = &stream.database;
     if stream.definition.kind == StreamKind::Stream {
         store(&*plane, stream, None).await?;
         // This fences the runner. Elsewhere, leaders remove the watcher when they see the catalog.

@@ -189,7 +189,8 @@ async fn inherit_functions(context: &StatementContext, create: &mut CreateStream
     let name = source_name(&parse_select(&create.query.text)?)?;
     let base = control::find(context, StreamKind::Tsma, &name).await?;
     let base = base.ok_or_else(|| error!(UndefinedObject, "TSMA \"{}\" does not exist", name.name))?;
-    let (catalog, query) = (context.engine.plane.catalog(), &base.definition.query);
+    let catalog = context.engine.plane.catalog();
+    let query = &base.definition.query;
     let (database, table) = base.source(&catalog)?;
     let source = quote_table_name(&database.name, query.child.as_ref().unwrap_or(&table.name));
     let (select_list, _) = query.text.rsplit_once("\nFROM ").unwrap_or_default();

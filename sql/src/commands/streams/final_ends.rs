@@ -35,7 +35,8 @@ impl FinalEnds<'_> {
     /// Records the windows that cross `border`. Returns the number of tables whose last window before it has no result.
     pub(super) async fn record(&self, border: i64) -> Result<usize> {
         let results = self.list_last_results(border, None).await?;
-        let (mut crossing, mut missing) = (Vec::new(), 0);
+        let mut crossing = Vec::new();
+        let mut missing = 0;
         for (table, window) in self.list_last_windows(border).await? {
             match results.get(&table).filter(|(_, start)| *start >= window.min) {
                 Some((child, _)) => crossing.extend((window.max >= border).then(|| (child.clone(), window))),
@@ -92,7 +93,8 @@ impl FinalEnds<'_> {
     /// Returns, for each table of the source or for one, the child of the target and its last start before `border`.
     async fn list_last_results(&self, border: i64, only: Option<Expr>) -> Result<HashMap<String, (String, i64)>> {
         let (Stream { database, target, .. }, [_, table]) = (self.stream, self.name_tables());
-        let (start, child) = (build::column(&target.columns[0].name), build::column("tbname"));
+        let start = build::column(&target.columns[0].name);
+        let child = build::column("tbname");
         let is_final = build::binary(start.clone(), BinaryOperator::Lt, build::number(border));
         let is_wanted = only.map(|name| build::binary(table.clone(), BinaryOperator::Eq, name));
         let select = ast::Select {
@@ -119,7 +121,8 @@ impl FinalEnds<'_> {
         let select = ast::Select { projection, having: None, ..self.shape.select.clone() };
         let mut batches = Box::pin(self.context.stream_internal(select, Vec::new())).await?;
         while let Some(batch) = batches.try_next().await? {
-            let (starts, ends) = (to_ticks(batch.column(1))?, to_ticks(batch.column(2))?);
+            let starts = to_ticks(batch.column(1))?;
+            let ends = to_ticks(batch.column(2))?;
             for (row, table) in to_strings(batch.column(0))?.into_iter().enumerate() {
                 let window = TimeRange { min: starts.value(row), max: ends.value(row) };
                 if window.min < border && windows.get(&table).is_none_or(|last: &TimeRange| last.min < window.min) {

@@ -192,7 +192,8 @@ impl Grid {
         first_open: Option<i64>,
         precision: Precision,
     ) -> Option<Seam> {
-        let (day, clock_change) = (precision.ms_to_ticks(DAY_MS), precision.ms_to_ticks(CLOCK_CHANGE_MS));
+        let day = precision.ms_to_ticks(DAY_MS);
+        let clock_change = precision.ms_to_ticks(CLOCK_CHANGE_MS);
         let WindowExtent { length, step, overlap } = self.extent;
         if step < day && self.slack == 0 {
             return None;

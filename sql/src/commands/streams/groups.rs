@@ -20,8 +20,9 @@ pub(super) fn find(catalog: &Catalog, topic: &Topic, name: &str) -> Option<Consu
 
 /// Checks that a user may take the rows of a group that belongs to `owner`.
 pub(super) fn authorize(catalog: &Catalog, user: &str, topic: &Topic, name: &str, owner: Option<&str>) -> Result<()> {
-    let (principal, database, object) =
-        (catalog.principal(user), topic.database.id, Object::Relation(topic.record.suid));
+    let principal = catalog.principal(user);
+    let database = topic.database.id;
+    let object = Object::Relation(topic.record.suid);
     let is_own = match owner {
         Some(owner) => principal.is_member_of(owner),
         None => principal.permission(Privileges::SELECT, database, &object) == Permission::Full,
@@ -41,7 +42,8 @@ pub(super) async fn store(
     group: Option<ConsumerGroup>,
 ) -> Result<()> {
     loop {
-        let (catalog, database) = (plane.catalog(), topic.database.id);
+        let catalog = plane.catalog();
+        let database = topic.database.id;
         let Some((_, stored)) = catalog.relation(topic.record.suid) else { return Ok(()) };
         let mut record = Relation::clone(stored);
         match &group {

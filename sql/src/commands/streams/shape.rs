@@ -58,7 +58,8 @@ impl QueryShape {
         database: &Database,
         source: &Relation,
     ) -> Result<Self> {
-        let (mut select, precision) = (load_select(query, database, source)?, database.options.precision);
+        let mut select = load_select(query, database, source)?;
+        let precision = database.options.precision;
         expand_wildcards(&mut select, query, source);
         bind_hidden_aliases(&mut select, query, source);
         let mut unmarked = select.clone();
@@ -93,7 +94,8 @@ impl QueryShape {
             }
         };
         let written_columns = select.projection.len();
-        let (start, mut tags) = (find_or_append(&mut select, start), Vec::new());
+        let start = find_or_append(&mut select, start);
+        let mut tags = Vec::new();
         for key in keys {
             let at = find_or_append(&mut select, key);
             if at != start && !tags.contains(&at) {

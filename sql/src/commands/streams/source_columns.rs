@@ -153,7 +153,8 @@ async fn derive_target(
     let mut target = Relation::clone(&stream.target);
     let columns = stream.target.columns.iter().chain(&stream.target.tags);
     for (column, at) in columns.zip(shape.columns.iter().chain(&shape.tags)) {
-        let (stored, wanted) = (column.data_type, choose_type(&planned, *at, &shape, source)?);
+        let stored = column.data_type;
+        let wanted = choose_type(&planned, *at, &shape, source)?;
         if matches!(wanted, DataType::Array(_)) {
             let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
             let cast = format!("CAST({} AS {name})", syntax::parser::quote_if_needed(&column.name));

@@ -11,7 +11,8 @@ use super::whole_rows::may_read_whole_rows;
 
 /// Returns the changes that set tags of `child`, and hide that from the streams whose results stay the same.
 pub(crate) fn plan_tag_change(catalog: &Catalog, child: &ChildTable, values: Vec<(ColumnId, Value)>) -> Vec<Change> {
-    let (suid, hash) = (child.parent.suid, model::hash::table_hash(&child.name));
+    let suid = child.parent.suid;
+    let hash = model::hash::table_hash(&child.name);
     let changed: Vec<_> = child.parent.tags.iter().filter(|tag| values.iter().any(|(id, _)| *id == tag.id)).collect();
     let is_unaffected = |stream: &Stream| {
         let query = &stream.definition.query;

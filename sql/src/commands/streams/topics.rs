@@ -39,7 +39,8 @@ pub(super) async fn create(
         return Err(error!(FeatureNotSupported, "a topic cannot aggregate or partition its rows")
             .with_hint("Create a stream, and a topic on its target."));
     }
-    let (database, scope) = (&source.database, context.name_scope());
+    let database = &source.database;
+    let scope = context.name_scope();
     if !name.qualifier.is_empty() {
         let (named, schema) = resolve::locate(context.plane(), &scope, name).await?;
         if (named.id, schema) != (database.id, Some(PUBLIC)) {
@@ -79,8 +80,10 @@ pub(super) async fn drop(
     let Some(topic) = find(context, name).await? else {
         return skip_or_fail(context, if_exists, undefined_topic(name));
     };
-    let (plane, suid) = (Arc::clone(&context.engine.plane), topic.record.suid);
-    let (catalog, user) = (plane.catalog(), context.current_user());
+    let plane = Arc::clone(&context.engine.plane);
+    let suid = topic.record.suid;
+    let catalog = plane.catalog();
+    let user = context.current_user();
     let known = group.as_ref().and_then(|group| groups::find(&catalog, &topic, group));
     if !known.iter().flat_map(|group| &group.owner).any(|owner| catalog.principal(&user).is_member_of(owner)) {
         context.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
@@ -105,7 +108,8 @@ pub(super) async fn check_watcher_limit(
     table: &Relation,
 ) -> Result<()> {
     let watcher = WatcherId { source: table.suid, owner: model::Suid::NEW, group: None };
-    let (client, catalog) = (WatchClient { plane: Arc::clone(plane), database: database.id, watcher }, plane.catalog());
+    let client = WatchClient { plane: Arc::clone(plane), database: database.id, watcher };
+    let catalog = plane.catalog();
     for (_, watchers) in client.list().await? {
         if watchers.iter().filter(|watcher| catalog.has_watcher(&watcher.id)).count() >= WATCHERS_PER_TABLE_MAX {
             return Err(error!(

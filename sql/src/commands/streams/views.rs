@@ -76,7 +76,8 @@ pub(super) async fn control(
     if_exists: bool,
     action: &StreamAction,
 ) -> Result<()> {
-    let (mut tables, mut streams) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut streams = Vec::new();
     for name in names {
         match objects::materialized::find(context, &name).await?.filter(|_| kind == StreamKind::View) {
             Some(table) => tables.push(table),

@@ -90,7 +90,8 @@ pub(crate) fn record(query: &mut SourceQuery, catalog: &Catalog, seam: Option<Se
 /// its windows then has rows from both sides.
 pub(crate) fn check_source_bound(stream: &Stream, seam: Seam, catalog: &Catalog) -> Result<()> {
     let Some(source) = catalog.stream(stream.definition.source) else { return Ok(()) };
-    let (step, precision) = (source.definition.window.step, source.database.options.precision);
+    let step = source.definition.window.step;
+    let precision = source.database.options.precision;
     if !uses_named_zone(&source.definition.query)
         || step <= precision.ms_to_ticks(CLOCK_CHANGE_MS)
         || source.border_at(super::now_ms()) > seam.first_row - step

@@ -51,7 +51,8 @@ pub(crate) async fn run(context: &mut StatementContext, name: &TableName) -> Res
 
 /// A link sends rows before deletes, so a takeover could keep both copies.
 fn check_not_replicated(context: &StatementContext, table: &PlainTable) -> Result<()> {
-    let (catalog, database) = (context.plane().catalog(), &table.database);
+    let catalog = context.plane().catalog();
+    let database = &table.database;
     if catalog.outbound(database.id).is_some() || catalog.inbound(database.id).is_some() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
@@ -90,7 +91,8 @@ async fn move_batch(context: &StatementContext, table: &PlainTable, range: TimeR
     let columns: Vec<_> = table.relation.columns.iter().map(|column| column.id).chain([ColumnId::KEY]).collect();
     let mut stream =
         scan(context.plane(), table, RowsRequest { range, ..table.request_rows(&columns, Vec::new()) }).await?;
-    let (mut batches, mut bytes) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut bytes = 0;
     while bytes < BATCH_BYTES
         && let Some(batch) = stream.try_next().await?
     {

@@ -75,7 +75,8 @@ pub(crate) async fn set_chunk_options(
 
 /// Resolves names that are separated by commas.
 fn find_columns(table: &Relation, list: &str) -> Result<Vec<ColumnId>> {
-    let (mut is_quoted, mut ids) = (false, Vec::new());
+    let mut is_quoted = false;
+    let mut ids = Vec::new();
     let is_separator = |letter: char| {
         is_quoted ^= letter == '"';
         letter == ',' && !is_quoted

@@ -56,7 +56,8 @@ pub(crate) async fn delete_rows(
     time_id: ColumnId,
     [start, end]: [Option<String>; 2],
 ) -> Result<Deleted> {
-    let (name, time) = (quote_table_name(&database.name, &table.name), quote_column(table, time_id)?);
+    let name = quote_table_name(&database.name, &table.name);
+    let time = quote_column(table, time_id)?;
     let bounds = [start.clone(), end.clone()];
     let Some(condition) =
         join_conditions([start.map(|start| format!("{time} >= {start}")), end.map(|end| format!("{time} < {end}"))])

@@ -344,8 +344,8 @@ impl ProcedureCall<'_> {
     }
 
     async fn create_hypertable(&mut self) -> Result<bool> {
-        let (table, name) =
-            (Arc::clone(&self.table), self.arguments.required_text(self.context, "time_column_name").await?);
+        let table = Arc::clone(&self.table);
+        let name = self.arguments.required_text(self.context, "time_column_name").await?;
         let time = declarations::find_time_column(&table, &name)?;
         let mut options = Vec::from_iter(self.add_segment("partitioning_column").await?);
         options.extend(
@@ -374,7 +374,8 @@ impl ProcedureCall<'_> {
 
     /// Replaces an empty table that became a time series only because it starts with a TIMESTAMP.
     async fn replace_time_series(&mut self, time: &str, options: &[ChunkOption]) -> Result<()> {
-        let (old, catalog) = (&self.table, self.context.plane().catalog());
+        let old = &self.table;
+        let catalog = self.context.plane().catalog();
         let any_row =
             internal_select(&format!("SELECT 1 FROM {} LIMIT 1", quote_table_name(&self.database.name, &old.name)))?;
         let has_rows = self.context.run_internal(any_row, Vec::new()).await?.iter().any(|batch| batch.num_rows() > 0);

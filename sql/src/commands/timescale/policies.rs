@@ -64,7 +64,8 @@ impl ProcedureCall<'_> {
     }
 
     pub(super) async fn change_job(&mut self, name: &str, kind: JobKind, is_added: bool) -> Result<bool> {
-        let (noun, table) = (kind.noun(), self.table.name.clone());
+        let noun = kind.noun();
+        let table = self.table.name.clone();
         if self.table.is_time_series() {
             let hint = format!("Use KEEP in ALTER DATABASE, or in ALTER STABLE {table}.");
             return Err(error!(FeatureNotSupported, "{name} is not supported for a time series").with_hint(hint));
@@ -125,7 +126,9 @@ impl ProcedureCall<'_> {
 
     /// Applies the arguments that are not NULL.
     async fn read_options(&self, mut job: PolicyJob) -> Result<PolicyJob> {
-        let (context, given, options) = (&*self.context, &self.arguments, &mut job.options);
+        let context = &*self.context;
+        let given = &self.arguments;
+        let options = &mut job.options;
         if let Some(schedule_ms) = given.milliseconds(context, "schedule_interval").await? {
             (job.policy.schedule_ms, options.months) = (schedule_ms, given.months(context, "schedule_interval").await?);
         }
@@ -158,7 +161,8 @@ impl ProcedureCall<'_> {
     }
 
     async fn store_job(&mut self, kind: JobKind, job: Option<PolicyJob>) -> Result<()> {
-        let (mut table, mut hypertable) = (self.edit(), self.find_hypertable()?);
+        let mut table = self.edit();
+        let mut hypertable = self.find_hypertable()?;
         let (policy, options) = job.map(|job| (job.policy, job.options)).unzip();
         *hypertable.policy_mut(kind) = policy;
         table.replace_property(Property::Hypertable(hypertable));

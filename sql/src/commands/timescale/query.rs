@@ -59,7 +59,8 @@ struct CallResolver<'a> {
 
 impl CallResolver<'_> {
     async fn resolve(&mut self, mut whole: Query) -> Result<Query> {
-        let (catalog, path) = (self.context.plane().catalog(), self.context.search_path());
+        let catalog = self.context.plane().catalog();
+        let path = self.context.search_path();
         let is_user_defined = |called: &Procedure| {
             catalog
                 .database(&self.context.database)
@@ -123,10 +124,8 @@ impl CallResolver<'_> {
             });
             let arguments =
                 Arguments::bind(procedure, &ast::Function { args, ..build::function(procedure.name, Vec::new()) })?;
-            let (alias, mut result) = (
-                alias.take().unwrap_or_else(|| build::alias(procedure.name)),
-                LiteralRows::new(self.context, list_columns(procedure)),
-            );
+            let alias = alias.take().unwrap_or_else(|| build::alias(procedure.name));
+            let mut result = LiteralRows::new(self.context, list_columns(procedure));
             if let [only] = &mut result.columns[..] {
                 only.name = build::fold_ident(&alias.name);
             }
@@ -166,7 +165,8 @@ impl CallResolver<'_> {
     }
 
     async fn call_for_row(&mut self, call: &RowCall, columns: &[LiteralColumn], row: &TextRow) -> Result<Vec<TextRow>> {
-        let (mut arguments, mut condition) = (call.arguments.clone(), call.condition.clone());
+        let mut arguments = call.arguments.clone();
+        let mut condition = call.condition.clone();
         for expr in arguments.0.values_mut().chain(&mut condition) {
             for_each_expr_mut(expr, |part| {
                 if let Expr::Identifier(name) = part

@@ -111,7 +111,8 @@ struct RangeDeleter<'a> {
 
 impl RangeDeleter<'_> {
     async fn run(&mut self) -> Result<()> {
-        let (times, mut chunks) = (self.times, fetch_chunks(self.context.plane(), &self.table, self.time).await?);
+        let times = self.times;
+        let mut chunks = fetch_chunks(self.context.plane(), &self.table, self.time).await?;
         if chunks.iter().any(|(_, chunk)| chunk.lies_within(times)) {
             self.lock_table().await?;
             chunks = fetch_chunks(self.context.plane(), &self.table, self.time).await?;
@@ -128,8 +129,9 @@ impl RangeDeleter<'_> {
 
     /// Deletes the matching rows of a chunk, and then the chunk itself if nothing is left.
     async fn cut_chunk(&mut self, vgroup: VgroupId, number: u32) -> Result<()> {
-        let (all, rows_before, matching) =
-            (chunk_ids(number), self.deleted.rows, ColumnFilter::within(self.time, self.times));
+        let all = chunk_ids(number);
+        let rows_before = self.deleted.rows;
+        let matching = ColumnFilter::within(self.time, self.times);
         let mut unread = all;
         while let Some(min) = self.find_first(vgroup, unread, Some(&matching)).await? {
             self.lock_table().await?;
@@ -151,7 +153,9 @@ impl RangeDeleter<'_> {
     }
 
     fn delete_matches(&mut self, vgroup: VgroupId, batches: &[RecordBatch]) -> Result<Vec<Change>> {
-        let (mut rows, mut changes, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut changes = Vec::new();
+        let mut keys = Vec::new();
         for batch in batches {
             let times = to_ticks(batch.column(0))?;
             rows.extend(
@@ -161,7 +165,8 @@ impl RangeDeleter<'_> {
                     .zip(row_ids(batch).iter().copied()),
             );
         }
-        let (suid, tables) = (self.table.relation.suid, self.list_series(vgroup)?);
+        let suid = self.table.relation.suid;
+        let tables = self.list_series(vgroup)?;
         for stretch in rows.split(|(is_match, _)| !is_match) {
             self.deleted.rows += stretch.len() as u64;
             match *stretch {

@@ -45,8 +45,9 @@ pub(super) fn misplaced_call(procedure: Procedure) -> Error {
 
 impl SplitSelect {
     pub(super) fn new(query: &Query, mut select: Select) -> Result<Self> {
-        let (mut extractor, mut items, mut sorts_results) =
-            (CallExtractor { has_tables: !select.from.is_empty(), ..Default::default() }, Vec::new(), false);
+        let mut extractor = CallExtractor { has_tables: !select.from.is_empty(), ..Default::default() };
+        let mut items = Vec::new();
+        let mut sorts_results = false;
         for (item, number) in
             select.projection.iter_mut().zip(1..).filter(|(item, _)| !list_procedures(&**item).is_empty())
         {
@@ -166,7 +167,8 @@ impl CallExtractor {
         {
             return Err(misplaced_call(procedure));
         }
-        let (mut arguments, mut results) = (Arguments::bind(procedure, call)?, list_columns(procedure));
+        let mut arguments = Arguments::bind(procedure, call)?;
+        let mut results = list_columns(procedure);
         arguments.0.values_mut().try_for_each(|value| self.extract(value))?;
         let rename = |column: &mut LiteralColumn| {
             let unique = format!("#{}{}", column.name, self.calls.len());

@@ -30,7 +30,8 @@ impl<'a> ColumnFinder<'a> {
     fn find_only_table(&self, query: &Query) -> Option<Arc<Relation>> {
         let [from] = &query.body.as_select()?.from[..] else { return None };
         let TableFactor::Table { name, alias, args: None, .. } = &from.relation else { return None };
-        let (planning, parts) = (self.context.plan_context(), fold_name_parts(name));
+        let planning = self.context.plan_context();
+        let parts = fold_name_parts(name);
         let is_stored = !self.has_common_tables && planning.find_step_result(&parts).is_none();
         let is_simple = from.joins.is_empty() && alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
         match lookup_in_catalog(&planning.catalog, &planning.database, &parts, &planning.search_path).ok()? {
@@ -46,7 +47,8 @@ impl<'a> ColumnFinder<'a> {
 
     fn is_column(&self, name: &Ident) -> bool {
         let stored = self.table.columns.iter().chain(&self.table.tags).map(|column| column.name.as_str());
-        let (mut names, folded) = (stored.chain(["tbname"]), fold_ident(name));
+        let mut names = stored.chain(["tbname"]);
+        let folded = fold_ident(name);
         let is_hidden = self.subqueries.iter().flatten().any(|table| table.column(&folded).is_some());
         !is_hidden && (folded.starts_with('_') || names.any(|known| known.eq_ignore_ascii_case(&folded)))
     }

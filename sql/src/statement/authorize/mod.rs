@@ -138,7 +138,8 @@ impl Authorizer<'_> {
         suid: Suid,
         name: &str,
     ) -> Result<Option<Arc<TagCondition>>> {
-        let (catalog, mut passed) = (self.plane.catalog(), self.context.passed_checks.lock());
+        let catalog = self.plane.catalog();
+        let mut passed = self.context.passed_checks.lock();
         if passed.catalog.as_ptr() != Arc::as_ptr(&catalog) || passed.user != self.user {
             *passed = PassedChecks { catalog: Arc::downgrade(&catalog), user: self.user.clone(), ..Default::default() };
         }

@@ -74,7 +74,8 @@ impl Authorizer<'_> {
 
     /// Returns whether the user may insert into only some child tables or windows of one of these relations.
     pub(crate) fn has_insert_condition(&self, relations: impl Iterator<Item = Suid>) -> Result<bool> {
-        let (catalog, mut has_condition) = (self.plane.catalog(), false);
+        let catalog = self.plane.catalog();
+        let mut has_condition = false;
         for (database, table) in relations.filter_map(|suid| catalog.relation(suid)) {
             has_condition |= table.stream().is_some();
             has_condition |= table.kind == RelationKind::Super && self.tables_max().is_some();

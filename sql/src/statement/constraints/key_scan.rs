@@ -39,7 +39,8 @@ impl KeyConstraint {
             if ids.is_empty() || key.references().next().is_none() {
                 continue;
             }
-            let (columns, mut hashes) = ([key.input_columns(), vec![ColumnId::KEY]].concat(), Vec::new());
+            let columns = [key.input_columns(), vec![ColumnId::KEY]].concat();
+            let mut hashes = Vec::new();
             let request = RowsRequest {
                 range: TimeRange::covering(ids.iter().copied()),
                 ..table.request_rows(&columns, Vec::new())
@@ -94,7 +95,8 @@ impl KeyConstraint {
         overlay: Overlay,
     ) -> Result<KeyScan<'a>> {
         columns.push(ColumnId::KEY);
-        let (plane, request) = (context.plane(), self.build_request(context, keys, &columns, overlay));
+        let plane = context.plane();
+        let request = self.build_request(context, keys, &columns, overlay);
         let batches = loop {
             let located = self.table.locate_shards(plane);
             let mut vgroups: Vec<_> = keys
@@ -147,7 +149,8 @@ impl KeyConstraint {
     /// Converts one of [`KeySet::ranges`] to a condition, with which a scan skips blocks and chunks.
     fn build_condition(&self, key: &IndexKey, mut range: TimeRange) -> Option<ColumnFilter> {
         let IndexKey::Column(id) = *key else { return None };
-        let (data_type, precision) = (self.table.relation.column_by_id(id)?.data_type, self.table.precision());
+        let data_type = self.table.relation.column_by_id(id)?.data_type;
+        let precision = self.table.precision();
         if data_type.is_timestamp() {
             let [min, max] =
                 [range.min, range.max.saturating_add(1)].map(|time| data_type.precision(precision).ms_to_ticks(time));

@@ -114,7 +114,8 @@ impl KeyConstraint {
         }
         expressions.extend(predicate.is_some().then(|| restrict(build::boolean(true))));
         let mut computed = evaluate_for_rows(context, &self.table, expressions, rows).await?;
-        let (mut arrays, mut hashers) = (Vec::new(), vec![Some(SipHasher13::new()); rows.num_rows()]);
+        let mut arrays = Vec::new();
+        let mut hashers = vec![Some(SipHasher13::new()); rows.num_rows()];
         for key in &self.index.keys {
             let position = if let IndexKey::Column(id) = key { Some(self.table.position(*id)?) } else { None };
             let values = position.map_or_else(|| computed.remove(0), |position| Arc::clone(rows.column(position)));
@@ -256,7 +257,8 @@ impl KeySet {
         is_wanted: &dyn Fn(usize) -> bool,
         reserved: &MemoryReservation,
     ) -> Result<()> {
-        let (mut hashes, mut rows) = (Vec::new(), Vec::new());
+        let mut hashes = Vec::new();
+        let mut rows = Vec::new();
         for (row, hash) in keys.hashes.iter().enumerate() {
             let Some(hash) = hash.filter(|_| is_wanted(row)) else { continue };
             hashes.push(hash);
@@ -324,7 +326,8 @@ impl KeySet {
 fn reserve_and_extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
     let missing = (all.len() + more.len()).saturating_sub(all.capacity());
     if missing > 0 {
-        let (mut grown, held) = (missing.max(all.capacity() / 2), all.capacity());
+        let mut grown = missing.max(all.capacity() / 2);
+        let held = all.capacity();
         while let Err(refusal) = reserved.try_grow((held + grown) * size_of::<T>()) {
             if grown == missing {
                 return Err(from_datafusion(refusal));
@@ -348,7 +351,8 @@ mod tests {
     fn half_of_pool_fits_for_any_batch_sizes() {
         for first in 1..=100 {
             let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(200));
-            let (mut all, reserved) = (Vec::<u8>::new(), MemoryConsumer::new("keys").register(&pool));
+            let mut all = Vec::<u8>::new();
+            let reserved = MemoryConsumer::new("keys").register(&pool);
             reserve_and_extend(&mut all, &vec![0; first], &reserved).expect("there is room");
             for _ in first..100 {
                 reserve_and_extend(&mut all, &[0], &reserved)

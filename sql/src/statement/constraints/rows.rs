@@ -55,8 +55,8 @@ async fn evaluate_expressions(
     if expressions.is_empty() {
         return Ok(Vec::new());
     }
-    let (query, items) =
-        (RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?, numbered_items(expressions));
+    let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
+    let items = numbered_items(expressions);
     let list = SelectList {
         items: &items,
         types: &[],

@@ -107,7 +107,8 @@ impl KeyTracker {
             keys.sort();
             self.reserve(context, keys.hashes.len() * KEY_BYTES + Multiset::<u128>::overhead(keys.hashes.len()))?;
             if constraint.index.unique {
-                let (table, index) = (&constraint.table, constraint.index.id);
+                let table = &constraint.table;
+                let index = constraint.index.id;
                 context.locks.lock_keys(table, index, LockMode::Exclusive, &keys.hashes).await?;
             }
         }
@@ -127,12 +128,14 @@ impl KeyTracker {
         self.schedule(context, check(constraint.id(), kind, constraint.index.deferral, added))?;
         let replacements = is_update.then(|| Arc::new(replacements));
         for (child, key) in constraint.references().filter(|_| !removed.is_empty()) {
-            let (foreign_key, keys) = ((child, key.id), removed.clone());
+            let foreign_key = (child, key.id);
+            let keys = removed.clone();
             let (kind, deferral) = match if is_update { key.on_update } else { key.on_delete } {
                 ReferentialAction::NoAction => (CheckKind::RemovedParent, key.deferral),
                 ReferentialAction::Restrict => (CheckKind::Restricted, Deferral::NotDeferrable),
                 action => {
-                    let (keys, replacements) = (keys.clone(), replacements.clone());
+                    let keys = keys.clone();
+                    let replacements = replacements.clone();
                     self.reference_updates.push_back(ReferenceUpdate { foreign_key, action, keys, replacements });
                     (CheckKind::RemovedParent, Deferral::NotDeferrable)
                 }
@@ -266,7 +269,8 @@ impl KeyTracker {
             return Ok(KeySet::default());
         }
         let ledger = &*self.open_ledger(context, constraint.id());
-        let (mut stored, mut example) = (vec![0_u32; keys.hashes.len()], None);
+        let mut stored = vec![0_u32; keys.hashes.len()];
+        let mut example = None;
         let mut scan = constraint.scan(context, keys, constraint.input_columns(), ledger.earlier.clone()).await?;
         while let Some((_, found)) = scan.next().await? {
             example = found.hashes[0].zip(Some(found.values(0)?));

@@ -34,7 +34,8 @@ pub(super) fn duplicate_key(unique: &KeyConstraint, keys: &KeySet) -> Error {
 
 /// Returns the error, without a detail, for a new row that violates its foreign key.
 pub(super) fn invalid_reference(foreign: &KeyConstraint) -> Error {
-    let (table, name) = (table_name(&foreign.table), &foreign.index.name);
+    let table = table_name(&foreign.table);
+    let name = &foreign.index.name;
     error!(ForeignKeyViolation, "insert or update on table \"{table}\" violates foreign key constraint \"{name}\"")
         .with_subject(subject(&foreign.table, name))
 }
@@ -45,7 +46,9 @@ pub(super) fn missing_parent(foreign: &KeyConstraint, parent: &KeyConstraint, ke
 }
 
 pub(super) fn remaining_child(foreign: &KeyConstraint, parent: &KeyConstraint, keys: &KeySet) -> Error {
-    let (table, child, name) = (table_name(&parent.table), table_name(&foreign.table), &foreign.index.name);
+    let table = table_name(&parent.table);
+    let child = table_name(&foreign.table);
+    let name = &foreign.index.name;
     error!(
         ForeignKeyViolation,
         "update or delete on table \"{table}\" violates foreign key constraint \"{name}\" on table \"{child}\""

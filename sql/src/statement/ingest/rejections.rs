@@ -15,7 +15,8 @@ pub(crate) struct RecentRejections(Mutex<BTreeMap<String, (Instant, String)>>);
 
 impl RecentRejections {
     pub(crate) fn record(&self, table: String, error: &model::Error) {
-        let (mut recent, reason) = (self.0.lock(), &error.fields().message);
+        let mut recent = self.0.lock();
+        let reason = &error.fields().message;
         recent.insert(table, (Instant::now(), reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned()));
         if recent.len() > TABLES_MAX {
             let oldest = recent.values().map(|(time, _)| *time).min();

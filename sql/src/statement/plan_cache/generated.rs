@@ -49,7 +49,8 @@ impl TreeKey {
         if !is_shareable || !context.settings().caches_plans() || context.text.len() > TEXT_MAX {
             return None;
         }
-        let (mut masked, mut literals) = (Box::new(query.clone()), Vec::new());
+        let mut masked = Box::new(query.clone());
+        let mut literals = Vec::new();
         visit_literals(&mut masked, &mut |text, _| literals.push(std::mem::take(text)));
         let oids: Vec<u32> = types.iter().map(|own| own.oid).collect();
         let hash = context.plans.shared.hasher.hash_one((&masked, &planning.user, &planning.database));
@@ -75,7 +76,8 @@ impl TreeKey {
         planned: &PlannedQuery,
         values: &[ScalarValue],
     ) {
-        let (Self { masked, mut normalized }, shared) = (self, &context.plans.shared);
+        let Self { masked, mut normalized } = self;
+        let shared = &context.plans.shared;
         let key = std::mem::take(&mut normalized.key);
         if matches!(shared.find(&key), CacheLookup::Unseen) || !shared.can_insert(&key) || planned.large {
             return;

@@ -64,7 +64,8 @@ impl NormalizedText {
         normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
         // Literals in the SELECT list are part of the plan, so column names derived from them also match.
         normalized.key.push(if options.written_names { '(' } else { ' ' });
-        let (mut rest, mut at) = (text, 1_u32);
+        let mut rest = text;
+        let mut at = 1_u32;
         while let Some((kind, fragment)) = take_fragment(&mut rest, options, normalized.may_precede_sign()) {
             match kind {
                 Fragment::String if normalized.at_token_start() => normalized.extract_string(fragment, at)?,
@@ -320,7 +321,8 @@ fn parameterize(
     // Parameters are numbered in the order of the text, which is also the order of their values.
     found.sort_by_key(|one| one.index);
     let mut own = vec![0; normalized.literals.len()];
-    let (mut fields, mut values) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut values = Vec::new();
     for (at, one) in found.into_iter().enumerate() {
         own[one.index] = at + 1;
         let name = format!("${}", at + 1);

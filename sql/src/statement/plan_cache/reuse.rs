@@ -184,7 +184,8 @@ impl PlanCache {
         self.shared.record_miss(planning);
         let repeats = prepared.plan.0.lock().text_to_cache.take();
         self.current.lock().cache_candidate = repeats.map(|normalized| {
-            let (query, offset) = (query.clone(), prepared.parsed.offset);
+            let query = query.clone();
+            let offset = prepared.parsed.offset;
             Box::new(CacheCandidate { normalized, query, offset, planned })
         });
         rows

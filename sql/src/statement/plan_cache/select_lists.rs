@@ -109,7 +109,8 @@ impl super::PlanCache {
         if entry.uses == COMPILE_AT_USE {
             entry.compiled = Box::pin(compile(context, list)).await.map(Arc::new);
         }
-        let (compiled, mut entries) = (entry.compiled.clone(), self.lists.lock());
+        let compiled = entry.compiled.clone();
+        let mut entries = self.lists.lock();
         entries.push_front(entry);
         entries.truncate(LISTS_MAX);
         compiled
@@ -131,7 +132,9 @@ impl super::PlanCache {
 }
 
 async fn compile(context: &StatementContext, list: SelectList<'_>) -> Option<CompiledSelect> {
-    let (planner, planning, mut items) = (&context.planner, Arc::new(list.build_context(context)), list.items.to_vec());
+    let planner = &context.planner;
+    let planning = Arc::new(list.build_context(context));
+    let mut items = list.items.to_vec();
     let types: Vec<_> = list.types.iter().copied().chain([PgType::TIMESTAMPTZ]).map(Some).collect();
     // The time is the parameter after the client's. In RETURNING, a bare call also names its column.
     for item in items.iter_mut().filter(|item| list.rows.is_none() || matches!(item, SelectItem::ExprWithAlias { .. }))

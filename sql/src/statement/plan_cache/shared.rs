@@ -216,7 +216,8 @@ impl SharedPlans {
 
     /// Returns the hits and misses since the start.
     pub(crate) fn counts(&self) -> PlanCounts {
-        let ((hits, hit_micros), (misses, miss_micros)) = (self.hits.load(), self.misses.load());
+        let (hits, hit_micros) = self.hits.load();
+        let (misses, miss_micros) = self.misses.load();
         PlanCounts { hits, hit_micros, misses, miss_micros }
     }
 }

@@ -102,7 +102,8 @@ impl SequenceAllocator {
 
     /// Takes the next `count` values.
     pub(super) async fn take(&self, sequence: &Sequence, count: usize, context: ContextSource<'_>) -> Result<Vec<i64>> {
-        let (slot, mut values) = (self.slot(sequence.key()), Vec::with_capacity(count));
+        let slot = self.slot(sequence.key());
+        let mut values = Vec::with_capacity(count);
         if slot.fill(&self.plane.catalog(), sequence, count, &mut values)? {
             return Ok(values);
         }
@@ -125,7 +126,8 @@ impl SequenceAllocator {
         wanted: u32,
         context: ContextSource<'_>,
     ) -> Result<ReservedRange> {
-        let (term, options) = (ownership_term(&self.plane.catalog(), sequence)?, sequence.options);
+        let term = ownership_term(&self.plane.catalog(), sequence)?;
+        let options = sequence.options;
         let previous = previous.filter(|range| term.is_some() && range.term == term);
         let largest_used = match previous {
             Some(_) => None,
@@ -136,7 +138,8 @@ impl SequenceAllocator {
         let share = options.max.abs_diff(options.min) / options.increment.unsigned_abs() / RANGES_PER_SEQUENCE_MIN;
         let ahead = u32::try_from(share.min(size.into()).max(options.cache.unsigned_abs())).unwrap_or(u32::MAX);
         let count = if term.is_some() { wanted.max(ahead) } else { wanted };
-        let (mut returned, mut attempts) = (previous.map(|range| (range.used, range.end)), 0);
+        let mut returned = previous.map(|range| (range.used, range.end));
+        let mut attempts = 0;
         loop {
             attempts += 1;
             let change = CounterChange::Reserve { options, count, largest_used, returned: returned.take() };
@@ -181,7 +184,8 @@ impl SequenceAllocator {
 
     /// Returns the largest value in the column that owns the sequence, if the sequence has to continue above it.
     async fn find_largest_used(&self, sequence: &Sequence, context: Arc<PlanContext>) -> Result<Option<i64>> {
-        let (catalog, options) = (Arc::clone(&context.catalog), sequence.options);
+        let catalog = Arc::clone(&context.catalog);
+        let options = sequence.options;
         // A column that ALTER TABLE is adding is not in the catalog yet.
         let stored =
             catalog.relation(sequence.relation.suid).filter(|(_, of)| of.column_by_id(sequence.column).is_some());
@@ -195,7 +199,8 @@ impl SequenceAllocator {
         if starts_as_declared || options.increment < 0 || options.cycle || !is_number {
             return Ok(None);
         }
-        let (name, table) = (double_quote(&column.name), quote_table_name(&database.name, &table.name));
+        let name = double_quote(&column.name);
+        let table = quote_table_name(&database.name, &table.name);
         let query = parse_internal_query(&format!("SELECT max({name}) FROM {table}"))?;
         let planned = self.planner.plan_query(&query, context.with_read_access(ReadAccess::Unchecked), &[]).await?;
         let batches: Vec<RecordBatch> = self.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
@@ -205,10 +210,12 @@ impl SequenceAllocator {
 
     /// Sets the counter of a sequence for all dnodes.
     pub(super) async fn set(&self, sequence: &Sequence, counter: Counter) -> Result<()> {
-        let (slot, term) = (self.slot(sequence.key()), ownership_term(&self.plane.catalog(), sequence)?);
+        let slot = self.slot(sequence.key());
+        let term = ownership_term(&self.plane.catalog(), sequence)?;
         let _changing = slot.changing.lock().await;
         let (_, end) = self.change_counter(sequence.key(), CounterChange::Set(counter)).await?;
-        let (options, reserved_at) = (sequence.options, Instant::now());
+        let options = sequence.options;
+        let reserved_at = Instant::now();
         *slot.range.lock() = Some(ReservedRange { used: end, end, options, term, size: 0, reserved_at });
         Ok(())
     }
@@ -247,7 +254,8 @@ pub(super) fn take_next(counter: &mut Counter, sequence: &Sequence) -> Result<i6
 }
 
 fn exhausted_error(sequence: &Sequence) -> Error {
-    let (options, name) = (sequence.options, split_name(&sequence.name).1);
+    let options = sequence.options;
+    let name = split_name(&sequence.name).1;
     let (bound, value) = if options.increment < 0 { ("minimum", options.min) } else { ("maximum", options.max) };
     error!(SequenceGeneratorLimitExceeded, "nextval: reached {bound} value of sequence \"{name}\" ({value})")
 }

@@ -63,7 +63,8 @@ fn join(parts: &[&Arc<Change>]) -> Result<Arc<Change>> {
     if let [only] = parts {
         return Ok(Arc::clone(only));
     }
-    let (mut ids, mut batches) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut batches = Vec::new();
     for part in parts {
         if let Change::Rows(RowBatch { keys: Keys::Given(keys), .. }) | Change::DeleteKeys { keys, .. } = part.as_ref()
         {

@@ -15,7 +15,8 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
     if !context.transaction.is_open() || !accesses_data(statement) {
         return Ok(());
     }
-    let (plane, settings) = (&context.engine.plane, context.settings.snapshot());
+    let plane = &context.engine.plane;
+    let settings = context.settings.snapshot();
     if context.snapshot.is_none()
         && !context.transaction.is_dirty()
         && is_repeatable(settings.get("transaction_isolation").unwrap_or_default())
@@ -45,7 +46,8 @@ pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str
     if !matches!(setting, "transaction_isolation" | "default_transaction_isolation") || !is_repeatable(value) {
         return;
     }
-    let (level, settings) = (value.to_ascii_uppercase(), context.settings.snapshot());
+    let level = value.to_ascii_uppercase();
+    let settings = context.settings.snapshot();
     let consequence = if context.plane().catalog().level < feature_level::SNAPSHOTS {
         "is not supported until all dnodes are upgraded, so transactions run as READ COMMITTED"
     } else if !settings.is_read_only() && !settings.postgres_isolation() {

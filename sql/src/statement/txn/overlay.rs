@@ -129,7 +129,8 @@ impl SchemaOverlay {
             first.get_or_insert(relation.suid);
         }
         let before = self.catalog();
-        let (stored, mut state) = (self.plane.catalog(), self.state.lock());
+        let stored = self.plane.catalog();
+        let mut state = self.state.lock();
         for view in edit.views.iter_mut().filter(|view| view.suid == Suid::NEW) {
             view.suid =
                 state.new_views.last().map_or(Suid(stored.next.suid.0 + PROVISIONAL_SUID_GAP), |last| last.next());
@@ -205,7 +206,8 @@ impl SchemaOverlay {
         state.access.apply(&mut state.apply_definitions(&stored))?;
         let mut edits = BTreeMap::new();
         for database in stored.databases.values() {
-            let (mut latest, mut edit) = (state.latest(database.id), RelationEdit::default());
+            let mut latest = state.latest(database.id);
+            let mut edit = RelationEdit::default();
             for (suid, _) in state.hidden.iter().filter(|(_, id)| **id == database.id) {
                 latest.entry(*suid).or_insert(&Definition::Dropped);
             }
@@ -288,7 +290,8 @@ impl DataPlane for SchemaOverlay {
     }
 
     fn catalog(&self) -> Arc<Catalog> {
-        let (stored, mut state) = (self.plane.catalog(), self.state.lock());
+        let stored = self.plane.catalog();
+        let mut state = self.state.lock();
         if let Some((_, overlaid)) = state.cached.as_ref().filter(|(base, _)| Arc::ptr_eq(base, &stored)) {
             return Arc::clone(overlaid);
         }

@@ -156,7 +156,8 @@ impl NewObject {
         let revoked = present.keys().map(|grantee| (false, Privileges::ALL, grantee));
         let granted = self.acl.grants.iter().map(|(grantee, grant)| (true, grant.privileges, grantee));
         for (grants, privileges, grantee) in revoked.chain(granted) {
-            let (object, grantee) = (Some((self.database, object.clone())), grantee.clone());
+            let object = Some((self.database, object.clone()));
+            let grantee = grantee.clone();
             changes.push(AccessChange::Privileges { grants, privileges, object, condition: None, grantee });
         }
     }

@@ -260,7 +260,8 @@ impl Transaction {
     ///
     /// As [`uncommitted_rows::merge_changes`].
     pub(crate) fn finish(&mut self) -> Result<(Vec<WriteBatch>, MemoryReservation)> {
-        let (held, reserved) = (std::mem::take(&mut self.buffered), self.reserved.take());
+        let held = std::mem::take(&mut self.buffered);
+        let reserved = self.reserved.take();
         self.clear();
         let mut batches: Vec<WriteBatch> = Vec::new();
         for BufferedChange { database, change } in held {
@@ -285,7 +286,8 @@ impl Transaction {
         first_cursor: u64,
         marks: (u64, TrackerMark),
     ) {
-        let (held, bytes) = (self.buffered.len(), self.bytes);
+        let held = self.buffered.len();
+        let bytes = self.bytes;
         self.savepoints.push(Savepoint { name, change_count: held, bytes, settings, first_cursor, marks });
     }
 

@@ -127,7 +127,8 @@ fn plain_literal<'e>(expr: &'e Expr, scratch: &'e mut String) -> Option<Literal<
 /// Splits an expression such as `now + 1h - 5m` into its base (`now`) and the signed durations added to it. Returns
 /// `None` if it has a binary operation other than adding or subtracting a duration.
 fn split_durations(expr: &Expr) -> Option<(&Expr, Vec<Duration>)> {
-    let (mut rest, mut steps) = (expr, Vec::new());
+    let mut rest = expr;
+    let mut steps = Vec::new();
     while let Expr::BinaryOp { left, op, right } = rest {
         let (other, step) = match (op, as_duration(right)) {
             (BinaryOperator::Plus, Some(step)) => (left, step),

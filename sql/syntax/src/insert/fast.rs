@@ -488,7 +488,8 @@ impl<'a> InsertReader<'a> {
         let at = self.at;
         let read = self.literal()?;
         let Some(slot) = slot else { return self.fail(super::too_many_values(), at) };
-        let (data_type, precision) = (stage.data_type(target, slot), stage.precision(target));
+        let data_type = stage.data_type(target, slot);
+        let precision = stage.precision(target);
         let literal = self.resolve_literal(&read, data_type, precision, &stage.context)?;
         if slot == Slot::TableName && !matches!(literal, Literal::Text(_) | Literal::Null) {
             return Err(FastPathError::Unrecognized);

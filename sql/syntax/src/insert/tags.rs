@@ -52,7 +52,8 @@ pub(super) fn resolve_stable<'r>(
         Some(Table::Relation(_)) => true,
     };
     if other {
-        let (child_name, stable_name) = (qualified_name(child), qualified_name(stable));
+        let child_name = qualified_name(child);
+        let stable_name = qualified_name(stable);
         return Err(
             error!(WrongObjectType, "\"{child_name}\" is not a child table of \"{stable_name}\"").at(child.position)
         );

@@ -108,7 +108,8 @@ impl InsertTemplate {
             })
             .collect();
         let width = prefix.len() + values.first()?.values.len();
-        let (mut rows, mut expressions) = (Vec::with_capacity(values.len()), Vec::new());
+        let mut rows = Vec::with_capacity(values.len());
+        let mut expressions = Vec::new();
         for row in values {
             let items = prefix.iter().copied().chain(row.values.iter().zip(&row.positions));
             let items = items.map(|(expr, position)| {

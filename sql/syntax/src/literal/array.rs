@@ -36,7 +36,9 @@ pub(super) fn parse(text: &str, mut elements: ColumnBuilder, context: &LiteralCo
 pub(super) fn decode(mut bytes: &[u8], mut elements: ColumnBuilder, context: &LiteralContext) -> Result<Vec<u8>> {
     let invalid = || error!(InvalidBinaryRepresentation, "incorrect binary data format for an array");
     let mut next = || take_integer(&mut bytes).ok_or_else(invalid);
-    let (dimensions, _has_nulls, oid) = (next()?, next()?, next()?.cast_unsigned());
+    let dimensions = next()?;
+    let _has_nulls = next()?;
+    let oid = next()?.cast_unsigned();
     let (count, lower_bound) = match dimensions {
         0 => (0, 1),
         1 => (next()?, next()?),
@@ -65,7 +67,8 @@ fn multidimensional() -> Error {
 }
 
 fn pack(elements: &ArrayRef) -> Vec<u8> {
-    let (data, mut packed) = (elements.to_data(), Vec::new());
+    let data = elements.to_data();
+    let mut packed = Vec::new();
     for index in 0..elements.len() {
         let bytes: &[u8] = match (elements.data_type(), elements.data_type().primitive_width()) {
             _ if elements.is_null(index) => &[],
@@ -110,7 +113,8 @@ pub fn to_query_array(values: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef> {
         return cast(values, wanted).map(normalize_nan).map_err(Error::internal);
     };
     let damaged = || error!(DataCorrupted, "a stored array is malformed");
-    let (mut elements, mut offsets) = (Vec::new(), vec![0]);
+    let mut elements = Vec::new();
+    let mut offsets = vec![0];
     for mut cell in cells.iter().map(Option::unwrap_or_default) {
         while !cell.is_empty() {
             elements.push(take_element(&mut cell).ok_or_else(damaged)?);

@@ -33,7 +33,8 @@ pub(crate) fn parse_short_digits(chunk: [u8; 8]) -> Option<(i64, usize)> {
 
 fn leading_digits(text: &[u8]) -> Option<(i64, usize)> {
     let start = usize::from(text.first() == Some(&b'-'));
-    let (mut value, mut at) = (0_i64, start);
+    let mut value = 0_i64;
+    let mut at = start;
     while let Some(digit) = text.get(at).map(|byte| byte.wrapping_sub(b'0')).filter(|digit| *digit <= 9) {
         value = value.wrapping_mul(10).wrapping_add(i64::from(digit));
         at += 1;

@@ -59,7 +59,8 @@ impl TimestampConverter<'_> {
 
     /// Parses a timestamp. A column without a time zone ignores a zone in the text, as in PostgreSQL.
     pub(super) fn parse(self, text: &str) -> Result<i64> {
-        let (trimmed, unit) = (text.trim_ascii(), self.data_type.precision(self.precision));
+        let trimmed = text.trim_ascii();
+        let unit = self.data_type.precision(self.precision);
         if trimmed.parse::<i64>().is_ok() {
             return self.convert_ticks(parse_non_key_timestamp(text, self.precision, self.context)?, self.precision);
         }

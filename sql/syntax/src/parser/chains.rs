@@ -100,7 +100,8 @@ fn rebalance_sets(body: &mut SetExpr) {
             let mut sides = into_set_operands(std::mem::replace(left.as_mut(), nothing), *op, *set_quantifier);
             sides.iter_mut().for_each(rebalance_sets);
             let join = |left, right| {
-                let (left, right) = (Box::new(left), Box::new(right));
+                let left = Box::new(left);
+                let right = Box::new(right);
                 SetExpr::SetOperation { op: *op, set_quantifier: *set_quantifier, left, right }
             };
             if let Some(flat) = build_balanced(sides, join) {

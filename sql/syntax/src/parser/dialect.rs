@@ -380,7 +380,8 @@ fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
     }
     // Peeking by reference would rescan from the current position on every call.
     let token = |at| parser.peek_nth_token_no_skip(at).token;
-    let (mut depth, mut end) = (1, start + 3);
+    let mut depth = 1;
+    let mut end = start + 3;
     while depth > 0 {
         match token(end) {
             Token::LParen => depth += 1,

@@ -13,7 +13,8 @@ const LONG_LIST_MIN: usize = 1000;
 /// Rewrites each long list of literals `name IN (1, 2, …)` to `name = ANY('{1,2,…}')`, which parses into one array
 /// literal instead of thousands of expressions.
 pub(super) fn rewrite_in_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let (mut lists, mut at) = (Vec::new(), 1);
+    let mut lists = Vec::new();
+    let mut at = 1;
     while at + 2 * LONG_LIST_MIN < tokens.len() {
         match InList::parse_at(&tokens, at) {
             Some(list) => {
@@ -26,7 +27,9 @@ pub(super) fn rewrite_in_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
     if lists.is_empty() {
         return tokens;
     }
-    let (mut folded, mut rest, mut at) = (Vec::new(), tokens.into_iter(), 0);
+    let mut folded = Vec::new();
+    let mut rest = tokens.into_iter();
+    let mut at = 0;
     for list in lists {
         folded.extend(rest.by_ref().take(list.start - at));
         rest.by_ref().take(list.end - list.start).for_each(drop);
@@ -63,7 +66,8 @@ impl InList {
         }
         let mut list =
             Self { start, end: open + 1, span: tokens[start].span, negated, values: "{".to_owned(), is_integer: false };
-        let (mut count, mut texts) = (0, false);
+        let mut count = 0;
+        let mut texts = false;
         loop {
             let negative = tokens.get(list.end)?.token == Token::Minus;
             list.end += usize::from(negative);

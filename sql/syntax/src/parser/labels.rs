@@ -114,7 +114,9 @@ fn split_items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
         |at: usize, words: &[&str]| tokens.get(at).is_some_and(|token| words.iter().any(|word| is_word(token, word)));
     let tags = is(0, &["TAGS"]) && matches!(tokens.get(1).map(|next| &next.token), Some(Token::Word(_)));
     let mut start = usize::from(tags || is(0, &["ALL", "DISTINCT"]));
-    let (mut items, mut depth, mut at) = (Vec::new(), 0_usize, start);
+    let mut items = Vec::new();
+    let mut depth = 0_usize;
+    let mut at = start;
     while let Some(token) = tokens.get(at) {
         let goes_on = || at > 0 && (tokens[at - 1].token == Token::Period || is(at - 1, &["AS", "DISTINCT", "WITHIN"]));
         match token.token {
@@ -135,7 +137,8 @@ fn split_items(tokens: &[TokenWithSpan]) -> Vec<&[TokenWithSpan]> {
 /// Returns the result column name for a select list item: its text, in lower case except inside quotes. Returns `None`
 /// if the item is empty or too long.
 fn derive_label(letters: &[char], item: &[TokenWithSpan]) -> Option<Label> {
-    let (start, end) = (item.first()?.span.start.column, item.last()?.span.end.column);
+    let start = item.first()?.span.start.column;
+    let end = item.last()?.span.end.column;
     let mut text =
         letters.get(start as usize - 1..end as usize - 1).filter(|text| text.len() <= CHARACTERS_MAX)?.to_vec();
     for word in item.iter().filter(|token| matches!(&token.token, Token::Word(word) if word.quote_style.is_none())) {

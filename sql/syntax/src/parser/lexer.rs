@@ -133,7 +133,8 @@ impl Lexer<'_> {
 
     /// Returns the unescaped contents of the quoted text from `at` to `end`.
     fn unquote(&self, at: usize, end: usize) -> String {
-        let (quote, body) = (&self.text[at..=at], &self.text[at + 1..end - 1]);
+        let quote = &self.text[at..=at];
+        let body = &self.text[at + 1..end - 1];
         match self.options.escapes_within(self.bytes[at]) {
             true => unescape_tdengine(body, char::from(self.bytes[at])),
             false if body.contains(quote) => body.replace(&quote.repeat(2), quote),

@@ -479,7 +479,8 @@ impl WindowClauses {
             name::EXTEND => self.extend = as_number(argument(0)?),
             name::ZEROTH_STATE => self.zeroth = arguments.into_iter().cloned().collect(),
             name::TRUE_FOR => {
-                let (length, rows) = (as_text(argument(0)?).and_then(Duration::parse), as_number(argument(1)?));
+                let length = as_text(argument(0)?).and_then(Duration::parse);
+                let rows = as_number(argument(1)?);
                 self.true_for = Some(TrueFor { length, rows, either: as_text(argument(2)?) == Some("or") });
             }
             name::SURROUND => {
@@ -490,7 +491,8 @@ impl WindowClauses {
                 self.row_window = Some(RowWindowClause::Count(arguments.into_iter().cloned().collect()))
             }
             name::EVENT_WINDOW => {
-                let (start, end) = (argument(0)?.clone(), argument(1)?.clone());
+                let start = argument(0)?.clone();
+                let end = argument(1)?.clone();
                 self.row_window = Some(RowWindowClause::Event(Box::new(start), Box::new(end)));
             }
             name::RANGE => self.range = Some((argument(0)?.clone(), argument(1).cloned())),

@@ -23,7 +23,8 @@ pub fn qualify(text: &str, mut visit: impl FnMut(DefinitionKind, &[String]) -> O
     };
     let is_token = |at: usize, wanted: Token| tokens.get(at).is_some_and(|token| token.token == wanted);
     // For each open parenthesis, whether it belongs to CAST.
-    let (mut edits, mut casts) = (Vec::new(), Vec::new());
+    let mut edits = Vec::new();
+    let mut casts = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         let before = at.wrapping_sub(1);
         let follows = |word| tokens.get(before).is_some_and(|token| is_word(token, word));

@@ -55,8 +55,10 @@ pub fn rename_tables(query: &str, mut rename: impl FnMut(&[String]) -> Option<Ve
     let mut editor = super::QueryEditor::new(query)?;
     editor.expand_table_commands();
     let expanded = editor.finish();
-    let (finder, tokens) = (TableFinder::search(&expanded)?, lexer::lex(&expanded, ParserOptions::default())?);
-    let (mut editor, mut is_changed) = (super::QueryEditor::new(&expanded)?, false);
+    let finder = TableFinder::search(&expanded)?;
+    let tokens = lexer::lex(&expanded, ParserOptions::default())?;
+    let mut editor = super::QueryEditor::new(&expanded)?;
+    let mut is_changed = false;
     for (at, token) in tokens.iter().enumerate() {
         let start = token.span.start.column;
         if finder.is_table.get(&start) != Some(&true) {

@@ -81,7 +81,8 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
 fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
     let of_catalogs = reads_catalogs(tokens);
     let mut aliases = HashSet::new();
-    let (mut depth, mut listing) = (0_i32, None);
+    let mut depth = 0_i32;
+    let mut listing = None;
     let start = TokenWithSpan::new_eof();
     for at in 0..tokens.len() {
         let before = tokens[..at].last().unwrap_or(&start);
@@ -327,8 +328,11 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             .with_hint("split the expression, or use IN (…) or a join with a VALUES list instead of long chains")
             .at(token.span.start.column as u32))
     };
-    let (mut levels, mut run) = (vec![NestingLevel::default()], 0);
-    let (mut set_operations, mut set_depth, mut kind) = (0, 0, None);
+    let mut levels = vec![NestingLevel::default()];
+    let mut run = 0;
+    let mut set_operations = 0;
+    let mut set_depth = 0;
+    let mut kind = None;
     let mut longest = 0;
     // Until a query starts, the parenthesized rows, tags and child tables of INSERT and CREATE do not nest.
     let mut beside = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));

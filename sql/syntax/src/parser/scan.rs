@@ -19,7 +19,8 @@ pub fn skip_quoted(bytes: &[u8], at: usize) -> Option<usize> {
 
 /// Returns the index just past the string that starts at `at`, in which a backslash escapes the next character.
 pub fn skip_escaped(bytes: &[u8], at: usize) -> Option<usize> {
-    let (quote, mut from) = (bytes[at], at + 1);
+    let quote = bytes[at];
+    let mut from = at + 1;
     loop {
         let end = from + memchr::memchr2(quote, b'\\', &bytes[from..])?;
         if bytes[end] == b'\\' || bytes.get(end + 1) == Some(&quote) {

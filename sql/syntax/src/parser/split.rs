@@ -17,7 +17,8 @@ pub struct StatementText<'a> {
 pub fn split(sql: &str, options: ParserOptions) -> Vec<StatementText<'_>> {
     let bytes = sql.as_bytes();
     let mut pieces = Vec::new();
-    let (mut counted, mut characters) = (0, 0);
+    let mut counted = 0;
+    let mut characters = 0;
     let mut start = 0;
     while start < bytes.len() {
         let end = statement_end(bytes, start, options);

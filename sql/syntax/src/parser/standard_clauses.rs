@@ -16,7 +16,8 @@ pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         return tokens;
     }
     let closes = match_parentheses(&tokens);
-    let (mut rewritten, mut at) = (Vec::with_capacity(tokens.len()), 0);
+    let mut rewritten = Vec::with_capacity(tokens.len());
+    let mut at = 0;
     while at < tokens.len() {
         if let Some((limit, end)) = convert_fetch(&tokens, &closes, at) {
             rewritten.extend(limit);

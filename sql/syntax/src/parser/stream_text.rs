@@ -20,7 +20,9 @@ fn replace(first: &TokenWithSpan, last: &TokenWithSpan, new: &str) -> (u64, u64,
 
 /// Replaces `%%trows` with `source`, `%%n` with a key, and `%%tbname` and `_twstart` with their ordinary spellings.
 pub(super) fn expand_placeholders(text: &str, source: Option<&str>, keys: &[String]) -> Result<String> {
-    let (tokens, mut edits, mut reads_rows) = (lexer::lex(text, ParserOptions::default())?, Vec::new(), false);
+    let tokens = lexer::lex(text, ParserOptions::default())?;
+    let mut edits = Vec::new();
+    let mut reads_rows = false;
     for (at, token) in tokens.iter().enumerate() {
         if let Some((_, new)) = WINDOW_PLACEHOLDERS.iter().find(|(old, _)| is_word(token, old)) {
             edits.push(replace(token, token, new));
@@ -60,7 +62,9 @@ pub(super) fn remove_partition_aliases(query: &str) -> Result<(String, Vec<Strin
                     .any(|word| is_word(token, word))
         })
         .unwrap_or(rest.len());
-    let (mut depth, mut edits, mut names) = (0, Vec::new(), Vec::new());
+    let mut depth = 0;
+    let mut edits = Vec::new();
+    let mut names = Vec::new();
     for key in rest[..end].split(|token| {
         depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
         depth == 0 && token.token == Token::Comma
@@ -105,7 +109,9 @@ impl WindowQuery<'_> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let start = words.iter().rposition(|word| *word == "where").unwrap_or(words.len());
         let table = words[..start].iter().rposition(|word| *word == "from").map_or(start, |from| from + 1);
-        let (mut edits, mut bounded, mut rest) = (Vec::new(), None, words.get(start + 1..).unwrap_or_default());
+        let mut edits = Vec::new();
+        let mut bounded = None;
+        let mut rest = words.get(start + 1..).unwrap_or_default();
         if !words.windows(2).any(|pair| pair == ["%%", "trows"]) {
             create.bounded_table = self.find_source(&tokens[table..start]);
             let reads_group = match words[table..start] {
@@ -169,7 +175,8 @@ impl WindowQuery<'_> {
 
 /// Returns the replacements for the end and the duration of a window that is lengthened to include its end.
 fn subtract_added_tick(words: &[&str]) -> Vec<(usize, String)> {
-    let (mut depth, mut replacements) = (0, Vec::new());
+    let mut depth = 0;
+    let mut replacements = Vec::new();
     for (at, &[before, word, after]) in (1..).zip(words.array_windows()) {
         depth += i32::from(word == "(") - i32::from(word == ")");
         if let Some(property @ ("end" | "duration")) = word.strip_prefix("_tw") {

@@ -13,7 +13,8 @@ use crate::visit::for_each_expr;
 
 /// Removes the parentheses around an expression, and any comment after it.
 pub(super) fn trim(text: &str) -> Result<String> {
-    let (mut expr, mut depth) = (parse_expression(text)?, 0);
+    let mut expr = parse_expression(text)?;
+    let mut depth = 0;
     while let Expr::Nested(inner) = expr {
         (expr, depth) = (*inner, depth + 1);
     }

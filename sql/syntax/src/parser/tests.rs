@@ -69,7 +69,8 @@ fn print(statement: &Statement) -> String {
             let kind = of.create.kind.as_ref().map_or_else(String::new, |kind| format!(" kind={kind}"));
             let names = if of.names.is_empty() { String::new() } else { format!(" {:?}", of.names) };
             let empty = if of.no_data { " with no data" } else { "" };
-            let (table, if_not_exists) = (&of.create.table, of.create.if_not_exists);
+            let table = &of.create.table;
+            let if_not_exists = of.create.if_not_exists;
             format!("create {table:?}{names}{kind} if_not_exists={if_not_exists} as {}{empty}", of.query)
         }
         Statement::CreateChildren(children) => {

@@ -67,7 +67,9 @@ impl TokenEditor<'_> {
 
     /// Turns `a JOIN b JOIN c ON x ON y` into `a JOIN (b JOIN c ON x) ON y`.
     fn nest_joins(&mut self, level: &[usize]) {
-        let (mut without_condition, mut last_join, mut needs_condition) = (Vec::new(), 0, true);
+        let mut without_condition = Vec::new();
+        let mut last_join = 0;
+        let mut needs_condition = true;
         for &at in level {
             match keyword(&self.tokens[at]) {
                 _ if at > 0 && self.tokens[at - 1].token == Token::Period => {}
@@ -146,7 +148,8 @@ impl TokenEditor<'_> {
 
     fn apply(mut self) -> Vec<TokenWithSpan> {
         self.edits.sort_by_key(|(range, _)| (range.start, range.end));
-        let (mut edited, mut next) = (Vec::new(), 0);
+        let mut edited = Vec::new();
+        let mut next = 0;
         for (range, replacement) in self.edits {
             edited.extend_from_slice(self.tokens.get(next..range.start).unwrap_or_default());
             edited.extend(

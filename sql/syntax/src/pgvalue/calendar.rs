@@ -46,7 +46,8 @@ impl Date {
     /// Returns the first day of a month. Months outside 1 to 12 carry over into other years.
     #[must_use]
     pub fn first_of_month(year: i64, month: i64) -> Self {
-        let (year, month) = (year + (month - 1).div_euclid(12), (month - 1).rem_euclid(12) + 1);
+        let year = year + (month - 1).div_euclid(12);
+        let month = (month - 1).rem_euclid(12) + 1;
         Self { days: days_from_civil(year, month as u32, 1), year, month, day: 1 }
     }
 

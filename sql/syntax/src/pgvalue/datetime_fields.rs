@@ -69,7 +69,9 @@ impl DateTimeFields {
         let mut fields = Self { days, seconds: 0, nanos: 0, zone: None };
         let mut end = 10;
         if is(10, b" T") && is(13, b":") && is(16, b":") {
-            let (hour, minute, second) = (two(11)?, two(14)?, two(17)?);
+            let hour = two(11)?;
+            let minute = two(14)?;
+            let second = two(17)?;
             if hour > 23 || minute > 59 || second > 59 {
                 return None;
             }
@@ -215,7 +217,8 @@ impl<'a> DateTimeParser<'a> {
     /// 04:05:06 1999`.
     fn has_words(&self) -> bool {
         let behind = self.rest.trim_start_matches(|next: char| next.is_ascii_digit());
-        let (digits, word) = (behind.len() < self.rest.len(), behind.trim_start());
+        let digits = behind.len() < self.rest.len();
+        let word = behind.trim_start();
         // Text directly after the digits, such as the T of `20200101T120000` or another separator, is not a word.
         if digits && word.len() == behind.len() {
             return false;
@@ -227,7 +230,10 @@ impl<'a> DateTimeParser<'a> {
     /// Parses a date written with words. Also returns the time of day if it appears inside the date, as in DateStyle
     /// `Postgres`.
     fn date_in_words(&mut self) -> Result<(Date, Option<TimeOfDay>)> {
-        let (mut year, mut month, mut day, mut clock) = (None, None, None, None);
+        let mut year = None;
+        let mut month = None;
+        let mut day = None;
+        let mut clock = None;
         loop {
             if let (Some(year), Some(month), Some(day)) = (year, month, day) {
                 return Ok(((year, month, day), clock));
@@ -328,7 +334,8 @@ impl<'a> DateTimeParser<'a> {
     fn date_time(&mut self, order: DateOrder) -> Result<DateTimeFields> {
         let ((mut year, month, day), inside) =
             if self.has_words() { self.date_in_words()? } else { (self.date(order)?, None) };
-        let ((mut seconds, mut nanos), mut zone) = (inside.unwrap_or_default(), None);
+        let (mut seconds, mut nanos) = inside.unwrap_or_default();
+        let mut zone = None;
         if year < 1 {
             return Err(field_overflow(self.text));
         }

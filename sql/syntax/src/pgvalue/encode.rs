@@ -225,7 +225,8 @@ where
     T::Native: Into<i128> + itoa::Integer,
 {
     let array = array.as_primitive::<T>().clone();
-    let (pg_type, settings) = (target.pg_type, Arc::clone(&target.settings));
+    let pg_type = target.pg_type;
+    let settings = Arc::clone(&target.settings);
     let out_of_range = move || error!(NumericValueOutOfRange, "{} out of range", scalar_type_name(pg_type));
     macro_rules! binary {
         ($wire:ty) => {
@@ -417,7 +418,8 @@ fn text_writer<A: Send + Sync + 'static>(
             _ => {}
         }
     }
-    let (one_byte, binary) = (target.pg_type == PgType::CHAR, target.binary);
+    let one_byte = target.pg_type == PgType::CHAR;
+    let binary = target.binary;
     Ok(Box::new(move |row, out| {
         let text = value(&array, row).as_bytes();
         // "char" holds one byte. An empty string represents the zero byte, which prints as nothing.
@@ -526,7 +528,8 @@ fn time_writer<N>(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> Re
 /// Divides and rounds to the nearest integer, with halves away from zero. PostgreSQL rounds fractional seconds this
 /// way.
 fn round_div(value: i64, by: i64) -> i64 {
-    let (quotient, rest) = (value / by, value % by);
+    let quotient = value / by;
+    let rest = value % by;
     if rest.abs() * 2 >= by { quotient + value.signum() } else { quotient }
 }
 
@@ -628,7 +631,8 @@ fn duration_writer(array: &ArrayRef, unit: TimeUnit, target: &ColumnFormat) -> C
     let tick = unit_nanos(unit);
     let per_day = time::DAY_S * (1_000_000_000 / tick);
     interval_writer_with(target, move |row| {
-        let (days, rest) = (values[row] / per_day, values[row] % per_day);
+        let days = values[row] / per_day;
+        let rest = values[row] % per_day;
         Interval { months: 0, days: days.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32, nanos: rest * tick }
     })
 }

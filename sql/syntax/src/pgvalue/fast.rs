@@ -104,7 +104,8 @@ impl FastEncoder {
             }
             Self::Double(values) => return write_double(values[row], cell),
             Self::Text(texts) => {
-                let (at, length) = (texts.value_offsets()[row] as usize, texts.value_length(row) as usize);
+                let at = texts.value_offsets()[row] as usize;
+                let length = texts.value_length(row) as usize;
                 write_text(texts.value_data(), at, length, cell)
             }
             Self::Timestamp(times) => times.write(row, cell),
@@ -231,8 +232,10 @@ impl TimestampEncoder {
         let day_of = |value: i64| Some(value.div_euclid(1_000_000_000 / tick).checked_add(east_s)?.div_euclid(DAY_S));
         // The slots of NULL values are included. They usually hold zero, which widens the span and disables the fast
         // path.
-        let (least, greatest) = (values.iter().min()?, values.iter().max()?);
-        let (first_day, last_day) = (day_of(*least)?, day_of(*greatest)?);
+        let least = values.iter().min()?;
+        let greatest = values.iter().max()?;
+        let first_day = day_of(*least)?;
+        let last_day = day_of(*greatest)?;
         if last_day - first_day > DAYS_MAX {
             return None;
         }
@@ -250,8 +253,10 @@ impl TimestampEncoder {
             1_000_000 => split_seconds::<1_000>(value),
             _ => (value, 0),
         };
-        let (local, fraction) = (seconds + self.east_s, fraction * self.tick_nanos);
-        let (day, seconds) = (local.div_euclid(DAY_S) - self.first_day, local.rem_euclid(DAY_S) as u32);
+        let local = seconds + self.east_s;
+        let fraction = fraction * self.tick_nanos;
+        let day = local.div_euclid(DAY_S) - self.first_day;
+        let seconds = local.rem_euclid(DAY_S) as u32;
         // `2016-01-01 00:00:00.123456789+00`
         cell[4..14].copy_from_slice(&self.dates[day as usize]);
         cell[14] = b' ';
@@ -264,7 +269,8 @@ impl TimestampEncoder {
         if fraction > 0 {
             cell[end] = b'.';
             end += 1;
-            let (mut rest, mut unit) = (fraction, 100_000_000);
+            let mut rest = fraction;
+            let mut unit = 100_000_000;
             while rest > 0 {
                 cell[end] = b'0' + (rest / unit) as u8;
                 rest %= unit;
@@ -323,7 +329,8 @@ mod tests {
         assert_eq!(fast.is_some(), expects_fast, "{array:?}");
         let encoder = column_encoder(&array, &target).expect("an encoder");
         for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
-            let (mut quick, mut slow) = (BytesMut::new(), BytesMut::new());
+            let mut quick = BytesMut::new();
+            let mut slow = BytesMut::new();
             encoder.put_sized(row, &mut quick).expect("a value");
             encoder.put(row, &mut slow).expect("a value");
             assert_eq!(quick[4..], slow[..], "row {row} of {array:?}");

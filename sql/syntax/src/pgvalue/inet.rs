@@ -79,7 +79,8 @@ impl Inet {
     /// Returns a text that sorts as the values do in PostgreSQL. It ends with a space and the value.
     #[must_use]
     pub fn sort_key(self) -> String {
-        let (network, host) = (self.leading_bits(self.prefix), self.leading_bits(128));
+        let network = self.leading_bits(self.prefix);
+        let host = self.leading_bits(128);
         format!("{}{network:032x}{:02x}{host:032x} {self}", self.family(), self.prefix)
     }
 }

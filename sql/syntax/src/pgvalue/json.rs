@@ -126,7 +126,8 @@ fn skip_separator(rest: &mut &str) {
 
 fn parse_string(rest: &mut &str) -> Result<String> {
     let broken = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
-    let (mut end, bytes) = (1, rest.as_bytes());
+    let mut end = 1;
+    let bytes = rest.as_bytes();
     while *bytes.get(end).ok_or_else(broken)? != b'"' {
         end += if bytes[end] == b'\\' { 2 } else { 1 };
     }

@@ -181,7 +181,8 @@ impl BatchEncoder {
     /// value that the fast path cannot write. Returns the number of rows written.
     fn put_short_rows(&self, rows: Range<usize>, room: &mut [u8], out: &mut BytesMut) -> usize {
         let Some(most) = self.max_row_bytes else { return 0 };
-        let (mut at, mut next) = (0, rows.start);
+        let mut at = 0;
+        let mut next = rows.start;
         'rows: while next < rows.end && room.len() - at >= most {
             let mut end = at + ROW_HEADER_BYTES;
             for piece in &self.groups {

@@ -15,7 +15,8 @@ pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
         }
         let mut number = Scientific::parse(buffer.format_finite(value.abs()));
         let bits = value.abs().to_bits();
-        let (mantissa, shift) = (bits & ((1 << 52) - 1) | 1 << 52, (bits >> 52) as i32 - 1075);
+        let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
+        let shift = (bits >> 52) as i32 - 1075;
         if number.is_halfway(mantissa, shift) {
             number = (0..17)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))
@@ -49,7 +50,8 @@ pub(super) fn put_f32(out: &mut BytesMut, value: f32, extra_float_digits: i32) {
     if extra_float_digits > 0 {
         let mut number = Scientific::parse(buffer.format_finite(value.abs()));
         let bits = value.abs().to_bits();
-        let (mantissa, shift) = (u64::from(bits & ((1 << 23) - 1) | 1 << 23), (bits >> 23) as i32 - 150);
+        let mantissa = u64::from(bits & ((1 << 23) - 1) | 1 << 23);
+        let shift = (bits >> 23) as i32 - 150;
         if number.is_halfway(mantissa, shift) {
             number = (0..9)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))

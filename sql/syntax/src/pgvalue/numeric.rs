@@ -194,27 +194,24 @@ impl NumericShape {
     /// Returns the numeric result type of adding or subtracting values of the types `self` and `other`.
     #[must_use]
     pub fn sum(self, other: Self) -> Self {
-        let (whole, scale) = (
-            self.int_digits.max(other.int_digits).saturating_add(1).min(DECIMAL256_DIGITS),
-            self.scale.max(other.scale),
-        );
+        let whole = self.int_digits.max(other.int_digits).saturating_add(1).min(DECIMAL256_DIGITS);
+        let scale = self.scale.max(other.scale);
         self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
     /// Returns the numeric result type of multiplying values of the types `self` and `other`.
     #[must_use]
     pub fn product(self, other: Self) -> Self {
-        let (whole, scale) = (
-            self.int_digits.saturating_add(other.int_digits).min(DECIMAL256_DIGITS),
-            self.scale.saturating_add(other.scale),
-        );
+        let whole = self.int_digits.saturating_add(other.int_digits).min(DECIMAL256_DIGITS);
+        let scale = self.scale.saturating_add(other.scale);
         self.combine(other, whole, scale, self.min_display_scale().saturating_add(other.min_display_scale()))
     }
 
     /// Returns the numeric result type of `a % b`, where `a` has the type `self` and `b` the type `other`.
     #[must_use]
     pub fn remainder(self, other: Self) -> Self {
-        let (whole, scale) = (self.int_digits.max(other.int_digits), self.scale.max(other.scale));
+        let whole = self.int_digits.max(other.int_digits);
+        let scale = self.scale.max(other.scale);
         self.combine(other, whole, scale, self.min_display_scale().max(other.min_display_scale()))
     }
 
@@ -342,7 +339,8 @@ pub fn division_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -
     // The weight of a value, and its first digit in base 10,000.
     let first = |(value, shape): (i256, NumericShape)| {
         let weight = if value == i256::ZERO { 0 } else { weight(count_digits(value).into(), shape.scale.into()) };
-        let (size, excess) = (value.wrapping_abs(), i32::from(shape.scale) + 4 * weight);
+        let size = value.wrapping_abs();
+        let excess = i32::from(shape.scale) + 4 * weight;
         (
             weight,
             power_of_ten(excess.unsigned_abs())
@@ -353,7 +351,8 @@ pub fn division_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -
         DisplayScale::Fixed => shape.scale.into(),
         display => displayed_digits(display, &value.wrapping_abs().to_string(), shape.scale.into()),
     };
-    let ((left_weight, left_first), (right_weight, right_first)) = (first(left), first(right));
+    let (left_weight, left_first) = first(left);
+    let (right_weight, right_first) = first(right);
     let weight = left_weight - right_weight - i32::from(left_first <= right_first);
     usize::try_from(MIN_SIG_DIGITS - 4 * weight).unwrap_or(0).max(displayed(left)).max(displayed(right))
 }

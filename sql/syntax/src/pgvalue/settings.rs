@@ -113,7 +113,8 @@ impl DateOrder {
 ///
 /// `InvalidParameterValue` for an unknown or conflicting keyword.
 pub fn parse_date_style(text: &str, old: (DateStyle, DateOrder)) -> Result<(DateStyle, DateOrder)> {
-    let (mut style, mut order) = (None, None);
+    let mut style = None;
+    let mut order = None;
     for word in text.split(',').map(|word| word.trim().to_ascii_lowercase()).filter(|word| !word.is_empty()) {
         let (this_style, this_order) = match word.as_str() {
             "iso" => (Some(DateStyle::Iso), None),

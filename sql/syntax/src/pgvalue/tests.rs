@@ -73,7 +73,9 @@ fn values_match_postgresql() {
         let pg_type = type_by_name(parts.next().unwrap());
         let mut parts = parts.next().unwrap().rsplitn(3, '|').collect::<Vec<_>>();
         parts.reverse();
-        let (input, expected, binary) = (parts[0], parts[1], parts[2]);
+        let input = parts[0];
+        let expected = parts[1];
+        let binary = parts[2];
         let mut check = |what: &str, got: Result<String>, want: &str| {
             if got.as_deref().ok() != Some(want) {
                 wrong.push(format!("{line}\n    {what}: {got:?}"));
@@ -235,7 +237,8 @@ fn bulk_and_single_row_encoding_agree() {
                 expected.extend_from_slice(&body);
             }
             for enough in [0, 1, 3000, 1 << 20] {
-                let (mut out, mut next) = (BytesMut::new(), 0);
+                let mut out = BytesMut::new();
+                let mut next = 0;
                 while next < 700 {
                     let mut part = BytesMut::new();
                     let many = encoder.put_data_rows(next..700, enough, &mut part).unwrap();

@@ -38,7 +38,8 @@ pub fn nullable_instant_nanos(value: &ScalarValue) -> Option<Option<i128>> {
 
 /// Builds a timestamp scalar from `ticks`, the time since the Unix epoch in `unit`.
 pub fn timestamp_scalar(unit: TimeUnit, ticks: i64, zone: Arc<str>) -> ScalarValue {
-    let (ticks, zone) = (Some(ticks), Some(zone));
+    let ticks = Some(ticks);
+    let zone = Some(zone);
     match unit {
         TimeUnit::Second => ScalarValue::TimestampSecond(ticks, zone),
         TimeUnit::Millisecond => ScalarValue::TimestampMillisecond(ticks, zone),

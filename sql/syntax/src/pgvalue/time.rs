@@ -90,7 +90,8 @@ impl StackBuffer {
             return;
         }
         self.push(b'.');
-        let (mut rest, mut unit) = (nanos, 100_000_000);
+        let mut rest = nanos;
+        let mut unit = 100_000_000;
         while rest > 0 {
             self.push(b'0' + (rest / unit) as u8);
             rest %= unit;
@@ -184,7 +185,8 @@ pub(super) fn put_timestamp(
 ) {
     let offset = zone.map_or(0, |zone| zone.offset_at(epoch_s));
     let local = epoch_s.saturating_add(i64::from(offset));
-    let (days, seconds) = (local.div_euclid(DAY_S), local.rem_euclid(DAY_S) as u32);
+    let days = local.div_euclid(DAY_S);
+    let seconds = local.rem_euclid(DAY_S) as u32;
     let (year, month, day) = civil_from_days(days);
     let (year, before_christ) = split_era(year);
     let mut text = StackBuffer::new();
@@ -334,7 +336,8 @@ impl Interval {
 
     fn format_sql_standard(self) -> String {
         let parts = self.parts();
-        let (year_month, day_time) = (self.months != 0, self.days != 0 || self.nanos != 0);
+        let year_month = self.months != 0;
+        let day_time = self.days != 0 || self.nanos != 0;
         let negative = self.months < 0 || self.days < 0 || self.nanos < 0;
         let positive = self.months > 0 || self.days > 0 || self.nanos > 0;
         let clock = format!(

@@ -137,7 +137,8 @@ impl NamedZone {
             })
             .collect();
         if let Some(tz::timezone::TransitionRule::Alternate(rule)) = rules.extra_rule() {
-            let (standard, summer) = (rule.std().ut_offset(), rule.dst().ut_offset());
+            let standard = rule.std().ut_offset();
+            let summer = rule.dst().ut_offset();
             changes.push(((rule.dst_start_time() - standard).into(), summer));
             changes.push(((rule.dst_end_time() - summer).into(), standard));
         }

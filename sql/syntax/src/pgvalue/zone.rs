@@ -146,7 +146,8 @@ impl TimeZone {
     pub fn arrow_name(self) -> String {
         match self {
             Self::Fixed(east) => {
-                let (sign, minutes) = (if east < 0 { '-' } else { '+' }, east.abs() / 60);
+                let sign = if east < 0 { '-' } else { '+' };
+                let minutes = east.abs() / 60;
                 format!("{sign}{:02}:{:02}", minutes / 60, minutes % 60)
             }
             _ => self.name(),
@@ -220,8 +221,8 @@ impl TimeZone {
     #[must_use]
     pub fn local_offsets(self, local_s: i64) -> MappedLocalTime<i32> {
         // The offsets one day before and one day after are the only candidates.
-        let (before, after) =
-            (self.offset_at(local_s.saturating_sub(DAY_S)), self.offset_at(local_s.saturating_add(DAY_S)));
+        let before = self.offset_at(local_s.saturating_sub(DAY_S));
+        let after = self.offset_at(local_s.saturating_add(DAY_S));
         if before == after {
             return MappedLocalTime::Single(before);
         }

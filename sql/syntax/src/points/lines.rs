@@ -124,7 +124,8 @@ fn long_line_error() -> model::Error {
 /// Returns the end of a line whose string is still open after all of `bytes`, if only its closing quote is missing.
 /// That is assumed if mostly points follow.
 fn end_unclosed_line(bytes: &[u8]) -> Option<usize> {
-    let (end, mut point) = (scan_line(bytes, true).filter(|end| *end <= LINE_BYTES_MAX)?, Point::default());
+    let end = scan_line(bytes, true).filter(|end| *end <= LINE_BYTES_MAX)?;
+    let mut point = Point::default();
     let lines =
         bytes[end..].split(|byte| *byte == b'\n').filter(|line| parse_line(line.trim_ascii(), 1, &mut point).is_ok());
     (2 * lines.map(<[u8]>::len).sum::<usize>() > bytes.len()).then_some(end)
@@ -167,7 +168,8 @@ fn scan_line(bytes: &[u8], is_final: bool) -> Option<usize> {
     if bytes[first] == b'\n' {
         return Some(first);
     }
-    let (start, newline) = (bytes.len() - bytes.trim_ascii_start().len(), find_newline(first)?);
+    let start = bytes.len() - bytes.trim_ascii_start().len();
+    let newline = find_newline(first)?;
     // Quotes have no meaning in a comment, a measurement or a tag.
     let Some(key_bytes) = find_unescaped(&bytes[start..newline], b' ').filter(|_| bytes[start] != b'#') else {
         return Some(newline);
@@ -251,7 +253,8 @@ fn parse_line<'a>(line: &'a [u8], unit_ns: i64, point: &mut Point<'a>) -> Result
 
 /// Appends the field at the start of `text` to `fields`, and returns the text after it.
 fn parse_field<'a>(text: &'a str, fields: &mut Vec<Field<'a>>) -> Result<&'a str> {
-    let (mut at, mut has_escapes) = (0, false);
+    let mut at = 0;
+    let mut has_escapes = false;
     loop {
         match text.as_bytes().get(at) {
             Some(b'=') => break,

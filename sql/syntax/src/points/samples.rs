@@ -169,7 +169,8 @@ impl PointSource for SampleBatch {
 
     fn decode_series<'a>(&self, key: &'a [u8]) -> Result<Series<'a>> {
         if let Some((decode, marker)) = self.decoder.zip(key.iter().position(|byte| *byte == ENCODED_LABELS)) {
-            let (key, own) = (decode(&key[marker + 1..])?, |text: Cow<'_, str>| Cow::Owned(text.into_owned()));
+            let key = decode(&key[marker + 1..])?;
+            let own = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
             let Series { measurement, tags } = key.decode();
             return Ok(Series {
                 measurement: own(measurement),

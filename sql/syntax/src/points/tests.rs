@@ -10,7 +10,8 @@ use super::{Point, PointSource, Position, Series, child_table_name};
 
 /// Reads `text` in pieces of `step` bytes, and describes each point or error.
 fn read(text: &[u8], step: usize) -> Vec<String> {
-    let (mut batch, mut position) = (LineBatch { data: Vec::new(), is_last: false, unit_ns: 1 }, Position::default());
+    let mut batch = LineBatch { data: Vec::new(), is_last: false, unit_ns: 1 };
+    let mut position = Position::default();
     let mut described = Vec::new();
     for piece in text.chunks(step).chain([&[][..]]) {
         batch.data.drain(..std::mem::take(&mut position.offset));

@@ -41,7 +41,8 @@ pub fn encode_hypertable(table: &Relation) -> Option<String> {
     // The restored columns are numbered from 1.
     let ids: Vec<_> = table.columns.iter().map(|column| column.id).collect();
     table.remap_columns(|id| ids.iter().position(|own| *own == id).map_or(id, |at| model::ColumnId(1 + at as u16)));
-    let (hypertable, query) = (table.hypertable()?, table.materialized_query());
+    let hypertable = table.hypertable()?;
+    let query = table.materialized_query();
     let json = match (HypertableOptions { is_only_declared: false, ..table.hypertable_options() }) {
         options if options == HypertableOptions::default() => serde_json::to_string(&(hypertable, query)),
         options => serde_json::to_string(&(hypertable, query, options, table.is_sharded())),

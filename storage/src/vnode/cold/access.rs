@@ -219,7 +219,8 @@ impl Forecast {
         let Some((suid, series, range)) = &self.rows else { return Vec::new() };
         let (Some(suid), (least, greatest)) = (run.stored_suid(*suid), series.bounds()) else { return Vec::new() };
         let mut low = first.block.max(BlockId { suid, sid: least, key: range.min, part: 0 });
-        let (end, mut slots) = (BlockId { suid, sid: greatest, key: range.max, part: u32::MAX }, Vec::new());
+        let end = BlockId { suid, sid: greatest, key: range.max, part: u32::MAX };
+        let mut slots = Vec::new();
         for at in index.seek(PageKey { block: low, ..first }) {
             if low > end || slots.len() == SLOTS_MAX {
                 break;

@@ -94,7 +94,8 @@ impl Page {
 
     /// Returns the slots of `first`'s section, from that key on.
     pub(super) fn seek(&self, first: PageKey) -> impl Iterator<Item = usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             if self.key(middle) < first { low = middle + 1 } else { high = middle }

@@ -74,7 +74,8 @@ impl ColdReader {
         if !times.is_empty() {
             let ticks = self.precision.ticks_per_second();
             let format = |tick: i64| timestamp_s_to_datetime(tick.div_euclid(ticks)).unwrap_or_default();
-            let (min, max) = (format(times.min), format(times.max));
+            let min = format(times.min);
+            let max = format(times.max);
             return error.with_detail(format!("The rows from {min} to {max} UTC are in cold storage."));
         }
 

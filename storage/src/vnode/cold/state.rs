@@ -148,7 +148,8 @@ impl Vnode {
     }
 
     fn put_cold_run(&self, inner: &mut Inner, run: ColdRun) -> Result<(), Halt> {
-        let (id, run) = (run.objects.id, self.open_cold_run(Arc::new(run))?);
+        let id = run.objects.id;
+        let run = self.open_cold_run(Arc::new(run))?;
         inner.remove_cold_run(id);
         inner.state.cold.runs.insert(id, Arc::clone(describe(&run)));
         inner.state.cold.dirty.insert(id);

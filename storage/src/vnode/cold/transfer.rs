@@ -35,7 +35,8 @@ impl Vnode {
             let gaps = inner.version_gaps(bucket, &runs, inner.durable_horizon);
             (inner.select_live_rows(runs), gaps, inner.durable_horizon)
         };
-        let (cache, access) = (require_cache(self.env.cold())?, ColdAccess::current());
+        let cache = require_cache(self.env.cold())?;
+        let access = ColdAccess::current();
         let mut output = ColdWriter::new(&*cache.options.store, &location.url, id, &access.cancelled);
         let mut writer = self.create_writer((bucket, 0), covered, gaps).with_file(Box::new(&mut output));
         self.transfer_rows(&input, &mut writer)?;
@@ -93,7 +94,8 @@ impl Vnode {
         let mut writer = self.create_writer((cold.bucket, number), horizon, VersionGaps::above(0));
         self.transfer_rows(&input, &mut writer)?;
         let copy = writer.finish()?;
-        let (id, _open) = (describe(&cold).objects.id, self.changing_runs.read_recursive());
+        let id = describe(&cold).objects.id;
+        let _open = self.changing_runs.read_recursive();
         self.check_running()?;
         // While the cold run exists, so do the tombstones that its copy needs. The lock keeps it until the copy is in.
         let mut inner = self.inner.write();

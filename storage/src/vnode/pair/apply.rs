@@ -170,7 +170,8 @@ impl State {
             .as_ref()
             .map_or_else(|| theirs.clone(), |known| merge_tables(&self.live_table(known), theirs, yields));
         let (sid, uid) = known.as_ref().map_or((self.next_sid, theirs.uid), |known| (known.sid, known.uid));
-        let (name, created_ms) = (Arc::from(table.name.as_str()), (joined.created >> COUNTER_BITS) as i64);
+        let name = Arc::from(table.name.as_str());
+        let created_ms = (joined.created >> COUNTER_BITS) as i64;
         let mut series = Series { sid, suid: theirs.suid, uid, name, tags: Vec::new(), created_ms };
         joined.tags.into_iter().for_each(|(id, value)| series.set_tag(id, value));
         if known.is_none_or(|known| *known != series) {
@@ -229,9 +230,11 @@ impl Inner {
     /// Applies a batch (page) of table changes, rows and deletes from the partner cluster, which [`check_page`] must
     /// have accepted.
     pub(crate) fn apply_page(&mut self, incoming: &IncomingPage, rows: Vec<Chunk>, options: &VnodeOptions) {
-        let (state, page) = (&mut self.state, &incoming.page);
+        let state = &mut self.state;
+        let page = &incoming.page;
         page.tables.iter().for_each(|table| state.apply_table(incoming, table));
-        let (mut taken, mut latest) = (0, page.max_version());
+        let mut taken = 0;
+        let mut latest = page.max_version();
         for chunk in rows {
             let Some(rows) = state.build_mem_chunk(incoming, &chunk) else { continue };
             if page.plain.contains(&chunk.suid) {

@@ -215,13 +215,13 @@ impl Vnode {
         });
         let until = if wish.eager { u64::MAX } else { end.version };
         let seen = pairing.inbound.as_ref().and_then(|flow| flow.position(wish.hashes)).map_or(0, |mark| mark.version);
-        let (tables, deletes, plain) = (Vec::new(), Vec::new(), Vec::new());
+        let tables = Vec::new();
+        let deletes = Vec::new();
+        let plain = Vec::new();
         let page =
             Page { link: wish.link, hashes: wish.hashes, after: wish.after, seen, tables, deletes, plain, end: None };
-        let (sieve, given) = (
-            VersionFilter { site: pairing.site, after, until, first, copied, returned },
-            ExportedPage { page, rows: Vec::new(), cursor: None },
-        );
+        let sieve = VersionFilter { site: pairing.site, after, until, first, copied, returned };
+        let given = ExportedPage { page, rows: Vec::new(), cursor: None };
         let mut filling = PageBuilder {
             vnode: self,
             request: wish,
@@ -400,16 +400,22 @@ impl PageBuilder<'_> {
         columns: &[ScanColumn],
         done: Option<&RowKey>,
     ) -> Result<Option<RowKey>, Halt> {
-        let (sids, keys, versions) = (picks.sids(), picks.keys(), picks.versions());
+        let sids = picks.sids();
+        let keys = picks.keys();
+        let versions = picks.versions();
         let Some(last) = picks.rows.checked_sub(1) else { return Ok(None) };
         let at = columns.iter().position(|column| column.id == model::ColumnId::SECOND_KEY);
         let second_keys = at.map_or(SecondKeys::Absent, |at| SecondKeys::new(&picks.column(at, &columns[at]).values));
         let done = done.map(|(sid, key, second_key)| (*sid, *key, second_key.borrowed()));
-        let (mut targets, mut ordinals, mut mask) = (Vec::new(), Vec::new(), vec![false; sids.len()]);
-        let (vnode, mut start) = (self.vnode, 0);
+        let mut targets = Vec::new();
+        let mut ordinals = Vec::new();
+        let mut mask = vec![false; sids.len()];
+        let vnode = self.vnode;
+        let mut start = 0;
         let inner = vnode.inner.read();
         for of_series in sids.chunk_by(|a, b| a == b) {
-            let (sid, rows) = (of_series[0], start..start + of_series.len());
+            let sid = of_series[0];
+            let rows = start..start + of_series.len();
             start = rows.end;
             let mut passing = rows
                 .filter(|row| {
@@ -471,7 +477,8 @@ impl PageBuilder<'_> {
     /// Deletes are sent after all rows. If a row is deleted during the transfer, the row is not sent. The receiver may
     /// have an older version of it, and so still needs the delete.
     fn export_deletes(&mut self, done: Option<(TombstoneKey, SecondKey<&str>)>) -> Result<RoundPhase, Halt> {
-        let (vnode, sieve) = (self.vnode, VersionFilter { first: false, ..self.filter });
+        let vnode = self.vnode;
+        let sieve = VersionFilter { first: false, ..self.filter };
         let relations: BTreeMap<Suid, Arc<Tombstones>> = {
             let state = &vnode.inner.read().state;
             let any = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > sieve.after);
@@ -485,7 +492,8 @@ impl PageBuilder<'_> {
         });
         for (suid, tombstone) in listed {
             let Tombstone { sid, range, version, second_key } = tombstone?;
-            let (place, second_key) = ((suid, sid, range.min, range.max, version), second_key.borrowed());
+            let place = (suid, sid, range.min, range.max, version);
+            let second_key = second_key.borrowed();
             if !sieve.passes(version) || Some((place, second_key)) <= done {
                 continue;
             }

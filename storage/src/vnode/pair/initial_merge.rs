@@ -47,7 +47,8 @@ impl Vnode {
         let mut sids: Vec<u32> = tables.iter().flatten().map(|series| series.sid).collect();
         sids.sort_unstable();
         sids.dedup();
-        let (series, range) = (SeriesFilter::Set(sids.into()), TimeRange::covering(keys.iter().copied()));
+        let series = SeriesFilter::Set(sids.into());
+        let range = TimeRange::covering(keys.iter().copied());
         let wanted = Arc::new(ScanSpec { columns: Vec::new(), series, range, tombstones: view.tombstones.clone() });
         view.retain_runs(|run| run.header.version_min <= floor);
         view.chunks.retain(|chunk| chunk.versions.iter().any(|version| *version <= floor));
@@ -57,7 +58,8 @@ impl Vnode {
         // If equal versions identify their cluster, the source's row has all local cells, and perhaps older cells of
         // its own.
         let wins = |row: &usize| {
-            let (theirs, own) = (versions[*row], place(*row).map_or(0, |place| own[&place]));
+            let theirs = versions[*row];
+            let own = place(*row).map_or(0, |place| own[&place]);
             theirs > own || (theirs == own && (own > pairing.paired_at || pairing.partner_wins_ties()))
         };
         let taken: Vec<u32> = (0..keys.len()).filter(wins).map(|row| row as u32).collect();

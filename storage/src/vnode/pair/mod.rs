@@ -183,7 +183,8 @@ impl State {
 
     fn start_link(&mut self, direction: Direction, link: u64, site: Site) {
         let horizon = self.clock | SITE_BITS;
-        let (inbound, outbound) = (None, None);
+        let inbound = None;
+        let outbound = None;
         let new = ReplicationState {
             site,
             paired_at: horizon,
@@ -272,8 +273,8 @@ mod tests {
 
     #[test]
     fn positions_are_per_hash_range_and_monotonic() {
-        let (hashes, mark) =
-            (|first, last| HashRange { first, last }, |version| Some(ReplicationPosition { version, index: 0 }));
+        let hashes = |first, last| HashRange { first, last };
+        let mark = |version| Some(ReplicationPosition { version, index: 0 });
         let mut flow = VnodeLink { link: 1, floor: 3, rows: 0, positions: BTreeMap::from([(0, None)]) };
         flow.advance(hashes(10, 19), mark(7));
         assert_eq!(

@@ -58,7 +58,8 @@ impl MergedRows {
     pub(crate) fn column(&self, at: usize, wanted: &ScanColumn) -> Cells {
         if let [Item::Span { segment, start, len }] = self.items[..] {
             let segment = &self.segments[segment as usize];
-            let (start, len) = (start as usize, len as usize);
+            let start = start as usize;
+            let len = len as usize;
             match &segment.columns[at] {
                 None => return all_absent(wanted, len),
                 Some(cells) if segment.is_in_row_order() => {
@@ -167,7 +168,8 @@ fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arr
         return as_type(&arrow::compute::interleave(arrays, indices).expect("the arrays have one type"), wanted);
     }
     // The cells of the first type and those of the other types are gathered separately, and then put back in order.
-    let (mut sources, mut cells) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let mut sources = [Vec::new(), Vec::new()];
+    let mut cells = [Vec::new(), Vec::new()];
     let mut places = Vec::with_capacity(arrays.len());
     for array in arrays {
         let part = usize::from(is_like_first(array));
@@ -238,10 +240,12 @@ fn repeat_texts(texts: &StringArray, counts: impl Iterator<Item = usize> + Clone
     let length = |(text, count): (Option<&str>, usize)| text.map_or(0, str::len) * count;
     let bytes: usize = texts.iter().zip(counts.clone()).map(length).sum();
     i32::try_from(bytes).ok()?;
-    let (mut all, mut offsets) = (Vec::with_capacity(bytes), Vec::with_capacity(rows + 1));
+    let mut all = Vec::with_capacity(bytes);
+    let mut offsets = Vec::with_capacity(rows + 1);
     offsets.push(0_i32);
     for (text, count) in texts.iter().zip(counts) {
-        let (text, start) = (text.unwrap_or("").as_bytes(), all.len());
+        let text = text.unwrap_or("").as_bytes();
+        let start = all.len();
         let end = start + text.len() * count;
         offsets.extend((1..count as i32 + 1).map(|times| start as i32 + text.len() as i32 * times));
         all.extend_from_slice(if count > 0 { text } else { &[] });
@@ -264,7 +268,8 @@ mod tests {
     #[test]
     fn integers_of_different_widths_are_interleaved() {
         use arrow::array::{Int8Array, Int16Array, Int64Array};
-        let (tiny, small) = (Int8Array::from(vec![Some(-1), None]), Int16Array::from(vec![300, 301]));
+        let tiny = Int8Array::from(vec![Some(-1), None]);
+        let small = Int16Array::from(vec![300, 301]);
         let arrays: [&dyn Array; 4] = [&tiny, &Int64Array::from(vec![1 << 40]), &small, &Int8Array::from(vec![7])];
         let found = interleave_as(&arrays, &[(2, 1), (3, 0), (1, 0), (0, 1), (0, 0)], &Arrow::Int64);
         assert_eq!(found.as_primitive(), &Int64Array::from(vec![Some(301), Some(7), Some(1 << 40), None, Some(-1)]));

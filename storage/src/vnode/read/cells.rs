@@ -69,7 +69,8 @@ impl CellBuffer {
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<(), Corrupt> {
-        let (stored, now) = (column.data_type, wanted.data_type);
+        let stored = column.data_type;
+        let now = wanted.data_type;
         // The column may have been altered to a wider integer type since the block was written.
         if <i64 as Number>::supports(now) && (stored == now || <i64 as Number>::supports(stored) && now.is_integer()) {
             header.decode_numbers(column, chunk, rows, &mut self.longs)?;

@@ -212,13 +212,15 @@ pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T])
         Some(Value::UInt(bound)) => i64::try_from(*bound).unwrap_or(i64::MAX),
         _ => open,
     };
-    let (min, max) = (bound(&filter.min, i64::MIN), bound(&filter.max, i64::MAX));
+    let min = bound(&filter.min, i64::MIN);
+    let max = bound(&filter.max, i64::MAX);
     test_values(all, move |value| (min <= value.into()) & (value.into() <= max))
 }
 
 fn mask_decimals(filter: &ColumnFilter, all: &[i128]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: i128| if let Some(Value::Decimal(bound)) = bound { *bound } else { open };
-    let (min, max) = (bound(&filter.min, i128::MIN), bound(&filter.max, i128::MAX));
+    let min = bound(&filter.min, i128::MIN);
+    let max = bound(&filter.max, i128::MAX);
     test_values(all, move |value| (min <= value) & (value <= max))
 }
 
@@ -238,7 +240,8 @@ fn mask_unsigned(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
         Some(Value::UInt(bound)) => *bound,
         _ => open,
     };
-    let (min, max) = (bound(&filter.min, 0), bound(&filter.max, u64::MAX));
+    let min = bound(&filter.min, 0);
+    let max = bound(&filter.max, u64::MAX);
     test_values(all, move |value| (min <= value) & (value <= max))
 }
 
@@ -248,7 +251,8 @@ pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T])
         Some(Value::Float(bound)) => *bound,
         _ => open,
     };
-    let (min, max) = (bound(&filter.min, f64::NEG_INFINITY), bound(&filter.max, f64::INFINITY));
+    let min = bound(&filter.min, f64::NEG_INFINITY);
+    let max = bound(&filter.max, f64::INFINITY);
     let nan = filter.max.is_none();
     test_values(all, move |value| {
         let value: f64 = value.into();

@@ -283,7 +283,8 @@ impl KeySearch<'_> {
     }
 
     fn search_segment(&mut self, segment: &Segment) {
-        let (keys, mut ranges) = (self.keys, Vec::new());
+        let keys = self.keys;
+        let mut ranges = Vec::new();
         self.hash_segment(segment, |row_id, hash| {
             if hash.is_none_or(|hash| keys.with_hash(hash).next().is_some()) {
                 ranges.push(TimeRange { min: row_id, max: row_id });

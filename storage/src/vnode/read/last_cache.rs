@@ -300,7 +300,9 @@ impl CacheEntry {
                 }
             })?;
         }
-        let (mut whole, mut behind, mut from) = (Vec::new(), Vec::new(), i64::MAX);
+        let mut whole = Vec::new();
+        let mut behind = Vec::new();
+        let mut from = i64::MAX;
         for (sid, append) in changed.tables {
             match append {
                 Some(newest) => {
@@ -336,7 +338,8 @@ impl CacheEntry {
         if sids.is_empty() {
             return Some(Ok(RecordBatch::new_empty(schema)));
         }
-        let (relation, tables) = (&request.rows.relation, prepared.tables());
+        let relation = &request.rows.relation;
+        let tables = prepared.tables();
         let mut columns = Vec::with_capacity(schema.fields().len());
         for key in &request.series {
             columns.push(match key {

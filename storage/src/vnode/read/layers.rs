@@ -50,7 +50,8 @@ impl RowVersion {
     /// Clears the flags in `open` of the columns that this row version writes. Returns whether any flag changed. On
     /// entry, `open[i]` is true if no newer version of the row writes column `i`.
     fn fill_columns(&self, open: &mut [bool]) -> bool {
-        let (cell, mut any) = (self.segment.cell(self.row), false);
+        let cell = self.segment.cell(self.row);
+        let mut any = false;
         for (open, cells) in open.iter_mut().zip(&self.segment.columns) {
             if cells.as_ref().is_some_and(|cells| cells.absent.as_ref().is_none_or(|absent| !absent.value(cell))) {
                 any |= std::mem::take(open);
@@ -65,7 +66,8 @@ impl MergedRows {
     /// of `gaps` lies between them. In that case the row is appended several times, oldest version first.
     pub(crate) fn push_layers(&mut self, versions: &mut Vec<RowVersion>, gaps: &VersionGaps) {
         let numbers = versions.iter().map(RowVersion::number);
-        let (oldest, newest) = (numbers.clone().min().unwrap_or(0), numbers.max().unwrap_or(0));
+        let oldest = numbers.clone().min().unwrap_or(0);
+        let newest = numbers.max().unwrap_or(0);
         if !gaps.has_gap_between(oldest, newest) {
             return self.push_row(versions);
         }
@@ -73,7 +75,9 @@ impl MergedRows {
         // Drop versions whose cells are all overwritten: a delete that hides the newer versions hides them too. But
         // keep the newest version below the horizon, because in an initial copy it represents the whole row, including
         // the cells that it lacks.
-        let (mut open, mut first, mut settled) = (vec![true; versions[0].segment.columns.len()], true, true);
+        let mut open = vec![true; versions[0].segment.columns.len()];
+        let mut first = true;
+        let mut settled = true;
         versions.retain(|version| {
             let is_base = version.number() <= gaps.horizon && std::mem::take(&mut settled);
             version.fill_columns(&mut open) | std::mem::take(&mut first) | is_base

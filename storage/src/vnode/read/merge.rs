@@ -126,7 +126,8 @@ impl MergedRows {
         let number = self.segment_index(slot, segment);
         self.rows += len;
         self.bytes += len * segment.width;
-        let (start, len) = (start as u32, len as u32);
+        let start = start as u32;
+        let len = len as u32;
         if let Some(Item::Span { segment, start: from, len: before }) = self.items.last_mut()
             && *segment == number
             && *from + *before == start
@@ -342,7 +343,8 @@ impl SeriesMerge {
     ) -> Result<(), Halt> {
         let Some(Reverse((least, at))) = self.ties.pop() else { return Ok(()) };
         let (segment, row) = self.current_row(at);
-        let (place, next) = (segment.row_key(row), self.ties.peek().map(|Reverse((key, _))| key.clone()));
+        let place = segment.row_key(row);
+        let next = self.ties.peek().map(|Reverse((key, _))| key.clone());
         if next.as_ref() == Some(&least) || self.has_next_version(at) {
             self.take_versions(at, versions);
             while let Some(other) = self.ties.peek().filter(|tie| tie.0.0 == least).map(|tie| tie.0.1) {
@@ -463,7 +465,8 @@ impl SeriesMerge {
 
 /// Returns the first index in `low..high` for which `before` is false. The search is fastest if that is near `low`.
 fn gallop(low: usize, high: usize, before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut step) = (low, 1);
+    let mut low = low;
+    let mut step = 1;
     let mut end = high;
     while low < high {
         let probe = (low + step - 1).min(high - 1);

@@ -115,7 +115,8 @@ impl<'a> OverlapChecker<'a> {
     /// Returns whether no version of any row of `block` satisfies a condition, so that a correction of other columns
     /// does not make every scan merge it.
     pub(super) fn excludes(&self, run: &Run, block: &Block, condition: &ColumnFilter) -> bool {
-        let (first, last) = (block.first(), block.last());
+        let first = block.first();
+        let last = block.last();
         let fails = |block: &Block| match_header(&block.header, condition) == BlockMatch::None;
         let all_fail = |(other, blocks): &RunBlocks| {
             let later = &blocks[blocks.partition_point(|other| other.last() < first)..];

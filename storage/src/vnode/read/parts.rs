@@ -66,7 +66,8 @@ impl Vnode {
         if !is_divisible || !rows.overlay.is_empty() || self.check_running().is_err() {
             return None;
         }
-        let (mut input, vnode) = (self.prepare_indexed_scan(rows, point).ok()?, self.weak_self.upgrade()?);
+        let mut input = self.prepare_indexed_scan(rows, point).ok()?;
+        let vnode = self.weak_self.upgrade()?;
         // Parts would fetch the same pages.
         if input.view.runs.cold_keys.overlaps(rows.range) {
             return None;
@@ -137,11 +138,12 @@ impl ScanParts {
             }
             (self.input.series, self.unread) = (SeriesFilter::Set(sids), self.rows.range);
         }
-        let (unread, is_large) =
-            (self.unread, self.series_rows >= DIVIDED_ROWS_MIN && self.input.series.single().is_some());
+        let unread = self.unread;
+        let is_large = self.series_rows >= DIVIDED_ROWS_MIN && self.input.series.single().is_some();
         let range = if is_large { TimeRange { max: self.find_part_end(rows), ..unread } } else { unread };
         self.unread = range.max.checked_add(1).map_or(TimeRange::NONE, |min| TimeRange { min, ..unread });
-        let (mut input, rows) = (self.input.clone(), RowsRequest { range, ..self.rows.clone() });
+        let mut input = self.input.clone();
+        let rows = RowsRequest { range, ..self.rows.clone() };
         input.view.restrict_to(range);
         // Releasing the runs that were read takes time for each remaining run, so it happens at doubling intervals.
         self.started_parts += 1;
@@ -158,10 +160,12 @@ impl ScanParts {
 
     /// Returns the last key of a part with `rows` rows, assuming that rows are spread evenly over tables and keys.
     fn find_part_end(&self, rows: usize) -> i64 {
-        let (view, unread) = (&self.input.view, self.unread);
+        let view = &self.input.view;
+        let unread = self.unread;
         let mut missing = rows as u64 * view.list.len() as u64;
         for slice in view.runs.slices(unread) {
-            let (keys, stored) = (slice.keys.intersect(unread), slice.estimate_rows(unread));
+            let keys = slice.keys.intersect(unread);
+            let stored = slice.estimate_rows(unread);
             if stored > missing {
                 let length = u128::from(keys.max.abs_diff(keys.min)) * u128::from(missing) / u128::from(stored);
                 return keys.min.saturating_add_unsigned(length as u64);

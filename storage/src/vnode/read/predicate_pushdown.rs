@@ -332,7 +332,8 @@ impl MatchCollector {
         }
         let column = |picked: &mut SelectionBuilder| Some(segment::Cells { values: picked.finish(), absent: None });
         let columns = self.columns.iter_mut().map(column).collect();
-        let (sids, keys) = (std::mem::take(&mut self.sids), std::mem::take(&mut self.keys));
+        let sids = std::mem::take(&mut self.sids);
+        let keys = std::mem::take(&mut self.keys);
         // One version suffices: versions are compared only between rows with the same sid and key, and those of other
         // sources are newer.
         let mut segment = Segment::from_matches(sids, keys, Versions::One(self.version), columns);
@@ -387,7 +388,8 @@ impl ColumnDecoder<'_, '_> {
     }
 
     fn apply_conditions(&mut self, conditions: &Conditions, mut mask: BooleanBuffer) -> Result<BooleanBuffer, Halt> {
-        let (header, rows) = (&self.reading.block.header, self.span.len());
+        let header = &self.reading.block.header;
+        let rows = self.span.len();
         let alternatives = Some(&conditions.alternatives[..]).filter(|filters| !filters.is_empty());
         for filters in conditions.list.chunks(1).chain(alternatives) {
             if mask.count_set_bits() == 0
@@ -410,7 +412,8 @@ impl ColumnDecoder<'_, '_> {
     }
 
     fn select_end_rows(&mut self, filter: &EndRowFilter, mask: &BooleanBuffer) -> Result<BooleanBuffer, Halt> {
-        let (constant, mut keys) = (filter.find_constant_keys(&self.reading.block.header), Vec::new());
+        let constant = filter.find_constant_keys(&self.reading.block.header);
+        let mut keys = Vec::new();
         for (at, id) in filter.keys.iter().filter(|_| constant.is_none()) {
             keys.push(match self.reading.read_texts(*id, self.span.clone())? {
                 Some(texts) => texts,
@@ -435,13 +438,16 @@ struct BlockReader<'a> {
 
 impl BlockReader<'_> {
     fn chunk(&mut self, chunk: u16) -> Result<&[u8], Halt> {
-        let (run, block, ahead) = (self.run, self.block, self.ahead);
+        let run = self.run;
+        let block = self.block;
+        let ahead = self.ahead;
         self.chunks.get(chunk, &mut |chunk| ahead.chunk(run, block, chunk))
     }
 
     /// Decodes the keys of the block, or at least those in `range`.
     fn keys(&mut self, range: TimeRange) -> Result<Keys, Halt> {
-        let (run, block) = (self.run, self.block);
+        let run = self.run;
+        let block = self.block;
         let keys = block.header.keys(self.chunk(KEYS_CHUNK)?, range);
         keys.map_err(|corrupt| run.corrupt(block.id, &corrupt))
     }
@@ -488,7 +494,8 @@ impl BlockReader<'_> {
     }
 
     fn read_texts(&mut self, id: ColumnId, rows: Range<usize>) -> Result<Option<CodedTexts>, Halt> {
-        let (run, block) = (self.run, self.block);
+        let run = self.run;
+        let block = self.block;
         let Some(column) = block.header.column(id).filter(|column| column.data_type.is_text()) else { return Ok(None) };
         let texts = block.header.decode_texts(column, self.chunk(column.chunk())?, rows);
         texts.map(Some).map_err(|corrupt| run.corrupt(block.id, &corrupt))
@@ -496,7 +503,8 @@ impl BlockReader<'_> {
 
     /// Decodes `rows` of a column into `cells`.
     fn cells(&mut self, want: &ScanColumn, rows: Range<usize>, cells: &mut CellBuffer) -> Result<(), Halt> {
-        let (run, block) = (self.run, self.block);
+        let run = self.run;
+        let block = self.block;
         let Some(column) = block.header.column(want.id) else {
             // A disjoint block has no older rows beneath it, so an absent cell is NULL.
             cells.clear();

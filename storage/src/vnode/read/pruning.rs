@@ -42,7 +42,8 @@ impl ScanInput {
     }
 
     fn skip_outside(&mut self, column: ColumnId, range: TimeRange, removes_mismatches: bool) {
-        let (view, suid) = (&self.view, self.view.suid);
+        let view = &self.view;
+        let suid = self.view.suid;
         let may_match = |bounds: &RowBounds| bounds.values(column).overlaps(range);
         let updates: Vec<_> =
             view.chunks.iter().chain(&self.overlay.chunks).filter(|rows| !rows.has_only_inserts).collect();
@@ -57,8 +58,8 @@ impl ScanInput {
         let needs_batch = |rows: &&Arc<MemChunk>| {
             !rows.has_only_inserts || rows.bounds().iter().any(|bounds| may_match(bounds) || is_updated(bounds.ids))
         };
-        let (runs, batches) =
-            (view.runs.filter_slices(suid, needs_slice), view.chunks.iter().filter(needs_batch).cloned().collect());
+        let runs = view.runs.filter_slices(suid, needs_slice);
+        let batches = view.chunks.iter().filter(needs_batch).cloned().collect();
         self.view.chunks = batches;
         if let Some(runs) = runs {
             self.view.runs = Arc::new(runs);

@@ -33,7 +33,8 @@ impl Vnode {
             aggregate.options.window_cache = false;
         }
         Self::read_from_cache(|| {
-            let (mut batches, mut bytes) = (Vec::new(), 0);
+            let mut batches = Vec::new();
+            let mut bytes = 0;
             for batch in self.scan_at(request, point).ok()? {
                 bytes += batches.last().map_or(0, cell_bytes);
                 batches.push(batch.ok().filter(|_| bytes <= RESULT_BYTES_MAX && batches.len() < READS_MAX)?);

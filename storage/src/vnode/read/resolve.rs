@@ -207,7 +207,8 @@ impl View {
     /// Counts the rows in `range`. An unreadable cold run that lies within it counts with the rows that were written to
     /// it.
     fn count_with_lost_runs(mut self, range: TimeRange) -> Result<u64, Halt> {
-        let (mut readable, mut lost_rows) = (Vec::new(), 0);
+        let mut readable = Vec::new();
+        let mut lost_rows = 0;
         for run in self.runs.runs.clone() {
             self.runs = Arc::new(RunIndex::new(self.suid, [&run].into_iter()));
             let is_covered = run.cold().is_some() && range.intersect(run.header.key_range) == run.header.key_range;
@@ -277,7 +278,8 @@ impl View {
         };
         // A row exists if any version of it is newer than its deletes.
         for chunk in self.chunks.iter().filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
-            let (sids, keys) = (chunk.sid_range, chunk.key_range);
+            let sids = chunk.sid_range;
+            let keys = chunk.key_range;
             let inside = index_range(places, (sids.0, keys.min), (sids.1, keys.max));
             for row in wanted.select_live_rows(chunk, places[inside].iter().flat_map(|place| chunk.rows_at(*place)))? {
                 found[places.partition_point(|place| *place < row.place())] = true;

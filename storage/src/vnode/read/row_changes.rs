@@ -14,7 +14,8 @@ impl Vnode {
     /// The same as for [`Vnode::scan`].
     pub fn find_changed_rows(&self, suid: Suid, row_ids: &[i64], clock: u64) -> Result<Vec<i64>, Halt> {
         let mut view = self.view(suid);
-        let (rows, mut is_current) = (self.locate_rows(suid, row_ids), self.rows_exist(suid, row_ids)?);
+        let rows = self.locate_rows(suid, row_ids);
+        let mut is_current = self.rows_exist(suid, row_ids)?;
         let indexes_in = |range: TimeRange| {
             row_ids.partition_point(|id| *id < range.min)..row_ids.partition_point(|id| *id <= range.max)
         };

@@ -135,7 +135,8 @@ impl Vnode {
 
     /// Like [`Self::prepare_scan`], but also skips what lies outside the bounds of the keys.
     pub(crate) fn prepare_keyed_scan(&self, request: &KeyedRequest, point: &ReadPoint) -> (ScanInput, KeySet) {
-        let (mut input, keys) = (self.prepare_scan(&request.rows, point), KeySet::new(request));
+        let mut input = self.prepare_scan(&request.rows, point);
+        let keys = KeySet::new(request);
         input.skip_excluded(&request.rows.relation, &keys.bounds(), true);
         (input, keys)
     }
@@ -338,7 +339,8 @@ impl RowsScan {
             && (request.order == Order::Any
                 || request.order == Order::SeriesTime && !request.relation.is_time_series())
             && !request.output.contains(&Output::Column(ColumnId::KEY));
-        let (series, tombstones) = (prepared.series.clone(), prepared.tombstones());
+        let series = prepared.series.clone();
+        let tombstones = prepared.tombstones();
         let wanted = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
         // A limit counts rows before the filters are applied, so filters must not skip blocks.
         let filters = if request.limit.is_some() { Vec::new() } else { request.filters.clone() };
@@ -507,7 +509,8 @@ fn start_time_merge(
     conditions: &Arc<Conditions>,
     order: Order,
 ) -> Result<TimeMerge, Halt> {
-    let (more, descending) = (&prepared.overlay.chunks, order == Order::TimeDescending);
+    let more = &prepared.overlay.chunks;
+    let descending = order == Order::TimeDescending;
     let pieces = prepared.view.lazy_segments(wanted, filters, conditions, more, descending)?;
     let pause = if conditions.is_empty() { 0 } else { YIELD_AFTER_BLOCKS };
     Ok(TimeMerge::new(pieces, descending).with_pause_after(pause))

@@ -273,7 +273,8 @@ impl Segment {
         let few = rows.len() * FEW_ROWS_DIVISOR < chunk.rows();
         let direct = few || (rows.len() == chunk.rows() && order.is_none());
         let cells = |column: &WriteColumn, want: &ScanColumn| {
-            let (values, absent) = (&column.values, &column.absent);
+            let values = &column.values;
+            let absent = &column.absent;
             if !few {
                 let values =
                     if values.data_type().is_integer() { Arc::clone(values) } else { as_type(values, &want.arrow) };
@@ -341,7 +342,8 @@ impl Segment {
 
     /// Decodes the requested rows of a block. Returns `None` if there are none.
     pub(crate) fn from_block(run: &Run, block: &Block, wanted: &ScanSpec) -> Result<Option<Self>, Halt> {
-        let (header, mut read) = (&block.header, |chunk: u16| run.chunk(block, chunk));
+        let header = &block.header;
+        let mut read = |chunk: u16| run.chunk(block, chunk);
         let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
         let mut chunks = ChunkCache::default();
         let keys_chunk = chunks.get(KEYS_CHUNK, &mut read)?;
@@ -488,7 +490,8 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
 
 /// Returns the first index in `0..len` for which `before` is false.
 fn partition_point(len: usize, before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = low + (high - low) / 2;
         if before(middle) { low = middle + 1 } else { high = middle }

@@ -54,7 +54,9 @@ pub(crate) struct SelectionBuilder {
 impl SelectionBuilder {
     /// Creates a builder for a column with the output type `wanted`.
     pub(crate) fn new(wanted: Arrow) -> Self {
-        let (longs, singles, doubles) = (Vec::new(), Vec::new(), Vec::new());
+        let longs = Vec::new();
+        let singles = Vec::new();
+        let doubles = Vec::new();
         Self { wanted, finished: Vec::new(), longs, singles, doubles, nulls: NullBufferBuilder::new(0) }
     }
 

@@ -84,11 +84,13 @@ impl Vnode {
 
     /// Closes the snapshots that have expired, and the oldest ones that exceed the memory budget.
     pub fn expire_snapshots(&self, now: Instant) {
-        let (mut open, mut reported) = (self.snapshots.open.lock(), self.snapshots.retained_bytes.lock());
+        let mut open = self.snapshots.open.lock();
+        let mut reported = self.snapshots.retained_bytes.lock();
         open.retain(|_, kept| now < kept.used_at + SNAPSHOT_LEASE && now < kept.opened_at + AGE_MAX);
         let mut newest_first: Vec<_> = open.iter().map(|(id, kept)| (std::cmp::Reverse(kept.clock), *id)).collect();
         newest_first.sort_unstable();
-        let (mut counted, mut bytes) = (HashSet::new(), 0);
+        let mut counted = HashSet::new();
+        let mut bytes = 0;
         let allowed = self.snapshots.budget.retention_room() + *reported;
         let durable = if open.is_empty() { 0 } else { self.inner.read().durable_clock };
         for (_, id) in newest_first {

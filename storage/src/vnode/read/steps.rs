@@ -52,7 +52,8 @@ impl ScanSteps {
         if self.order == Order::Any {
             series = self.split_series(prepared, series, range);
         }
-        let (columns, tombstones) = (wanted.columns.clone(), wanted.tombstones.clone());
+        let columns = wanted.columns.clone();
+        let tombstones = wanted.tombstones.clone();
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
     }
 
@@ -78,7 +79,8 @@ impl ScanSteps {
 
     /// Tells the prefetching which rows follow, starting with those of `series` in `range`.
     fn announce_cold_reads(&self, prepared: &ScanInput, wanted: &ScanSpec, series: &SeriesFilter, range: TimeRange) {
-        let (view, unread) = (&prepared.view, self.pending.first().map_or(range, |(_, last)| range.hull(*last)));
+        let view = &prepared.view;
+        let unread = self.pending.first().map_or(range, |(_, last)| range.hull(*last));
         let rows = (view.suid, if self.order == Order::Any { &wanted.series } else { series }.clone(), unread);
         let runs = view.runs.slices(unread).iter().flat_map(|slice| view.runs.runs_of(slice));
         match self.order {
@@ -136,7 +138,8 @@ pub(crate) fn split_range(
         count -= usize::from(runs.may_have_series(slice, series)?);
         if count == 0 {
             let border = if descending { slice.keys.min } else { slice.keys.max + 1 };
-            let (older, newer) = (TimeRange { max: border - 1, ..range }, TimeRange { min: border, ..range });
+            let older = TimeRange { max: border - 1, ..range };
+            let newer = TimeRange { min: border, ..range };
             return Ok(if descending { (newer, Some(older)) } else { (older, Some(newer)) });
         }
     }

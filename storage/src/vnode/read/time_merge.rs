@@ -84,7 +84,9 @@ impl TimeMerge {
     /// Creates a merge of `pieces` in ascending or descending key order.
     pub(crate) fn new(mut pieces: Vec<LazySegment>, descending: bool) -> Self {
         pieces.sort_by_key(|piece| (rank(piece.key_bound, descending), !piece.first_sid));
-        let (cursors, free, heads) = (Vec::new(), Vec::new(), BinaryHeap::new());
+        let cursors = Vec::new();
+        let free = Vec::new();
+        let heads = BinaryHeap::new();
         Self { unloaded: pieces, cursors, free, heads, ties: BinaryHeap::new(), descending, idle_max: 0, idle: 0 }
     }
 

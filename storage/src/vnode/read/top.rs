@@ -107,7 +107,8 @@ impl Iterator for TopScan {
                     return Some(Ok(RecordBatch::new_empty(search.request.schema())));
                 }
                 Ok(false) => {
-                    let (mut input, request) = (search.input.clone(), search.narrow_request());
+                    let mut input = search.input.clone();
+                    let request = search.narrow_request();
                     input.prune(&request);
                     *self = Self::Reading(Box::new(RowsScan::new(input, request, None, &[])));
                 }
@@ -270,7 +271,9 @@ impl ThresholdSearch {
     }
 
     fn add_ordinals(&mut self, ordinals: impl Iterator<Item = i64>) {
-        let (mask, threshold, wanted) = (self.direction_mask(), self.threshold, self.ranking.rows.max(1));
+        let mask = self.direction_mask();
+        let threshold = self.threshold;
+        let wanted = self.ranking.rows.max(1);
         self.scores.extend(ordinals.map(|ordinal| ordinal ^ mask).filter(|score| Some(*score) > threshold));
         // Selecting only after the list has grown by a part of its length keeps the total time linear.
         if self.scores.len() >= wanted + threshold.map_or(0, |_| wanted / 4) {

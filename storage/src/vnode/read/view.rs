@@ -255,8 +255,11 @@ impl View {
         for (run, blocks) in marked {
             source += 1;
             for (block, overlap) in blocks {
-                let (run, wanted, conditions) = (Arc::clone(&run), Arc::clone(wanted), Arc::clone(conditions));
-                let (due, first_sid) = (due(block.keys()), block.sids().0);
+                let run = Arc::clone(&run);
+                let wanted = Arc::clone(wanted);
+                let conditions = Arc::clone(conditions);
+                let due = due(block.keys());
+                let first_sid = block.sids().0;
                 // Here the blocks of one run meet each other, and with a composite key they can share a timestamp.
                 let overlap = if block.has_second_key() { Overlap::Unknown } else { overlap };
                 let load =
@@ -267,8 +270,10 @@ impl View {
         for chunk in self.chunks.iter().chain(more).filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
             source += 1;
             wanted.check_chunk_types(chunk)?;
-            let (chunk, wanted) = (Arc::clone(chunk), Arc::clone(wanted));
-            let (due, first_sid) = (due(chunk.key_range), chunk.sid_range.0);
+            let chunk = Arc::clone(chunk);
+            let wanted = Arc::clone(wanted);
+            let due = due(chunk.key_range);
+            let first_sid = chunk.sid_range.0;
             let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted)?.map(Arc::new)));
             pieces.push(LazySegment { key_bound: due, first_sid, source, load });
         }

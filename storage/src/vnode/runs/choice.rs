@@ -139,7 +139,8 @@ impl Inner {
 
     /// Estimates the number of deleted rows in a run from the summaries of tombstones.
     fn estimate_deleted_rows(&self, run: &Run) -> u64 {
-        let (keys, versions) = (run.header.key_range, self.find_settled_versions(run));
+        let keys = run.header.key_range;
+        let versions = self.find_settled_versions(run);
         let estimate_relation = |(suid, rows, _): &(Suid, u64, u64)| {
             let tombstones = self.state.tombstones.get(*suid).filter(|_| !versions.is_empty())?;
             // Only row ids are dense enough to tell the number of rows from the length of a range.

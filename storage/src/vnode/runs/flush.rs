@@ -87,7 +87,8 @@ impl Vnode {
     ) -> Result<Option<Position>, Halt> {
         let started = Instant::now();
         fail::fail_point!("flush.start", |_| std::process::abort());
-        let (mut files, mut runs) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut runs = Vec::new();
         if let Err(halt) = self.write_buckets(&frozen, &mut files, &mut runs) {
             self.store.discard(&files);
             *stalled = Some(frozen);
@@ -159,7 +160,9 @@ impl Vnode {
         let relations = memtable.relations.keys().map(relation).collect();
         let paging_threshold = self.env.series().paging_threshold(&state.series, &self.options);
         let changes = meta::take_changes(state, paging_threshold, tombstones);
-        let (position, membership, clock) = (state.applied, state.membership.clone(), state.clock);
+        let position = state.applied;
+        let membership = state.membership.clone();
+        let clock = state.clock;
         Some(FrozenMemtable {
             memtable,
             changes,

@@ -44,9 +44,11 @@ impl RunIndex {
     pub(crate) fn new<'a>(suid: Suid, runs: impl Iterator<Item = &'a Arc<Run>>) -> Self {
         let mut runs: Vec<(usize, &Arc<Run>)> = runs.filter(|run| run.has_relation(suid)).enumerate().collect();
         runs.sort_by_key(|(_, run)| run.header.key_range.min);
-        let (mut slices, mut bytes) = (Vec::<TimeSlice>::new(), 0);
+        let mut slices = Vec::<TimeSlice>::new();
+        let mut bytes = 0;
         for (at, (_, run)) in runs.iter().enumerate() {
-            let (keys, (rows, run_bytes)) = (run.header.key_range, run.relation_size(suid).unwrap_or_default());
+            let keys = run.header.key_range;
+            let (rows, run_bytes) = run.relation_size(suid).unwrap_or_default();
             bytes += run_bytes;
             match slices.last_mut().filter(|slice| slice.keys.overlaps(keys)) {
                 Some(slice) => {

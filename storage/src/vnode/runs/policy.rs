@@ -27,7 +27,8 @@ pub(crate) struct RunSize {
 /// Returns the size class (tier) of a newly flushed run file of `bytes`. Tier 0 goes up to [`TIER_BYTES`], and each
 /// further tier allows `trigger` times as much.
 pub(crate) fn tier_of(bytes: u64, trigger: usize) -> u8 {
-    let (mut tier, mut most) = (0, TIER_BYTES);
+    let mut tier = 0;
+    let mut most = TIER_BYTES;
     while bytes > most && tier < u8::MAX / 2 {
         tier += 1;
         most = most.saturating_mul(trigger.max(2) as u64);
@@ -155,7 +156,8 @@ mod tests {
 
     /// Simulates 20,000 flushes of about 16 MiB over 40 buckets. `late` percent of the bytes go to random past buckets.
     fn ingest(trigger: usize, late: u64) -> Simulation {
-        let (flushes, buckets) = (20_000, 40);
+        let flushes = 20_000;
+        let buckets = 40;
         let mut bench = Simulation::new(trigger, buckets);
         let mut seed = 1;
         for flush in 0..flushes {

@@ -39,8 +39,8 @@ impl Inner {
             runs.iter().flat_map(|run| run.header.relations.iter().map(|(suid, ..)| *suid)).collect();
         let relation = |suid: Suid| {
             let series = if self.state.has_dropped_tables(suid) {
-                let (live, mut kept) =
-                    (self.state.relation(suid).sids(), self.unflushed_drops(suid).collect::<Vec<_>>());
+                let live = self.state.relation(suid).sids();
+                let mut kept = self.unflushed_drops(suid).collect::<Vec<_>>();
                 kept.extend_from_slice(&live);
                 kept.sort();
                 SeriesFilter::Set(kept.into())
@@ -85,7 +85,8 @@ impl Vnode {
             }
             columns.extend(chunks.iter().flat_map(|chunk| &chunk.columns).map(|column| (column.id, column.data_type)));
             spec.columns = ScanColumn::distinct(columns, self.options.precision);
-            let (spec, mut sources) = (Arc::new(spec), Vec::<Box<dyn Source>>::new());
+            let spec = Arc::new(spec);
+            let mut sources = Vec::<Box<dyn Source>>::new();
             for run in runs {
                 let before_read = before_read.clone();
                 let filter = move |run: &Run, block: &Block| before_read(run.bytes_of(block)).map(|()| true);

@@ -370,7 +370,8 @@ impl Run {
         let stored = match self.series.get() {
             Some(stored) => stored,
             None => {
-                let (stored, mut memory) = (self.read_series()?, CacheReservation::new(&self.cache));
+                let stored = self.read_series()?;
+                let mut memory = CacheReservation::new(&self.cache);
                 self.series.get_or_init(|| memory.resize(stored.bytes()).then_some((stored, memory)))
             }
         };

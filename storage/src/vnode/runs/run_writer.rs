@@ -89,7 +89,9 @@ impl<'a> RunWriter<'a> {
         };
         let maxrows = options.maxrows.clamp(OWN_BLOCK_ROWS_MIN, block::ROWS_MAX);
         let wishes = options.columns.current();
-        let (file, headers, step_bytes) = (None, Vec::new(), STEP_BYTES_MAX);
+        let file = None;
+        let headers = Vec::new();
+        let step_bytes = STEP_BYTES_MAX;
         Self {
             store,
             file,
@@ -314,7 +316,8 @@ impl<'a> RunWriter<'a> {
 impl PendingRows {
     /// Gives consecutive rows of a chunk the same number if they have the same series and segment hash.
     fn number_devices(&self) -> Vec<u32> {
-        let (mut last, mut number) = (None, 0);
+        let mut last = None;
+        let mut number = 0;
         let devices = self.sids.iter().zip(self.keys.iter().map(|id| id >> model::chunk::HASH_SHIFT));
         devices
             .map(|device| {
@@ -344,7 +347,8 @@ impl PendingRows {
     }
 
     fn append(mut self, more: Self) -> Self {
-        let (before, after) = (self.sids.len(), more.sids.len());
+        let before = self.sids.len();
+        let after = more.sids.len();
         self.sids.extend(more.sids);
         self.keys.extend(more.keys);
         self.versions.extend(more.versions);
@@ -395,7 +399,8 @@ fn split_into_blocks(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, u
     // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.
     let least = maxrows / 4;
     // The rows of small series in `shared..row` are waiting for a block.
-    let (mut shared, mut row) = (0, 0);
+    let mut shared = 0;
+    let mut row = 0;
     while row < sids.len() {
         let end = row + sids[row..].partition_point(|sid| *sid == sids[row]);
         let open = end == sids.len() && !last;

@@ -79,7 +79,8 @@ impl<'a> VersionEncoder<'a> {
     /// Returns the encoded pages, or none if no block refers to them.
     pub(super) fn finish(self) -> Vec<Vec<u8>> {
         let encode = |versions: &[u64]| {
-            let (mut page, mut bytes) = (versions.to_vec(), Vec::new());
+            let mut page = versions.to_vec();
+            let mut bytes = Vec::new();
             page.resize(PAGE_VERSIONS, versions[versions.len() - 1]);
             codec::encode_versions(&page, &mut bytes);
             bytes

@@ -52,7 +52,8 @@ impl NameKey {
     }
 
     pub(super) fn identify(&self, series: &Series) -> SeriesId {
-        let (routing_hash, name_hash) = (model::hash::table_hash(&series.name), self.hash(&series.name));
+        let routing_hash = model::hash::table_hash(&series.name);
+        let name_hash = self.hash(&series.name);
         SeriesId { sid: series.sid, suid: series.suid, uid: series.uid, routing_hash, name_hash }
     }
 }
@@ -279,7 +280,8 @@ mod tests {
     #[test]
     fn tables_are_found_by_name_and_sid_as_in_a_map() {
         let mut tables = TableIndex::default();
-        let (mut by_name, mut seed) = (HashMap::<String, u32>::new(), 11_u64);
+        let mut by_name = HashMap::<String, u32>::new();
+        let mut seed = 11_u64;
         for sid in 0..6000_u32 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let name = format!("t{}", (seed >> 33) % 900);
@@ -287,7 +289,7 @@ mod tests {
             if let Some(old) = by_name.remove(&name) {
                 assert_eq!(tables.remove(old).map(|series| series.sid), Some(old));
             }
-            if (seed >> 20) % 5 > 0 {
+            if !(seed >> 20).is_multiple_of(5) {
                 tables.insert(tables.key.identify(&series(sid, &name)));
                 by_name.insert(name, sid);
             }

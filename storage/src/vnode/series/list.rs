@@ -108,7 +108,8 @@ impl SeriesList {
     pub(crate) fn locate<'a>(&'a self, wanted: &'a [Sid]) -> impl Iterator<Item = (&'a Arc<SeriesPart>, Vec<u32>)> {
         let mut rest = wanted;
         self.parts.iter().filter_map(move |part| {
-            let (first, last) = (*part.sids.first()?, *part.sids.last()?);
+            let first = *part.sids.first()?;
+            let last = *part.sids.last()?;
             rest = &rest[rest.partition_point(|sid| sid.0 < first)..];
             let (here, after) = rest.split_at(rest.partition_point(|sid| sid.0 <= last));
             rest = after;
@@ -165,7 +166,8 @@ impl SeriesList {
         let sid = series.sid;
         let index = self.find_part(sid).filter(|index| self.parts[*index].accepts(sid));
         let index = index.unwrap_or_else(|| self.insert_part(SeriesPart { start: sid, ..SeriesPart::default() }));
-        let (part, bytes) = (self.part_mut(index), series.bytes());
+        let part = self.part_mut(index);
+        let bytes = series.bytes();
         part.cache = Arc::default();
         match part.find_resident(sid) {
             Ok(at) => part.resident[at].1 = series,

@@ -28,7 +28,8 @@ struct Groups<'a> {
 
 impl<'a> Groups<'a> {
     fn new(sources: impl Iterator<Item = TableSource<'a>>) -> Self {
-        let (mut groups, mut numbers) = (Self::default(), BTreeMap::new());
+        let mut groups = Self::default();
+        let mut numbers = BTreeMap::new();
         for source in sources {
             match source {
                 TableSource::Memory(series) => {

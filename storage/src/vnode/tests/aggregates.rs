@@ -28,8 +28,12 @@ fn different_rows_at_equal_indices_are_distinguished() {
     let mut rows = request(&relation(7, RelationKind::Super), Order::Any);
     rows.series = Series::Named((20..128).chain(168..TABLES).map(|table| format!("t{table}")).collect());
     rows.conditions = vec![ColumnFilter::between(A, Some(Value::Int(1000)), None)];
-    let (windows, aggregates) = (Some(Windows::Fixed { step: 10, offset: 0 }), vec![new_aggregate(Function::Sum, A)]);
-    let (series, newest, statistics, last_cache) = (Vec::new(), None, true, false);
+    let windows = Some(Windows::Fixed { step: 10, offset: 0 });
+    let aggregates = vec![new_aggregate(Function::Sum, A)];
+    let series = Vec::new();
+    let newest = None;
+    let statistics = true;
+    let last_cache = false;
     let request = AggregateRequest {
         rows,
         series,

@@ -73,7 +73,9 @@ fn last_values_are_cached_if_memory_allows() {
             rows.cachemodel = CacheModel::Both;
             let aggregates = vec![Aggregate { function: Function::LastRow, column: ColumnId(1) }];
             let series = vec![SeriesKey::TableName];
-            let (windows, newest, statistics) = (None, None, true);
+            let windows = None;
+            let newest = None;
+            let statistics = true;
             let request = AggregateRequest {
                 rows,
                 series,

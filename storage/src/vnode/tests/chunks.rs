@@ -27,10 +27,12 @@ fn to_table() -> Vec<Target> {
 fn insert(vnode: &mut TestVnode, times: impl IntoIterator<Item = i32>) {
     let rows: Vec<_> =
         times.into_iter().map(|time| [Cell::Int(time), Cell::Text((time % 2).to_string()), Cell::Float(0.5)]).collect();
-    let (time, segments) = (ColumnId(1), vec![ColumnId(2)]);
+    let time = ColumnId(1);
+    let segments = vec![ColumnId(2)];
     let layout =
         ChunkLayout { suid: SUID, time, width: Some(10), segments, number_bits: 3, rows_min: 3, uses_chunk_zero: true };
-    let (keys, columns) = (Keys::Assigned(rows.len()), columns(&rows));
+    let keys = Keys::Assigned(rows.len());
+    let columns = columns(&rows);
     let rows = Chunk { suid: SUID, version: 1, targets: to_table(), ordinals: Vec::new(), keys, columns };
     vnode.apply(vec![Operation::Layout(layout), Operation::Write(rows)]);
 }
@@ -49,7 +51,8 @@ fn list_chunks_of_rows(vnode: &TestVnode) -> Vec<u32> {
 
 #[test]
 fn ids_do_not_depend_on_flushes_restarts_or_snapshots() {
-    let (mut steady, mut disturbed) = (open_vnode(), open_vnode());
+    let mut steady = open_vnode();
+    let mut disturbed = open_vnode();
     for step in 0..24 {
         // More windows wait than are counted.
         let times = (0..150).map(|row| (step * 150 + row) * 7919 % 1300 * 10).chain([step, step * 3, 5]);
@@ -102,7 +105,8 @@ fn an_entry_that_runs_out_of_ids_changes_nothing() {
 
 #[test]
 fn scans_skip_chunks_unless_an_update_has_moved_a_time_into_range() {
-    let (mut vnode, recent) = (open_vnode(), TimeRange { min: 398, max: 999 });
+    let mut vnode = open_vnode();
+    let recent = TimeRange { min: 398, max: 999 };
     insert(&mut vnode, 0..400);
     vnode.vnode().flush().unwrap();
     vnode.reopen();

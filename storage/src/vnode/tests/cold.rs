@@ -61,7 +61,8 @@ struct Group {
 
 impl Group {
     fn new(seed: u64, disk_bytes: u64) -> Self {
-        let (store, cache) = (Arc::<MemoryPages>::default(), tempfile::tempdir().unwrap());
+        let store = Arc::<MemoryPages>::default();
+        let cache = tempfile::tempdir().unwrap();
         let open = |_| {
             let env = StorageEnv::in_memory();
             env.connect_cold_storage(ColdCacheOptions {
@@ -88,7 +89,8 @@ impl Group {
     }
 
     fn write(&mut self, table: u32, keys: Vec<i64>) {
-        let (rng, value) = (&mut self.rng, self.reference.log.len() as i32);
+        let rng = &mut self.rng;
+        let value = self.reference.log.len() as i32;
         let cells = [Cell::Int(value), Cell::Text(value.to_string()), Cell::Float(value.into())];
         let rows: Vec<_> =
             keys.iter().map(|_| cells.clone().map(|cell| if rng.random() { cell } else { Cell::Absent })).collect();
@@ -103,7 +105,9 @@ impl Group {
 
     /// Changes some rows, and lets one replica do local work.
     fn take_random_step(&mut self) {
-        let (table, min, suid) = (self.rng.random_range(0..3), self.rng.random_range(96..104), Suid(SUID));
+        let table = self.rng.random_range(0..3);
+        let min = self.rng.random_range(96..104);
+        let suid = Suid(SUID);
         let max = min + self.rng.random_range(0..4);
         match self.rng.random_range(0..12) {
             0 => self.apply(&Operation::DropTables { suid, names: vec![format!("t{table}")] }),
@@ -250,8 +254,8 @@ fn only_old_rows_need_the_store() {
     group.store.is_down.store(true, Ordering::Relaxed);
     group.write(0, vec![5, 400]);
     group.replicas[1].reopen();
-    let (vnode, rows) =
-        (Arc::clone(group.replicas[1].vnode()), request(&relation(SUID, RelationKind::Super), Order::TimeDescending));
+    let vnode = Arc::clone(group.replicas[1].vnode());
+    let rows = request(&relation(SUID, RelationKind::Super), Order::TimeDescending);
     assert_eq!(group.replicas[1].scan(ScanRequest::Rows(RowsRequest { limit: Some(1), ..rows.clone() }))[0][1], "400");
     assert!(vnode.scan(ScanRequest::Rows(rows)).unwrap().any(|batch| matches!(batch, Err(crate::Halt::Cold(_)))));
     vnode.compact().unwrap();

@@ -79,10 +79,13 @@ pub(super) fn check(vnode: &Vnode, applied: &AtomicU64, order: Order) {
 fn run_concurrent_workload(env: &Arc<StorageEnv>, dir: &std::path::Path) {
     let options = VnodeOptions { flush_rows_max: 100, merge_trigger: 2, ..options() };
     let vnode = Vnode::open(dir, options.clone(), Arc::clone(env)).expect("open");
-    let (applied, done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let applied = AtomicU64::new(0);
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for order in [Order::SeriesTime, Order::TimeDescending] {
-            let (vnode, applied, done) = (&vnode, &applied, &done);
+            let vnode = &vnode;
+            let applied = &applied;
+            let done = &done;
             scope.spawn(move || {
                 while !done.load(Ordering::SeqCst) {
                     check(vnode, applied, order);
@@ -156,7 +159,8 @@ fn misrouted_entries_are_rejected() {
 fn a_scan_outlives_its_vnode_and_a_snapshot_waits_for_it() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let env = StorageEnv::new(&EnvOptions { workers: 0, ..EnvOptions::default() }).expect("environment");
-    let (dir, copy) = (root.path().join("vnode"), root.path().join("copy"));
+    let dir = root.path().join("vnode");
+    let copy = root.path().join("copy");
     let vnode = Vnode::open(&dir, options(), Arc::clone(&env)).expect("open");
     for number in 1..=40 {
         vnode.apply(position(number), &entry(number, history(number))).expect("apply");
@@ -212,7 +216,8 @@ fn flush_after_failed_flush_also_fails() {
 
 #[test]
 fn full_disk_causes_no_halt_or_data_loss() {
-    let (stores, dir) = (crate::kv::MemoryStores::default(), std::path::Path::new("/memory/vnode"));
+    let stores = crate::kv::MemoryStores::default();
+    let dir = std::path::Path::new("/memory/vnode");
     let vnode = Vnode::open(dir, options(), StorageEnv::with_stores(stores.clone())).expect("open");
     let write = |numbers: std::ops::RangeInclusive<u64>| {
         for number in numbers {

@@ -84,7 +84,8 @@ fn records_in_memory_have_the_encoding_of_earlier_releases() {
 
     let mut bench = start();
     bench.vnode().options.columns.set_feature_level(feature_level::RELEASE_1_1);
-    let (suid, range) = (Suid(SUID), TimeRange { min: 10, max: 19 });
+    let suid = Suid(SUID);
+    let range = TimeRange { min: 10, max: 19 };
     bench.apply(vec![
         Operation::DeleteRange { suid, sids: None, range, counted: 0 },
         Operation::DeleteRange { suid, sids: Some(vec![Sid(0)]), range, counted: 0 },
@@ -132,7 +133,8 @@ fn a_scan_keeps_its_pages_and_the_next_flush_after_it_deletes_them() {
     let mut bench = start();
     delete_and_flush(&mut bench, 0..50);
     let scan = ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime));
-    let (id, now) = (model::snapshot::SnapshotId(1, 1), std::time::Instant::now());
+    let id = model::snapshot::SnapshotId(1, 1);
+    let now = std::time::Instant::now();
     bench.vnode().open_snapshot(id, &[Suid(SUID)], now);
     bench.vnode().compact().unwrap();
     write_run(&mut bench, 100..101);
@@ -201,12 +203,14 @@ fn stored_deletes_are_seen_by_those_who_wait_for_a_lock() {
 
 #[test]
 fn no_deleted_row_returns_after_a_copy_a_split_or_a_restore() {
-    let (root, mut bench) = (tempfile::tempdir().unwrap(), start());
+    let root = tempfile::tempdir().unwrap();
+    let mut bench = start();
     delete_and_flush(&mut bench, (0..100).step_by(10));
     bench.move_to_snapshot();
     assert_eq!(count_rows(bench.vnode()), 90);
 
-    let (copy, half) = (Path::new("/memory/copy"), Path::new("/memory/half"));
+    let copy = Path::new("/memory/copy");
+    let half = Path::new("/memory/half");
     bench.vnode().checkpoint(copy).unwrap();
     Vnode::split_off(copy, half, &options(), (Position { term: 0, node: 0, index: 1 }, Default::default()), &bench.env)
         .unwrap();

@@ -124,8 +124,8 @@ fn the_parts_of_a_scan_cover_one_snapshot_in_order() {
     for (part_rows, range) in [(1, TimeRange::ALL), (7, TimeRange { min: 13, max: 1900 }), (40, TimeRange::ALL)] {
         write(&mut bench, part_rows);
         let request = ScanRequest::Rows(RowsRequest { range, ..select_rows(Some("a"), Order::SeriesTime) });
-        let (expected, mut parts) =
-            (bench.scan(request.clone()), bench.vnode().divide_scan(&request, &Default::default(), 2).expect("parts"));
+        let expected = bench.scan(request.clone());
+        let mut parts = bench.vnode().divide_scan(&request, &Default::default(), 2).expect("parts");
         write(&mut bench, part_rows + 1);
         bench.vnode().flush().expect("flush");
         bench.vnode().compact_buckets(TimeRange::ALL, &Requester::Caller).expect("merge");

@@ -27,7 +27,8 @@ fn targets() -> Vec<Target> {
 }
 
 fn insert(bench: &mut TestVnode, rows: &[[Cell; 3]]) {
-    let (keys, columns) = (Keys::Assigned(rows.len()), columns(rows));
+    let keys = Keys::Assigned(rows.len());
+    let columns = columns(rows);
     let chunk = Chunk { suid: SUID, version: 1, targets: targets(), ordinals: Vec::new(), keys, columns };
     bench.apply(vec![Operation::Write(chunk)]);
 }
@@ -102,7 +103,8 @@ fn random_rows(rng: &mut StdRng, count: usize) -> Vec<[Cell; 3]> {
 /// Builds an uncommitted insert, an update of the first of `row_ids`, and a delete of the others.
 fn random_overlay(rng: &mut StdRng, row_ids: &[i64]) -> Vec<Arc<Change>> {
     let [inserted, updated] = [Keys::Assigned(1), Keys::Given(vec![row_ids[0]])].map(|keys| {
-        let (tables, columns) = (vec![TableRef { name: "t".into(), create: None }], columns(&random_rows(rng, 1)));
+        let tables = vec![TableRef { name: "t".into(), create: None }];
+        let columns = columns(&random_rows(rng, 1));
         Change::Rows(RowBatch { suid: SUID, version: 1, tables, ordinals: vec![0], keys, columns })
     });
     let deleted = Change::DeleteKeys {

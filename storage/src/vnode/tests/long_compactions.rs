@@ -60,7 +60,8 @@ fn count_runs(vnode: &Vnode) -> usize {
 
 #[test]
 fn writes_and_flushes_go_on_while_a_compaction_is_held() {
-    let (root, env) = (tempfile::tempdir().unwrap(), start_threads());
+    let root = tempfile::tempdir().unwrap();
+    let env = start_threads();
     let vnode = open(root.path(), &env);
     write_run(&vnode, 1_000);
 
@@ -77,13 +78,17 @@ fn writes_and_flushes_go_on_while_a_compaction_is_held() {
 
 #[test]
 fn a_long_compaction_lends_its_permit_to_all_vnodes_and_still_ends() {
-    let (root, env) = (tempfile::tempdir().unwrap(), start_threads());
+    let root = tempfile::tempdir().unwrap();
+    let env = start_threads();
     let vnodes = ["long", "other"].map(|name| open(&root.path().join(name), &env));
     write_run(&vnodes[0], 12_800);
 
     // For its first 60 blocks, the compaction has much more left than any borrower needs.
     let compaction = Arc::new(Compaction::new(TimeRange::ALL));
-    let (writers, watched, mut blocks, mut done) = (vnodes.clone(), Arc::clone(&compaction), 0, 0);
+    let writers = vnodes.clone();
+    let watched = Arc::clone(&compaction);
+    let mut blocks = 0;
+    let mut done = 0;
     let write_meanwhile = move || {
         // Borrowers reach the failpoint too.
         if std::mem::replace(&mut done, watched.progress().done) == done {
@@ -145,7 +150,8 @@ fn close_waits_for_a_running_compaction() {
     let vnode = open(Path::new("/memory/vnode"), &StorageEnv::in_memory());
     write_run(&vnode, 1);
     let closer = Rc::new(RefCell::new(None));
-    let (shared_closer, shared_vnode) = (Rc::clone(&closer), Arc::clone(&vnode));
+    let shared_closer = Rc::clone(&closer);
+    let shared_vnode = Arc::clone(&vnode);
     let close_meanwhile = move || {
         let vnode = Arc::clone(&shared_vnode);
         let thread = std::thread::spawn(move || vnode.close());

@@ -51,11 +51,13 @@ fn flush(bench: &mut TestVnode) {
 type Tables = BTreeMap<String, (u32, i64)>;
 
 fn change_tables(bench: &mut TestVnode, tables: &mut Tables, random: &mut StdRng) {
-    let (first, count) = (bench.log.len() as i64 * 100, *[1, 1, 3, 70].choose(random).unwrap());
+    let first = bench.log.len() as i64 * 100;
+    let count = *[1, 1, 3, 70].choose(random).unwrap();
     let chosen = tables.clone().into_iter().skip(random.random_range(0..=tables.len())).take(count);
     let operations = match random.random_range(0..3) {
         0 => {
-            let (suid, numbers) = (random.random_range(1..=2), first..first + count as i64);
+            let suid = random.random_range(1..=2);
+            let numbers = first..first + count as i64;
             tables.extend(numbers.clone().map(|number| (format!("t{number}"), (suid, number))));
             create(suid, numbers)
         }
@@ -76,7 +78,9 @@ fn change_tables(bench: &mut TestVnode, tables: &mut Tables, random: &mut StdRng
 #[test]
 fn tables_survive_changes_during_flushes_and_restarts() {
     for seed in 0..40 {
-        let (mut bench, mut tables, mut random) = (start(), Tables::new(), StdRng::seed_from_u64(seed));
+        let mut bench = start();
+        let mut tables = Tables::new();
+        let mut random = StdRng::seed_from_u64(seed);
         for _ in 0..30 {
             change_tables(&mut bench, &mut tables, &mut random);
             let threshold = *[None, Some(2), Some(40)].choose(&mut random).unwrap();
@@ -159,7 +163,8 @@ fn a_damaged_page_is_never_taken_for_a_missing_table() {
 
 #[test]
 fn cached_tags_stay_within_the_budget() {
-    let (root, series_bytes) = (tempfile::tempdir().unwrap(), 150_000);
+    let root = tempfile::tempdir().unwrap();
+    let series_bytes = 150_000;
     let env = StorageEnv::new(&EnvOptions { workers: 0, series_bytes, ..EnvOptions::default() }).unwrap();
     let mut bench = TestVnode::new(env, &root.path().join("vnode"));
     bench.apply(create(1, 0..2000));

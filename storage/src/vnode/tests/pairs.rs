@@ -115,7 +115,8 @@ impl TestPair {
             delayed: [None, None],
             drops: Drops::default(),
         };
-        let (random, ledger) = (StdRng::seed_from_u64(seed), ExpectedState::default());
+        let random = StdRng::seed_from_u64(seed);
+        let ledger = ExpectedState::default();
         Self { sides: [side(), side()], random, now_ms: 1_000_000, ledger }
     }
 
@@ -146,7 +147,8 @@ impl TestPair {
 
     fn write(&mut self, at: usize) {
         let random = &mut self.random;
-        let (name, tag) = (format!("t{}", random.random_range(0..5)), random.random_range(0..1000));
+        let name = format!("t{}", random.random_range(0..5));
+        let tag = random.random_range(0..1000);
         let first = random.random_range(0..180);
         let keys: Vec<i64> = match random.random_range(0..12) {
             0 => (first..first + 150).collect(),
@@ -175,11 +177,13 @@ impl TestPair {
 
     /// Makes a random client change to an existing table: a delete, a tag update or a drop.
     fn change(&mut self, at: usize, drops: bool) {
-        let (name, suid) = (format!("t{}", self.random.random_range(0..5)), Suid(SUID));
+        let name = format!("t{}", self.random.random_range(0..5));
+        let suid = Suid(SUID);
         let Some(table) = self.sides[at].bench.vnode().lookup(std::slice::from_ref(&name)).unwrap().remove(0) else {
             return;
         };
-        let (min, tag) = (self.random.random_range(90..105), self.random.random_range(0..1000));
+        let min = self.random.random_range(90..105);
+        let tag = self.random.random_range(0..1000);
         let range = TimeRange { min, max: min + self.random.random_range(0..6) };
         let incarnation = self.sides[at].drops.incarnation(&name);
         let (operation, delete) = match self.random.random_range(0..if drops { 6 } else { 4 }) {
@@ -223,10 +227,12 @@ impl TestPair {
 
     /// Requests the next page of a hash range, unless one is in flight.
     fn request(&mut self, sink: usize, part: usize) {
-        let (link, hashes) = (link(sink), PARTS[part]);
+        let link = link(sink);
+        let hashes = PARTS[part];
         let own = self.sides[sink].bench.vnode().pairing().expect("paired");
         let Some(flow) = own.inbound.filter(|_| self.sides[sink].delayed[part].is_none()) else { return };
-        let (after, cursor) = (flow.position(hashes), self.sides[sink].rounds[part].take());
+        let after = flow.position(hashes);
+        let cursor = self.sides[sink].rounds[part].take();
         if cursor.is_none() {
             self.apply(
                 1 - sink,
@@ -234,7 +240,8 @@ impl TestPair {
                 Operation::Replication(ReplicationOp::Confirm { link, hashes, mark: after, above: own.latest }),
             );
         }
-        let (described, eager) = (self.random.random_bool(0.1), self.random.random_bool(0.3));
+        let described = self.random.random_bool(0.1);
+        let eager = self.random.random_bool(0.3);
         let wish = PullRequest { link, hashes, after, floor: flow.floor, cursor, include_tables: described, eager };
         let given = self.read(sink, &wish);
         self.sides[sink].delayed[part] = Some((wish, given));
@@ -245,7 +252,8 @@ impl TestPair {
         let was_delayed = self.sides[sink].delayed[part].is_some();
         self.request(sink, part);
         let Some((wish, mut given)) = self.sides[sink].delayed[part].take() else { return false };
-        let (vnode, after) = (Arc::clone(self.sides[sink].bench.vnode()), wish.after);
+        let vnode = Arc::clone(self.sides[sink].bench.vnode());
+        let after = wish.after;
         let is_missing = |target: &Target| match target {
             Target::Create(table) => vnode.find_ids(std::slice::from_ref(&table.name))[0].is_none(),
             Target::Existing { .. } => false,
@@ -289,7 +297,8 @@ impl TestPair {
 
     /// Runs a random flush, compaction, snapshot or crash. With `repeats`, rounds restart after a snapshot or crash.
     fn disturb(&mut self, at: usize, repeats: bool) {
-        let (side, what) = (&mut self.sides[at], self.random.random_range(0..10));
+        let side = &mut self.sides[at];
+        let what = self.random.random_range(0..10);
         match what {
             0..5 => drop(side.bench.vnode().flush().expect("flush")),
             5 => while side.bench.begin_compaction() {},
@@ -432,7 +441,9 @@ fn stored_deletes_wait_for_the_partner_and_rewrite_no_run_meanwhile() {
     two.apply(0, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), (0..50).collect(), &rows));
     two.converge();
 
-    let (suid, sids, keys) = (Suid(SUID), vec![model::Sid(0); 40], (0..40).collect());
+    let suid = Suid(SUID);
+    let sids = vec![model::Sid(0); 40];
+    let keys = (0..40).collect();
     two.apply(0, 7, Operation::DeleteKeys { suid, sids, keys, counted: 0, second_keys: Vec::new() });
     let bench = &mut two.sides[0].bench;
     bench.vnode().flush().expect("flush");

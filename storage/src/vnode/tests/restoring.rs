@@ -71,7 +71,8 @@ fn bookmarks_persist_and_admit_replayed_entries_once_in_order() {
         assert_eq!(all_of(&vnode, SUID).len(), 12 * taken, "entry {index}");
     }
     vnode.flush().expect("flush");
-    let (before, vnode) = (vnode.bookmarks(), open());
+    let before = vnode.bookmarks();
+    let vnode = open();
     assert_eq!((before.min_acked_index(), vnode.bookmarks()), (9, before));
     apply(&vnode, 7, heard(ReaderAck::ALL));
     assert!(vnode.bookmarks().acks.is_empty());

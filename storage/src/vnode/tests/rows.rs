@@ -21,7 +21,8 @@ fn to_table() -> Vec<Target> {
 fn insert(bench: &mut TestVnode, rows: i32) {
     let rows: Vec<[Cell; 3]> =
         (0..rows).map(|a| [Cell::Int(a), Cell::Text("x".to_owned()), Cell::Float(0.5)]).collect();
-    let (keys, columns) = (Keys::Assigned(rows.len()), columns(&rows));
+    let keys = Keys::Assigned(rows.len());
+    let columns = columns(&rows);
     let chunk = Chunk { suid: Suid(SUID), version: 1, targets: to_table(), ordinals: Vec::new(), keys, columns };
     bench.apply(vec![Operation::Write(chunk)]);
 }
@@ -100,7 +101,8 @@ fn update_after_delete_leaves_torn_row() {
 fn uncommitted_deletes_are_indexed_by_row() {
     let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     insert(&mut bench, 10);
-    let (suid, names) = (Suid(SUID), vec!["t".to_owned()]);
+    let suid = Suid(SUID);
+    let names = vec!["t".to_owned()];
     let held = [Arc::new(Change::DeleteKeys {
         suid,
         ordinals: vec![0; 3],

@@ -39,7 +39,10 @@ fn latest_request(rows: RowsRequest, function: Function) -> ScanRequest {
     let mut aggregates = vec![Aggregate { function: Function::LastRow, column: ColumnId::KEY }];
     aggregates.extend((1..=3).map(|id| Aggregate { function, column: ColumnId(id) }));
     let series = vec![SeriesKey::TableName, SeriesKey::Tag(ColumnId(9))];
-    let (windows, newest, statistics, last_cache) = (None, None, true, false);
+    let windows = None;
+    let newest = None;
+    let statistics = true;
+    let last_cache = false;
     ScanRequest::Aggregate(AggregateRequest {
         rows,
         series,
@@ -270,8 +273,10 @@ impl Runner {
     fn inspect(&self, args: &mut ArgumentConsumer<'_>) -> ScriptResult {
         let store = &self.bench.vnode().store;
         let runs = args.next_pos().is_some();
-        let (bucket, run) = (args.take_key("bucket"), args.take_key("run"));
-        let (bucket, run) = (bucket.map(str::parse).transpose()?, run.map(str::parse).transpose()?);
+        let bucket = args.take_key("bucket");
+        let run = args.take_key("run");
+        let bucket = bucket.map(str::parse).transpose()?;
+        let run = run.map(str::parse).transpose()?;
         let mut out = Vec::new();
         let damaged = match runs {
             true => inspect_store_runs(store, bucket, run, &mut out)?,

@@ -62,7 +62,8 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
     let mut together = Vec::new();
     for (id, hash_begin, hash_end) in [(3, 0, u32::MAX / 2), (4, u32::MAX / 2 + 1, u32::MAX)] {
         let part = VnodeOptions { vgroup: VgroupId(id), hash_begin, hash_end, ..options() };
-        let (copy, dir) = (root.join(format!("{id}.copy")), root.join(id.to_string()));
+        let copy = root.join(format!("{id}.copy"));
+        let dir = root.join(id.to_string());
         whole.checkpoint(&copy).expect("checkpoint");
         let begin = (BEGIN, Bytes::from_static(b"members"));
         Vnode::split_off(&copy, &dir, &part, begin.clone(), env).expect("split off");

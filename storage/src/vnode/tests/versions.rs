@@ -27,7 +27,8 @@ fn dictionary_keeps_all_versions_and_needs_the_feature_level() {
         }
         bench.vnode().compact().expect("compact");
         bench.move_to_snapshot();
-        let (view, spec) = (bench.vnode().view(Suid(SUID)), ScanSpec::for_keys(TimeRange::ALL));
+        let view = bench.vnode().view(Suid(SUID));
+        let spec = ScanSpec::for_keys(TimeRange::ALL);
         let run = view.runs.iter().next().expect("a run");
         assert_eq!((run.header.rows, run.header.has_version_ranks), (99 * 12, level == RELEASE_1_1));
         for block in view.run_blocks(run, &spec).expect("blocks") {

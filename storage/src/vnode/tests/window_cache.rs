@@ -105,7 +105,8 @@ fn compare_with_rows(vnode: &Vnode, request: &AggregateRequest, cores: usize) ->
 pub(super) fn check_panels(vnode: &Vnode, seed: u64) {
     let random = &mut StdRng::seed_from_u64(seed);
     for mut panel in list_panels() {
-        let (min, cores) = (random.random_range(-150..250), random.random_range(1..3));
+        let min = random.random_range(-150..250);
+        let cores = random.random_range(1..3);
         if random.random_bool(0.4) {
             panel.rows.range = TimeRange { min, max: min + random.random_range(0..200) };
         }
@@ -155,7 +156,8 @@ fn refresh_reads_only_changed_windows() {
 
 #[test]
 fn cache_stays_within_its_budget() {
-    let (root, header_bytes_max) = (tempfile::tempdir().unwrap(), 200_000);
+    let root = tempfile::tempdir().unwrap();
+    let header_bytes_max = 200_000;
     let env = StorageEnv::new(&EnvOptions { header_bytes_max, workers: 0, ..EnvOptions::default() }).unwrap();
     let mut bench = TestVnode::new(env, root.path());
     write_rows(&mut bench, "t0", 0..300);

@@ -196,7 +196,8 @@ impl DeleteList {
 
     /// Does the work of [`Tombstones::may_hide_any`](super::Tombstones::may_hide_any).
     pub(super) fn may_hide_any(&self, sids: (u32, u32), keys: TimeRange, version: u64) -> bool {
-        let (first, last) = ((sids.0, keys.min), (sids.1, keys.max));
+        let first = (sids.0, keys.min);
+        let last = (sids.1, keys.max);
         let has_match = |(number, page): (usize, &Summary)| {
             let is_inside = first <= page.first && page.last <= last && page.keys.intersect(keys) == page.keys;
             let is_match = |row: &DeletedRow| version < row.version && keys.contains(row.key);

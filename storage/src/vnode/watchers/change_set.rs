@@ -260,10 +260,12 @@ mod tests {
 
     #[test]
     fn every_change_is_taken_and_the_set_stays_bounded() {
-        let (mut set, mut pending) = (ChangeSet::default(), BTreeSet::new());
+        let mut set = ChangeSet::default();
+        let mut pending = BTreeSet::new();
         for version in 0..5000_u64 {
             let random = version.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-            let (sid, key) = ((random % 13) as u32, (random / 13 % 1000) as i64);
+            let sid = (random % 13) as u32;
+            let key = (random / 13 % 1000) as i64;
             set.table_mut(sid).add(&point(key, version), 3);
             pending.insert((sid, key, version));
             assert!(set.tables.len() <= TABLES_MAX && set.tables.values().all(|list| list.0.len() <= RANGES_MAX));

@@ -62,8 +62,8 @@ impl Vnode {
 
     fn list_taken(&self, id: &WatcherId, round: Round) -> Result<Vec<TableChange>, Halt> {
         let inner = self.inner.read();
-        let (taken, tables) =
-            (inner.state.watchers.taken(id, round).unwrap_or_default(), inner.state.relation(id.source));
+        let taken = inner.state.watchers.taken(id, round).unwrap_or_default();
+        let tables = inner.state.relation(id.source);
         drop(inner);
         let describe = |table: Option<&Series>, ranges: &RangeList| TableChange {
             name: table.map(|table| table.name.to_string()),
@@ -93,7 +93,8 @@ fn choose_slice(view: &View, changed: &[(TimeRange, u64)], limits: SliceLimits) 
     if fits(limits.due) {
         return limits.due;
     }
-    let (oldest, newest) = (changed[0].0.min, changed[changed.len() - 1].0.max);
+    let oldest = changed[0].0.min;
+    let newest = changed[changed.len() - 1].0.max;
     let (mut inside, mut outside) = if limits.is_newest_first { (newest, oldest) } else { (oldest, newest) };
     let cut = |at| {
         if limits.is_newest_first { TimeRange { min: at, ..limits.due } } else { TimeRange { max: at, ..limits.due } }

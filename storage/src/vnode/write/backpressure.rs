@@ -93,7 +93,9 @@ mod tests {
 
     /// Returns the MiB that small entries write in ten seconds, if the caller polls every 5 ms.
     fn measure_throughput(runs: usize) -> usize {
-        let (backpressure, start, mut entries) = (Backpressure::new(4), Instant::now(), 0);
+        let backpressure = Backpressure::new(4);
+        let start = Instant::now();
+        let mut entries = 0;
         backpressure.set_run_count(runs);
         for now in (0..2_000).map(|poll| start + Duration::from_millis(5 * poll)) {
             while !backpressure.is_paused(now) {
@@ -108,7 +110,8 @@ mod tests {
     fn each_run_beyond_the_limit_slows_writes_a_little_and_none_stops_them() {
         assert_eq!([32, 33, 34, 40, 1_000].map(measure_throughput), [1_281, 961, 721, 128, 10]);
 
-        let (backpressure, now) = (Backpressure::new(4), Instant::now());
+        let backpressure = Backpressure::new(4);
+        let now = Instant::now();
         backpressure.set_run_count(31);
         backpressure.record_write(1 << 30, now);
         assert!(!backpressure.is_paused(now) && backpressure.find_slowdown(now).is_none());
@@ -120,7 +123,8 @@ mod tests {
 
     #[test]
     fn only_a_lasting_wait_for_a_flush_is_reported() {
-        let (backpressure, start) = (Backpressure::new(4), Instant::now());
+        let backpressure = Backpressure::new(4);
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         [0, 2].into_iter().for_each(|seconds| backpressure.set_stalled(true, after(seconds)));
         assert_eq!(backpressure.find_slowdown(after(2)), None);

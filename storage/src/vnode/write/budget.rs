@@ -132,7 +132,8 @@ mod tests {
     #[tokio::test]
     async fn usage_is_summed_and_released_on_drop() {
         let budget = MemtableBudget::new(1000);
-        let (a, b) = (BudgetUsage::new(&budget), BudgetUsage::new(&budget));
+        let a = BudgetUsage::new(&budget);
+        let b = BudgetUsage::new(&budget);
         a.set(300);
         b.set(150);
         a.set(200);

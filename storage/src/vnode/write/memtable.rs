@@ -217,7 +217,8 @@ impl MemChunk {
     fn rows_from(&self, place: (u32, i64)) -> impl Iterator<Item = usize> {
         let order = self.order();
         let row_at = move |at: usize| order.map_or(at, |order| order[at] as usize);
-        let (mut low, mut high) = (0, self.rows());
+        let mut low = 0;
+        let mut high = self.rows();
         while low < high {
             let middle = low + (high - low) / 2;
             if self.row_key(row_at(middle)) < place { low = middle + 1 } else { high = middle }
@@ -262,7 +263,9 @@ impl MemChunk {
         if !rows.clone().skip(1).zip(rows.clone()).any(|(newer, row)| replaces(newer, row)) {
             return self;
         }
-        let (mut kept, mut is_written, mut newer) = (Vec::new(), vec![false; self.columns.len()], None);
+        let mut kept = Vec::new();
+        let mut is_written = vec![false; self.columns.len()];
+        let mut newer = None;
         for row in rows.rev() {
             let mut is_needed = !newer.replace(row).is_some_and(|newer| replaces(newer, row));
             if is_needed {

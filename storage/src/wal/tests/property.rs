@@ -136,7 +136,8 @@ impl World {
         let mut now = self.history.last().expect("there is a beginning").clone();
         change(&mut now);
         self.history.push(now);
-        let (upto, promise) = (self.history.len() - 1, Arc::clone(&self.promise));
+        let upto = self.history.len() - 1;
+        let promise = Arc::clone(&self.promise);
         Box::new(move |result| {
             if result.is_ok() {
                 let mut promise = promise.lock();

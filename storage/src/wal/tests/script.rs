@@ -198,7 +198,8 @@ impl Runner {
                 }
             }
             "read" => {
-                let (id, bytes) = (group_id(args)?, key(args, "bytes", usize::MAX)?);
+                let id = group_id(args)?;
+                let bytes = key(args, "bytes", usize::MAX)?;
                 let (from, to) = args.next_pos().and_then(|range| range.split_once("..")).ok_or("which?")?;
                 for record in self.group(id)?.read(from.parse()?..to.parse()?, bytes)? {
                     let text = String::from_utf8_lossy(&record.payload[..record.payload.len().min(3)]).into_owned();
@@ -305,7 +306,8 @@ impl goldenscript::Runner for Runner {
                 String::new()
             }
             name @ ("sync" | "close") => {
-                let (wal, what) = (self.wal()?.clone(), name == "close");
+                let wal = self.wal()?.clone();
+                let what = name == "close";
                 let asked = async move { if what { wal.close().await } else { wal.sync().await } };
                 let mut asked: std::pin::Pin<Box<dyn Future<Output = Result<(), Halt>>>> = Box::pin(asked);
                 assert!((&mut asked).now_or_never().is_none_or(|result| result.is_err()), "nothing is synced yet");

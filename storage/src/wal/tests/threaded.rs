@@ -37,7 +37,8 @@ async fn groups_share_the_log_and_its_segments() {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let tasks: Vec<_> = (0..8)
         .map(|id| {
-            let (log, acknowledged) = (wal.group(VgroupId(id)).unwrap(), Arc::clone(&acknowledged));
+            let log = wal.group(VgroupId(id)).unwrap();
+            let acknowledged = Arc::clone(&acknowledged);
             tokio::spawn(async move {
                 for index in 1..=200_u64 {
                     let policy = [FsyncPolicy::Always, FsyncPolicy::Never, FsyncPolicy::Every { period_ms: 1 }]
@@ -120,7 +121,8 @@ async fn callers_write_only_small_unsynced_appends_themselves() {
     let directory = tempfile::tempdir().unwrap();
     let files = Arc::new(RealFiles::new(directory.path()).unwrap());
     let (wal, _) = Wal::open(files.clone(), WalSettings::default()).unwrap();
-    let (log, mut count) = (wal.group(VgroupId(2)).unwrap(), 0);
+    let log = wal.group(VgroupId(2)).unwrap();
+    let mut count = 0;
     let mut is_written_inline = async |bytes, policy| {
         let (sender, receiver) = oneshot::channel();
         count += 1;

@@ -79,7 +79,8 @@ struct ArchiveHistory<'a> {
 
 /// Creates a database that is protected by an object store, and runs all episodes on it.
 pub(super) fn run_history(sites: &mut Sites) -> SimResult {
-    let (size, remote) = (sites.random_size(), sites.rng.random_bool(0.5));
+    let size = sites.random_size();
+    let remote = sites.rng.random_bool(0.5);
     sites.store.set_latency(5);
     let owner = sites.create_cluster(size, "")?;
     let mut archived = ArchiveHistory { sites, owner, has_remote_wal: remote };
@@ -132,7 +133,8 @@ impl ArchiveHistory<'_> {
     /// Crashes the owner. An archive continues after a restart. A remote WAL is taken over, sometimes while the
     /// restarted owner is running.
     fn crash(&mut self) -> SimResult {
-        let (old, edited) = (self.owner, self.finish_edits()?);
+        let old = self.owner;
+        let edited = self.finish_edits()?;
         self.sites.crash(old.dnodes());
         if !self.has_remote_wal || self.sites.rng.random_bool(0.5) {
             self.sites.start(old.dnodes())?;
@@ -269,8 +271,10 @@ impl ArchiveHistory<'_> {
 
     /// Sets WAL_REMOTE or WAL_ARCHIVE, and waits for the first base backup.
     fn enable_archive(&mut self) -> SimResult {
-        let (owner, database) = (self.owner, self.sites.database(self.owner, DATABASE)?);
-        let (url, linger_ms) = (Some(URL.to_owned()), Some(self.sites.rng.random_range(0..150)));
+        let owner = self.owner;
+        let database = self.sites.database(self.owner, DATABASE)?;
+        let url = Some(URL.to_owned());
+        let linger_ms = Some(self.sites.rng.random_range(0..150));
         self.run_backup_command(match self.has_remote_wal {
             true => BackupCommand::Remote { database, url, topic: None, linger_ms },
             false => BackupCommand::Archive { database, url, interval_s: Some(2) },
@@ -337,7 +341,8 @@ impl ArchiveHistory<'_> {
 
     /// Makes a backup, and deletes all but the newest. It must stay, and a restore must have every acknowledged row.
     fn check_newest_backup(&mut self) -> SimResult {
-        let (owner, edited) = (self.owner, self.finish_edits()?);
+        let owner = self.owner;
+        let edited = self.finish_edits()?;
         self.sites.stop_clients()?;
         self.sites.run_until("all backups have ended", |sites| sites.catalog(owner).work.transactions.is_empty())?;
         let older: BTreeSet<String> = self.backups()?.into_iter().map(|backup| backup.id).collect();

@@ -56,7 +56,8 @@ impl ArchiveHistory<'_> {
         self.run_clients()?;
         let edited = self.finish_edits()?;
         self.sites.stop_clients()?;
-        let (production, database) = (self.owner, self.sites.database(self.owner, DATABASE)?);
+        let production = self.owner;
+        let database = self.sites.database(self.owner, DATABASE)?;
         self.sites.retry(production, "all is archived", |node| async move {
             node.jobs.archiver.await_segment(database).await
         })?;
@@ -69,7 +70,8 @@ impl ArchiveHistory<'_> {
 
     /// Runs a schedule with KEEP_DAYS while all clocks are far ahead.
     pub(super) fn jump_clocks(&mut self) -> SimResult {
-        let (owner, name) = (self.owner, "daily".to_owned());
+        let owner = self.owner;
+        let name = "daily".to_owned();
         self.sites.stop_clients()?;
         let older = self.backups()?;
         self.back_up()?;

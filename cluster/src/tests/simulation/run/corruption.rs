@@ -27,7 +27,8 @@ impl Simulation {
             })
         };
         let has_all = |vgroup: VgroupId, other: usize| {
-            let (own, theirs) = (self.last_applied(at, vgroup), self.last_applied(other, vgroup));
+            let own = self.last_applied(at, vgroup);
+            let theirs = self.last_applied(other, vgroup);
             own.is_some() && theirs >= own && (self.policy == FsyncPolicy::Always || votes(vgroup, other))
         };
         let vgroups = self.vgroups().into_iter().filter(|(vgroup, places)| {

@@ -30,7 +30,8 @@ impl ReadChecker {
             let vgroups = node.vnodes.replicas().into_iter().map(|replica| replica.group.clone());
             for group in vgroups.chain([node.context.mnode.clone()]).collect::<Vec<_>>() {
                 let Some(term) = group.leading_term() else { continue };
-                let (own, newest) = ((term, group.replica), self.0.lock().get(&group.id).copied());
+                let own = (term, group.replica);
+                let newest = self.0.lock().get(&group.id).copied();
                 let read = tokio::time::timeout(READ_INTERVAL, group.read_barrier());
                 if newest == Some(own) || !matches!(read.await, Ok(Ok(_))) || group.term() != term {
                     continue;

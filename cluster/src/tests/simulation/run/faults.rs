@@ -24,7 +24,8 @@ const SYNC_MARGIN_MS: u64 = 100;
 impl Simulation {
     /// Runs the fault phase of a history.
     pub(super) fn inject_faults(&mut self) -> SimResult {
-        let (end, mut compared) = (system::now_ms() + FAULT_PHASE_MS, system::now_ms());
+        let end = system::now_ms() + FAULT_PHASE_MS;
+        let mut compared = system::now_ms();
         self.run_scenario()?;
         // Catching up over a narrow link can take longer than the whole phase, and has its own timeout.
         let deadline = end.max(system::now_ms()) + TIMEOUT_MS;
@@ -193,7 +194,8 @@ impl Simulation {
         let gone = self.rng.random_range(0..dnodes.len());
         dnodes[gone] = absent.expect("there are more dnodes than replicas");
         let change = CatalogChange::Redistribute { vgroup, dnodes: dnodes.clone() };
-        let (trace, ledger) = (self.trace.clone(), self.ledger.clone());
+        let trace = self.trace.clone();
+        let ledger = self.ledger.clone();
         self.dnodes[at].spawn(async move {
             let who = format!("d{}", at + 1);
             match node.plane().change_catalog(change).await {

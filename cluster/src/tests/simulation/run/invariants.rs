@@ -48,7 +48,8 @@ impl Simulation {
                 self.counts.compared_rows += found.len() as u64;
                 match seen.get(&applied) {
                     Some((other, rows)) if *rows != found => {
-                        let (at, other) = (at + 1, other + 1);
+                        let at = at + 1;
+                        let other = other + 1;
                         return Err(format!("vgroup {} differs between d{at} and d{other} at {applied}", vgroup.0));
                     }
                     Some(_) => {}

@@ -46,7 +46,8 @@ impl Simulation {
         self.network.limit_bandwidth(width);
         self.trace.note("network", format!("takes {width} bytes in a millisecond"));
         let lacks = self.catch_up_targets(away);
-        let (end, mut heard) = (system::now_ms() + 2 * TIMEOUT_MS, BTreeMap::new());
+        let end = system::now_ms() + 2 * TIMEOUT_MS;
+        let mut heard = BTreeMap::new();
         while lacks.iter().any(|(vgroup, last)| self.last_applied(away, *vgroup) < Some(*last)) {
             self.step()?;
             self.check_leader_contact(away, &mut heard)?;

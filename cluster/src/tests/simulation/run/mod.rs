@@ -122,7 +122,9 @@ impl Simulation {
         let policies = [FsyncPolicy::Always, FsyncPolicy::Every { period_ms: 500 }, FsyncPolicy::Never];
         let policies = if replicas == 2 { &policies[..1] } else { &policies };
         let policy = *policies.choose(&mut chance).expect("some");
-        let (post, trace, ledger) = (SimulatedNetwork::new(chance.random()), Trace::default(), Ledger::default());
+        let post = SimulatedNetwork::new(chance.random());
+        let trace = Trace::default();
+        let ledger = Ledger::default();
         let store = Arc::new(SimulatedStore::default());
         let dnode = |number| {
             Dnode::new(number, settings(directory, number), post.interface(number, &trace, &ledger), store.clone())
@@ -198,7 +200,9 @@ impl Simulation {
     fn start_writer(&self, at: usize) {
         let dnode = &self.dnodes[at];
         let Some(node) = dnode.node() else { return };
-        let (ledger, trace, number) = (self.ledger.clone(), self.trace.clone(), dnode.number);
+        let ledger = self.ledger.clone();
+        let trace = self.trace.clone();
+        let number = dnode.number;
         let failing = (node.clone(), ledger.clone());
         dnode.spawn(transactions::keep_running(node.clone(), ledger.clone()));
         dnode.spawn(self.reads.clone().keep_reading(node.clone(), ledger.clone()));
@@ -254,7 +258,8 @@ impl Simulation {
         if self.ledger.moves() == 0 {
             // The dnode that receives the request must know about a split that has just ended.
             let can_begin = |own: &Self| {
-                let (newest, first) = (own.newest_catalog(), own.dnodes[0].node());
+                let newest = own.newest_catalog();
+                let first = own.dnodes[0].node();
                 newest.work.transactions.is_empty() && first.is_some_and(|node| node.catalog().index == newest.index)
             };
             self.run_until("moves can begin", can_begin)?;

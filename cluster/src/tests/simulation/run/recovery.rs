@@ -119,7 +119,8 @@ impl Simulation {
     /// ledger.
     pub(super) fn check_restores(&mut self) -> SimResult {
         let Some(own) = &self.recovery else { return Ok(()) };
-        let (true_clocks, database) = (own.correct_clocks, self.newest_catalog().databases[DATABASE].id);
+        let true_clocks = own.correct_clocks;
+        let database = self.newest_catalog().databases[DATABASE].id;
         own.store.set_flaky(false);
         own.store.start_outage(0);
         self.run_backup_command(0, BackupCommand::Archive { database, url: Some(URL.to_owned()), interval_s: None })?;
@@ -177,7 +178,8 @@ impl Simulation {
     /// Reads all rows of a database through one dnode.
     pub(super) fn read_all(&mut self, at: usize, database: &'static str) -> SimResult<Vec<Row>> {
         self.run_on(at, "everything is read", |node| async move {
-            let (plane, catalog) = (node.plane(), node.catalog());
+            let plane = node.plane();
+            let catalog = node.catalog();
             let relation = &catalog.databases[database].relations[METERS];
             match try_read(&*plane, relation).await {
                 // The dnode learned of a split only during the read. A SQL query starts again in this case too.

@@ -73,7 +73,8 @@ impl ConditionBinder<'_> {
 
     /// Binds the operands of a chain such as `a OR b OR c`, without recursing for each.
     fn bind_chain(&self, chain: &Expr, operator: &BinaryOperator, depth: usize) -> Result<Vec<TagCondition>> {
-        let (mut operands, mut pending) = (Vec::new(), vec![chain]);
+        let mut operands = Vec::new();
+        let mut pending = vec![chain];
         while let Some(expr) = pending.pop() {
             match strip_parentheses(expr) {
                 Expr::BinaryOp { left, op, right } if op == operator => pending.extend([&**right, &**left]),

@@ -32,7 +32,8 @@ pub async fn select_series(
     let tested: Vec<&Column> = relation.tags.iter().filter(|tag| tests_tag(condition, tag.id)).collect();
     let tags = tested.iter().map(|tag| tag.id).collect();
     let request = TagsRequest { relation: Arc::clone(relation), precision, tags, series, bare: true };
-    let (mut batches, mut sids) = (plane.scan(vgroup, ScanRequest::Tags(request)).await?, Vec::new());
+    let mut batches = plane.scan(vgroup, ScanRequest::Tags(request)).await?;
+    let mut sids = Vec::new();
     while let Some(batch) = batches.try_next().await? {
         let columns = tested.iter().copied().zip(batch.columns()[1..].iter().map(normalize_floats)).collect();
         let results = TagBatch { columns, tables: batch.num_rows(), precision }.evaluate(condition)?;

@@ -52,7 +52,9 @@ async fn check_tables(
     if !catalog.access.is_restricted(user) && catalog.users.contains_key(user) && tables_max.is_none() {
         return Ok(());
     }
-    let (principal, database, mut checks) = (catalog.principal(user), batch.database, Vec::new());
+    let principal = catalog.principal(user);
+    let database = batch.database;
+    let mut checks = Vec::new();
     let mut by_relation = BTreeMap::<Suid, Vec<&Change>>::new();
     for change in batch.changes.iter().filter(|change| matches!(change, Change::Rows(_) | Change::CreateTables { .. }))
     {
@@ -146,7 +148,8 @@ impl WriteCheck<'_> {
                 );
             }
         }
-        let (catalog, mut count) = (self.plane.catalog(), new.len());
+        let catalog = self.plane.catalog();
+        let mut count = new.len();
         let Some((database, name)) = catalog.database_by_id(self.database).zip(new.first()) else { return Ok(()) };
         for vgroup in &database.vgroups {
             let own = super::select_series(

@@ -62,7 +62,8 @@ impl<'a> ListedAcl<'a> {
     /// Returns the list of a table, view, sequence or index. It includes the grants on `database.*`.
     pub(crate) fn of_class(context: &'a CatalogContext, class: &Class) -> Self {
         let Some(database) = context.current_database() else { return Self::new(ROOT, TABLE) };
-        let (access, object) = (&context.catalog.access, class.object());
+        let access = &context.catalog.access;
+        let object = class.object();
         let mut list = Self::new(access.owner(database.id, &object), TABLE);
         match &class.kind {
             ClassKind::Index(..) => return list,
@@ -90,7 +91,8 @@ impl<'a> ListedAcl<'a> {
         let database = context.current_database().filter(|_| !crate::catalogs::is_system_schema(name));
         let found = database.and_then(|database| Some((database.id, Object::schema(database, name)?)));
         let Some((database, object)) = found else { return Self::new(ROOT, SCHEMA) };
-        let (access, is_public) = (&context.catalog.access, object == Object::Schema(None));
+        let access = &context.catalog.access;
+        let is_public = object == Object::Schema(None);
         let own = access.acl(database, &object);
         let follows_database = is_public && own.is_none_or(|acl| acl.owner.is_none());
         let mut list =
@@ -208,7 +210,8 @@ pub(crate) fn add_default_acls(context: &CatalogContext, rows: &mut RowsBuilder)
 
 /// Generates one of the views of `information_schema` that list privileges on tables, columns and sequences.
 pub(crate) fn add_standard_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let (view, principal) = (rows.relation().name, context.principal());
+    let view = rows.relation().name;
+    let principal = context.principal();
     for class in &context.database_objects().classes {
         let (listed, targets) = list_targets(context, view, class);
         let list = ListedAcl::of_class(context, class);

@@ -107,7 +107,8 @@ pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (oid, attributes) in system.chain(objects.classes.iter().map(|of| (of.oid, list_attributes(context, of)))) {
         for (attribute, number) in attributes.into_iter().zip(1..) {
             let layout = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
-            let (pg_type, (align, storage)) = (layout, storage_layout(layout));
+            let pg_type = layout;
+            let (align, storage) = storage_layout(layout);
             let identity = attribute.identity.map_or("", |(kind, _)| if kind == Identity::Always { "a" } else { "d" });
             rows.add([
                 ("attrelid", oid.into()),

@@ -17,14 +17,17 @@ use crate::catalogs::{CatalogContext, static_rows};
 pub(crate) fn add_indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
     for class in &context.database_objects().classes {
         let ClassKind::Index(table, index) = &class.kind else { continue };
-        let (mut numbers, mut expressions) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut expressions = Vec::new();
         for key in index_columns(index) {
             numbers.push(if let IndexKey::Column(id) = key { column_number(table, id) } else { 0 });
             if let IndexKey::Expression(text) = key {
                 expressions.push(format_expression(&text, false));
             }
         }
-        let (mut collations, mut operator_classes, mut orders) = (Vec::new(), Vec::new(), Vec::new());
+        let mut collations = Vec::new();
+        let mut operator_classes = Vec::new();
+        let mut orders = Vec::new();
         for (at, key) in list_attributes(context, class).iter().take(index.keys.len()).enumerate() {
             let options = index.key_options.get(at).map(|text| text.to_lowercase()).unwrap_or_default();
             let words: Vec<&str> = options.split_whitespace().collect();

@@ -31,7 +31,8 @@ pub fn format_constraint(context: &CatalogContext, constraint: &Constraint, pret
         ConstraintKind::Key(index) => format!("({}){}", columns(), format_included(table, index)),
         ConstraintKind::Check(check) => format!("({})", format_expression(&check.expression, pretty)),
         ConstraintKind::ForeignKey(key, parent, referenced) => {
-            let (name, referenced) = (display_name(context, &parent.name), format_columns(parent, referenced));
+            let name = display_name(context, &parent.name);
+            let referenced = format_columns(parent, referenced);
             let mut text = format!("({}) REFERENCES {name}({referenced})", columns());
             text += if key.match_full { " MATCH FULL" } else { "" };
             for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {

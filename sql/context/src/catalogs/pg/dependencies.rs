@@ -139,7 +139,9 @@ fn find_default_sequences(context: &CatalogContext, table: &Relation, column: &C
 
 /// Returns the oids of the tables and views that a view reads in its own database.
 fn find_view_sources(context: &CatalogContext, objects: &DatabaseObjects, view: &View) -> BTreeSet<u32> {
-    let (mut sources, mut may_read_child, path) = (BTreeSet::new(), false, SearchPath::default());
+    let mut sources = BTreeSet::new();
+    let mut may_read_child = false;
+    let path = SearchPath::default();
     let _ = qualify_tables(&view.query, |parts| {
         let (name, qualifier) = parts.split_last()?;
         let (database, schema) = path.split_qualifier(&context.catalog, &context.database, qualifier).ok()?;

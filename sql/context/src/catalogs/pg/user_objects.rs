@@ -92,7 +92,8 @@ fn format_parameters(function: &SqlFunction, with_defaults: bool) -> String {
 pub fn format_function(record: &Relation) -> Option<String> {
     let function @ SqlFunction { returns, volatility, body, .. } = record.function()?;
     let [schema, name] = [record.schema_name(), record.defined_name()].map(quote_ident);
-    let (parameters, strict) = (format_parameters(function, true), if function.is_strict { " STRICT" } else { "" });
+    let parameters = format_parameters(function, true);
+    let strict = if function.is_strict { " STRICT" } else { "" };
     Some(format!(
         "CREATE OR REPLACE FUNCTION {schema}.{name}({parameters})\n RETURNS {returns}\n LANGUAGE sql\n \
          {volatility}{strict}\nRETURN {body}\n"
@@ -154,7 +155,8 @@ pub fn list_required<'a>(database: &'a Database, relation: &Relation) -> Vec<&'a
 pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let Some(database) = context.current_database() else { return };
     for record in database.definitions() {
-        let (oid, name) = (relation_oid(record.suid), record.defined_name());
+        let oid = relation_oid(record.suid);
+        let name = record.defined_name();
         let owner = names::user_oid(context.catalog.access.owner(database.id, &Object::Relation(record.suid)));
         let identity: [Cell; 4] =
             [oid.into(), name.into(), names::schema_oid(context, record.schema_name()).into(), owner.into()];
@@ -213,7 +215,9 @@ pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
     };
     for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
         let Some(function) = record.function() else { continue };
-        let (database, schema, name) = (context.database.as_str(), record.schema_name(), record.defined_name());
+        let database = context.database.as_str();
+        let schema = record.schema_name();
+        let name = record.defined_name();
         let specific: [(_, Cell); 3] = [
             ("specific_catalog", database.into()),
             ("specific_schema", schema.into()),
@@ -252,7 +256,8 @@ pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn describe_function(context: &CatalogContext, function: &SqlFunction) -> Vec<(&'static str, Cell)> {
-    let (parameters, type_oid) = (&function.parameters, |name: &str| i64::from(find_type(context, name).unwrap_or(0)));
+    let parameters = &function.parameters;
+    let type_oid = |name: &str| i64::from(find_type(context, name).unwrap_or(0));
     let names: Vec<String> = parameters.iter().map(|parameter| parameter.name.clone()).collect();
     vec![
         ("prolang", SQL_LANGUAGE.into()),

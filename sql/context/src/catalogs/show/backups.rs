@@ -59,7 +59,9 @@ struct ArchiveRow<'a> {
 /// restored. Another row shows the restorable period since the last gap. On a standby, the result has one row for each
 /// database that the standby follows.
 pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<RecordBatch> {
-    let (catalog, mut stores, mut all) = (plane.catalog(), BTreeMap::new(), Vec::new());
+    let catalog = plane.catalog();
+    let mut stores = BTreeMap::new();
+    let mut all = Vec::new();
     let deadline = Instant::now() + OBJECT_STORE_TIMEOUT;
     for (name, database) in &catalog.databases {
         let Some(own) = catalog.recovery.archives.get(&database.id) else { continue };

@@ -66,7 +66,8 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
             )
         }
         Show::Views(given, like) => {
-            let (db, like) = (quote_literal(&database(given)?), like_clause("view_name", like.as_deref()));
+            let db = quote_literal(&database(given)?);
+            let like = like_clause("view_name", like.as_deref());
             format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db}{like} ORDER BY view_name")
         }
         Show::Streams(name) => {
@@ -89,7 +90,8 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
 }
 
 fn tables_query(context: &CatalogContext, kind: &str, database: &str, like: Option<&str>) -> Result<String> {
-    let (db, like) = (quote_literal(database), like_clause("table_name", like));
+    let db = quote_literal(database);
+    let like = like_clause("table_name", like);
     let kind = match kind {
         "normal" => " AND type = 'NORMAL_TABLE'",
         "child" => " AND type = 'CHILD_TABLE'",

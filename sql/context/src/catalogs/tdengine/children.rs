@@ -32,9 +32,11 @@ pub(super) async fn add_cardinality(context: &CatalogContext, rows: &mut RowsBui
         {
             continue;
         }
-        let (mut series, mut new) = (0, 0);
+        let mut series = 0;
+        let mut new = 0;
         for vgroup in matching_vgroups(context, database, &EqualityFilters::default()) {
-            let (relation, precision) = (Arc::clone(stable), database.options.precision);
+            let relation = Arc::clone(stable);
+            let precision = database.options.precision;
             let request = TagsRequest { relation, precision, tags: Vec::new(), series: Series::All, bare: false };
             let mut batches = context.plane.scan(vgroup, ScanRequest::Tags(request)).await?;
             while let Some(batch) = batches.next().await.transpose()? {
@@ -96,7 +98,8 @@ pub(crate) fn list_children(
     }
     let named = wanted.value("table_name").map(str::to_owned);
     let scans = futures::stream::iter(asked).then(move |(database, of, vgroup)| {
-        let (context, named) = (context.clone(), named.clone());
+        let context = context.clone();
+        let named = named.clone();
         async move { scan_children(relation, context, database, of, vgroup, named).await }
     });
     let scans = scans.flat_map(|result| match result {

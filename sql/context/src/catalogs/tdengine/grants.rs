@@ -39,7 +39,8 @@ fn name_privileges(held: Privileges, object: &Object) -> Vec<String> {
         Object::Contents => Privileges::WRITE.with(Privileges::CREATE).with(Privileges::MANAGE),
         _ => Privileges::WRITE,
     };
-    let (mut words, mut rest) = (Vec::new(), held);
+    let mut words = Vec::new();
+    let mut rest = held;
     for (group, word) in [(Privileges::SELECT, "read"), (write, "write")] {
         if held.within(group) == group {
             words.push(word.to_owned());
@@ -52,7 +53,9 @@ fn name_privileges(held: Privileges, object: &Object) -> Vec<String> {
 
 /// Generates `ins_user_privileges`.
 pub(crate) fn add_user_privileges(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let (catalog, principal, sees_all) = (&context.catalog, context.principal(), visibility::can_monitor(context));
+    let catalog = &context.catalog;
+    let principal = context.principal();
+    let sees_all = visibility::can_monitor(context);
     let mut add = |user: &str, privilege: &str, notes: Option<&str>| {
         if sees_all || principal.is_member_of(user) {
             rows.add([
@@ -147,7 +150,8 @@ pub(crate) fn add_policies(context: &CatalogContext, rows: &mut RowsBuilder) {
                     let roles = Cell::Ints(vec![names::user_oid(grantee).into()]);
                     vec![oid.into(), name, names::relation_oid(table.suid).into(), code.into(), true.into(), roles]
                 } else {
-                    let (schema, table) = (table.schema_name().into(), table.local_name().into());
+                    let schema = table.schema_name().into();
+                    let table = table.local_name().into();
                     let roles = Cell::Texts(vec![display_grantee(grantee).to_owned()]);
                     vec![schema, table, name, "PERMISSIVE".into(), roles, keyword.into()]
                 };

@@ -155,7 +155,8 @@ fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
 
 /// Returns the relations of all databases on which the user has a right, each with its database.
 pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
-    let (databases, principal) = (context.catalog.databases.values(), context.principal());
+    let databases = context.catalog.databases.values();
+    let principal = context.principal();
     let all = databases.flat_map(|database| {
         database
             .tables()

@@ -12,11 +12,15 @@ use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 /// Adds one row to `ins_transactions` for each long-running cluster operation. In the progress figure, a finished
 /// replica move counts fully, and a running move counts in proportion to the bytes transferred.
 pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
-    let (work, transfers) = (&context.catalog.work, fetch_backup_progress(context).await?);
+    let work = &context.catalog.work;
+    let transfers = fetch_backup_progress(context).await?;
     for (id, own) in &work.transactions {
         let open: Vec<_> = work.moves.iter().filter(|(_, of)| of.transaction == *id).map(|(of, _)| *of).collect();
         let finished = u64::from(own.moves).saturating_sub(open.len() as u64);
-        let (mut share, mut bytes, mut done, mut stages) = (finished * 100, 0, 0, Vec::new());
+        let mut share = finished * 100;
+        let mut bytes = 0;
+        let mut done = 0;
+        let mut stages = Vec::new();
         for vgroup in &open {
             let Some(of) = status.moves.iter().find(|of| of.vgroup == *vgroup) else { continue };
             let part = of.done.min(of.bytes).saturating_mul(100).checked_div(of.bytes);

@@ -30,7 +30,8 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
     for (stream, status) in
         streams.iter().zip(StreamStatus::fetch_all(&context.plane, &streams, context.now_us / 1000).await)
     {
-        let (definition, query) = (&stream.definition, &stream.definition.query);
+        let definition = &stream.definition;
+        let query = &stream.definition.query;
         let source = stream.source(&context.catalog).map(|(database, table)| (&database.name, &table.name));
         let (source_database, source_table) = source.unwrap_or((&query.database, &query.table));
         let is_shown = can_see_progress(context, definition.source);
@@ -81,7 +82,8 @@ fn name_present_source(catalog: &model::Catalog, stream: &model::stream::Stream,
 
 /// Returns the CREATE statement. That of a materialized view gets its present name and `since`.
 fn format_statement(stream: &model::stream::Stream) -> String {
-    let (definition, query) = (&stream.definition, &stream.definition.query);
+    let definition = &stream.definition;
+    let query = &stream.definition.query;
     let is_altered = definition.final_before().is_some() || query.annotation::<i64>(Annotation::RevisedMs).is_some();
     if definition.kind == StreamKind::View
         && is_altered

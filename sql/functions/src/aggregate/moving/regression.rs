@@ -104,7 +104,8 @@ impl PartialAggregate for PairSums {
     type Value = (f64, f64);
 
     fn read(args: &[ArrayRef], each: impl FnMut((f64, f64))) -> Result<()> {
-        let (ys, xs) = (to_numbers::<Float64Type>(&args[0])?, to_numbers::<Float64Type>(&args[1])?);
+        let ys = to_numbers::<Float64Type>(&args[0])?;
+        let xs = to_numbers::<Float64Type>(&args[1])?;
         ys.iter().zip(&xs).filter_map(|(y, x)| y.zip(x)).for_each(each);
         Ok(())
     }
@@ -149,7 +150,8 @@ impl GroupsAccumulator for PairAccumulator {
         filter: Option<&BooleanArray>,
         total: usize,
     ) -> Result<()> {
-        let (ys, xs) = (to_numbers::<Float64Type>(&values[0])?, to_numbers::<Float64Type>(&values[1])?);
+        let ys = to_numbers::<Float64Type>(&values[0])?;
+        let xs = to_numbers::<Float64Type>(&values[1])?;
         self.sums.resize(total, PairSums::default());
         for (row, (y, x)) in ys.iter().zip(&xs).enumerate() {
             if let Some(pair) = y.zip(x).filter(|_| passes_filter(filter, row)) {
@@ -183,7 +185,8 @@ impl GroupsAccumulator for PairAccumulator {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let (mut pairs, rows) = (Self { sums: Vec::new(), formula: self.formula }, values[0].len());
+        let mut pairs = Self { sums: Vec::new(), formula: self.formula };
+        let rows = values[0].len();
         pairs.update_batch(values, &Vec::from_iter(0..rows), filter, rows)?;
         pairs.state(EmitTo::All)
     }

@@ -57,8 +57,8 @@ impl GroupsAccumulator for Variances {
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
         self.states.resize(total, VarianceState::default());
-        let (counts, [means, squares]) =
-            (states[0].as_primitive::<UInt64Type>(), [1, 2].map(|at| states[at].as_primitive::<Float64Type>()));
+        let counts = states[0].as_primitive::<UInt64Type>();
+        let [means, squares] = [1, 2].map(|at| states[at].as_primitive::<Float64Type>());
         for (row, group) in groups.iter().enumerate() {
             self.states[*group].merge(VarianceState {
                 count: counts.value(row),
@@ -85,7 +85,8 @@ impl GroupsAccumulator for Variances {
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        let (mut singles, rows) = (Self::new(self.formula), values[0].len());
+        let mut singles = Self::new(self.formula);
+        let rows = values[0].len();
         singles.update_batch(values, &Vec::from_iter(0..rows), filter, rows)?;
         singles.state(EmitTo::All)
     }

@@ -42,7 +42,8 @@ struct ValueSet {
 impl ValueSet {
     fn new(values: ArrayRef) -> Result<Self> {
         let state = RandomState::default();
-        let (mut first, mut next) = (FastMap::default(), (0..values.len() as u32).collect::<Vec<_>>());
+        let mut first = FastMap::default();
+        let mut next = (0..values.len() as u32).collect::<Vec<_>>();
         let valid = || (0..values.len()).filter(|at| values.is_valid(*at));
         let mark = with_hashes([values.as_ref()], &state, |hashes| {
             for at in valid() {
@@ -53,7 +54,8 @@ impl ValueSet {
             Ok(hashes.iter().fold(values.len() as u64, |mark, hash| mark.rotate_left(5) ^ hash))
         })?;
         let order = make_comparator(&values, &values, SortOptions::default())?;
-        let (least, greatest) = (valid().min_by(|a, b| order(*a, *b)), valid().max_by(|a, b| order(*a, *b)));
+        let least = valid().min_by(|a, b| order(*a, *b));
+        let greatest = valid().max_by(|a, b| order(*a, *b));
         let ends = match least.zip(greatest) {
             Some((least, greatest)) => {
                 Some((ScalarValue::try_from_array(&values, least)?, ScalarValue::try_from_array(&values, greatest)?))
@@ -271,7 +273,8 @@ impl ElementSet {
                 let Some(lists) = super::as_list_array(arrays)? else {
                     return Ok(Self { texts: None, has_null: false });
                 };
-                let (values, item) = (normalize_values(&lists.value(row)), element_field(arrays));
+                let values = normalize_values(&lists.value(row));
+                let item = element_field(arrays);
                 (0..values.len()).map(|at| value_to_text(call, &values, &item, at)).collect::<Result<_>>()?
             }
         };

@@ -27,7 +27,8 @@ impl ArrayLiteral {
     pub fn parse(text: &str) -> model::Result<Self> {
         let texts = PgType::TEXT.array_type().unwrap_or(PgType::TEXT);
         let value = decode(texts, false, text.as_bytes(), &ValueSettings::default())?;
-        let (mut values, mut dimensions) = (value.to_array().map_err(Error::internal)?, Vec::new());
+        let mut values = value.to_array().map_err(Error::internal)?;
+        let mut dimensions = Vec::new();
         while let Some(lists) = values.as_list_opt::<i32>() {
             let length = lists.offsets().lengths().next().unwrap_or(0);
             if lists.null_count() > 0 || lists.offsets().lengths().any(|other| other != length) {

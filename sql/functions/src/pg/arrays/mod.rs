@@ -186,7 +186,8 @@ fn dimension_length(lists: &ListArray, row: usize, dimension: i64) -> Option<i32
 
 /// Implements `array_dims`, which returns the bounds of all dimensions, such as `[1:2][1:3]`.
 fn array_dims(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let (lists, first) = (as_list_array(&args[0])?, first_subscript(call));
+    let lists = as_list_array(&args[0])?;
+    let first = first_subscript(call);
     let bounds = |row: usize| {
         let lists = lists.as_ref().filter(|lists| !element_range(lists, row).is_empty())?;
         let lengths = (1..).map_while(|dimension| dimension_length(lists, row, dimension));
@@ -210,9 +211,11 @@ fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) ->
     let unwanted = cast(&args[1], item.data_type())?;
     let order =
         make_comparator(&normalize_values(lists.values()), &normalize_values(&unwanted), SortOptions::default())?;
-    let (mut kept, mut lengths) = (Vec::new(), Vec::with_capacity(count));
+    let mut kept = Vec::new();
+    let mut lengths = Vec::with_capacity(count);
     for row in 0..count {
-        let (offsets, before) = (lists.value_offsets(), kept.len());
+        let offsets = lists.value_offsets();
+        let before = kept.len();
         let range = if lists.is_valid(row) { offsets[row]..offsets[row + 1] } else { 0..0 };
         range.filter(|at| order(*at as usize, row).is_ne()).for_each(|at| kept.push(at as u32));
         lengths.push(kept.len() - before);
@@ -251,10 +254,12 @@ fn subscripts(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
     if args.is_empty() {
         return exec_err!("generate_subscripts requires an array argument");
     }
-    let (first, lengths) = (first_subscript(call), map_lengths(args, count, Some)?);
+    let first = first_subscript(call);
+    let lengths = map_lengths(args, count, Some)?;
     let reverse = args.get(2).and_then(|flags| flags.as_boolean_opt());
     let rows = lengths.as_primitive::<Int32Type>().iter().enumerate().map(|(row, length)| {
-        let (length, reverse) = (length.unwrap_or(0), reverse.is_some_and(|flags| flags.value(row)));
+        let length = length.unwrap_or(0);
+        let reverse = reverse.is_some_and(|flags| flags.value(row));
         Some((0..length).map(move |at| Some(first + if reverse { length - 1 - at } else { at })))
     });
     Ok(Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(rows)))
@@ -305,7 +310,8 @@ fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<A
     let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
         return Ok(Arc::clone(&args[0]));
     };
-    let (mut offsets, mut values) = (lists.offsets().clone(), lists.values());
+    let mut offsets = lists.offsets().clone();
+    let mut values = lists.values();
     while let Some(inner) = values.as_list_opt::<i32>() {
         offsets = OffsetBuffer::new(offsets.iter().map(|at| inner.value_offsets()[*at as usize]).collect());
         values = inner.values();
@@ -335,8 +341,10 @@ fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
             model::error!(FeatureNotSupported, "string_agg with a non-constant separator supports only text values");
         return Err(to_datafusion(error));
     }
-    let (values, separators) = (cast(values, &DataType::Utf8)?, cast(separators, &DataType::Utf8)?);
-    let (values, separators) = (values.as_string::<i32>(), separators.as_string::<i32>());
+    let values = cast(values, &DataType::Utf8)?;
+    let separators = cast(separators, &DataType::Utf8)?;
+    let values = values.as_string::<i32>();
+    let separators = separators.as_string::<i32>();
     let mut out = StringBuilder::new();
     for row in 0..count {
         let mut places = element_range(lists, row).filter(|at| values.is_valid(*at));

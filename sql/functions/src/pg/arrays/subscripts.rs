@@ -59,7 +59,8 @@ fn subscript(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> 
     // With too many or too few subscripts the element is NULL.
     let fits = list_ndims(args[0].data_type()) == indices.len() as u64;
     let mut places: Vec<Option<usize>> = (0..count).map(|row| fits.then_some(row)).collect();
-    let (mut values, mut indices) = (&args[0], indices.iter());
+    let mut values = &args[0];
+    let mut indices = indices.iter();
     while let Some(lists) = values.as_list_opt::<i32>() {
         let index = indices.next();
         for (row, place) in places.iter_mut().enumerate() {

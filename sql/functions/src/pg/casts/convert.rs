@@ -87,7 +87,8 @@ impl Conversion {
         let from = array.data_type();
         if let (Some(lists), DataType::List(item)) = (array.as_list_opt::<i32>(), &self.arrow) {
             let element = Self::new(PgType::from_oid(self.to.element).unwrap_or(self.to), item.data_type().clone());
-            let (offsets, values) = (lists.offsets().clone(), element.convert(call, lists.values())?);
+            let offsets = lists.offsets().clone();
+            let values = element.convert(call, lists.values())?;
             return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, lists.nulls().cloned())?));
         }
         if from.is_null()
@@ -192,7 +193,8 @@ impl Conversion {
 
 /// Casts numbers to reals, and fails if one becomes infinite or zero.
 fn to_reals(numbers: &ArrayRef) -> Result<ArrayRef> {
-    let (reals, doubles) = (floats::cast_nearest(numbers, &DataType::Float32)?, cast(numbers, &DataType::Float64)?);
+    let reals = floats::cast_nearest(numbers, &DataType::Float32)?;
+    let doubles = cast(numbers, &DataType::Float64)?;
     for (real, double) in
         reals.as_primitive::<Float32Type>().iter().flatten().zip(doubles.as_primitive::<Float64Type>().iter().flatten())
     {

@@ -119,7 +119,8 @@ fn result_field(pg: PgType) -> Result<FieldRef> {
 fn checked_type(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
     let Some(given) = fields.first() else { return plan_err!("a cast requires an operand") };
     if !(given.data_type().is_string() || given.data_type().is_null()) {
-        let (from, to) = (syntax::pgvalue::type_name(PgType::from_field(given)), pg.name);
+        let from = syntax::pgvalue::type_name(PgType::from_field(given));
+        let to = pg.name;
         return Err(to_datafusion(error!(CannotCoerce, "cannot cast type {from} to {to}")));
     }
     result_field(pg)

@@ -118,7 +118,9 @@ impl Encoding {
 /// Decodes base64. White space is ignored, and the final padding is optional.
 pub fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
     let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
-    let (mut bytes, mut bits, mut count) = (Vec::new(), 0_usize, 0);
+    let mut bytes = Vec::new();
+    let mut bits = 0_usize;
+    let mut count = 0;
     for symbol in symbols.chars().filter(|c| !c.is_ascii_whitespace()) {
         let invalid =
             || error!(InvalidParameterValue, "invalid symbol \"{symbol}\" found while decoding base64 sequence");

@@ -95,7 +95,8 @@ fn take_keyword(text: &mut &str, name: &str) -> Option<LetterCase> {
 
 /// Removes one character or one quoted string from the front of a pattern, and returns the literal text it represents.
 pub(crate) fn take_literal(text: &mut &str) -> String {
-    let (mut literal, mut chars) = (String::new(), text.chars());
+    let mut literal = String::new();
+    let mut chars = text.chars();
     match chars.next() {
         Some('"') => {
             while let Some(c) = chars.next().filter(|c| *c != '"') {

@@ -40,7 +40,8 @@ impl TimeFields {
 
     /// Splits an interval into its fields.
     pub(super) fn from_interval(interval: IntervalMonthDayNano) -> Self {
-        let (months, day) = (i64::from(interval.months), interval.days.into());
+        let months = i64::from(interval.months);
+        let day = interval.days.into();
         Self { year: months / 12, month: months % 12, day, nanos: interval.nanoseconds, date: None, zone: None }
     }
 
@@ -140,7 +141,9 @@ impl TimeFields {
 
     fn print_zone(&self, keyword: &Keyword) -> String {
         let east = self.zone.map_or(0, |(zone, epoch_s)| zone.offset_at(epoch_s));
-        let (sign, hours, minutes) = (if east < 0 { '-' } else { '+' }, east.abs() / 3600, east.abs() / 60 % 60);
+        let sign = if east < 0 { '-' } else { '+' };
+        let hours = east.abs() / 3600;
+        let minutes = east.abs() / 60 % 60;
         let width = if keyword.compact { 1 } else { 2 };
         match keyword.name {
             "TZ" => self.zone.map(|(zone, epoch_s)| zone.abbreviation_at(epoch_s)).unwrap_or_default(),

@@ -165,8 +165,8 @@ impl ParsedFields {
             let day = if self.week == 0 { self.day_of_year } else { self.week * 7 - 7 + nonzero_or(self.weekday, 1) };
             return Some(if day == 0 { base } else { Date::first_of_iso_year(base.year).add_days(day - 1) });
         }
-        let (month, day) =
-            (nonzero_or(self.month, base.month), start_of(self.week_of_month, nonzero_or(self.day, base.day)));
+        let month = nonzero_or(self.month, base.month);
+        let day = start_of(self.week_of_month, nonzero_or(self.day, base.day));
         match start_of(self.week, self.day_of_year) {
             day_of_year if day_of_year != 0 && (month == 1 || day == 1) => {
                 let counted = Date::first_of_month(base.year, 1).add_days(day_of_year - 1);

@@ -51,7 +51,8 @@ pub fn operators() -> &'static [Arc<ScalarUDF>; 3] {
 pub fn jsonb_scalar() -> &'static Arc<ScalarUDF> {
     static SCALAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let function = RowFunction::new("pg_jsonb_scalar", "ttt", PgType::TEXT, |_, args| {
-            let (json, to) = (parse_jsonb(&args[0])?, text(&args[2])?);
+            let json = parse_jsonb(&args[0])?;
+            let to = text(&args[2])?;
             let kind = if let Json::Number(_) = json { "numeric" } else { json.type_name() };
             if kind != text(&args[1])? {
                 return Err(to_datafusion(error!(InvalidParameterValue, "cannot cast jsonb {kind} to type {to}")));

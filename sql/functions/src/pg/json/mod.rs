@@ -96,7 +96,8 @@ pub(super) fn follow_step<'a>(json: &'a str, key: &str) -> Option<&'a str> {
 
 /// Looks up an array element (for a numeric key) or an object field (for a text key), and passes it to `convert`.
 fn extract(call: &Call<'_>, args: &[Cell], convert: impl Fn(&str) -> Option<Cell>) -> Result<Cell> {
-    let (json, key) = (text(&args[0])?, text(&args[1])?);
+    let json = text(&args[0])?;
+    let key = text(&args[1])?;
     let is_index = call.fields[1].data_type().is_numeric();
     let found =
         if is_index { key.parse().ok().and_then(|index| array_element(json, index)) } else { object_field(json, key) };

@@ -36,7 +36,8 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
 
 /// Splits valid JSON into punctuation and scalars.
 fn tokens(json: &str) -> impl Iterator<Item = &str> {
-    let (text, mut end) = (json.as_bytes(), 0);
+    let text = json.as_bytes();
+    let mut end = 0;
     let is_delimiter = |byte: &u8| b"{}[]:,".contains(byte) || byte.is_ascii_whitespace();
     std::iter::from_fn(move || {
         let start = skip_whitespace(text, end);
@@ -51,7 +52,8 @@ fn tokens(json: &str) -> impl Iterator<Item = &str> {
 /// Pretty-prints `json` through calls of `write(text, count)`, each of which stands for `count` copies of `text`. The
 /// caller can thus measure the output before allocating it.
 fn indent(json: &str, mut write: impl FnMut(&str, usize)) {
-    let (mut depth, mut previous) = (0, "");
+    let mut depth = 0;
+    let mut previous = "";
     for token in tokens(json) {
         let closes = matches!(token, "}" | "]");
         depth -= usize::from(closes);

@@ -74,7 +74,8 @@ fn null_key<T>() -> Result<T> {
 /// Collects the output of `write` for each row as json or jsonb. A row with no output becomes NULL.
 fn write_rows(count: usize, of: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut out = StringBuilder::with_capacity(count, count * 32);
-    let (mut text, is_jsonb) = (String::new(), PgType::from_field(of) == PgType::JSONB);
+    let mut text = String::new();
+    let is_jsonb = PgType::from_field(of) == PgType::JSONB;
     for row in 0..count {
         text.clear();
         write(row, &mut text)?;
@@ -249,7 +250,8 @@ impl JsonEncoder {
             DataType::Struct(fields) => fields.iter().enumerate().map(part).collect(),
             _ => Vec::new(),
         };
-        let (pg, is_json) = (PgType::from_field(field), label.is_some_and(TypeLabel::is_json));
+        let pg = PgType::from_field(field);
+        let is_json = label.is_some_and(TypeLabel::is_json);
         Self {
             values: Arc::clone(values),
             pg,

@@ -451,8 +451,10 @@ fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<
     let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {
         let [left, right] = [&arrays[0], &arrays[1]].map(|of| floats::cast_nearest(of, &DataType::Float64));
-        let (left, right) = (left?, right?);
-        let (left, right) = (left.as_primitive::<Float64Type>(), right.as_primitive::<Float64Type>());
+        let left = left?;
+        let right = right?;
+        let left = left.as_primitive::<Float64Type>();
+        let right = right.as_primitive::<Float64Type>();
         let one = |row: usize| match left.is_valid(row) && right.is_valid(row) {
             true if right.value(row) == 0.0 => Err(by_zero()),
             true => Ok(Some((left.value(row) / right.value(row)).trunc())),
@@ -462,13 +464,15 @@ fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<
     }
     let shape = |of: &ArrayRef| NumericShape::from_arrow(of.data_type()).unwrap_or(NumericShape::fixed(0, 0));
     let scale = shape(&arrays[0]).scale.max(shape(&arrays[1]).scale);
-    let (left, right) = (to_unscaled(&arrays[0])?, to_unscaled(&arrays[1])?);
+    let left = to_unscaled(&arrays[0])?;
+    let right = to_unscaled(&arrays[1])?;
     let at = |value, of: NumericShape| numeric::rescale_value(value, of.scale, scale).ok_or_else(overflow);
     let one = |row: usize| {
         if left.is_null(row) || right.is_null(row) {
             return Ok(None);
         }
-        let (a, b) = (at(left.value(row), shape(&arrays[0]))?, at(right.value(row), shape(&arrays[1]))?);
+        let a = at(left.value(row), shape(&arrays[0]))?;
+        let b = at(right.value(row), shape(&arrays[1]))?;
         a.checked_div(b).map(Some).ok_or_else(by_zero)
     };
     from_unscaled((0..count).map(one).collect::<Result<Vec<_>>>()?, to)

@@ -137,7 +137,8 @@ fn bucket_by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) ->
             return Err(to_datafusion(error!(NullValueNotAllowed, "thresholds array must not contain NULLs")));
         }
         let first = lists.value_offsets()[row];
-        let (mut low, mut high) = (0, lists.value_length(row));
+        let mut low = 0;
+        let mut high = lists.value_length(row);
         while low < high {
             let middle = low.midpoint(high);
             (low, high) =

@@ -200,7 +200,8 @@ fn find_nth_match(
     given: &str,
     [start, nth, group]: [Option<&Cell>; 3],
 ) -> Result<Option<(usize, usize)>> {
-    let (start, group) = (integer_parameter(start, "start", 1)?, integer_parameter(group, "subexpr", 0)?);
+    let start = integer_parameter(start, "start", 1)?;
+    let group = integer_parameter(group, "subexpr", 0)?;
     let nth = usize::try_from(integer_parameter(nth, "n", 1)?.max(1) - 1).unwrap_or(usize::MAX);
     let found = find_matches(regex, given, byte_offset(given, start)).nth(nth);
     let part = found.and_then(|found| found.get(usize::try_from(group).ok()?));
@@ -209,7 +210,8 @@ fn find_nth_match(
 
 /// Returns `given` with the `nth` match replaced, or with all matches replaced if `nth` is 0.
 fn replace_matches(regex: &Regex, given: &str, with: &str, start: i64, nth: i64) -> String {
-    let (mut out, mut copied) = (String::with_capacity(given.len()), 0);
+    let mut out = String::with_capacity(given.len());
+    let mut copied = 0;
     for (found, at) in find_matches(regex, given, byte_offset(given, start)).zip(1..) {
         if nth != 0 && at != nth {
             continue;
@@ -252,7 +254,8 @@ fn expand_replacement(found: &Captures<'_>, with: &str, out: &mut String) {
 /// Splits the text at the matches. Empty matches are ignored at either end of the text and directly after another
 /// match.
 fn split_at_matches<'a>(regex: &'a Regex, given: &'a str) -> Vec<&'a str> {
-    let (mut parts, mut from) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut from = 0;
     for found in find_matches(regex, given, 0) {
         let Some(whole) = found.get(0) else { break };
         if whole.is_empty() && (whole.start() == from || whole.start() == given.len()) {

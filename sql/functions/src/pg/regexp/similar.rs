@@ -35,7 +35,8 @@ fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let texts = args.iter().map(|arg| Ok(cast(arg, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
-    let (values, patterns) = (texts[0].as_string::<i32>(), texts[1].as_string::<i32>());
+    let values = texts[0].as_string::<i32>();
+    let patterns = texts[1].as_string::<i32>();
     let escapes = texts.get(2).map(|of| of.as_string::<i32>());
     let mut known: Option<((String, Option<String>), Regex)> = None;
     let mut out = BooleanBuilder::with_capacity(count);
@@ -77,7 +78,9 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
             .with_hint("Escape string must be empty or one character."));
     }
     let mut out = String::from("(?s)^(?:");
-    let (mut escaped, mut in_class, mut class_start) = (false, false, false);
+    let mut escaped = false;
+    let mut in_class = false;
+    let mut class_start = false;
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
         if escaped {

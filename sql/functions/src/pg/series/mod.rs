@@ -107,7 +107,9 @@ fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Opti
     if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
         return None;
     }
-    let (mut zoned, mut unit, mut naive) = (false, TimeUnit::Microsecond, false);
+    let mut zoned = false;
+    let mut unit = TimeUnit::Microsecond;
+    let mut naive = false;
     for of in bounds {
         match of {
             DataType::Timestamp(of, zone) => {
@@ -200,7 +202,8 @@ fn generate_lists<T>(
     count: usize,
     mut row: impl FnMut(usize, &mut Vec<T>) -> Result<()>,
 ) -> Result<(Vec<T>, Vec<i32>)> {
-    let (mut values, mut ends) = (Vec::new(), vec![0]);
+    let mut values = Vec::new();
+    let mut ends = vec![0];
     for at in 0..count {
         if args.iter().all(|array| array.is_valid(at)) {
             row(at, &mut values)?;
@@ -245,7 +248,8 @@ fn append_steps<T: Copy + PartialOrd, S>(
     if sign.is_eq() {
         return Err(zero_step_error());
     }
-    let (mut now, most) = (from, values_max());
+    let mut now = from;
+    let most = values_max();
     while if sign.is_gt() { now <= to } else { now >= to } {
         if out.len() >= most {
             return Err(too_many_values());

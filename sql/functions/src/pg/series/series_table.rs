@@ -55,10 +55,8 @@ fn create_table(args: &[Expr], options: &ConfigOptions) -> Result<Arc<dyn TableP
     let zoned = kind.try_as_str() == Some(Some("timestamptz"));
     let call = Call { session: session(options), options, fields: &[] };
 
-    let (first, last) = (
-        argument_ticks(&call, &first.to_array()?, zoned, 1_000_000)?,
-        argument_ticks(&call, &last.to_array()?, zoned, 1_000_000)?,
-    );
+    let first = argument_ticks(&call, &first.to_array()?, zoned, 1_000_000)?;
+    let last = argument_ticks(&call, &last.to_array()?, zoned, 1_000_000)?;
     let step = super::argument_intervals(&call, &step.to_array()?)?.as_primitive::<IntervalMonthDayNanoType>().value(0);
     if interval_sign(&step).is_eq() {
         return Err(zero_step_error());

@@ -111,7 +111,10 @@ fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> R
         return exec_err!("the result of aclexplode must have a list type");
     };
     let lists = as_list_array(&args[0])?;
-    let (mut grantors, mut grantees, mut privileges, mut grantable) = (vec![], vec![], vec![], vec![]);
+    let mut grantors = vec![];
+    let mut grantees = vec![];
+    let mut privileges = vec![];
+    let mut grantable = vec![];
     let mut lengths = Vec::with_capacity(count);
     let role = |name: &str| i64::from(names::user_oid(name));
     for row in 0..count {

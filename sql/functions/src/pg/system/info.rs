@@ -79,7 +79,9 @@ fn signal_backend(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cel
 /// Implements `set_config`: changes a setting for the session or for the current transaction, and returns the new
 /// value. NULL resets the setting to its default.
 fn set_config(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    let (name, value, local) = (&args[0], &args[1], bool(&args[2]));
+    let name = &args[0];
+    let value = &args[1];
+    let local = bool(&args[2]);
     if matches!(name, Cell::Null) {
         return Err(to_datafusion(model::error!(NullValueNotAllowed, "SET requires parameter name")));
     }
@@ -102,7 +104,8 @@ fn setting_number(call: &Call<'_>, name: &str) -> Result<Cell> {
 
 /// Returns the result of `version()`. Clients search it for `PostgreSQL X.Y`.
 pub(crate) fn version() -> String {
-    let (ours, target) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    let ours = env!("CARGO_PKG_VERSION");
+    let target = std::env::consts::ARCH;
     format!("PostgreSQL {SERVER_VERSION} (Marigraph {ours}) on {target}-{}, 64-bit", std::env::consts::OS)
 }
 

@@ -26,7 +26,8 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         }),
         RowFunction::new("pg_get_indexdef", "i?ib", PgType::TEXT, index_definition),
         RowFunction::new("pg_get_constraintdef", "i?b", PgType::TEXT, |call, args| {
-            let (context, pretty) = (call.context()?, args.get(1).is_some_and(bool));
+            let context = call.context()?;
+            let pretty = args.get(1).is_some_and(bool);
             let objects = context.database_objects();
             let definition = objects.constraint(oid(&args[0])?).map(|found| format_constraint(context, found, pretty));
             Ok(definition.transpose().map_err(to_datafusion)?.into())
@@ -85,7 +86,8 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
 
 /// Resolves an argument that is an oid or a name.
 fn resolve_class(call: &Call<'_>, given: &Cell) -> Result<u32> {
-    let (context, given) = (call.context()?, text(given)?);
+    let context = call.context()?;
+    let given = text(given)?;
     given.parse().or_else(|_| context.oid(PgType::REGCLASS, given)).map_err(to_datafusion)
 }
 
@@ -94,7 +96,8 @@ fn find_table<'a>(call: &'a Call<'_>, oid: u32) -> Result<Option<&'a Relation>> 
 }
 
 fn index_definition(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    let (objects, pretty) = (call.context()?.database_objects(), args.get(2).is_some_and(bool));
+    let objects = call.context()?.database_objects();
+    let pretty = args.get(2).is_some_and(bool);
     let Some(Class { kind: ClassKind::Index(table, index), .. }) = objects.class(oid(&args[0])?) else {
         return Ok(Cell::Null);
     };
@@ -121,7 +124,8 @@ fn serial_sequence(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
 }
 
 fn object_comment(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    let (objects, oid) = (call.context()?.database_objects(), oid(&args[0])?);
+    let objects = call.context()?.database_objects();
+    let oid = oid(&args[0])?;
     let wanted = args.get(1).map(text).transpose()?;
     let comments = [
         ("pg_class", objects.class(oid).and_then(|class| class.comment().cloned())),
@@ -141,7 +145,8 @@ fn table_size(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
 }
 
 fn database_size(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
-    let (context, given) = (call.context()?, text(&args[0])?);
+    let context = call.context()?;
+    let given = text(&args[0])?;
     let database = names::find_database(context, given);
     let database =
         database.ok_or_else(|| to_datafusion(error!(InvalidCatalogName, "database \"{given}\" does not exist")))?;

@@ -81,7 +81,8 @@ struct Inquiry<'a> {
 impl<'a> Inquiry<'a> {
     /// Reads `required` arguments, which the user may precede.
     fn new(call: &'a Call<'_>, args: &'a [Cell], required: usize) -> Result<Self> {
-        let (context, (user, rest)) = (call.context()?.as_ref(), args.split_at(args.len() - required));
+        let context = call.context()?.as_ref();
+        let (user, rest) = args.split_at(args.len() - required);
         let user = match user.first().map(text).transpose()? {
             None => context.user.clone(),
             Some("public") => EVERYONE.to_owned(),

@@ -28,7 +28,8 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             })
         }),
         RowFunction::new("setval", "ai?b", PgType::INT8, |call, args| {
-            let (value, is_called) = (int(&args[1])?, args.get(2).is_none_or(bool));
+            let value = int(&args[1])?;
+            let is_called = args.get(2).is_none_or(bool);
             with_sequence(call, &args[0], Privileges::UPDATE, |context, values, sequence| {
                 check_writable(context, "setval")?;
                 wait_for(values.set_value(sequence, value, is_called)).map(|()| value)
@@ -77,13 +78,15 @@ fn with_sequence<T: Into<Cell>>(
     wanted: Privileges,
     body: impl FnOnce(&CatalogContext, &dyn SequenceValues, &Sequence) -> model::Result<T>,
 ) -> Result<Cell> {
-    let (context, given) = (call.context()?.as_ref(), text(given)?);
+    let context = call.context()?.as_ref();
+    let given = text(given)?;
     let by_oid = given.parse().ok().and_then(|oid| context.name(PgType::REGCLASS, oid));
     let name = by_oid.as_deref().unwrap_or(given);
     let run = || {
         let Some(values) = &context.sequences else { fail!(FeatureNotSupported, "sequences cannot be used here") };
         let authorize = |sequence: &Sequence| {
-            let (user, missing) = (&context.user, &context.missing_privileges);
+            let user = &context.user;
+            let missing = &context.missing_privileges;
             let check = || {
                 AccessCheck { catalog: &context.plane.catalog(), user, missing }.require_on_sequence(wanted, sequence)
             };

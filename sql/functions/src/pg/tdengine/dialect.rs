@@ -44,7 +44,8 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             Ok(Cell::Int(4 * text(&args[0])?.chars().count() as i64))
         }),
         RowFunction::new("__trim", "ttbb", PgType::TEXT, |_, args| {
-            let (rest, part) = (text(&args[0])?, text(&args[1])?);
+            let rest = text(&args[0])?;
+            let part = text(&args[1])?;
             let rest = if bool(&args[2]) { rest.trim_start_matches(part) } else { rest };
             Ok(if bool(&args[3]) { rest.trim_end_matches(part) } else { rest }.to_owned().into())
         }),
@@ -88,7 +89,8 @@ pub fn as_decimal() -> ScalarUDF {
         |_, args, _, _| {
             let integers: Vec<Option<i128>> = parse_leading_numbers(&args[0])?;
             let scale = |(integer, double): (Option<i128>, Option<f64>)| {
-                let (integer, double) = (integer?, double?.clamp(-1e20, 1e20));
+                let integer = integer?;
+                let double = double?.clamp(-1e20, 1e20);
                 Some(if integer as f64 == double {
                     integer * ONE
                 } else {
@@ -110,9 +112,12 @@ fn finite_or_null(value: f64) -> Cell {
 /// `earliest` matters if `from` points before the start, as in `substr('abc', -5)`. With 0 the result is `'abc'`, and
 /// with `i64::MIN` it is empty.
 fn take_substring(args: &[Cell], earliest: i64) -> Result<Cell> {
-    let (text, from, count) = (text(&args[0])?, int(&args[1])?, args.get(2).map_or(Ok(i64::MAX), int)?);
+    let text = text(&args[0])?;
+    let from = int(&args[1])?;
+    let count = args.get(2).map_or(Ok(i64::MAX), int)?;
     let before = if from < 0 { (text.chars().count() as i64 + from).max(earliest) } else { from - 1 };
-    let (before, count) = (usize::try_from(before).unwrap_or(usize::MAX), usize::try_from(count).unwrap_or(0));
+    let before = usize::try_from(before).unwrap_or(usize::MAX);
+    let count = usize::try_from(count).unwrap_or(0);
     Ok(text.chars().skip(before).take(count).collect::<String>().into())
 }
 
@@ -168,7 +173,8 @@ fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
     };
     let [least, greatest] =
         [1, 2].map(|at| to_numbers::<Int64Type>(&args[at]).map(|ends| ends.iter().next().flatten()));
-    let (least, greatest) = (least?.unwrap_or(i64::MIN), greatest?.unwrap_or(i64::MAX));
+    let least = least?.unwrap_or(i64::MIN);
+    let greatest = greatest?.unwrap_or(i64::MAX);
     let mask = greatest.wrapping_sub(least);
     Ok(Arc::new(wholes.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))
 }

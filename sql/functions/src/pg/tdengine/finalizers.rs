@@ -100,7 +100,8 @@ fn instant_rate(points: &[(i64, f64)], errors: &[(i64, f64)], per_second: f64) -
 /// if there is no unique best line.
 fn fit_line(points: &[(i64, f64)], start: f64, step: f64) -> Option<String> {
     let count = points.len() as f64;
-    let (middle, mean) = ((count - 1.0) / 2.0, points.iter().map(|point| point.1).sum::<f64>() / count);
+    let middle = (count - 1.0) / 2.0;
+    let mean = points.iter().map(|point| point.1).sum::<f64>() / count;
     let products: f64 = points.iter().enumerate().map(|(at, point)| (at as f64 - middle) * (point.1 - mean)).sum();
     let slope = products / (count * (count * count - 1.0) / 12.0) / step;
     let intercept = mean - slope * (start + middle * step);
@@ -116,13 +117,17 @@ fn count_windows_type(args: &[FieldRef]) -> Result<FieldRef> {
 /// window starts every `step` rows.
 fn count_windows(args: &[ArrayRef]) -> Result<ArrayRef> {
     let [rows, sizes, steps] = [0, 1, 2].map(|at| to_numbers::<Int64Type>(&args[at]));
-    let (rows, sizes, steps) = (rows?, sizes?, steps?);
+    let rows = rows?;
+    let sizes = sizes?;
+    let steps = steps?;
     let each = (0..rows.len()).map(|at| {
-        let (row, step) = (rows.value(at), steps.value(at).max(1));
+        let row = rows.value(at);
+        let step = steps.value(at).max(1);
         let first = row.saturating_sub(sizes.value(at)).div_euclid(step).saturating_add(1).max(0);
         (first..=row / step).take(COUNT_WINDOWS_PER_ROW_MAX)
     });
     let offsets = OffsetBuffer::from_lengths(each.clone().map(Iterator::count));
-    let (field, all) = (Field::new_list_field(DataType::Int64, true), Int64Array::from_iter_values(each.flatten()));
+    let field = Field::new_list_field(DataType::Int64, true);
+    let all = Int64Array::from_iter_values(each.flatten());
     Ok(Arc::new(ListArray::try_new(Arc::new(field), offsets, Arc::new(all), None)?))
 }

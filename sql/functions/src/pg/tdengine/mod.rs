@@ -121,7 +121,8 @@ fn to_iso8601(call: &Call<'_>, args: &[ArrayRef], digits_min: usize) -> Result<A
         None => vec![Some((call.zone()?, None)); times.ticks.len()],
     };
     let format = |(ticks, (zone, separator)): (i64, (TimeZone, Option<&str>))| {
-        let (seconds, fraction) = (ticks.div_euclid(times.per_second), ticks.rem_euclid(times.per_second));
+        let seconds = ticks.div_euclid(times.per_second);
+        let fraction = ticks.rem_euclid(times.per_second);
         let nanos = format!("{:09}", fraction * (1_000_000_000 / times.per_second));
         let digits = nanos.trim_end_matches('0').len().next_multiple_of(3).max(digits_min);
         let offset = zone.offset_at(seconds);
@@ -129,7 +130,8 @@ fn to_iso8601(call: &Call<'_>, args: &[ArrayRef], digits_min: usize) -> Result<A
         let suffix = match offset.abs() / 60 {
             0 if separator.is_none() => "Z".to_owned(),
             minutes => {
-                let (sign, separator) = (if offset < 0 { '-' } else { '+' }, separator.unwrap_or_default());
+                let sign = if offset < 0 { '-' } else { '+' };
+                let separator = separator.unwrap_or_default();
                 format!("{sign}{:02}{separator}{:02}", minutes / 60, minutes % 60)
             }
         };
@@ -249,7 +251,8 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
 /// Implements `timediff(a, b[, unit])`, which returns `a - b` as a whole number of `unit`. The default unit is the
 /// precision of the timestamp `a` (ms, µs or ns).
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
-    let (a, b) = (to_timestamps(call, &args[0])?, to_timestamps(call, &args[1])?);
+    let a = to_timestamps(call, &args[0])?;
+    let b = to_timestamps(call, &args[1])?;
     let tick = 1_000_000_000 / a.per_second;
     let unit = match args.get(2) {
         Some(unit) => unit_nanos(unit)?.unwrap_or(tick),

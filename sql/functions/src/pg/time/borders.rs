@@ -58,7 +58,8 @@ impl Borders {
     #[must_use]
     pub fn to_windows(self, precision: Precision) -> Option<Windows> {
         let tick = i128::from(precision.nanos_per_tick());
-        let (step, offset) = ((self.step / tick) as i64, Integer::div_ceil(&self.offset, &tick) as i64);
+        let step = (self.step / tick) as i64;
+        let offset = Integer::div_ceil(&self.offset, &tick) as i64;
         (self.step % ONE == 0).then(|| Windows::Fixed { step, offset: offset % step })
     }
 }

@@ -81,7 +81,8 @@ fn map_rows(required: &[ArrayRef], result: &FieldRef, bucket: impl Fn(usize) -> 
 }
 
 fn date_bin(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
-    let (widths, times) = (read_intervals(call, &args[0])?, to_timestamps(call, &args[1])?);
+    let widths = read_intervals(call, &args[0])?;
+    let times = to_timestamps(call, &args[1])?;
     let origins =
         args.get(2).map(|origins| series::argument_ticks(call, origins, times.zoned, times.per_second)).transpose()?;
     map_rows(args, result, |row| {
@@ -126,7 +127,8 @@ impl BucketOptions {
 
 fn time_bucket(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
     if *result.data_type() == DataType::Date32 {
-        let (mut args, local) = (args.to_vec(), result_field("time_bucket", &[], true, PgType::TIMESTAMP)?);
+        let mut args = args.to_vec();
+        let local = result_field("time_bucket", &[], true, PgType::TIMESTAMP)?;
         let strict = CastOptions { safe: false, ..CastOptions::default() };
         if args[1]
             .as_primitive::<arrow::datatypes::Date32Type>()
@@ -148,8 +150,10 @@ fn compute_buckets(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Res
         let value = |at: usize, row| args.get(at).map_or(0, |arg| arg.as_primitive::<Int64Type>().value(row));
         return map_rows(&args, result, |row| round_down(value(1, row), value(0, row).into(), value(2, row)));
     }
-    let (widths, times) = (read_intervals(call, &args[0])?, to_timestamps(call, &args[1])?);
-    let (per_second, session_zone) = (times.per_second, call.zone()?);
+    let widths = read_intervals(call, &args[0])?;
+    let times = to_timestamps(call, &args[1])?;
+    let per_second = times.per_second;
+    let session_zone = call.zone()?;
     let BucketOptions { zones, origins, offsets } = BucketOptions::read(&args[2..])?;
     let origins = origins.map(|origins| series::argument_ticks(call, &origins, times.zoned, per_second)).transpose()?;
     let offsets = offsets.map(|offsets| read_intervals(call, &offsets)).transpose()?;
@@ -172,12 +176,14 @@ fn compute_buckets(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Res
 
 /// Returns where the buckets of `function` start, given one row of its arguments.
 pub(super) fn find_steps(call: &Call<'_>, function: &str, args: &[ArrayRef]) -> Option<LocalSteps> {
-    let (width, times) = (read_intervals(call, &args[0]).ok()?.iter().next()??, to_timestamps(call, &args[1]).ok()?);
+    let width = read_intervals(call, &args[0]).ok()?.iter().next()??;
+    let times = to_timestamps(call, &args[1]).ok()?;
     let (options, default_origin_s) = match function {
         "date_bin" => (BucketOptions { origins: args.get(2).cloned(), ..BucketOptions::default() }, 0),
         _ => (BucketOptions::read(&args[2..]).ok()?, MONDAY_S),
     };
-    let (zone, per_second) = (options.zones.first().copied().flatten(), times.per_second);
+    let zone = options.zones.first().copied().flatten();
+    let per_second = times.per_second;
     let origins = options.origins.map(|origins| series::argument_ticks(call, &origins, times.zoned, per_second));
     let origin = origins.transpose().ok()?.and_then(|origins| origins.iter().next()?);
     let offsets = options.offsets.map(|offsets| read_intervals(call, &offsets)).transpose().ok()?;
@@ -257,7 +263,8 @@ impl Buckets {
             let months = i32::try_from(round_down(apart, months.into(), 0)?).map_err(|_| out_of_range("timestamp"))?;
             add_interval(self.origin, IntervalMonthDayNano::new(months, 0, 0), TimeZone::UTC, self.per_second)
         };
-        let (date, origin) = (self.date_of(ticks), self.date_of(self.origin));
+        let date = self.date_of(ticks);
+        let origin = self.date_of(self.origin);
         let apart = (date.year - origin.year) * 12 + date.month - origin.month;
         match start_within(apart)? {
             later if later > ticks => start_within(apart - 1),

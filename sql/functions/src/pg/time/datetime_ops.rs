@@ -205,7 +205,8 @@ pub(crate) fn to_intervals(array: &ArrayRef) -> Result<IntervalMonthDayNanoArray
         return times_to_intervals(array);
     }
     if let DataType::Duration(unit) = array.data_type() {
-        let (tick_ns, per_day) = (unit_nanos(*unit), per_second(*unit) * 86_400);
+        let tick_ns = unit_nanos(*unit);
+        let per_day = per_second(*unit) * 86_400;
         let days = |ticks: i64| IntervalMonthDayNano::new(0, (ticks / per_day) as i32, ticks % per_day * tick_ns);
         return Ok(cast(array, &DataType::Int64)?.as_primitive::<Int64Type>().unary(days));
     }
@@ -266,7 +267,8 @@ pub fn add_interval(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i
     let mut ticks = ticks;
     if by.months != 0 || by.days != 0 {
         let local = to_local(zone, ticks, per);
-        let (seconds, rest) = (local.div_euclid(per), local.rem_euclid(per));
+        let seconds = local.div_euclid(per);
+        let rest = local.rem_euclid(per);
         let wall = DateTime::from_timestamp(seconds, 0).ok_or_else(overflow)?.naive_utc();
         let wall = add_months(wall, by.months).ok_or_else(overflow)?;
         let wall = wall.checked_add_signed(chrono::Duration::days(by.days.into())).ok_or_else(overflow)?;
@@ -302,9 +304,11 @@ fn shift_days(dates: &ArrayRef, days: &ArrayRef, back: bool) -> Result<ArrayRef>
 }
 
 fn subtract_dates(left: &ArrayRef, right: &ArrayRef) -> Result<ArrayRef> {
-    let (left, right) = (left.as_primitive::<Date32Type>(), right.as_primitive::<Date32Type>());
+    let left = left.as_primitive::<Date32Type>();
+    let right = right.as_primitive::<Date32Type>();
     let one = |row: usize| {
-        let (left, right) = (left.value(row), right.value(row));
+        let left = left.value(row);
+        let right = right.value(row);
         if infinity::from_date(left).or_else(|| infinity::from_date(right)).is_some() {
             return Err(infinity::subtraction_error("dates"));
         }
@@ -335,7 +339,8 @@ pub(crate) fn negate_interval(of: IntervalMonthDayNano) -> Result<IntervalMonthD
 
 fn sum_intervals(left: &IntervalMonthDayNanoArray, right: &IntervalMonthDayNanoArray, back: bool) -> Result<ArrayRef> {
     let one = |row: usize| {
-        let (a, b) = (left.value(row), right.value(row));
+        let a = left.value(row);
+        let b = right.value(row);
         let b = if back { negate_interval(b)? } else { b };
         let parts =
             (a.months.checked_add(b.months), a.days.checked_add(b.days), a.nanoseconds.checked_add(b.nanoseconds));
@@ -369,7 +374,8 @@ pub(crate) fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) 
         let fits = value.is_finite() && value >= f64::from(i32::MIN) && value <= f64::from(i32::MAX);
         if fits { Ok(value as i32) } else { Err(overflow()) }
     };
-    let (months, days) = (by(f64::from(of.months)), by(f64::from(of.days)));
+    let months = by(f64::from(of.months));
+    let days = by(f64::from(of.days));
     let month_days = rounded(months.fract() * 30.0);
     let mut seconds = rounded((days.fract() + month_days.fract()) * 86_400.0);
     let mut result_days = whole(days)?.checked_add(month_days as i32).ok_or_else(overflow)?;

@@ -97,7 +97,9 @@ impl TimeField {
 
     /// Extracts this field from an interval. Returns `None` if intervals do not have the field.
     fn extract_from_interval(self, interval: IntervalMonthDayNano) -> Option<FieldValue> {
-        let (months, days, nanos) = (i64::from(interval.months), i64::from(interval.days), interval.nanoseconds);
+        let months = i64::from(interval.months);
+        let days = i64::from(interval.days);
+        let nanos = interval.nanoseconds;
         Some(FieldValue::Integer(match self {
             Self::Epoch => {
                 // A year has 365.25 days, and a month 30.

@@ -57,7 +57,8 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     if !ticks.iter().flatten().any(is_infinite) {
         return plain(array);
     }
-    let (own, outside) = (per_second(unit), || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range")));
+    let own = per_second(unit);
+    let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
     match to {
         DataType::Timestamp(unit, _) => {
             let other = per_second(*unit);
@@ -103,8 +104,8 @@ fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn subtract_timestamps(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let (left, right) =
-        (arrow::compute::cast(&args[0], &DataType::Int64)?, arrow::compute::cast(&args[1], &DataType::Int64)?);
+    let left = arrow::compute::cast(&args[0], &DataType::Int64)?;
+    let right = arrow::compute::cast(&args[1], &DataType::Int64)?;
     let mut pairs = left.as_primitive::<Int64Type>().iter().zip(right.as_primitive::<Int64Type>());
     if pairs.any(|pair| matches!(pair, (Some(left), Some(right)) if is_infinite(left) || is_infinite(right))) {
         return Err(subtraction_error("timestamps"));

@@ -307,7 +307,8 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
     let zone = call.zone()?;
     let local = |array: &ArrayRef| -> Result<Int64Array> {
         let moments = to_timestamps(call, array)?;
-        let (zone, per) = (if moments.zoned { zone } else { TimeZone::UTC }, moments.per_second);
+        let zone = if moments.zoned { zone } else { TimeZone::UTC };
+        let per = moments.per_second;
         map_timestamps(&moments, |_, ticks| {
             Ok((i128::from(to_local(zone, ticks, per)) * 1_000_000 / i128::from(per)) as i64)
         })
@@ -343,7 +344,8 @@ fn calendar_difference(later: i64, earlier: i64) -> Result<IntervalMonthDayNano>
         return Ok(IntervalMonthDayNano::new(-of.months, -of.days, -of.nanoseconds));
     }
     const DAY: i64 = 86_400_000_000;
-    let (a, b) = (to_datetime(later.div_euclid(1_000_000))?, to_datetime(earlier.div_euclid(1_000_000))?);
+    let a = to_datetime(later.div_euclid(1_000_000))?;
+    let b = to_datetime(earlier.div_euclid(1_000_000))?;
     let mut micros = later.rem_euclid(DAY) - earlier.rem_euclid(DAY);
     let mut days = i64::from(a.day()) - i64::from(b.day());
     let mut months = (a.year() - b.year()) * 12 + a.month() as i32 - b.month() as i32;

@@ -70,7 +70,8 @@ fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Rounds times or timestamps to the constant number of fractional digits given by the second argument.
 fn round_to_precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
-    let (times, digits) = (&args[0], cast(&args[1], &DataType::Int64)?);
+    let times = &args[0];
+    let digits = cast(&args[1], &DataType::Int64)?;
     let (DataType::Timestamp(unit, _) | DataType::Time64(unit) | DataType::Time32(unit)) = times.data_type() else {
         return exec_err!("type {} has no fractional seconds to round", times.data_type());
     };

@@ -143,7 +143,8 @@ fn build(call: &Call<'_>, args: &[ArrayRef], time_type: PgType) -> Result<ArrayR
             cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect()
         }
         _ => {
-            let (lowers, uppers) = (to_numbers(&args[0])?, to_numbers(&args[1])?);
+            let lowers = to_numbers(&args[0])?;
+            let uppers = to_numbers(&args[1])?;
             let brackets = args.get(2).map(|brackets| cast(brackets, &DataType::Utf8)).transpose()?;
             let build_row = |(row, (lower, upper))| {
                 let brackets = brackets.as_ref().map_or("[)", |brackets| brackets.as_string::<i32>().value(row));
@@ -236,8 +237,10 @@ fn test_periods(args: &[ArrayRef]) -> Result<ArrayRef> {
             (Some(one), Some(other)) => Some((one.min(other), Some(one.max(other)))),
             (one, other) => Some((one.or(other)?, None)),
         };
-        let (one, other) = (period(0)?, period(2)?);
-        let ((earlier_start, earlier_end), (later_start, later_end)) = (one.min(other), one.max(other));
+        let one = period(0)?;
+        let other = period(2)?;
+        let (earlier_start, earlier_end) = one.min(other);
+        let (later_start, later_end) = one.max(other);
         if earlier_start < later_start && later_start < earlier_end? {
             return Some(true);
         }

@@ -72,7 +72,8 @@ fn truncate(unit: Unit, zone: TimeZone, ticks: i64, per_second: i64) -> Result<i
         Unit::Days(_) => days,
         Unit::Months(step) => {
             // Centuries and millennia begin with the year 1, decades with the year 0.
-            let (date, first_year) = (Date::from_days(days), i64::from(unit != Unit::DECADE));
+            let date = Date::from_days(days);
+            let first_year = i64::from(unit != Unit::DECADE);
             let excess = ((date.year - first_year) * 12 + date.month - 1).rem_euclid(step);
             Date::first_of_month(date.year, date.month - excess).days
         }

@@ -50,7 +50,8 @@ pub(super) fn negate_interval(of: &Interval) -> Option<Interval> {
         return None;
     }
     let length = parse_interval_literal(as_string_literal(&of.value)?, IntervalQualifier::NONE)?;
-    let (months, days) = (length.months.checked_neg()?, length.days.checked_neg()?);
+    let months = length.months.checked_neg()?;
+    let days = length.days.checked_neg()?;
     let turned = IntervalMonthDayNano::new(months, days, length.nanoseconds.checked_neg()?);
     Some(interval_literal(turned))
 }

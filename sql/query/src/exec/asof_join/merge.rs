@@ -149,7 +149,8 @@ impl MergeJoinStream {
                 self.key.clone_from(&run.key);
                 self.matches.clear();
             }
-            let (mut rows, null) = (run.rows.clone(), run.has_null);
+            let mut rows = run.rows.clone();
+            let null = run.has_null;
             if let Err(need) = self.match_run(&mut rows, null) {
                 self.preserved.runs[0].rows = rows;
                 return need;
@@ -208,7 +209,8 @@ impl MergeJoinStream {
         while self.matches.pop_front_if(|partner| partner.time < first).is_some() {}
         while *found && (newest || self.matches.len() < limit) {
             let rows = &mut self.other.runs[0].rows;
-            let (row, time) = (rows.start, self.other.times.value(rows.start));
+            let row = rows.start;
+            let time = self.other.times.value(rows.start);
             if time > last || self.other.times.is_null(row) {
                 break;
             }

@@ -207,7 +207,8 @@ impl Portable for NearestExec {
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
         let mut take_side = || -> Result<JoinInput> {
             let input = from.take_plan()?;
-            let (keys, time) = (from.take_exprs(&input.schema())?, from.take_expr(&input.schema())?);
+            let keys = from.take_exprs(&input.schema())?;
+            let time = from.take_expr(&input.schema())?;
             let second_key = from.take_exprs(&input.schema())?.pop();
             Ok(JoinInput { input, keys, time, second_key, needs_sort: from.take()? })
         };

@@ -149,7 +149,8 @@ impl Sorter {
             let falls = (run.rows.start + 1..run.rows.end).filter(|row| of.time(*row) < of.time(row - 1));
             let mut start = run.rows.start;
             for end in falls.chain([run.rows.end]) {
-                let (key, ends) = (run.key.clone(), reader.filter(|_| end == of.batch.num_rows()));
+                let key = run.key.clone();
+                let ends = reader.filter(|_| end == of.batch.num_rows());
                 bytes += size_of::<SortedRange>() + key.len();
                 self.heap.push(Reverse(SortedRange {
                     key,
@@ -185,7 +186,9 @@ impl Sorter {
     /// Returns the next batch of merged rows.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         tokio::task::coop::consume_budget().await;
-        let (mut used, mut numbers, mut places) = (Vec::new(), HashMap::new(), Vec::with_capacity(self.rows_max));
+        let mut used = Vec::new();
+        let mut numbers = HashMap::new();
+        let mut places = Vec::with_capacity(self.rows_max);
         while places.len() < self.rows_max
             && let Some(Reverse(mut least)) = self.heap.pop()
         {

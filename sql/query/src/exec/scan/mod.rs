@@ -98,7 +98,8 @@ impl VgroupScanExec {
             EmissionType::Incremental,
             Boundedness::Bounded,
         );
-        let (properties, metrics) = (Arc::new(properties), ExecutionPlanMetricsSet::new());
+        let properties = Arc::new(properties);
+        let metrics = ExecutionPlanMetricsSet::new();
         Self {
             plane,
             table,
@@ -218,8 +219,10 @@ impl VgroupScanExec {
         context: &Arc<TaskContext>,
     ) -> BoxStream<'static, Result<RecordBatch>> {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
-        let (schema, keep) = (self.schema(), self.projection.clone());
-        let (vgroup, request) = (self.requests[partition].0, self.build_request(partition, ranking.is_some(), context));
+        let schema = self.schema();
+        let keep = self.projection.clone();
+        let vgroup = self.requests[partition].0;
+        let request = self.build_request(partition, ranking.is_some(), context);
         let alternatives = self.alternatives.clone();
         let request = request.map_ok(move |request| match (request, ranking) {
             (Some(ScanRequest::Rows(rows)), Some(ranking)) => Some(ScanRequest::Top(rows, ranking)),
@@ -627,7 +630,8 @@ impl ExecutionPlan for VgroupScanExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (output, most) = (self.schema(), context.session_config().batch_size());
+        let output = self.schema();
+        let most = context.session_config().batch_size();
         let batches = match self.top_rows.clone() {
             Some(top_rows) => {
                 let scan = self.clone();

@@ -83,7 +83,8 @@ impl Lowering<'_> {
     fn list_tables(&mut self, item: &FromItem, parts: &Clauses<'_>) -> Option<TableFactor> {
         let source = item.relation.as_ref().filter(|source| source.kind == RelationKind::Super)?;
         let TableFactor::Table { alias: Some(alias), .. } = &parts.select.from.first()?.relation else { return None };
-        let (table, name) = (self.stored_tables.get(&source.table)?.clone(), self.unique_name("tables"));
+        let table = self.stored_tables.get(&source.table)?.clone();
+        let name = self.unique_name("tables");
         self.stored_tables.insert(name.clone(), table.with_tags_only());
         let tags = item.columns.iter().filter(|column| matches!(column.role, ColumnRole::Tag | ColumnRole::Hidden));
         let mut select = build::empty_select();

@@ -23,7 +23,8 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Scope {
         let flat_name = |item: &FromItem, column: &ScopeColumn| format!("{}.{}", item.qualifier, column.name);
-        let (mut rows, mut flat) = (build::empty_select(), derived_item(self.unique_name("join"), &[]));
+        let mut rows = build::empty_select();
+        let mut flat = derived_item(self.unique_name("join"), &[]);
         if let Some(key) = scope.key() {
             rows.projection.push(build::aliased_item(key, TIME_COLUMN));
             flat.columns.push(ScopeColumn {

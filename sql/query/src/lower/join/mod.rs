@@ -21,7 +21,8 @@ impl Lowering<'_> {
         scope: &mut Scope,
         left: LeftSide,
     ) -> Result<()> {
-        let (kind, (first, before)) = (join.join_operator.clone(), left.items);
+        let kind = join.join_operator.clone();
+        let (first, before) = left.items;
         let (outer_left, outer_right) = nullable_sides(&kind);
         scope.items[first..before].iter_mut().for_each(|item| item.nullable |= outer_left);
         scope.items[before..].iter_mut().for_each(|item| item.nullable |= outer_right);
@@ -110,7 +111,8 @@ fn merge_using_columns(
     left: LeftSide,
     join: &JoinOperator,
 ) -> Result<Option<Expr>> {
-    let (mut pairs, mut again) = (Vec::new(), false);
+    let mut pairs = Vec::new();
+    let mut again = false;
     for (at, name) in names.iter().enumerate() {
         let (one, other, merged) = scope.merge_column(name, left, at, join)?;
         again |= merged;

@@ -49,8 +49,8 @@ fn is_comparison(op: &BinaryOperator) -> bool {
 }
 
 fn lower_comparison(left: &Expr, op: &BinaryOperator, right: &Expr) -> Option<Expr> {
-    let (new_left, new_right) =
-        (extract_field(left, choose_extractor(right)), extract_field(right, choose_extractor(left)));
+    let new_left = extract_field(left, choose_extractor(right));
+    let new_right = extract_field(right, choose_extractor(left));
     if new_left.is_none() && new_right.is_none() {
         return None;
     }
@@ -102,7 +102,8 @@ pub(super) fn bind_arrows_first(expr: &mut Expr) {
     if !matches!(expr, Expr::BinaryOp { op: BinaryOperator::Arrow, .. }) {
         return;
     }
-    let (mut operands, mut operators) = (Vec::new(), Vec::new());
+    let mut operands = Vec::new();
+    let mut operators = Vec::new();
     split_operators(expr, &mut operands, &mut operators);
     // Any other chain is meant for jsonb, as in `j - 'a' -> 'b'` or `j -> n + 1`.
     let is_key = |operand: &Expr| build::as_string_literal(operand).is_some();
@@ -110,7 +111,8 @@ pub(super) fn bind_arrows_first(expr: &mut Expr) {
         return;
     }
     while let Some(at) = (0..operators.len()).min_by_key(|at| binding_order(&operators[*at])) {
-        let (left, right) = (Box::new(build::take(&mut operands[at])), Box::new(operands.remove(at + 1)));
+        let left = Box::new(build::take(&mut operands[at]));
+        let right = Box::new(operands.remove(at + 1));
         operands[at] = Expr::BinaryOp { left, op: operators.remove(at), right };
     }
     *expr = operands.swap_remove(0);

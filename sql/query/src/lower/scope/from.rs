@@ -24,7 +24,8 @@ const RESERVED_WORDS: [&str; 8] = ["from", "where", "select", "group", "order", 
 impl Lowering<'_> {
     /// Lowers a FROM clause in place and returns its scope.
     pub(in crate::lower) fn lower_from(&mut self, from: &mut [TableWithJoins], env: &Env) -> Result<Scope> {
-        let (mut scope, before) = (Scope::default(), self.time_series);
+        let mut scope = Scope::default();
+        let before = self.time_series;
         for table in from.iter_mut() {
             self.lower_joins(table, env, &mut scope)?;
         }
@@ -33,7 +34,8 @@ impl Lowering<'_> {
     }
 
     fn lower_joins(&mut self, table: &mut TableWithJoins, env: &Env, scope: &mut Scope) -> Result<()> {
-        let (first, order) = (scope.items.len(), scope.order.len());
+        let first = scope.items.len();
+        let order = scope.order.len();
         self.lower_table_factor(&mut table.relation, env, scope)?;
         for join in &mut table.joins {
             let left = LeftSide { items: (first, scope.items.len()), order };
@@ -56,7 +58,8 @@ impl Lowering<'_> {
                 fail!(SyntaxError, "the column list of table alias {} cannot specify types", alias.name)
             }
             TableFactor::Table { name, alias, args: None, .. } => {
-                let (name, alias) = (name.clone(), alias.clone());
+                let name = name.clone();
+                let alias = alias.clone();
                 let (lowered, item) = self.lower_table(&name, alias, env)?;
                 *factor = lowered;
                 self.push_item(scope, item)
@@ -262,7 +265,9 @@ impl Lowering<'_> {
         let aliased = relation.columns.iter().zip(&item.columns);
         let key = aliased.filter(|(stored, _)| !time_series && relation.primary_key.contains(&stored.id));
         let primary_key = key.map(|(_, column)| column.name.clone()).collect();
-        let (suid, kind, table) = (relation.suid, relation.kind, unique.clone());
+        let suid = relation.suid;
+        let kind = relation.kind;
+        let table = unique.clone();
         item.relation = Some(StoredRelation { suid, kind, table, child: child.is_some(), primary_key });
         Ok((named_table(&unique, alias), item))
     }
@@ -322,7 +327,9 @@ fn alias_columns(item: &mut FromItem, alias: &mut TableAlias) -> Result<()> {
     }
     let visible = item.columns.iter().filter(|column| column.role != ColumnRole::Hidden).count();
     if alias.columns.len() > visible {
-        let (has, given, name) = (visible, alias.columns.len(), &item.qualifier);
+        let has = visible;
+        let given = alias.columns.len();
+        let name = &item.qualifier;
         fail!(InvalidColumnReference, "table \"{name}\" has {has} columns available but {given} columns specified");
     }
     for (column, given) in item.columns.iter_mut().zip(&alias.columns) {

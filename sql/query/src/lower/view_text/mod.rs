@@ -105,7 +105,8 @@ pub(crate) fn rewrite_view(
     }
     super::scope::schemas::shorten_references(&mut query, SESSION_SCOPE, names, context)?;
     let found = find_references(&query, &scopes);
-    let (editor, (renamed, lost_columns)) = (QueryEditor::new(&view.query)?, Default::default());
+    let editor = QueryEditor::new(&view.query)?;
+    let (renamed, lost_columns) = Default::default();
     let mut rewriter = ViewRewriter { change, scopes: &scopes, found: &found, editor, renamed, lost_columns };
     let reserved = rewriter.list_reserved_names();
     rewriter.alias_tables(&reserved);
@@ -157,11 +158,14 @@ impl ViewRewriter<'_> {
     /// Chooses the names of the changed table's columns in each FROM clause, and writes column aliases where they
     /// differ from the real names.
     fn alias_tables(&mut self, reserved: &BTreeSet<String>) {
-        let (change, mut taken) = (self.change, reserved.clone());
+        let change = self.change;
+        let mut taken = reserved.clone();
         taken.extend(self.scopes.values().flat_map(Scope::all_items).flat_map(column_names).chain(change.new_names()));
         for (&select, scope) in self.scopes {
             for item in scope.all_items().filter(|item| change.affects(item)) {
-                let (mut renamed, mut aliases, mut needed) = (vec![None; change.old.len()], Vec::new(), 0);
+                let mut renamed = vec![None; change.old.len()];
+                let mut aliases = Vec::new();
+                let mut needed = 0;
                 for (name, origin) in &change.new {
                     let alias = match origin.and_then(|at| item.columns.get(at)) {
                         Some(old) if reserved.contains(&old.name) || reserved.contains(name) => old.name.clone(),
@@ -222,7 +226,8 @@ impl ViewRewriter<'_> {
     }
 
     fn rewrite_references(&mut self, reserved: &BTreeSet<String>) {
-        let (found, contested) = (self.found, &self.change.new_names() - reserved);
+        let found = self.found;
+        let contested = &self.change.new_names() - reserved;
         let mut old_names = BTreeMap::new();
         for (position, reference) in &found.columns {
             let old = fold_ident(&reference.name);
@@ -245,12 +250,14 @@ impl ViewRewriter<'_> {
     }
 
     fn expand_wildcard(&mut self, Wildcard { select, start, columns }: &Wildcard) {
-        let (scope, mut items) = (&self.scopes[select], Vec::new());
+        let scope = &self.scopes[select];
+        let mut items = Vec::new();
         if !scope.items.iter().any(|item| self.change.affects(item)) {
             return;
         }
         for column in columns {
-            let (mut expr, name) = (column.expr.clone(), strip_name_suffix(&column.name));
+            let mut expr = column.expr.clone();
+            let name = strip_name_suffix(&column.name);
             let mut needs_alias = default_column_name(&expr) != name;
             let followed = visit_expressions_mut(&mut expr, |part| {
                 if let Some((item, old)) = scope.resolve(part) {

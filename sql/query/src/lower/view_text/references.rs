@@ -129,7 +129,8 @@ impl ReferenceFinder<'_> {
     }
 
     fn add_column(&mut self, table: Option<&str>, ident: &Ident) {
-        let (name, position) = (fold_ident(ident), ident.span.start.column);
+        let name = fold_ident(ident);
+        let position = ident.span.start.column;
         let is_output = table.is_none() && self.levels.last().is_some_and(|own| own.outputs.contains(&name));
         let is_sort_key = self.sort_keys.contains(&position) && (is_output || self.bodies.last() == Some(&false));
         if is_sort_key || self.found.columns.contains_key(&position) {
@@ -140,7 +141,8 @@ impl ReferenceFinder<'_> {
             let Some(item) = level.items[..level.visible].iter().find(is_match) else { continue };
             let inner = &self.levels[depth + 1..];
             let is_shadowed = inner.iter().flat_map(|of| of.items).any(|of| of.qualifier == item.qualifier);
-            let (is_qualified, is_only_table) = (table.is_some(), level.items.len() == 1 && inner.is_empty());
+            let is_qualified = table.is_some();
+            let is_only_table = level.items.len() == 1 && inner.is_empty();
             let reference =
                 ColumnReference { name: ident.clone(), select: level.select, item, is_qualified, is_only_table };
             self.found.columns.insert(position, reference);

@@ -216,7 +216,8 @@ impl Lowering<'_> {
             reject_gapfill_calls(having)?;
         }
 
-        let (filled, failure) = (RefCell::new(FilledColumns::default()), RefCell::new(None));
+        let filled = RefCell::new(FilledColumns::default());
+        let failure = RefCell::new(None);
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         let clauses = parts.output_exprs().into_iter().filter(|expr| !is_output(expr, &names));
         for expr in list.iter_mut().map(|listed| &mut listed.expr).chain(clauses) {
@@ -228,8 +229,10 @@ impl Lowering<'_> {
             aggregation.rewrite_references(expr, &mut |column| column)?;
         }
 
-        let (FilledColumns { columns, methods }, groups) = (filled.into_inner(), aggregation.groups);
-        let (columns, partition) = (Vec::from_iter(columns.into_named()), partition_columns(groups.len()));
+        let FilledColumns { columns, methods } = filled.into_inner();
+        let groups = aggregation.groups;
+        let columns = Vec::from_iter(columns.into_named());
+        let partition = partition_columns(groups.len());
         let mut buckets = passthrough_select(groups.len());
         buckets.projection.extend(columns.iter().map(|(_, name)| build::aliased_item(build::column(name), name)));
         // Subqueries such as the `prev` of locf refer to the keys by their original names.

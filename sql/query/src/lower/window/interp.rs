@@ -71,13 +71,15 @@ impl Lowering<'_> {
             .filter(|expr| !is_output(expr, &names))
             .chain(&mut having)
             .try_for_each(|expr| outer(expr, false))?;
-        let (calls, groups) = (calls.into_inner(), aggregation.groups.len());
+        let calls = calls.into_inner();
+        let groups = aggregation.groups.len();
         if calls.is_empty() {
             fail!(SyntaxError, "RANGE requires INTERP in the select list");
         }
         let spec =
             FillSpec { width, anchored: true, calls: calls.len(), ..self.resolve_fill(windowing, groups, listed)? };
-        let (first, last) = (lower_range_bound(from, &key)?, lower_range_bound(to.as_ref().unwrap_or(from), &key)?);
+        let first = lower_range_bound(from, &key)?;
+        let last = lower_range_bound(to.as_ref().unwrap_or(from), &key)?;
         let point = vec![key.clone(), build::text(&spec.width), first, build::text(""), build::text(&spec.zone), last];
         let windows = grouped_select(
             &mut parts,
@@ -88,7 +90,8 @@ impl Lowering<'_> {
         );
         parts.select.from = build::from(self.wrap_in_fill(windows, spec, fill_values(windowing)));
         parts.select.selection = having;
-        let (partition, order) = (partition_columns(groups), [build::column(WINDOW_START)]);
+        let partition = partition_columns(groups);
+        let order = [build::column(WINDOW_START)];
         apply_default_order(&mut parts, &partition, &order);
         apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &order);
         Ok(finish_select_list(list, parts.select))
@@ -120,7 +123,8 @@ fn lower_point_expr(expr: &Expr, calls: &mut Vec<Vec<Expr>>, is_listed: bool, sc
         return Some(build::column(&format!("_e{}", 2 * at + 1)));
     }
     let Expr::Identifier(ident) = expr else { return None };
-    let (point, origin) = (build::column(WINDOW_START), build::column("_e0"));
+    let point = build::column(WINDOW_START);
+    let origin = build::column("_e0");
     match build::fold_ident(ident).as_str() {
         "_irowts" => Some(point),
         "_irowts_origin" => Some(origin),
@@ -139,7 +143,8 @@ fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr, second_key: Option<&Expr>)
     let row_key = |function| {
         second_key.map_or_else(|| key.clone(), |second| build::call(function, vec![key.clone(), second.clone()]))
     };
-    let (mut firsts, mut lasts) = (Vec::new(), Vec::new());
+    let mut firsts = Vec::new();
+    let mut lasts = Vec::new();
     for args in calls {
         let value = |name| {
             build::call(name, vec![args[0].clone(), row_key(if name == "first" { ROW_KEY } else { REVERSED_ROW_KEY })])

@@ -195,7 +195,8 @@ impl Lowering<'_> {
             aggregate_states(expr, state_exprs(windowing), &window.key, &aggregation);
             *expr = window.rewrite_for_outer(build::take(expr), &mut aggregation, &mut columns)?;
         }
-        let (groups, outputs) = (aggregation.groups.len(), columns.0.len());
+        let groups = aggregation.groups.len();
+        let outputs = columns.0.len();
         let ends = [("min", FIRST_TIME), ("max", LAST_TIME)]
             .map(|(end, name)| (build::call(end, vec![window.key.clone()]), name.to_owned()));
         let mut windows = grouped_select(
@@ -210,7 +211,8 @@ impl Lowering<'_> {
         }
         parts.select.from = build::from(build::derived(windows, &self.unique_name("window")));
         parts.select.selection = having;
-        let (partition, order) = (partition_columns(groups), [FIRST_TIME, WINDOW_START].map(build::column));
+        let partition = partition_columns(groups);
+        let order = [FIRST_TIME, WINDOW_START].map(build::column);
         apply_default_order(&mut parts, &partition, &order);
         apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &order);
         Ok(finish_select_list(list, parts.select))

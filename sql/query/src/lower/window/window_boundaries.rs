@@ -154,10 +154,12 @@ impl BoundaryRewriter<'_> {
             );
             return Err(at_expr(error, &column));
         }
-        let (min, max) = (self.add_aggregate(min), self.add_aggregate(max));
+        let min = self.add_aggregate(min);
+        let max = self.add_aggregate(max);
         let of_all =
             |name: &str, own: &Expr| build::over(name, vec![own.clone()], self.partition_columns(), Vec::new());
-        let (first, last) = (of_all("min", &min), of_all("max", &max));
+        let first = of_all("min", &min);
+        let last = of_all("max", &max);
         let args = vec![min, max, unit, first, last, build::column(WINDOW_START), self.window.end()];
         Ok(build::call("__elapsed", args))
     }

@@ -27,7 +27,8 @@ impl Coercer<'_> {
         };
         let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && of.name() == "pg_subscript";
         if !is_text && list_ndims(&container.arrow) == 0 && !container.is_unknown() {
-            let (name, what) = (container.name(), if of.name() == "pg_slice" { "slices" } else { "subscripting" });
+            let name = container.name();
+            let what = if of.name() == "pg_slice" { "slices" } else { "subscripting" };
             let error = error!(DatatypeMismatch, "cannot subscript type {name} because it does not support {what}");
             return Err(to_datafusion(error));
         }

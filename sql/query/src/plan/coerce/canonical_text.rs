@@ -110,7 +110,9 @@ pub(in crate::plan) fn cast_assigned_texts(plan: LogicalPlan, context: &PlanCont
         return Ok(plan);
     }
     let outputs = plan.schema().columns().into_iter().enumerate().map(|(at, column)| {
-        let (relation, name, output) = (column.relation.clone(), column.name.clone(), Expr::Column(column));
+        let relation = column.relation.clone();
+        let name = column.name.clone();
+        let output = Expr::Column(column);
         match cast.contains(&at) {
             true if !is_address(&at) => super::padding::unpad(output).alias_qualified(relation, name),
             true => inet::to_text().call(vec![output]).alias_qualified(relation, name),

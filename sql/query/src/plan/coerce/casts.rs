@@ -213,7 +213,8 @@ impl Coercer<'_> {
             return self.convert(*alias.expr, from, to);
         }
         if from.is_unknown() {
-            let (value, label) = (self.resolve_unknown(expr, to)?, TypeLabel::Scalar(to.pg));
+            let value = self.resolve_unknown(expr, to)?;
+            let label = TypeLabel::Scalar(to.pg);
             return Ok(if label.is_json() { attach_label(value, label) } else { value });
         }
         if (from.pg, to.pg) == (PgType::JSON, PgType::JSONB) {
@@ -343,7 +344,8 @@ pub(super) fn cast_keeping_infinity(coercer: &Coercer<'_>, expr: Expr, to: DataT
 
 /// Casts the elements of an array and preserves its dimensions.
 fn cast_array(cast: Cast, from: &ExprType, to: &ExprType) -> Expr {
-    let (given, wanted) = (base_type(&from.arrow), base_type(&to.arrow));
+    let given = base_type(&from.arrow);
+    let wanted = base_type(&to.arrow);
     if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
         return Expr::Cast(cast);
     }

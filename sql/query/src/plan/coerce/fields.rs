@@ -47,7 +47,8 @@ fn type_of_binary(binary: &BinaryExpr, schema: &DFSchema) -> Result<DataType> {
     if binary.op.is_logic_operator() || binary.op.supports_propagation() {
         return Ok(DataType::Boolean);
     }
-    let (left, right) = (type_of(&binary.left, schema)?, type_of(&binary.right, schema)?);
+    let left = type_of(&binary.left, schema)?;
+    let right = type_of(&binary.right, schema)?;
     BinaryTypeCoercer::new(&left, &binary.op, &right).get_result_type()
 }
 

@@ -119,7 +119,8 @@ struct NodeContext {
 impl LabelInference {
     fn label_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
         check_planning_cancelled()?;
-        let (first_input, recursions) = (self.inputs.len(), self.recursions.len());
+        let first_input = self.inputs.len();
+        let recursions = self.recursions.len();
         let mut recursion =
             if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
         let mut inputs = Vec::new();
@@ -138,7 +139,8 @@ impl LabelInference {
         let reads_tables = is_join || matches!(plan, LogicalPlan::Aggregate(_));
         let site = NodeContext { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
         if !matches!(plan, LogicalPlan::Unnest(_)) {
-            let (names, is_values) = (NamePreserver::new(&plan), matches!(plan, LogicalPlan::Values(_)));
+            let names = NamePreserver::new(&plan);
+            let is_values = matches!(plan, LogicalPlan::Values(_));
             let mut label = |expr: Expr| {
                 let name = names.save(&expr);
                 let expr = expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes))?;
@@ -154,7 +156,8 @@ impl LabelInference {
     }
 
     fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
-        let (inputs, fields) = (&self.inputs[site.first_input..], plan.schema().fields());
+        let inputs = &self.inputs[site.first_input..];
+        let fields = plan.schema().fields();
         let of = |expr: &Expr| self.existing_label(expr, site);
         let of_inputs = |at: usize| inputs.iter().find_map(|input| input.labels.get(at)?.clone());
         Ok(match plan {

@@ -108,7 +108,8 @@ impl Coercer<'_> {
 
     /// Builds the membership test for a long list whose values must first be converted to the type of `expr`.
     fn convert_long_list(&self, expr: &Expr, values: &ArrayRef) -> Result<Expr> {
-        let (mut operand, mut pieces) = (None, Vec::new());
+        let mut operand = None;
+        let mut pieces = Vec::new();
         for start in (0..values.len()).step_by(CHUNK_VALUES) {
             let piece = array_to_literals(&values.slice(start, CHUNK_VALUES.min(values.len() - start)))?;
             let Expr::InList(list) = self.unify_list(InList::new(Box::new(expr.clone()), piece, false))? else { break };

@@ -49,7 +49,9 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
     for (at, (have, got)) in resolved.iter().zip(column_types(&second)).enumerate() {
         let overall = common_type("UNION", &[have.clone(), got.clone()]).map_err(|(error, _)| to_datafusion(error))?;
         if overall.pg != have.pg {
-            let (have, got, at) = (have.name(), overall.name(), at + 1);
+            let have = have.name();
+            let got = overall.name();
+            let at = at + 1;
             let error = error!(
                 DatatypeMismatch,
                 "recursive query \"{name}\" column {at} has type {have} in non-recursive term but type {got} overall"

@@ -73,7 +73,8 @@ impl<'a> OuterDomain<'a> {
         outer_rows: &mut Arc<LogicalPlan>,
         names: &'a AliasGenerator,
     ) -> Result<Self> {
-        let (mut columns, mut around) = (outer_columns(query)?, Arc::clone(around));
+        let mut columns = outer_columns(query)?;
+        let mut around = Arc::clone(around);
         columns.retain(|column| around.schema().has_column(column));
         if !columns.is_empty() && super::is_volatile(query) {
             let name = names.next("__copy");
@@ -216,7 +217,8 @@ impl<'a> OuterDomain<'a> {
             }
             None => None,
         };
-        let (on, select) = (with_keys(&of.on_expr)?, with_keys(&of.select_expr)?);
+        let on = with_keys(&of.on_expr)?;
+        let select = with_keys(&of.select_expr)?;
         let plan = DistinctOn::try_new(on, select, sorts, Arc::new(below.plan))?;
         Ok(DecorrelatedPlan { plan: LogicalPlan::Distinct(Distinct::On(plan)), keys: below.keys })
     }
@@ -391,7 +393,8 @@ impl<'a> OuterDomain<'a> {
 
     fn rewrite_join(&self, of: &Join) -> Result<DecorrelatedPlan> {
         use JoinType::{Full, Inner, Left, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightMark, RightSemi};
-        let (left, right) = (self.is_referenced_by(&of.left)?, self.is_referenced_by(&of.right)?);
+        let left = self.is_referenced_by(&of.left)?;
+        let right = self.is_referenced_by(&of.right)?;
         // A preserved side must carry the outer values, even if it has no outer references itself.
         let (left, right) = match of.join_type {
             Inner => (left || !right, right),
@@ -403,7 +406,8 @@ impl<'a> OuterDomain<'a> {
             true => self.decorrelate(plan),
             false => Ok(DecorrelatedPlan { plan: plan.as_ref().clone(), keys: Vec::new() }),
         };
-        let (first, second) = (side(left, &of.left)?, side(right, &of.right)?);
+        let first = side(left, &of.left)?;
+        let second = side(right, &of.right)?;
         let second = if left && right { self.rename_keys(second)? } else { second };
         let keys =
             if matches!(of.join_type, Right | RightSemi | RightAnti | RightMark) || !left { &second } else { &first };

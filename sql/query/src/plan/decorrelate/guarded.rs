@@ -43,7 +43,8 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
     if !has_subquery(value) || has_subquery(condition) || condition.is_volatile() || condition.contains_outer() {
         return Ok(());
     }
-    let (guard, checked) = (test(condition.clone()), condition.column_refs());
+    let guard = test(condition.clone());
+    let checked = condition.column_refs();
     // A guard protects only what it looks at.
     let is_protected = |part: &Expr| {
         let is_checked = |leaf: &Expr| {

@@ -138,7 +138,9 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
     if is_volatile(plan) {
         return false;
     }
-    let (mut node, mut aggregates, mut filtered) = (plan, false, false);
+    let mut node = plan;
+    let mut aggregates = false;
+    let mut filtered = false;
     let mut finds_extremes = false;
     loop {
         node = match node {

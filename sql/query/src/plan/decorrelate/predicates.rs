@@ -238,7 +238,8 @@ impl SubqueryRewriter {
             Operator::Lt | Operator::LtEq if has_extremes => binary_expr(expr.clone(), op, extreme(max)?),
             Operator::Gt | Operator::GtEq if has_extremes => binary_expr(expr.clone(), op, extreme(min)?),
             Operator::NotEq if has_extremes => {
-                let (least, most) = (extreme(min)?, extreme(max)?);
+                let least = extreme(min)?;
+                let most = extreme(max)?;
                 binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, most))
             }
             _ => {

@@ -84,7 +84,8 @@ impl DnodeChannel {
     /// Returns the rows of a task, which are complete only if the task says so. The library would end a stream without
     /// an error if one of its own tasks were cancelled.
     fn read_until_ending(&self, batches: Batches) -> Batches {
-        let (dnode, received) = (self.dnode, self.remote.is_some().then(|| Arc::clone(&self.channels.received)));
+        let dnode = self.dnode;
+        let received = self.remote.is_some().then(|| Arc::clone(&self.channels.received));
         let rows = futures::stream::try_unfold(batches, move |mut batches| async move {
             let error = match batches.next().await {
                 Some(Ok(batch)) => return Ok(Some((batch, batches))),

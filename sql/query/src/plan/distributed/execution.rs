@@ -134,7 +134,8 @@ impl StagedRun {
         policy: SlotPolicy,
     ) -> Result<Self, Setback> {
         let started = Instant::now();
-        let (id, slot) = (uuid::Uuid::new_v4().as_u128(), Arc::new(QuerySlot::default()));
+        let id = uuid::Uuid::new_v4().as_u128();
+        let slot = Arc::new(QuerySlot::default());
         let request = LeaseRequest { query: id, session, policy, tzdata: tzdata::version().to_owned() };
         let leases = open_leases(worker, &plan, &request, &slot).await?;
         let query = LocalQuery::register(worker, id, request.session, Arc::clone(&slot))?;
@@ -145,7 +146,8 @@ impl StagedRun {
             let _entered = worker.threads.enter();
             ScopedStream::start(&query.pool, || execute_stream(Arc::clone(&plan), context)).map_err(from_datafusion)?
         };
-        let (mut unchecked, groups) = (Some(Arc::clone(&plan)), Arc::clone(&query.groups));
+        let mut unchecked = Some(Arc::clone(&plan));
+        let groups = Arc::clone(&query.groups);
         let rows = rows.inspect(move |batch| {
             if let Some(plan) = unchecked.take() {
                 groups.check_plan(&plan, batch.as_ref().map(drop));
@@ -153,7 +155,8 @@ impl StagedRun {
         });
         let rows = coalesce_rows(rows.map_err(from_datafusion).boxed());
         let rows = spawn_stream(rows, Arc::clone(&slot), &worker.threads, worker.memory.clone()).fuse().boxed();
-        let (mut _release, senders) = (JoinSet::new(), Vec::from_iter(leases.iter().map(|own| own.commands.clone())));
+        let mut _release = JoinSet::new();
+        let senders = Vec::from_iter(leases.iter().map(|own| own.commands.clone()));
         _release.spawn(async move {
             slot.wait_for_release().await;
             senders.iter().for_each(|sender| sender.send(Command::ReleaseSlot));

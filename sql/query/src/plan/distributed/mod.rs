@@ -83,7 +83,9 @@ impl Planner {
         values: &[ScalarValue],
         snapshots: &super::QuerySnapshots,
     ) -> Result<Staging> {
-        let (mut strategy, mut policy, mut failure) = (Strategy::FASTEST, SlotPolicy::Try, None);
+        let mut strategy = Strategy::FASTEST;
+        let mut policy = SlotPolicy::Try;
+        let mut failure = None;
         let mut batch_rows = None;
         loop {
             // Operators keep state, so each attempt has a plan of its own.

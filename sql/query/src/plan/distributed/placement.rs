@@ -152,7 +152,8 @@ impl<'a> Placement<'a> {
 
     /// Returns the input of a repartition on the coordinator as one partition from stages.
     fn merge_in_stages(&mut self, input: &Placed, exchange: &RepartitionExec) -> Result<Option<Plan>> {
-        let (rows, inputs) = (Arc::clone(&input.original), std::slice::from_ref(input));
+        let rows = Arc::clone(&input.original);
+        let inputs = std::slice::from_ref(input);
         let merge: Plan = match input.original.output_ordering().filter(|_| exchange.preserve_order()) {
             _ if count_partitions(&rows) == 1 => return Ok(None),
             Some(order) => Arc::new(SortPreservingMergeExec::new(order.clone(), rows)),
@@ -274,7 +275,8 @@ impl<'a> Placement<'a> {
             return Ok(None);
         }
         let (left_keys, right_keys): (Vec<_>, Vec<_>) = join.on().iter().cloned().unzip();
-        let (partitions, tasks) = (count_partitions(node), self.dnodes.len());
+        let partitions = count_partitions(node);
+        let tasks = self.dnodes.len();
         let sides = vec![
             left.shuffle(&left_keys, partitions, tasks)?,
             self.create_stage(&right.plan, right.location).shuffle(&right_keys, partitions, tasks)?,

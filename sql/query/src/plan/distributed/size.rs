@@ -48,7 +48,9 @@ impl ScanSizes {
         if rows_min == 0 {
             return Ok(Ok(Self { scans: Vec::new(), rows_min }));
         }
-        let (mut scans, mut has_work, mut is_parallel) = (Vec::new(), false, false);
+        let mut scans = Vec::new();
+        let mut has_work = false;
+        let mut is_parallel = false;
         let _ = plan.apply(|node| {
             scans.extend(node.downcast_ref().and_then(VgroupScanExec::unlimited_requests).map(|own| (node, own)));
             has_work |= is_work(node);

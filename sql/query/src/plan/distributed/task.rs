@@ -195,11 +195,14 @@ impl LocalQuery {
         let context = self.create_context(self.config.clone().with_extension(position))?;
         let create = || {
             let groups = Arc::clone(&self.groups);
-            let (definition, rows, bytes) = (Arc::clone(definition), AtomicU64::new(0), AtomicU64::new(0));
+            let definition = Arc::clone(definition);
+            let rows = AtomicU64::new(0);
+            let bytes = AtomicU64::new(0);
             Arc::new(Task { definition, context, groups, plan: OnceLock::new(), rows, bytes })
         };
         let task = Arc::clone(self.tasks.lock().entry((definition.execution, definition.stage)).or_insert_with(create));
-        let (worker, pool) = (Arc::clone(&self.channels.worker), Arc::clone(&self.pool));
+        let worker = Arc::clone(&self.channels.worker);
+        let pool = Arc::clone(&self.pool);
         let delay = self.groups.delay_output();
         let compute = async move {
             let ending = tokio::select! {
@@ -264,7 +267,8 @@ impl Task {
     }
 
     fn report(&self) -> TaskReport {
-        let (rows, bytes) = (self.rows.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
+        let rows = self.rows.load(Ordering::Relaxed);
+        let bytes = self.bytes.load(Ordering::Relaxed);
         let mut report = TaskReport { stage: self.definition.stage, rows, bytes, ..TaskReport::default() };
         if let Some(Ok((plan, _))) = self.plan.get() {
             let _ = plan.apply(|node| {
@@ -313,8 +317,8 @@ impl TaskExec {
     }
 
     fn from_definition(worker: Weak<Worker>, definition: TaskDefinition, schema: SchemaRef) -> Self {
-        let (known, partitions) =
-            (EquivalenceProperties::new(schema), Partitioning::UnknownPartitioning(definition.partitions));
+        let known = EquivalenceProperties::new(schema);
+        let partitions = Partitioning::UnknownPartitioning(definition.partitions);
         let properties =
             Arc::new(PlanProperties::new(known, partitions, EmissionType::Incremental, Boundedness::Bounded));
         Self { worker, definition: Arc::new(definition), properties }
@@ -338,7 +342,8 @@ impl ExecutionPlan for TaskExec {
 
     /// Returns the rows of a partition, followed by an [`Ending`]. The work starts when the first is wanted.
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (worker, definition) = (self.worker.clone(), Arc::clone(&self.definition));
+        let worker = self.worker.clone();
+        let definition = Arc::clone(&self.definition);
         let rows = async move {
             let (output, mut input) = mpsc::channel(1);
             let query = worker.upgrade().and_then(|worker| worker.queries.lock().get(&definition.query).cloned());

@@ -27,7 +27,8 @@ pub(super) fn plan_buckets(
     range: &mut TimeRange,
     session: &dyn Session,
 ) -> Result<Buckets> {
-    let (mut arguments, mut function) = (arguments.to_vec(), "time_bucket");
+    let mut arguments = arguments.to_vec();
+    let mut function = "time_bucket";
     if let [width, _, start, finish] = &mut arguments[..]
         && width.data_type().is_integer()
     {

@@ -97,7 +97,8 @@ impl FillNode {
 
     fn new(input: LogicalPlan, spec: FillSpec, now: Option<&Expr>) -> Result<Self> {
         let (input, constants) = split_constants(input, spec.constants)?;
-        let (mut bounds, mut alternatives) = (Vec::new(), Vec::new());
+        let mut bounds = Vec::new();
+        let mut alternatives = Vec::new();
         for mut alternative in find_time_bounds(&input, spec.gap_fills.is_some())? {
             if !is_bounded(&alternative) && spec.gap_fills.is_none() {
                 alternative.extend(now.map(|now| (Operator::LtEq, now.clone())));

@@ -141,12 +141,14 @@ impl Conditions {
     }
 
     fn estimate_join(&self, left: &Component, right: &Component) -> (Connection, f64) {
-        let (mut connection, mut rows) = (Connection::None, left.rows * right.rows);
+        let mut connection = Connection::None;
+        let mut rows = left.rows * right.rows;
         for (filter, _) in self.filters.iter().filter(|(_, inputs)| is_subset(*inputs, left.inputs | right.inputs)) {
             (connection, rows) = (Connection::Filter, rows * selectivity(filter));
         }
         // A key of several columns has no more distinct values than its table has rows.
-        let (mut combinations, mut table_rows) = (1.0, 1.0_f64);
+        let mut combinations = 1.0;
+        let mut table_rows = 1.0_f64;
         for (own, other) in self.equalities.iter().filter_map(|keys| orient(keys, left, right)) {
             connection = Connection::Equality;
             combinations *= self.distinct_values[&own.expr];
@@ -157,7 +159,8 @@ impl Conditions {
 
     /// Joins two components on all the conditions that need no other input.
     fn join(&mut self, [left, right]: [Component; 2], rows: f64) -> Result<Component> {
-        let (inputs, mut on) = (left.inputs | right.inputs, Vec::new());
+        let inputs = left.inputs | right.inputs;
+        let mut on = Vec::new();
         let mut filters: Vec<_> =
             self.filters.extract_if(.., |(_, own)| is_subset(*own, inputs)).map(|(filter, _)| filter).collect();
         for keys in self.equalities.extract_if(.., |[one, other]| is_subset(one.inputs | other.inputs, inputs)) {
@@ -169,7 +172,8 @@ impl Conditions {
                 None => filters.push(keys[0].expr.clone().eq(keys[1].expr.clone())),
             }
         }
-        let (filter, nulls) = (conjunction(filters), NullEquality::NullEqualsNothing);
+        let filter = conjunction(filters);
+        let nulls = NullEquality::NullEqualsNothing;
         let join = Join::try_new(left.plan, right.plan, on, filter, JoinType::Inner, JoinConstraint::On, nulls, false)?;
         Ok(Component { plan: Arc::new(LogicalPlan::Join(join)), inputs, rows })
     }
@@ -201,7 +205,8 @@ impl EqualKeys {
 
     /// Records an equality, and returns whether the earlier ones did not imply it.
     fn merge(&mut self, left: &Expr, right: &Expr) -> bool {
-        let (left, right) = (self.find(left).clone(), self.find(right).clone());
+        let left = self.find(left).clone();
+        let right = self.find(right).clone();
         left != right && self.0.insert(left, right).is_none()
     }
 }

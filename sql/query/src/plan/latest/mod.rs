@@ -46,7 +46,8 @@ pub(super) fn narrow_scans(plan: LogicalPlan, names: &AliasGenerator) -> Result<
             pair.replace_scans(names, &mut replacements)?;
         }
         for (scan, table) in ranking::find_scans(node) {
-            let (number, narrowed) = (table.scan_number(), with_table(scan, table));
+            let number = table.scan_number();
+            let narrowed = with_table(scan, table);
             replacements.entry(number).or_insert(LogicalPlan::TableScan(narrowed));
         }
         Ok(TreeNodeRecursion::Continue)
@@ -77,7 +78,8 @@ pub(super) fn all_scans_narrowed(plan: &LogicalPlan) -> bool {
 }
 
 fn is_candidate(plan: &LogicalPlan) -> Result<bool> {
-    let (mut nodes, mut chooses_rows) = (0, false);
+    let mut nodes = 0;
+    let mut chooses_rows = false;
     plan.visit_nodes(|node| {
         nodes += 1;
         chooses_rows |= match node {
@@ -99,7 +101,8 @@ fn select_first_rows(aggregate: &Aggregate, names: &AliasGenerator) -> Result<Op
     if keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)) || key.is_volatile()) {
         return Ok(None);
     }
-    let (mut outputs, mut order) = (keys.clone(), None);
+    let mut outputs = keys.clone();
+    let mut order = None;
     for expr in &aggregate.aggr_expr {
         let Some(("first_value", call)) = lineage::as_aggregate(expr) else { return Ok(None) };
         if call.filter.is_some() || *order.get_or_insert(&call.order_by) != &call.order_by {

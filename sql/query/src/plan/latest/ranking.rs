@@ -170,7 +170,8 @@ fn list_candidates<'p>(node: &'p LogicalPlan, scan: &'p TableScan, table: &Relat
             .filter(|own| is_fit(own.data_type) && outputs.contains(&Output::Column(own.id)));
         read.map(|own| own.id).take(CANDIDATES_MAX).collect()
     };
-    let (labels, segments) = (select(supports_grouping), table.relation().segments());
+    let labels = select(supports_grouping);
+    let segments = table.relation().segments();
     let mut devices = vec![Vec::new()];
     devices.extend(labels.iter().map(|label| vec![*label]));
     devices.extend(
@@ -201,7 +202,8 @@ fn list_candidates<'p>(node: &'p LogicalPlan, scan: &'p TableScan, table: &Relat
 
 impl<'p> TracedScan<'p> {
     fn narrow(&self, end: SeriesEnd) -> Option<(&'p TableScan, RelationTable)> {
-        let (table, is_greatest) = (table_of(self.scan)?, end == SeriesEnd::Newest);
+        let table = table_of(self.scan)?;
+        let is_greatest = end == SeriesEnd::Newest;
         Some((
             self.scan,
             match self.assumed.clone() {

@@ -90,8 +90,8 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
 /// Recognizes `NOT EXISTS (… WHERE inner.tag = outer.tag AND inner.ts > outer.ts)`.
 fn match_not_exists<'p>(node: &'p LogicalPlan, join: &'p Join) -> Option<ScanPair<'p>> {
     let Expr::BinaryExpr(binary) = join.filter.as_ref()? else { return None };
-    let (left, right) =
-        (ColumnOrigin::trace_expr(node, &binary.left, &[])?, ColumnOrigin::trace_expr(node, &binary.right, &[])?);
+    let left = ColumnOrigin::trace_expr(node, &binary.left, &[])?;
+    let right = ColumnOrigin::trace_expr(node, &binary.right, &[])?;
     let (time, op, other) = match (left.path.first()?, right.path.first()?) {
         (0, 1) => (left, binary.op, right),
         (1, 0) => (right, binary.op.swap()?, left),
@@ -139,7 +139,8 @@ fn is_bare_scan(plan: &LogicalPlan) -> bool {
 /// Returns whether both scans read the same table, and the filters of `inner` accept every row of `outer` that joins
 /// with it on the `common` columns.
 fn covers_rows(inner: &TableScan, outer: &TableScan, common: &[Output]) -> Option<bool> {
-    let (table, schema) = (table_of(inner)?, inner.source.schema());
+    let table = table_of(inner)?;
+    let schema = inner.source.schema();
     let is_same_row = common.contains(&TIME) && (common.contains(&Output::TableName) || table.single_table().is_some());
     let is_common = |name: &str| schema.index_of(name).is_ok_and(|at| common.contains(&table.outputs()[at]));
     let known = list_filters(outer).ok()?;
@@ -218,7 +219,8 @@ impl ScanPair<'_> {
         if numbers.iter().any(|number| replacements.contains_key(number)) {
             return Ok(());
         }
-        let (filters, mut further) = (list_filters(self.inner)?, list_filters(self.outer)?);
+        let filters = list_filters(self.inner)?;
+        let mut further = list_filters(self.outer)?;
         further.retain(|filter| !filters.contains(filter));
         further.extend(self.nullable_keys.iter().cloned().map(Expr::is_not_null));
         let mut positions = [list_positions(self.outer), list_positions(self.inner)].concat();
@@ -230,7 +232,8 @@ impl ScanPair<'_> {
         let end_rows = EndRows { end: self.end, shared_as: Some(names.next("read")) };
         let source = with_table(self.inner, inner.with_end_rows(end_rows)).source;
         let replace = |scan: &TableScan, condition: Option<Expr>| {
-            let (name, positions) = (scan.table_name.clone(), Some(positions.clone()));
+            let name = scan.table_name.clone();
+            let positions = Some(positions.clone());
             let mut rows =
                 LogicalPlanBuilder::scan_with_filters(name, Arc::clone(&source), positions, filters.clone())?
                     .build()?;

@@ -63,7 +63,8 @@ fn coalesce_batches<E: Send + 'static>(rows: Batches<E>, rows_max: usize, failed
 
 impl<E> BatchCoalescer<E> {
     fn append_ready(&mut self, first: RecordBatch) -> Result<RecordBatch, ArrowError> {
-        let (most, mut rows) = (self.emitted_rows.min(self.rows_max), first.num_rows());
+        let most = self.emitted_rows.min(self.rows_max);
+        let mut rows = first.num_rows();
         if rows >= most {
             return Ok(first);
         }

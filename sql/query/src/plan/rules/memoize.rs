@@ -36,7 +36,8 @@ fn rewrite_operator(plan: &Plan) -> Result<Option<Plan>> {
         [input] if has_stored_rows(input) => Arc::clone(input),
         _ => return Ok(None),
     };
-    let (schema, is_changed) = (input.schema(), std::cell::Cell::new(false));
+    let schema = input.schema();
+    let is_changed = std::cell::Cell::new(false);
     let rewrite = |expr: &PhysicalExprRef| {
         memoize(expr, &schema).inspect(|new| is_changed.set(is_changed.get() || !Arc::ptr_eq(new, expr)))
     };

@@ -34,7 +34,8 @@ pub(crate) fn aggregate_by_runs(node: Plan) -> Result<Transformed<Plan>> {
 
 fn replace_aggregate(plan: &Plan) -> Option<Plan> {
     let aggregate = plan.downcast_ref::<AggregateExec>().filter(|own| is_simple_partial(own))?;
-    let (input, keys) = (aggregate.input(), aggregate.group_expr().input_exprs());
+    let input = aggregate.input();
+    let keys = aggregate.group_expr().input_exprs();
     // The operators above may rely on an order, a constant or a partitioning, which the replacement does not declare.
     let has_properties = *aggregate.input_order_mode() != InputOrderMode::Linear
         || plan.equivalence_properties().eq_group().iter().any(|class| class.iter().any(|own| own.is::<Column>()))
@@ -71,7 +72,8 @@ fn comes_in_runs(expr: &PhysicalExprRef, plan: &Plan) -> bool {
             (output, _) => matches!(output, Some(Output::Tag(_) | Output::TableName)),
         };
     }
-    let (children, source) = (plan.children(), |input| find_source(plan, input, column.index()));
+    let children = plan.children();
+    let source = |input| find_source(plan, input, column.index());
     let Some(last) = children.last().filter(|_| !plan.is::<AggregateExec>()) else { return false };
     match (source(children.len() - 1), plan.downcast_ref::<HashJoinExec>()) {
         _ if plan.schema().field(column.index()).data_type().is_nested() => false,

@@ -37,7 +37,8 @@ fn remove_cast(comparison: &Expr, schema: &DFSchema) -> Option<Expr> {
         Expr::ScalarFunction(call) if is_conversion(&call.func) => call.args.first()?,
         _ => return None,
     };
-    let (narrow, wide) = (value.get_type(schema).ok()?, &cast.get_type(schema).ok()?);
+    let narrow = value.get_type(schema).ok()?;
+    let wide = &cast.get_type(schema).ok()?;
     let is_lossless = match (&narrow, wide) {
         (DataType::Date32, DataType::Timestamp(TimeUnit::Microsecond, None)) => true,
         (&DataType::Decimal128(digits, scale), &DataType::Decimal256(wide_digits, wide_scale)) => {

@@ -45,7 +45,8 @@ impl QueryExecution {
     ) -> Result<Self> {
         let pool = Arc::new(QueryPool::new(memory.admission(), &slot));
         let runtime = RuntimeEnv { memory_pool: Arc::clone(&pool) as _, ..memory.runtime().as_ref().clone() };
-        let (session, mut config) = (tasks.session_id(), tasks.session_config().clone());
+        let session = tasks.session_id();
+        let mut config = tasks.session_config().clone();
         config.set_extension(Arc::new(SharedReads::default()));
         let plan = match slot.batch_rows() {
             Some(rows) => {

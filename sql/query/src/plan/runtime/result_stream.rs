@@ -53,7 +53,8 @@ impl QueuedBatch {
         if bytes <= ACCOUNTED_BATCH_BYTES {
             return Self { batch, guards: (None, turn) };
         }
-        let (room, began) = (memory.query_reservation("rows for the client"), Instant::now());
+        let room = memory.query_reservation("rows for the client");
+        let began = Instant::now();
         loop {
             match room.try_grow(2 * bytes) {
                 Ok(()) => return Self { batch, guards: (Some(room), turn) },
@@ -101,7 +102,8 @@ pub(in crate::plan) fn spawn_stream(
         }
     }
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
-    let (ending, turns) = (Arc::clone(&slot), Arc::new(Semaphore::new(1)));
+    let ending = Arc::clone(&slot);
+    let turns = Arc::new(Semaphore::new(1));
     metrics::counter!("marigraph_query_handoffs_total").increment(1);
     let task = threads.spawn(async move {
         loop {

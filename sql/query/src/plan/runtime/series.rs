@@ -30,7 +30,8 @@ pub(crate) fn stream_constant_series(plan: LogicalPlan, state: &QueryState) -> R
             .create_table_provider_with_args(TableFunctionArgs::new(&args, state))?;
         let scan = LogicalPlanBuilder::scan(function, provider_as_source(table), None)?;
         let scan = condition.into_iter().try_fold(scan, LogicalPlanBuilder::filter)?;
-        let (value, output) = (Expr::from(scan.schema().qualified_field(0)), node.schema().field(0));
+        let value = Expr::from(scan.schema().qualified_field(0));
+        let output = node.schema().field(0);
         scan.project([cast(value, output.data_type().clone()).alias(output.name())])?.build().map(Transformed::yes)
     })
     .data()

@@ -123,7 +123,8 @@ async fn measure_tables(state: &QueryState, plan: &LogicalPlan) -> Result<Option
 /// Returns whether an optimized plan has a single scan, which reads so few tables that one thread is faster than
 /// several.
 fn is_narrow(plan: &LogicalPlan) -> bool {
-    let (mut scans, mut wide) = (0, false);
+    let mut scans = 0;
+    let mut wide = false;
     let visited = plan.apply(|node| {
         if let LogicalPlan::TableScan(scan) = node {
             scans += 1;

@@ -82,8 +82,8 @@ fn replace_call(mut call: WindowFunction, schema: &DFSchema, zone: TimeZone) -> 
         // The other functions do not depend on the frame.
         return Ok(call);
     }
-    let (is_distinct, skips_nulls) =
-        (std::mem::take(&mut params.distinct), params.null_treatment.take() == Some(NullTreatment::IgnoreNulls));
+    let is_distinct = std::mem::take(&mut params.distinct);
+    let skips_nulls = params.null_treatment.take() == Some(NullTreatment::IgnoreNulls);
     params.args.push(params.filter.take().map_or(lit(true), |filter| *filter));
     let signature = Signature::variadic_any(Volatility::Immutable);
     call.fun = Arc::new(WindowUDF::from(ExcludingFunction {
@@ -228,8 +228,9 @@ impl PartitionEvaluator for ExcludingEvaluator {
     /// DataFusion appends the keys of ORDER BY to the arguments in `columns`.
     fn evaluate(&mut self, columns: &[ArrayRef], frame: &Range<usize>) -> Result<ScalarValue> {
         check_cancelled()?;
-        let (args, is_included, order) =
-            (&columns[..self.arity], columns[self.arity].as_boolean(), &columns[self.arity + 1..]);
+        let args = &columns[..self.arity];
+        let is_included = columns[self.arity].as_boolean();
+        let order = &columns[self.arity + 1..];
         if self.row == 0 && !order.is_empty() {
             self.peer_groups = partition(order)?.ranges();
         }
@@ -237,7 +238,8 @@ impl PartitionEvaluator for ExcludingEvaluator {
             Some((local, times)) => local.correct(&sql_functions::to_numbers(times)?, self.row, frame, &self.frame)?,
             None => frame.clone(),
         };
-        let (parts, previous) = (self.split_frame(&frame), std::mem::replace(&mut self.frame, frame.clone()));
+        let parts = self.split_frame(&frame);
+        let previous = std::mem::replace(&mut self.frame, frame.clone());
         let read_rows = |rows: Range<usize>| {
             let is_included = is_included.slice(rows.start, rows.len());
             args.iter()

@@ -177,9 +177,11 @@ pub(crate) struct GuardedChain {
 
 impl GuardedChain {
     fn build_call(chain: Expr, kind: ChainKind, schema: &DFSchema, props: &ExecutionProps) -> Result<Expr> {
-        let (name, is_nullable) = (format!("guarded[{chain}]"), chain.nullable(schema)?);
+        let name = format!("guarded[{chain}]");
+        let is_nullable = chain.nullable(schema)?;
         let volatility = if chain.is_volatile() { Volatility::Volatile } else { Volatility::Stable };
-        let (mut args, mut fields) = (Vec::new(), Vec::new());
+        let mut args = Vec::new();
+        let mut fields = Vec::new();
         let chain = chain.transform_down(|part| {
             // An asynchronous function runs in an operator of its own.
             let is_async = matches!(&part, Expr::ScalarFunction(call) if call.func.as_async().is_some());
@@ -227,9 +229,10 @@ impl GuardedChain {
 
     /// Reads what [`Self::encode`] has written.
     pub(crate) fn decode(from: &mut Decoder<'_>) -> Result<Self> {
-        let ((name, kind, infallible_count, is_nullable), arguments) = (from.take()?, from.take_schema()?);
-        let (operands, signature) =
-            (from.take_exprs(&arguments)?, Self::build_signature(&arguments, Volatility::Stable));
+        let (name, kind, infallible_count, is_nullable) = from.take()?;
+        let arguments = from.take_schema()?;
+        let operands = from.take_exprs(&arguments)?;
+        let signature = Self::build_signature(&arguments, Volatility::Stable);
         Ok(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
     }
 

@@ -24,7 +24,8 @@ pub(super) struct LocalFrame {
 impl LocalFrame {
     /// Returns the frame of an analyzed window, if it depends on `zone`.
     pub(super) fn new(window: &WindowFunctionParams, schema: &DFSchema, zone: TimeZone) -> Option<Self> {
-        let (key, frame) = (window.order_by.first()?, &window.window_frame);
+        let key = window.order_by.first()?;
+        let frame = &window.window_frame;
         let DataType::Timestamp(unit, Some(_)) = key.expr.get_type(schema).ok()? else { return None };
         let offsets = [&frame.start_bound, &frame.end_bound].map(|bound| {
             let (WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset)) = bound else {

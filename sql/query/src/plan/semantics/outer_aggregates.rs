@@ -45,7 +45,8 @@ fn anchor_array(mut expr: Expr) -> Result<Transformed<Expr>> {
         && is_all_outer(groups)
         && let [Expr::AggregateFunction(call)] = groups.aggr_expr.as_slice()
     {
-        let (mut call, name) = (call.clone(), "__element");
+        let mut call = call.clone();
+        let name = "__element";
         let element = std::mem::replace(&mut call.params.args[0], Expr::Column(Column::new_unqualified(name)));
         groups.input = Arc::new(LogicalPlan::Projection(Projection::try_new(
             vec![element.alias(name)],
@@ -191,7 +192,8 @@ impl AggregateLifter<'_> {
                 Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
                 other => Ok(Transformed::no(other)),
             });
-            let (name, field) = (self.names.next("__lifted"), groups.schema.field(at));
+            let name = self.names.next("__lifted");
+            let field = groups.schema.field(at);
             self.calls.push(call.data()?.alias(&name));
             columns[at] =
                 Expr::OuterReferenceColumn(Arc::clone(field), Column::new_unqualified(name)).alias(field.name());

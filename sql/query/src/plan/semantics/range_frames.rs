@@ -49,7 +49,8 @@ fn has_range_frame(expr: &Expr) -> bool {
 /// Returns whether the window was changed.
 fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
     let Some(key) = window.order_by.first_mut().map(|sort| &mut sort.expr) else { return Ok(false) };
-    let (frame, key_type) = (&mut window.window_frame, key.get_type(schema)?);
+    let frame = &mut window.window_frame;
+    let key_type = key.get_type(schema)?;
     let offsets: Vec<_> = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(offset_text).collect();
     let is_time = matches!(key_type, DataType::Time32(_) | DataType::Time64(_));
     if offsets.is_empty() {

@@ -191,7 +191,8 @@ impl PlanTemplate {
         context: &PlanContext,
         snapshots: &QuerySnapshots,
     ) -> DataFusionResult<TemplateTargets> {
-        let (mut scans, mut narrow) = (Vec::new(), self.scans.len() <= 1);
+        let mut scans = Vec::new();
+        let mut narrow = self.scans.len() <= 1;
         for (scan, filters) in self.scans.iter().zip(filters) {
             let other = child.map(|name| scan.table.with_child(name));
             let other = snapshots.bind_table(other.as_ref().unwrap_or(&scan.table)).or(other);
@@ -265,7 +266,8 @@ impl Planner {
         let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
         let columns = super::output::describe_plan(&plan);
         let dependencies = Arc::new(PlanDependencies::new(&names));
-        let (large, lookups) = (names.size.is_large(), names.lookups.into());
+        let large = names.size.is_large();
+        let lookups = names.lookups.into();
         Ok(PlannedQuery {
             plan,
             columns,
@@ -463,7 +465,9 @@ impl Planner {
             template.cache.lock().disabled = true;
         }
 
-        let (planner, state, mut root) = (state.query_planner(), Arc::new(state), None);
+        let planner = state.query_planner();
+        let state = Arc::new(state);
+        let mut root = None;
         if let Some(targets) = targets.filter(|_| !cache.disabled && cache.plans.len() < CACHED_PLANS_MAX) {
             let root = root.insert(planner.create_physical_plan(&plan, &*state).await?);
             if !is_optimized_away(root, template.scans.len())? {

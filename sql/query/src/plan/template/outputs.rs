@@ -43,7 +43,8 @@ impl OutputList {
         columns.retain(|column| used.contains(column));
         let rest =
             Projection::try_new(columns.into_iter().map(Expr::Column).collect(), Arc::clone(&list.input)).ok()?;
-        let (input, schema) = (Arc::clone(&rest.schema), Arc::clone(list.schema.inner()));
+        let input = Arc::clone(&rest.schema);
+        let schema = Arc::clone(list.schema.inner());
         Some((
             Self { exprs: list.expr.clone(), input, schema, variants: Mutex::default() },
             LogicalPlan::Projection(rest),

@@ -97,7 +97,8 @@ impl CachedPhysicalPlan {
         };
         let limits =
             template.limit_parameters.iter().map(|at| Some((*at, values.get(*at)?.clone()))).collect::<Option<_>>()?;
-        let (tasks, empty_scans) = (state.task_ctx(), find_empty_scans(&root, template.scans.len()));
+        let tasks = state.task_ctx();
+        let empty_scans = find_empty_scans(&root, template.scans.len());
         let runs_inline = narrow && inline::is_light(&template.plan, &root);
         let short = if narrow && template.is_simple { ShortExec::try_from_plan(&root) } else { None };
         let root = short.map_or(root, |short| Arc::new(short));

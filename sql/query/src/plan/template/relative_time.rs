@@ -60,7 +60,8 @@ pub(crate) fn offset_from_now(expr: &Expr, context: &PlanContext) -> Option<i64>
     match expr {
         Expr::Nested(inner) => offset_from_now(inner, context),
         Expr::BinaryOp { left, op, right } => {
-            let (start, nanos) = (offset_from_now(left, context)?, fixed_length_nanos(right, context)?);
+            let start = offset_from_now(left, context)?;
+            let nanos = fixed_length_nanos(right, context)?;
             let micros = (nanos % 1000 == 0).then_some(nanos / 1000)?;
             match op {
                 BinaryOperator::Minus => start.checked_sub(micros),

@@ -132,7 +132,8 @@ fn dedup_aggregate_order(expr: Expr) -> Result<Transformed<Expr>> {
     let name = NamePreserver::new_for_projection().save(&expr);
     let shortened = expr.transform_down(|mut part| {
         let Expr::AggregateFunction(call) = &mut part else { return Ok(Transformed::no(part)) };
-        let (count, mut seen) = (call.params.order_by.len(), Vec::new());
+        let count = call.params.order_by.len();
+        let mut seen = Vec::new();
         call.params.order_by.retain(|key| {
             let key = key.expr.clone().unalias_nested().data;
             let is_new = !seen.contains(&key);

@@ -67,7 +67,8 @@ fn route_filters(plan: Arc<dyn ExecutionPlan>, filters: Vec<PhysicalExprRef>) ->
 /// Rewrites a filter on the output of `plan` as one on its child number `input`, if that is possible.
 fn rewrite_filter(plan: &Arc<dyn ExecutionPlan>, input: usize, filter: &PhysicalExprRef) -> Option<PhysicalExprRef> {
     // A filter without columns would pass through any operator.
-    let (mut has_column, mut is_complete) = (false, plan.fetch().is_none());
+    let mut has_column = false;
+    let mut is_complete = plan.fetch().is_none();
     let rewritten = Arc::clone(filter).transform_up(|expr| {
         let Some(column) = expr.downcast_ref::<Column>() else { return Ok(Transformed::no(expr)) };
         let source = find_source(plan, input, column.index());

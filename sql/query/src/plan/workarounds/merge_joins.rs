@@ -73,9 +73,12 @@ fn encode_keys(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execu
     let Some(join) = join.filter(|join| !matches!(join.join_type, Inner | Left | Right | Full)) else {
         return Ok(Transformed::no(node));
     };
-    let (left, right) = (Arc::clone(&join.left), Arc::clone(&join.right));
+    let left = Arc::clone(&join.left);
+    let right = Arc::clone(&join.right);
     let keys = join.on.iter().map(|(a, b)| Ok((encode_key(a, &left.schema())?, encode_key(b, &right.schema())?)));
-    let (keys, filter, order) = (keys.collect::<Result<_>>()?, join.filter.clone(), join.sort_options.clone());
+    let keys = keys.collect::<Result<_>>()?;
+    let filter = join.filter.clone();
+    let order = join.sort_options.clone();
     let join = SortMergeJoinExec::try_new(left, right, keys, filter, join.join_type, order, join.null_equality)?;
     Ok(Transformed::yes(Arc::new(join)))
 }

@@ -23,7 +23,8 @@ use crate::plan::rule_wrapper::{Rule, wrap_rule};
 pub(crate) fn pin_conditions(rule: Rule) -> Rule {
     wrap_rule(rule, "push_down_filter", |rule, plan, config| {
         // The rule merges adjacent filters before it pushes them.
-        let (mut conditions, mut input) = (Vec::new(), &plan);
+        let mut conditions = Vec::new();
+        let mut input = &plan;
         while let LogicalPlan::Filter(filter) = input {
             conditions.splice(..0, split_conjunction(&filter.predicate));
             input = &filter.input;

@@ -441,7 +441,8 @@ impl RelationTable {
     /// if one has no leader, for which the scan would wait once more.
     async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Result<Option<usize>> {
         let of = |(vgroup, series): &(VgroupId, Series)| {
-            let (vgroup, relation) = (*vgroup, Arc::clone(&self.relation));
+            let vgroup = *vgroup;
+            let relation = Arc::clone(&self.relation);
             let some = series.count();
             async move {
                 if self.has_condition() {
@@ -525,7 +526,8 @@ impl RelationTable {
                 _ => keep.push(1),
             }
         }
-        let (relation, precision) = (Arc::clone(&self.relation), self.precision);
+        let relation = Arc::clone(&self.relation);
+        let precision = self.precision;
         let request = TagsRequest { relation, precision, tags, series, bare: false };
         (request, keep)
     }

@@ -49,7 +49,8 @@ fn report_widened_views(context: &mut StatementContext, before: &Catalog, after:
 
 /// Warns about each table of which a user had all rows, and now has only some.
 fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Catalog, user: &str) {
-    let (old, new) = (before.principal(user), after.principal(user));
+    let old = before.principal(user);
+    let new = after.principal(user);
     for (id, object) in
         after.access.databases.iter().flat_map(|(id, own)| own.acls.keys().map(move |object| (*id, object)))
     {
@@ -73,7 +74,8 @@ fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Ca
 
 fn report_grantee(context: &mut StatementContext, before: &Catalog, name: &str) {
     let after = context.plane().catalog();
-    let (old, new) = (before.principal(name), after.principal(name));
+    let old = before.principal(name);
+    let new = after.principal(name);
     if old.has_default_access() && new.is_restricted() && before.users[name].enabled {
         let rule = "it now has only the privileges that it was granted";
         context.warn("01000", &format!("default access of user \"{name}\" has ended: {rule}"));
@@ -93,7 +95,8 @@ pub(crate) fn report_to_pg_dump(context: &mut StatementContext) {
     if context.settings().get("application_name") != Some("pg_dump") {
         return;
     }
-    let (catalog, user) = (context.plane().catalog(), context.current_user());
+    let catalog = context.plane().catalog();
+    let user = context.current_user();
     let Some(database) = catalog.database(context.database()) else { return };
     for object in catalog.access.databases.get(&database.id).into_iter().flat_map(|own| own.acls.keys()) {
         if let Object::Relation(suid) = object

@@ -17,7 +17,8 @@ use syntax::statement::{AccessStatement, GrantStatement, RoleName};
 
 /// Runs a statement and returns its command tag.
 pub(crate) async fn run(context: &mut StatementContext, statement: AccessStatement) -> Result<String> {
-    let (tag, before) = (statement.command_tag(), context.plane().refresh().await?);
+    let tag = statement.command_tag();
+    let before = context.plane().refresh().await?;
     if !matches!(statement, AccessStatement::SetOwner(_)) {
         check_supported(&before)?;
     }
@@ -107,9 +108,11 @@ fn plan_memberships(
     roles: &[RoleName],
     members: &[RoleName],
 ) -> Result<Vec<AccessChange>> {
-    let (roles, members) = (resolve_roles(context, roles)?, resolve_roles(context, members)?);
+    let roles = resolve_roles(context, roles)?;
+    let members = resolve_roles(context, members)?;
     check_pair_count(roles.len().saturating_mul(members.len()))?;
-    let (catalog, mut changes) = (context.plane().catalog(), Vec::new());
+    let catalog = context.plane().catalog();
+    let mut changes = Vec::new();
     for role in &roles {
         for member in &members {
             let manager = context.current_user();

@@ -89,7 +89,8 @@ pub(super) async fn plan_database_owner(
 
 /// Returns the changes that give an object, and the sequences that its columns own, to `owner`.
 fn plan_owner(context: &StatementContext, target: &AccessTarget, owner: &RoleName) -> Result<Vec<AccessChange>> {
-    let (catalog, database) = (context.plane().catalog(), &target.database);
+    let catalog = context.plane().catalog();
+    let database = &target.database;
     target.require_ownership(context)?;
     let owner = match owner {
         // A dump names this role as the owner of the schema `public`.
@@ -120,7 +121,9 @@ fn is_owned_sequence(target: &AccessTarget) -> bool {
 
 /// Checks PostgreSQL's rule that a change of owner achieves nothing that dropping and creating the object could not.
 fn check_creation_right(context: &StatementContext, target: &AccessTarget, owner: &str) -> Result<()> {
-    let (catalog, user, database) = (context.plane().catalog(), context.current_user(), Arc::clone(&target.database));
+    let catalog = context.plane().catalog();
+    let user = context.current_user();
+    let database = Arc::clone(&target.database);
     let (creator, parent) = match (&target.object, split_name(&target.name).0) {
         (_, schema) if is_temporary_schema(schema) || catalog.principal(&user).is_superuser() => return Ok(()),
         (Object::Database, _) if catalog.users.get(&user).is_some_and(|own| own.createdb) => return Ok(()),
@@ -142,7 +145,8 @@ pub(super) async fn plan_reassignment(
 ) -> Result<Vec<AccessChange>> {
     let old = old.iter().map(|role| resolve_own_role(context, role)).collect::<Result<Vec<_>>>()?;
     let new = resolve_own_role(context, new)?;
-    let (current, catalog) = (resolve::database(context.plane(), &context.database).await?, context.plane().catalog());
+    let current = resolve::database(context.plane(), &context.database).await?;
+    let catalog = context.plane().catalog();
     let targets = list_owned(&catalog, &current, &old)?;
     targets.iter().try_for_each(|target| check_creation_right(context, target, &new))?;
     Ok(targets.into_iter().map(|target| AccessChange::Owner(target.database.id, target.object, new.clone())).collect())
@@ -152,7 +156,8 @@ pub(super) async fn plan_reassignment(
 pub(super) async fn plan_drop_owned(context: &StatementContext, roles: &[RoleName]) -> Result<Vec<AccessChange>> {
     let roles = super::resolve_roles(context, roles)?;
     super::require_superuser(context, "run DROP OWNED")?;
-    let (current, catalog) = (resolve::database(context.plane(), &context.database).await?, context.plane().catalog());
+    let current = resolve::database(context.plane(), &context.database).await?;
+    let catalog = context.plane().catalog();
     if let Some(owned) = list_owned(&catalog, &current, &roles)?.iter().find(|own| own.object != Object::Database) {
         return Err(error!(FeatureNotSupported, "DROP OWNED cannot drop {} {}", owned.noun, owned.local_name())
             .with_hint("Drop the role's objects or run REASSIGN OWNED first."));
@@ -161,7 +166,8 @@ pub(super) async fn plan_drop_owned(context: &StatementContext, roles: &[RoleNam
     for (object, acl) in catalog.access.databases.get(&current.id).into_iter().flat_map(|own| &own.acls) {
         let is_own_default = matches!(object, Object::Defaults { creator, .. } if roles.contains(creator));
         for grantee in acl.grants.keys().filter(|grantee| is_own_default || roles.contains(grantee)).cloned() {
-            let (privileges, object) = (Privileges::ALL, Some((current.id, object.clone())));
+            let privileges = Privileges::ALL;
+            let object = Some((current.id, object.clone()));
             changes.push(AccessChange::Privileges { grants: false, privileges, object, condition: None, grantee });
         }
     }

@@ -139,8 +139,8 @@ impl GrantPlanner<'_> {
 
     /// Records that everyone loses initial privileges, and warns if a REVOKE leaves access in place.
     fn plan_revocation(&mut self, target: &AccessTarget, privileges: Privileges) {
-        let (catalog, is_from_everyone) =
-            (self.context.plane().catalog(), self.grantees.iter().any(|name| name == EVERYONE));
+        let catalog = self.context.plane().catalog();
+        let is_from_everyone = self.grantees.iter().any(|name| name == EVERYONE);
         let unchecked = match target.object {
             _ if catalog.access.mode() == PrivilegeMode::Strict => Privileges::NONE,
             Object::Database => ON_SESSION,
@@ -214,7 +214,9 @@ impl GrantPlanner<'_> {
 
     /// As in PostgreSQL, warns a user who has some privilege on the object, and fails for any other.
     fn refuse_non_owner(&mut self, target: &AccessTarget) -> Result<()> {
-        let (catalog, user, name) = (self.context.plane().catalog(), self.context.current_user(), target.local_name());
+        let catalog = self.context.plane().catalog();
+        let user = self.context.current_user();
+        let name = target.local_name();
         if !matches!(target.object, Object::Database | Object::Schema(None))
             && !catalog.principal(&user).has_any(Privileges::ALL, target.database.id, &target.object)
         {

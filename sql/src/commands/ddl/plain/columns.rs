@@ -249,7 +249,8 @@ impl TableEditor<'_> {
         if using.is_some() && self.is_generated(old.id) {
             fail!(InvalidTableDefinition, "cannot use USING for generated column \"{name}\"");
         }
-        let (from, to) = (old.data_type, new.data_type);
+        let from = old.data_type;
+        let to = new.data_type;
         let keeps_cells = from == to || (from.is_plain_text() && (to == DataType::Text || is_longer(from, to)));
         let expression = match using {
             Some(text) => self.check_expression(&text, ExpressionRole::Conversion).await?,

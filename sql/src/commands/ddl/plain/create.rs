@@ -61,7 +61,8 @@ pub(in crate::commands::ddl) async fn create_table(
     editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
     editor.check_table_name(&name.name)?;
     let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
-    let (mut columns, mut done) = (columns.into_iter(), 0);
+    let mut columns = columns.into_iter();
+    let mut done = 0;
     for like in &likes {
         columns.by_ref().take(like.position - done).try_for_each(|column| editor.push_column(column).map(drop))?;
         editor.copy_table(like).await?;
@@ -124,7 +125,8 @@ impl TableEditor<'_> {
             Need::Any(Privileges::SELECT),
         )
         .await?;
-        let (mut source, mut ids) = (with_explicit_properties(found.relation()?), BTreeMap::new());
+        let mut source = with_explicit_properties(found.relation()?);
+        let mut ids = BTreeMap::new();
         let includes = |part: &str| like.including.contains(&part);
         for mut column in source.columns.iter().chain(&source.tags).cloned() {
             column.default.take_if(|_| !includes("DEFAULTS"));

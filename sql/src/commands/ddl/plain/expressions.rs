@@ -134,7 +134,8 @@ impl TableEditor<'_> {
         if referenced_columns(text)?.iter().any(|name| self.table.column(name).is_some()) {
             fail!(FeatureNotSupported, "cannot use column reference in DEFAULT expression");
         }
-        let (precision, context) = (self.database.options.precision, self.context.literal_context());
+        let precision = self.database.options.precision;
+        let context = self.context.literal_context();
         syntax::insert::constant_array(&parse_expression(text)?, column, precision, &context).map(drop)
     }
 }

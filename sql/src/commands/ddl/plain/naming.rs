@@ -33,7 +33,8 @@ pub(super) fn check_length(what: &str, name: &str, bytes_max: usize) -> Result<(
 
 /// Joins the parts of a generated name, and shortens the longer one until the name fits.
 fn join_name(table: &str, columns: &str, suffix: &str) -> String {
-    let (mut table, mut columns) = (table.to_owned(), columns.to_owned());
+    let mut table = table.to_owned();
+    let mut columns = columns.to_owned();
     let separator = if columns.is_empty() { "" } else { "_" };
     while table.len() + separator.len() + columns.len() + 1 + suffix.len() > GENERATED_NAME_BYTES {
         if table.len() > columns.len() {

@@ -26,7 +26,8 @@ use sql_query::tables::context::ReadAccess;
 impl TableEditor<'_> {
     /// Returns the FROM item for the table with this `number` among those given to [`Self::plan_over`].
     fn source(&self, number: usize, alias: &str) -> String {
-        let (table, alias) = (quote_table_name(&self.database.name, &number.to_string()), double_quote(alias));
+        let table = quote_table_name(&self.database.name, &number.to_string());
+        let alias = double_quote(alias);
         match &self.checked_rows {
             Some(condition) if number == 0 => format!("(SELECT * FROM {table} WHERE {condition}) AS {alias}"),
             _ => format!("{table} AS {alias}"),
@@ -95,7 +96,8 @@ impl TableEditor<'_> {
         let planned = self.plan_in(planning, &format!("{query} LIMIT 1"), tables).await?;
         let batches: Vec<_> = self.context.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
-        let (settings, mut texts) = (Arc::new(self.context.value_settings()), Vec::new());
+        let settings = Arc::new(self.context.value_settings());
+        let mut texts = Vec::new();
         for (values, column) in batch.columns().iter().zip(planned.columns.iter()) {
             texts.push(
                 syntax::pgvalue::value_text(values, 0, column.pg_type, &settings)?.unwrap_or_else(|| "null".into()),
@@ -128,7 +130,8 @@ impl TableEditor<'_> {
         is_unchecked_column: &(dyn Fn(&Column) -> bool + Sync),
         is_unchecked: &(dyn Fn(u32) -> bool + Sync),
     ) -> Result<()> {
-        let (table, database) = (self.local_name(), self.edited_database());
+        let table = self.local_name();
+        let database = self.edited_database();
         for column @ Column { name, nullable, .. } in &self.table.columns {
             if !nullable
                 && is_unchecked_column(column)
@@ -154,7 +157,9 @@ impl TableEditor<'_> {
     }
 
     async fn check_unique(&self, index: &Index) -> Result<()> {
-        let (mut labels, mut values, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+        let mut labels = Vec::new();
+        let mut values = Vec::new();
+        let mut keys = Vec::new();
         for (number, key) in index.keys.iter().enumerate() {
             let label = match key {
                 IndexKey::Column(id) => column_names(&self.table, &[*id]).concat(),
@@ -167,7 +172,8 @@ impl TableEditor<'_> {
         }
         let predicate = index.predicate.as_deref().unwrap_or("true");
         let rows = format!("SELECT {} FROM {} WHERE {predicate}", values.join(", "), self.table_source());
-        let (list, present) = (keys.join(", "), keys.join(" IS NOT NULL AND ") + " IS NOT NULL");
+        let list = keys.join(", ");
+        let present = keys.join(" IS NOT NULL AND ") + " IS NOT NULL";
         let query = format!("SELECT {list} FROM ({rows}) AS k WHERE {present} GROUP BY {list} HAVING count(*) > 1");
         let Some(row) = self.find_row(&query, &[&self.table]).await? else { return Ok(()) };
         Err(error!(UniqueViolation, "could not create unique index \"{}\"", index.name)
@@ -225,7 +231,8 @@ impl TableEditor<'_> {
         let planning =
             if self.is_generated(column.id) { self.definition_context() } else { self.context.plan_context() };
         let planned = self.plan_in(planning.with_target_columns([Some(column)].into_iter()), &query, &[source]).await?;
-        let (precision, table) = (self.database.options.precision, Arc::new(self.table.clone()));
+        let precision = self.database.options.precision;
+        let table = Arc::new(self.table.clone());
         // Reject a type that cannot be assigned, even if the table is empty.
         let no_values = new_empty_array(planned.plan.schema().field(0).data_type());
         self.context.coerce_to_column(&no_values, column, precision)?;

@@ -234,7 +234,8 @@ impl StagedRows {
         const ENDS: [u8; 2] = [b',', b')'];
         match (slot, text.as_bytes().first()?) {
             (Slot::Column(index), b'0'..=b'9' | b'-') => {
-                let (row, text) = (self.rows, text.as_bytes());
+                let row = self.rows;
+                let text = text.as_bytes();
                 let known = self.columns[index].as_mut().and_then(|builder| builder.push_short_bigint(row, text, ENDS));
                 known.or_else(|| self.builder(index).push_number(text, ENDS))
             }
@@ -300,7 +301,8 @@ impl StagedRows {
 
     /// Returns the builder of column `index`, padded so that its next value goes to `row`. Padded rows omit the column.
     fn builder_at(&mut self, index: usize, row: usize) -> &mut ColumnBuilder {
-        let (data_type, precision) = (self.relation.columns[index].data_type, self.precision);
+        let data_type = self.relation.columns[index].data_type;
+        let precision = self.precision;
         let expected = self.expected_rows;
         let new = || ColumnBuilder::new(data_type, precision).with_capacity(expected);
         let builder = self.columns[index].get_or_insert_with(new);
@@ -440,7 +442,9 @@ impl RowStage {
     /// and the byte offset of the comma or parenthesis after the last one.
     pub fn put_plain(&mut self, target: &RowTarget, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
-        let (mut taken, mut end, mut at) = (0, 0, 0);
+        let mut taken = 0;
+        let mut end = 0;
+        let mut at = 0;
         for slot in target.slots.get(from..).unwrap_or_default() {
             let Some(length) = rows.push_plain(*slot, &text[at..]) else { break };
             taken += 1;
@@ -495,7 +499,8 @@ impl RowStage {
     pub fn put(&mut self, target: &RowTarget, slot: Slot, literal: Literal<'_>) -> Result<()> {
         let rows = &mut self.relations[target.relation];
         let null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
-        let (absent, rules) = (matches!(literal, Literal::Absent), rows.rules);
+        let absent = matches!(literal, Literal::Absent);
+        let rules = rows.rules;
         match slot {
             Slot::Key => {
                 if null || absent {
@@ -600,7 +605,8 @@ impl StagedRows {
         };
         let ordinals = std::mem::take(&mut self.ordinals);
         let ordinals = if tables.len() > 1 { ordinals } else { Vec::new() };
-        let (suid, version) = (self.relation.suid, self.relation.version);
+        let suid = self.relation.suid;
+        let version = self.relation.version;
         InsertBatch {
             database: self.database,
             losses: std::mem::take(&mut self.losses),

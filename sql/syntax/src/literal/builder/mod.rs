@@ -450,7 +450,8 @@ impl ColumnBuilder {
             Store::F64(v) => Store::F64(vec![v[row]]),
             Store::I128(v) => Store::I128(vec![v[row]]),
             Store::Bytes { offsets, data } => {
-                let (start, end) = (offsets[row], offsets[row + 1]);
+                let start = offsets[row];
+                let end = offsets[row + 1];
                 Store::Bytes { offsets: vec![0, end - start], data: data[start as usize..end as usize].to_vec() }
             }
         };

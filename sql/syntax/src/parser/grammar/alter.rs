@@ -47,7 +47,8 @@ fn table(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "SET") && cursor.is(1, "SCHEMA") {
         return objects::alter_action(cursor, ObjectKind::Table, table, if_exists);
     }
-    let (mut changes, mut owner) = (Vec::new(), None);
+    let mut changes = Vec::new();
+    let mut owner = None;
     loop {
         if cursor.eat_all(&["OWNER", "TO"]) {
             owner = Some(grant::role_name(cursor)?);
@@ -170,7 +171,8 @@ pub(super) fn with_drop_options<'a, T>(
     cursor: &mut Cursor<'a>,
     object: impl FnOnce(&mut Cursor<'a>) -> Result<T>,
 ) -> Result<(T, DropOptions)> {
-    let (if_exists, object) = (cursor.if_exists(), object(cursor)?);
+    let if_exists = cursor.if_exists();
+    let object = object(cursor)?;
     Ok((object, DropOptions { if_exists, cascade: drop_behavior(cursor) == Some(DropBehavior::Cascade) }))
 }
 

@@ -81,7 +81,8 @@ fn qualified_table(cursor: &mut Cursor<'_>) -> Result<(String, String)> {
 
 /// Parses `{ TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name]`.
 fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreCommand> {
-    let (mut database, mut table) = (None, None);
+    let mut database = None;
+    let mut table = None;
     if cursor.eat_any(&["TABLE", "STABLE"]).is_some() {
         table = Some(qualified_table(cursor)?);
     } else if !cursor.eat("CLUSTER") {
@@ -106,7 +107,8 @@ fn restore_target(cursor: &mut Cursor<'_>) -> Result<RestoreCommand> {
 /// Parses `RESTORE { TABLE t | DATABASE d | CLUSTER } FROM 'url' [AS name] [TO TIMESTAMP 't'] [FOLLOW] [WITH (…)]`.
 pub(super) fn restore(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("RESTORE")?;
-    let (mut order, mut time) = (restore_target(cursor)?, None);
+    let mut order = restore_target(cursor)?;
+    let mut time = None;
     if cursor.eat("TO") {
         cursor.expect("TIMESTAMP")?;
         time = Some(TimeBound { position: cursor.position(), text: cursor.string()? });
@@ -173,7 +175,8 @@ fn cluster_id(cursor: &mut Cursor<'_>) -> Result<u64> {
     if !cursor.is_string() {
         return cursor.integer().map(|id| u64::from_ne_bytes(id.to_ne_bytes()));
     }
-    let (position, name) = (cursor.position(), cursor.string()?);
+    let position = cursor.position();
+    let name = cursor.string()?;
     u64::from_str_radix(&name, 16).map_err(|_| {
         error!(InvalidParameterValue, "invalid value for CLUSTER: \"{name}\"")
             .with_hint("A cluster name consists of 16 hexadecimal digits; see SHOW BACKUPS or SHOW CLUSTER")
@@ -189,7 +192,8 @@ pub(super) fn with_options(cursor: &mut Cursor<'_>, option: impl FnMut(&mut Curs
 /// Parses the value of the option `name`. Returns true for `first` and false for `second`, and rejects other values.
 pub(super) fn two_valued_option(cursor: &mut Cursor<'_>, name: &str, [first, second]: [&str; 2]) -> Result<bool> {
     cursor.eat_token(&Token::Eq);
-    let (position, value) = (cursor.position(), cursor.option_value()?.to_ascii_lowercase());
+    let position = cursor.position();
+    let value = cursor.option_value()?.to_ascii_lowercase();
     if value != first && value != second {
         return Err(error!(InvalidParameterValue, "{name} must be '{first}' or '{second}'").at(position));
     }
@@ -228,7 +232,8 @@ pub(super) fn show(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat_all(&["ARCHIVED", "DDL"]) {
         let url = cursor.eat("FROM").then(|| cursor.string()).transpose()?;
         let database = cursor.eat("DATABASE").then(|| cursor.identifier()).transpose()?;
-        let (filter, since) = (DdlFilter { url, database, since_ms: None }, time_clause(cursor, "SINCE")?);
+        let filter = DdlFilter { url, database, since_ms: None };
+        let since = time_clause(cursor, "SINCE")?;
         return Ok(Some(Show::ArchivedDdl(Box::new(ShowArchivedDdl { filter, since }))));
     }
     if cursor.eat_all(&["COLD", "STORAGE"]) {

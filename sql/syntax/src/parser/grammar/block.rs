@@ -58,7 +58,8 @@ impl BlockParser<'_> {
     }
 
     fn block(&mut self) -> Result<Block> {
-        let (mut variables, mut handlers) = (Vec::new(), Vec::new());
+        let mut variables = Vec::new();
+        let mut handlers = Vec::new();
         while self.cursor.eat("DECLARE") {
             while !self.cursor.is_any(&["BEGIN", "DECLARE"]) {
                 variables.push(self.variable()?);
@@ -81,7 +82,8 @@ impl BlockParser<'_> {
     }
 
     fn variable(&mut self) -> Result<(String, Option<DataType>)> {
-        let (name, start) = (self.cursor.identifier()?, self.cursor.position());
+        let name = self.cursor.identifier()?;
+        let start = self.cursor.position();
         self.skip_until(|next| {
             next.is_any(&["DEFAULT", "CURSOR", "NOT"])
                 || matches!(next.peek(0).token, Token::Assignment | Token::Eq | Token::Mod)
@@ -171,7 +173,9 @@ impl BlockParser<'_> {
         }
         let severity =
             self.cursor.eat_any(&["EXCEPTION", "WARNING", "NOTICE", "INFO", "LOG", "DEBUG"]).unwrap_or("EXCEPTION");
-        let (mut format, mut options, mut values) = (String::new(), Vec::new(), Vec::new());
+        let mut format = String::new();
+        let mut options = Vec::new();
+        let mut values = Vec::new();
         let ends_value = |next: &Cursor<'_>| next.is(0, "USING") || next.is_token(&Token::Comma);
         if self.cursor.is_string() {
             format = self.cursor.string()?;
@@ -206,7 +210,8 @@ impl BlockParser<'_> {
 
     /// Parses `prefix` and the text up to a semicolon, or up to where `is_end` holds.
     fn sql(&mut self, prefix: &str, is_end: fn(&Cursor<'_>) -> bool) -> Result<ParsedStatement> {
-        let (start, may_assign) = (self.cursor.position(), !prefix.is_empty() || !self.cursor.is(0, "CREATE"));
+        let start = self.cursor.position();
+        let may_assign = !prefix.is_empty() || !self.cursor.is(0, "CREATE");
         self.skip_until(|next| is_end(next) || may_assign && next.is(1, "INTO") && !next.is_any(&["INSERT", "MERGE"]));
         if self.cursor.is(1, "INTO") {
             return Err(self.refuse("INTO a variable"));

@@ -37,7 +37,9 @@ pub(super) fn comment(cursor: &mut Cursor<'_>) -> Result<Statement> {
 }
 
 fn column(cursor: &mut Cursor<'_>) -> Result<CommentTarget> {
-    let (position, mut qualifier, mut column) = (cursor.position(), Vec::new(), cursor.identifier()?);
+    let position = cursor.position();
+    let mut qualifier = Vec::new();
+    let mut column = cursor.identifier()?;
     while cursor.eat_token(&Token::Period) {
         qualifier.push(std::mem::replace(&mut column, cursor.identifier()?));
     }

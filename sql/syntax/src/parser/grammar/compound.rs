@@ -52,7 +52,8 @@ pub(super) fn compound(cursor: &mut Cursor<'_>, command: &'static str) -> Result
 
 /// Parses `name [(columns)] AS [[NOT] MATERIALIZED] (statement)`.
 fn common_table(cursor: &mut Cursor<'_>) -> Result<CommonTable> {
-    let (name, columns) = (cursor.identifier()?, modify::optional_columns(cursor)?);
+    let name = cursor.identifier()?;
+    let columns = modify::optional_columns(cursor)?;
     cursor.expect("AS")?;
     if !cursor.eat_all(&["NOT", "MATERIALIZED"]) {
         cursor.eat("MATERIALIZED");

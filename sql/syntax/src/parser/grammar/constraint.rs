@@ -143,7 +143,9 @@ fn action(cursor: &mut Cursor<'_>) -> Result<ReferentialAction> {
 
 /// Parses the optional clauses DEFERRABLE and INITIALLY, in either order.
 pub(super) fn deferral(cursor: &mut Cursor<'_>) -> Result<Deferral> {
-    let (position, mut deferrable, mut deferred) = (cursor.position(), None, false);
+    let position = cursor.position();
+    let mut deferrable = None;
+    let mut deferred = false;
     loop {
         if cursor.eat("DEFERRABLE") {
             deferrable = Some(true);

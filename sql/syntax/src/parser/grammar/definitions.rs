@@ -83,7 +83,8 @@ fn parameter(cursor: &mut Cursor<'_>) -> Result<FunctionParameter> {
     cursor.eat("IN");
     let continues_type = ["PRECISION", "VARYING", "WITH", "WITHOUT", "DEFAULT"].iter().any(|word| cursor.is(1, word));
     let has_name = matches!(cursor.peek(1).token, Token::Word(_)) && !continues_type;
-    let (name, data_type) = (if has_name { cursor.identifier()? } else { String::new() }, type_text(cursor)?);
+    let name = if has_name { cursor.identifier()? } else { String::new() };
+    let data_type = type_text(cursor)?;
     let default =
         (cursor.eat("DEFAULT") || cursor.eat_token(&Token::Eq)).then(|| expression_text(cursor)).transpose()?;
     Ok(FunctionParameter { name, data_type, default })
@@ -113,7 +114,8 @@ fn function(cursor: &mut Cursor<'_>) -> Result<SqlFunction> {
     if !cursor.is_token(&Token::LParen) {
         return Err(refuse("a function from a library"));
     }
-    let (parameters, mut body) = (optional_list(cursor, parameter)?, None);
+    let parameters = optional_list(cursor, parameter)?;
+    let mut body = None;
     cursor.expect("RETURNS")?;
     let mut function = SqlFunction {
         parameters,

@@ -27,7 +27,8 @@ pub(super) fn grant(cursor: &mut Cursor<'_>) -> Result<Statement> {
         let roles = cursor.list(role_name)?;
         return Ok(AccessStatement::Membership { grants, roles, members: grantees(cursor, grants)? }.into());
     }
-    let (privileges, targets) = (privileges(cursor)?, targets(cursor)?);
+    let privileges = privileges(cursor)?;
+    let targets = targets(cursor)?;
     let condition = if cursor.eat("WITH") { Some(Box::new(cursor.expr()?)) } else { None };
     let grantees = grantees(cursor, grants)?;
     Ok(AccessStatement::Privileges(GrantStatement { grants, privileges, targets, condition, grantees }).into())
@@ -35,7 +36,8 @@ pub(super) fn grant(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 /// Parses the part of ALTER DEFAULT PRIVILEGES that follows these keywords.
 pub(super) fn default_privileges(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let (mut creators, mut schemas) = (None, None);
+    let mut creators = None;
+    let mut schemas = None;
     loop {
         if creators.is_none() && (cursor.eat_all(&["FOR", "ROLE"]) || cursor.eat_all(&["FOR", "USER"])) {
             creators = Some(cursor.list(role_name)?);
@@ -45,8 +47,11 @@ pub(super) fn default_privileges(cursor: &mut Cursor<'_>) -> Result<Statement> {
             break;
         }
     }
-    let (grants, privileges, class) = (verb(cursor)?, privileges(cursor)?, object_class(cursor)?);
-    let (schemas, mut targets) = (schemas.unwrap_or_else(|| vec![None]), Vec::new());
+    let grants = verb(cursor)?;
+    let privileges = privileges(cursor)?;
+    let class = object_class(cursor)?;
+    let schemas = schemas.unwrap_or_else(|| vec![None]);
+    let mut targets = Vec::new();
     let creators = creators.unwrap_or_else(|| vec![RoleName::CurrentUser]);
     if creators.len().saturating_mul(schemas.len()) > GrantStatement::PAIRS_MAX {
         fail!(ProgramLimitExceeded, "ALTER DEFAULT PRIVILEGES names too many roles and schemas");

@@ -48,7 +48,8 @@ fn key_options(cursor: &mut Cursor<'_>) -> Result<String> {
 /// Parses ALTER INDEX, starting after the keyword ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("INDEX")?;
-    let (if_exists, index) = (cursor.if_exists(), cursor.table()?);
+    let if_exists = cursor.if_exists();
+    let index = cursor.table()?;
     if !cursor.eat_all(&["RENAME", "TO"]) {
         return Err(cursor.unsupported("ALTER INDEX without RENAME TO"));
     }

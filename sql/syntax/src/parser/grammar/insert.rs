@@ -84,7 +84,8 @@ pub(super) fn using(cursor: &mut Cursor<'_>) -> Result<Using> {
     let tags = if cursor.is_token(&Token::LParen) { Some(cursor.parenthesized(Cursor::column)?) } else { None };
     cursor.expect("TAGS")?;
     let InsertRow { values, positions, position: opens } = row(cursor)?;
-    let (mut ttl_days, mut comment) = (0, String::new());
+    let mut ttl_days = 0;
+    let mut comment = String::new();
     while let Some(word) = cursor.eat_any(&["TTL", "COMMENT"]) {
         if word == "TTL" {
             ttl_days = super::table::ttl(cursor)?;

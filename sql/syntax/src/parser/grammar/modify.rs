@@ -34,9 +34,11 @@ pub(super) fn merge(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("USING")?;
     let source = cursor.table_with_joins()?;
     cursor.expect("ON")?;
-    let (condition, mut clauses) = (cursor.expr()?, vec![merge_clause(cursor)?]);
+    let condition = cursor.expr()?;
+    let mut clauses = vec![merge_clause(cursor)?];
     while cursor.is(0, "WHEN") {
-        let (position, clause) = (cursor.position(), merge_clause(cursor)?);
+        let position = cursor.position();
+        let clause = merge_clause(cursor)?;
         if clauses.iter().any(|earlier| earlier.is_matched == clause.is_matched && earlier.condition.is_none()) {
             let error = error!(SyntaxError, "this WHEN clause is unreachable, because an earlier one has no condition");
             return Err(error.at(position));

@@ -122,7 +122,8 @@ pub(super) fn alter_action(
 
 /// Parses DROP SCHEMA, DROP SEQUENCE or DROP VIEW, starting after the keyword DROP.
 pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    let (kind, if_exists) = (object_kind(cursor)?, cursor.if_exists());
+    let kind = object_kind(cursor)?;
+    let if_exists = cursor.if_exists();
     let names = cursor.list(|cursor| object_name(cursor, kind))?;
     let behavior = alter::drop_behavior(cursor);
     Ok(Statement::Object(Box::new(ObjectStatement::Drop { kind, names, if_exists, behavior })))
@@ -213,7 +214,9 @@ pub(super) fn identity_action(cursor: &mut Cursor<'_>) -> Result<Option<ColumnSe
     if cursor.eat_all(&["DROP", "IDENTITY"]) {
         return Ok(Some(ColumnSequence::DropIdentity { if_exists: cursor.if_exists() }));
     }
-    let (start, mut kind, mut clauses) = (cursor.position(), None, SequenceClauses::default());
+    let start = cursor.position();
+    let mut kind = None;
+    let mut clauses = SequenceClauses::default();
     loop {
         if cursor.eat_all(&["SET", "GENERATED"]) {
             kind = Some(identity_kind(cursor)?);

@@ -69,7 +69,9 @@ fn check_read_only(query: Box<Query>, position: u32) -> Result<Box<Query>> {
 /// Parses `EXPLAIN [ANALYZE] [VERBOSE [TRUE|FALSE]] [RATIO f] statement` or `EXPLAIN (option, …) statement`.
 pub(super) fn explain(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("EXPLAIN")?;
-    let (mut analyze, mut verbose, mut format) = (false, false, ExplainFormat::Text);
+    let mut analyze = false;
+    let mut verbose = false;
+    let mut format = ExplainFormat::Text;
     let options =
         ["ANALYZE", "ANALYSE", "VERBOSE", "FORMAT", "COSTS", "BUFFERS", "TIMING", "SUMMARY", "SETTINGS", "WAL"];
     if cursor.is_token(&Token::LParen) && options.iter().any(|option| cursor.is(1, option)) {

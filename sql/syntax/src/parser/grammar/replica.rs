@@ -127,7 +127,8 @@ fn option(cursor: &mut Cursor<'_>) -> Result<Alteration> {
         ));
     }
     cursor.eat_token(&Token::Eq);
-    let (position, value) = (cursor.position(), cursor.option_value()?);
+    let position = cursor.position();
+    let value = cursor.option_value()?;
     let (option, takes) = match name {
         "MODE" => {
             let mode = Mode::ALL.into_iter().find(|mode| value.eq_ignore_ascii_case(mode.name()));

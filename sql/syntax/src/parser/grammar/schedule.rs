@@ -21,7 +21,8 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("EVERY")?;
     let every_s = interval_seconds(cursor)?;
     let at = backup::time_clause(cursor, "AT")?;
-    let (mut backups, mut days) = (None, None);
+    let mut backups = None;
+    let mut days = None;
     backup::with_options(cursor, |cursor| {
         match cursor.eat_any(&["KEEP_BACKUPS", "KEEP_DAYS"]) {
             Some("KEEP_DAYS") => days = Some(positive_integer(cursor, "KEEP_DAYS")?),
@@ -51,7 +52,8 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
 
 /// Parses the interval of EVERY, such as `6h`, and returns it in seconds.
 fn interval_seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
-    let (position, text) = (cursor.position(), database::duration_text(cursor)?);
+    let position = cursor.position();
+    let text = database::duration_text(cursor)?;
     let seconds = Duration::parse(&text).and_then(|of| of.count.checked_mul(of.unit.nanos()? / 1_000_000_000));
     seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(|| {
         error!(InvalidParameterValue, "invalid value for EVERY: \"{text}\"")
@@ -62,7 +64,8 @@ fn interval_seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
 
 fn positive_integer(cursor: &mut Cursor<'_>, option: &str) -> Result<u32> {
     cursor.eat_token(&Token::Eq);
-    let (position, number) = (cursor.position(), cursor.integer()?);
+    let position = cursor.position();
+    let number = cursor.integer()?;
     let number = u32::try_from(number).ok().filter(|number| *number > 0);
     number.ok_or_else(|| error!(InvalidParameterValue, "{option} must be a number from 1 to {}", u32::MAX).at(position))
 }

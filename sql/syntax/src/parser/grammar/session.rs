@@ -255,7 +255,8 @@ fn transaction_end(cursor: &mut Cursor<'_>, word: &str) -> Result<bool> {
 pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DECLARE")?;
     let name = cursor.identifier()?;
-    let (mut binary, mut scroll) = (false, false);
+    let mut binary = false;
+    let mut scroll = false;
     loop {
         if cursor.eat("BINARY") {
             binary = true;

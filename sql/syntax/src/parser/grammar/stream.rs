@@ -33,7 +33,8 @@ pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement
     let statement = match verb {
         "CREATE" if cursor.eat("TOPIC") => topic::create(cursor)?,
         "ALTER" if cursor.eat("TOPIC") => {
-            let (if_exists, name) = (cursor.if_exists(), cursor.table()?);
+            let if_exists = cursor.if_exists();
+            let name = cursor.table()?;
             return if cursor.is(0, "OWNER") {
                 super::objects::alter_action(cursor, ObjectKind::Table, name, if_exists)
             } else {
@@ -56,7 +57,8 @@ pub(super) fn stream_kind(cursor: &mut Cursor<'_>) -> Result<StreamKind> {
 }
 
 fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
-    let (kind, if_exists) = (stream_kind(cursor)?, cursor.if_exists());
+    let kind = stream_kind(cursor)?;
+    let if_exists = cursor.if_exists();
     if cursor.is(0, "IGNORE") && cursor.is(1, "UNTREATED") {
         return Err(cursor.unsupported("IGNORE UNTREATED").with_hint("Use ALTER STREAM … SET (since = now()) first."));
     }

@@ -23,7 +23,9 @@ const WINDOW_CLAUSES: &[&str] = &["INTERVAL", "SESSION", "STATE_WINDOW", "EVENT_
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<CreateStream> {
     let or_replace = cursor.is(2, "MATERIALIZED") && cursor.eat_all(&["OR", "REPLACE"]);
     let is_recursive = cursor.is(1, "TSMA") && cursor.eat("RECURSIVE");
-    let (kind, if_not_exists, name) = (stream_kind(cursor)?, cursor.if_not_exists(), cursor.table()?);
+    let kind = stream_kind(cursor)?;
+    let if_not_exists = cursor.if_not_exists();
+    let name = cursor.table()?;
     let mut create = CreateStream {
         kind,
         if_not_exists,
@@ -88,7 +90,8 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
     }
     cursor.expect("FROM")?;
     let source_name = cursor.table()?;
-    let (source, mut keys) = (format_name(&source_name), Vec::new());
+    let source = format_name(&source_name);
+    let mut keys = Vec::new();
     if cursor.eat_all(&["PARTITION", "BY"]) {
         keys = cursor.list(|cursor| Ok(quote_if_needed(&cursor.identifier()?)))?;
         clauses = format!("PARTITION BY {} {clauses}", keys.join(", "));
@@ -114,7 +117,8 @@ fn stream_with_window_first(cursor: &mut Cursor<'_>, create: &mut CreateStream) 
 
 fn stream_options(cursor: &mut Cursor<'_>, create: &mut CreateStream, filter: &mut Option<String>) -> Result<()> {
     loop {
-        let (position, option) = (cursor.position(), cursor.identifier()?.to_ascii_uppercase());
+        let position = cursor.position();
+        let option = cursor.identifier()?.to_ascii_uppercase();
         match option.as_str() {
             "WATERMARK" => create.watermark_ms = in_parentheses(cursor, duration_ms)?,
             "MAX_DELAY" => create.trigger = Some(Trigger::MaxDelay(in_parentheses(cursor, duration_ms)?)),
@@ -150,9 +154,12 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
         if cursor.eat_any(&["SUBTABLE", "OUTPUT_SUBTABLE"]).is_some() {
             subtable = Some(text_in_parentheses(cursor)?);
         } else if cursor.eat("TAGS") {
-            let (mut unnamed, mut matches_by_position, mut matches_by_name) = (keys.iter(), true, true);
+            let mut unnamed = keys.iter();
+            let mut matches_by_position = true;
+            let mut matches_by_name = true;
             create.tags = cursor.parenthesized(|cursor| {
-                let (tag, key) = ((cursor.identifier()?, type_names::data_type(cursor)?.0), unnamed.next());
+                let tag = (cursor.identifier()?, type_names::data_type(cursor)?.0);
+                let key = unnamed.next();
                 if cursor.eat("AS") {
                     let value = expand_placeholders(&nested_text(cursor, true)?, None, keys)?;
                     let is_named_key = keys.contains(&value) && quote_if_needed(&tag.0) == value;
@@ -180,7 +187,8 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
 /// Finds the key in a SUBTABLE expression, and the constant texts before and after it.
 fn parse_subtable(create: &mut CreateStream, text: &str, alias: Option<&String>) -> Result<()> {
     let expression = parse_expression(text)?;
-    let (mut parts, mut affixes) = (vec![&expression], vec![String::new()]);
+    let mut parts = vec![&expression];
+    let mut affixes = vec![String::new()];
     let refusal = || error!(FeatureNotSupported, "SUBTABLE must be tbname or a tag, with a constant prefix or suffix");
     while let Some(part) = parts.pop() {
         match part {
@@ -201,7 +209,8 @@ fn parse_subtable(create: &mut CreateStream, text: &str, alias: Option<&String>)
 
 fn tsma(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
     cursor.expect("ON")?;
-    let (position, source) = (cursor.position(), cursor.table()?);
+    let position = cursor.position();
+    let source = cursor.table()?;
     if create.name.qualifier.is_empty() {
         create.target.qualifier.clone_from(&source.qualifier);
     }
@@ -211,7 +220,8 @@ fn tsma(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
         functions = format!(", {}", text_in_parentheses(cursor)?);
     }
     cursor.expect("INTERVAL")?;
-    let (source, width) = (format_name(&source), text_in_parentheses(cursor)?);
+    let source = format_name(&source);
+    let width = text_in_parentheses(cursor)?;
     let text = format!("SELECT _wstart{functions}\nFROM {source} PARTITION BY tbname INTERVAL({width})");
     (create.query, create.trigger, create.fills_history) = (QueryText { text, position }, Some(Trigger::AtOnce), true);
     Ok(())
@@ -232,7 +242,8 @@ fn materialized_view(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Resu
 }
 
 fn view_option(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
-    let (option, has_value) = (cursor.table()?, cursor.eat_token(&Token::Eq));
+    let option = cursor.table()?;
+    let has_value = cursor.eat_token(&Token::Eq);
     let is_known = option.qualifier.iter().all(|prefix| ["timescaledb", "tsdb"].contains(&prefix.as_str()));
     match option.name.as_str() {
         "since" if is_known && has_value => create.since = Some(cursor.expr()?),
@@ -253,7 +264,8 @@ fn view_option(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()>
 }
 
 fn flag(cursor: &mut Cursor<'_>) -> Result<bool> {
-    let (position, value) = (cursor.position(), cursor.option_value()?);
+    let position = cursor.position();
+    let value = cursor.option_value()?;
     query::boolean(&value)
         .ok_or_else(|| error!(InvalidParameterValue, "\"{value}\" is not 0, 1, true or false").at(position))
 }
@@ -264,7 +276,8 @@ fn text_in_parentheses(cursor: &mut Cursor<'_>) -> Result<String> {
 
 /// Consumes the text up to the parenthesis that closes the current list, or up to the end of its current item.
 fn nested_text(cursor: &mut Cursor<'_>, stops_at_comma: bool) -> Result<String> {
-    let (start, mut depth) = (cursor.position(), 0);
+    let start = cursor.position();
+    let mut depth = 0;
     loop {
         match cursor.peek(0).token {
             Token::EOF => return Err(cursor.unexpected()),

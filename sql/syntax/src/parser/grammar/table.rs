@@ -130,7 +130,8 @@ fn like(cursor: &mut Cursor<'_>, position: usize) -> Result<LikeClause> {
         "STATISTICS",
         "STORAGE",
     ];
-    let (source, mut including) = (cursor.table()?, Vec::new());
+    let source = cursor.table()?;
+    let mut including = Vec::new();
     while let Some(verb) = cursor.eat_any(&["INCLUDING", "EXCLUDING"]) {
         let parts = match cursor.eat_any(&PARTS) {
             Some(part) => vec![part],
@@ -272,7 +273,8 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
 /// Parses one or more child tables: `t USING st [(tags)] TAGS (values) [[IF NOT EXISTS] t2 USING …] …`.
 fn children(cursor: &mut Cursor<'_>, table: TableName, if_not_exists: bool) -> Result<Statement> {
     let mut children = Vec::new();
-    let (mut table, mut if_not_exists) = (table, if_not_exists);
+    let mut table = table;
+    let mut if_not_exists = if_not_exists;
     loop {
         let using = insert::using(cursor)?;
         children.push(CreateChild { table, using, if_not_exists });

@@ -15,7 +15,8 @@ const BATCH_ROWS_MAX: u64 = 100_000;
 
 /// Parses what follows CREATE TOPIC.
 pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<StreamStatement> {
-    let (if_not_exists, name) = (cursor.if_not_exists(), cursor.table()?);
+    let if_not_exists = cursor.if_not_exists();
+    let name = cursor.table()?;
     if cursor.is(1, "META") || cursor.is(1, "DATABASE") {
         return Err(cursor
             .unsupported("a topic WITH META or AS DATABASE")
@@ -50,7 +51,8 @@ pub(super) fn consume(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("CONSUME")?;
     let topic = cursor.table()?;
     cursor.expect("GROUP")?;
-    let (group, after) = (text_argument(cursor)?, TextArgument::Literal(String::new()));
+    let group = text_argument(cursor)?;
+    let after = TextArgument::Literal(String::new());
     let mut consume = Consume {
         topic,
         group,

@@ -109,7 +109,8 @@ fn type_name(cursor: &mut Cursor<'_>) -> Result<String> {
         cursor.skip();
         return Ok(word);
     }
-    let (position, name) = (cursor.position(), cursor.identifier()?);
+    let position = cursor.position();
+    let name = cursor.identifier()?;
     if !PgType::SCALARS.iter().any(|known| known.name == name && *known != PgType::CHAR) {
         return Err(error!(UndefinedObject, "type \"{name}\" does not exist").at(position));
     }
@@ -221,7 +222,8 @@ fn decimal(cursor: &mut Cursor<'_>, position: u32) -> Result<DataType> {
 
 /// Like [`data_type`], but takes an unknown name for that of an enum, whose labels are stored as text.
 pub(super) fn column_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool, Option<crate::statement::TableName>)> {
-    let (position, first) = (cursor.position(), cursor.peek(0).token.clone());
+    let position = cursor.position();
+    let first = cursor.peek(0).token.clone();
     let name = match (data_type(cursor), first) {
         (Err(error), Token::Word(word)) if error.state() == model::SqlState::UndefinedObject => {
             if cursor.is_token(&Token::LParen) || word.value.eq_ignore_ascii_case("pg_catalog") {

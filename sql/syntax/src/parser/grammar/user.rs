@@ -122,8 +122,10 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
 
 /// Parses the value of a limit. For connections, -1 means none, as in PostgreSQL. For the others, 0 does.
 pub(super) fn limit(cursor: &mut Cursor<'_>, attribute: Attribute) -> Result<(Attribute, Option<i64>)> {
-    let (position, unlimited) = (cursor.position(), if attribute == Attribute::ConnectionLimit { -1 } else { 0 });
-    let (value, name) = (cursor.integer()?, attribute.keyword());
+    let position = cursor.position();
+    let unlimited = if attribute == Attribute::ConnectionLimit { -1 } else { 0 };
+    let value = cursor.integer()?;
+    let name = attribute.keyword();
     if !(unlimited..=i64::from(i32::MAX)).contains(&value) {
         let hint = format!("{name} must be at most {}, or {unlimited} for no limit", i32::MAX);
         return Err(error!(InvalidParameterValue, "{name} is out of range").with_hint(hint).at(position));

@@ -17,7 +17,8 @@ pub(super) fn rewrite(text: &str, tokens: Vec<TokenWithSpan>) -> Result<Vec<Toke
         return Ok(tokens);
     }
     let pass = ClauseRewriter { text, closes: match_parentheses(&tokens), tokens: &tokens };
-    let (mut starts, mut aliases) = (HashSet::new(), HashMap::new());
+    let mut starts = HashSet::new();
+    let mut aliases = HashMap::new();
     for at in (0..tokens.len()).filter(|at| pass.is_cols_call(*at)) {
         for (from, to) in pass.split_arguments(at + 2, pass.closes[at + 1])?.into_iter().skip(1) {
             if let Some(alias) = pass.read_alias(to - 1).filter(|_| to - from > 1) {
@@ -51,7 +52,8 @@ impl ClauseRewriter<'_> {
     /// Returns the alias of a `cols` argument whose last token is at index `at`, such as `peak` in `ts [AS] peak`.
     /// Returns `None` if that token belongs to the expression.
     fn read_alias(&self, at: usize) -> Option<String> {
-        let (before, last) = (&self.tokens[at - 1], &self.tokens[at]);
+        let before = &self.tokens[at - 1];
+        let last = &self.tokens[at];
         let Token::Word(word) = &last.token else { return None };
         let is_unit = matches!(before.token, Token::Number(..)) && before.span.end == last.span.start;
         let is_keyword = ["END", "ISNULL", "NOTNULL", "PRECISION"].iter().any(|keyword| self.is_word(at, keyword));

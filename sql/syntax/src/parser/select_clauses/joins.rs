@@ -80,7 +80,8 @@ impl ClauseRewriter<'_> {
         if table.is_empty() {
             return self.unexpected(table.end);
         }
-        let (mut clauses, mut end) = (JoinClauses::default(), table.end);
+        let mut clauses = JoinClauses::default();
+        let mut end = table.end;
         while let Some(next) = self.join_clause(end, head, &mut clauses)? {
             end = next;
         }
@@ -130,9 +131,11 @@ impl ClauseRewriter<'_> {
     /// there.
     fn join_clause(&self, at: usize, head: &JoinHead, clauses: &mut JoinClauses) -> Result<Option<usize>> {
         let Some(word) = self.join_word(at) else { return Ok(None) };
-        let (from, end) = (at + 1, self.next_join_clause(at + 1));
+        let from = at + 1;
+        let end = self.next_join_clause(at + 1);
         let enclosed = self.is_open_paren(from) && self.next_sibling(from) == end;
-        let (keyed, bounded) = (clauses.on.is_some() || !clauses.using_columns.is_empty(), clauses.within.is_some());
+        let keyed = clauses.on.is_some() || !clauses.using_columns.is_empty();
+        let bounded = clauses.within.is_some();
         match word {
             "MATCH_CONDITION" if !head.window && clauses.match_condition.is_none() => {
                 clauses.match_condition = Some(from..end)

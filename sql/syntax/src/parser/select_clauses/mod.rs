@@ -492,7 +492,9 @@ impl ClauseRewriter<'_> {
         if !self.is_word(at + 2, "WITH") {
             return self.unexpected(at + 2);
         }
-        let (start, mut end, mut cases) = (at + 3, at + 3, 0_usize);
+        let start = at + 3;
+        let mut end = at + 3;
+        let mut cases = 0_usize;
         while end < select.end && !(cases == 0 && self.is_word(end, "END")) {
             match keyword(&self.tokens[end]) {
                 Keyword::CASE => cases += 1,
@@ -574,7 +576,8 @@ impl ClauseRewriter<'_> {
     /// Splits a range of tokens at its top-level commas.
     fn split_arguments(&self, from: usize, to: usize) -> Result<Vec<(usize, usize)>> {
         let mut ranges = Vec::new();
-        let (mut start, mut at) = (from, from);
+        let mut start = from;
+        let mut at = from;
         while at < to {
             if self.tokens[at].token == Token::Comma {
                 ranges.push((start, at));

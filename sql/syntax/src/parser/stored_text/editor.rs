@@ -71,7 +71,8 @@ impl<'a> QueryEditor<'a> {
         let letters: Vec<char> = self.text.chars().collect();
         let is_name_letter = |letter: char| letter.is_alphanumeric() || "_\"`".contains(letter);
         let touches = |at: u64| letters.get(at as usize).copied().is_some_and(is_name_letter);
-        let (mut edits, mut done) = (Vec::new(), 1);
+        let mut edits = Vec::new();
+        let mut done = 1;
         for (start, (end, mut new)) in self.edits {
             if start < done {
                 continue;
@@ -105,7 +106,8 @@ impl<'a> QueryEditor<'a> {
     }
 
     fn find_item_end(&self, select: u64, inside: u64) -> u64 {
-        let (mut depth, mut end) = (0, inside);
+        let mut depth = 0;
+        let mut end = inside;
         for (at, token) in self.tokens.iter().enumerate().skip(self.index_of(select)) {
             match token.token {
                 Token::LParen | Token::LBracket => depth += 1,

@@ -108,7 +108,8 @@ fn neutral_quote_edits(text: &str, options: ParserOptions) -> Result<Vec<(u64, u
 pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> String {
     edits.sort();
     let letters: Vec<char> = text.chars().collect();
-    let (mut respelled, mut done) = (String::new(), 0);
+    let mut respelled = String::new();
+    let mut done = 0;
     for (start, end, new) in edits {
         respelled.extend(&letters[done..start as usize]);
         respelled.push_str(&new);
@@ -146,7 +147,9 @@ pub fn replace_source(statement: &str, database: Option<&str>, table: &str, is_f
     };
     let is = |at: usize, wanted: &str| word(at).is_some_and(|word| word.value.eq_ignore_ascii_case(wanted));
     let has_period = |at: usize| tokens.get(at + 1).is_some_and(|next| next.token == Token::Period);
-    let (mut depth, mut edits, mut old) = (0, std::collections::BTreeMap::new(), None);
+    let mut depth = 0;
+    let mut edits = std::collections::BTreeMap::new();
+    let mut old = None;
     let path: Vec<_> = database.into_iter().chain([table]).map(super::quote_if_needed).collect();
     for (at, token) in tokens.iter().enumerate().skip(1) {
         depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);

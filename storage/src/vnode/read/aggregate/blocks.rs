@@ -52,7 +52,8 @@ impl Aggregation {
         ahead: &ReadaheadBuffer,
         constant_keys: Option<&[&Value]>,
     ) -> Result<usize, Halt> {
-        let (header, statistics) = (&block.header, self.request.statistics.then_some(&block.header));
+        let header = &block.header;
+        let statistics = self.request.statistics.then_some(&block.header);
         let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
         let mut read = |chunk: u16| ahead.chunk(run, block, chunk);
         let mut chunks = ChunkCache::default();
@@ -132,7 +133,8 @@ impl Aggregation {
         offset: usize,
         mask: Option<&BooleanBuffer>,
     ) -> Vec<GroupSpan> {
-        let (mut spans, has_match) = (Vec::new(), |rows: Range<usize>| count_valid(mask, rows) > 0);
+        let mut spans = Vec::new();
+        let has_match = |rows: Range<usize>| count_valid(mask, rows) > 0;
         for rows in rows
             .into_iter()
             .map(|(_, rows)| rows.start - offset..rows.end - offset)
@@ -182,10 +184,13 @@ impl Aggregation {
             return false;
         }
         let Some((group, times)) = self.find_group(block, constant_keys) else { return false };
-        let (groups, has_time_column) = (self.count_groups(), self.columns.time.is_some());
+        let groups = self.count_groups();
+        let has_time_column = self.columns.time.is_some();
         let ends = (single && !has_time_column).then_some((keys.min, keys.max));
         let key = single.then(|| key_statistics(header.rows, keys));
-        let (aggregates, columns, wanted) = (&self.request.aggregates, &self.columns.arguments, &self.wanted);
+        let aggregates = &self.request.aggregates;
+        let columns = &self.columns.arguments;
+        let wanted = &self.wanted;
         let summary = |at: usize| {
             let of_key = aggregates[at].column == ColumnId::KEY;
             let statistics = match columns[at] {
@@ -221,7 +226,8 @@ impl Aggregation {
 /// Builds column statistics for the timestamps of a single-series block from its row count and time range, because the
 /// block header stores none for that column.
 fn key_statistics(rows: usize, keys: TimeRange) -> crate::block::Statistics {
-    let (min, max) = (Some(Value::Int(keys.min)), Some(Value::Int(keys.max)));
+    let min = Some(Value::Int(keys.min));
+    let max = Some(Value::Int(keys.max));
     crate::block::Statistics {
         count: rows as u32,
         min: min.clone(),

@@ -110,7 +110,8 @@ impl EndRowFilter {
     /// Returns those of the `matches` that no known row of their device beats.
     pub(crate) fn select(&self, matches: &BooleanBuffer, times: ColumnView<'_>, keys: &RowKeys<'_>) -> BooleanBuffer {
         let (rows, mut known): (Vec<u32>, _) = (matches.set_indices_u32().collect(), self.devices.lock());
-        let (devices, mut selected) = (known.assign(keys, &rows), BooleanBufferBuilder::new(matches.len()));
+        let devices = known.assign(keys, &rows);
+        let mut selected = BooleanBufferBuilder::new(matches.len());
         selected.append_n(matches.len(), false);
         // Times usually ascend, so the first row that is seen of a device is its best.
         let visit = |(row, device): (&u32, &u32)| {

@@ -75,7 +75,9 @@ impl GroupBatch {
         if first_rows.len() == self.len() {
             return self;
         }
-        let (count, offsets, mut states) = (first_rows.len(), request.state_offsets(), Vec::new());
+        let count = first_rows.len();
+        let offsets = request.state_offsets();
+        let mut states = Vec::new();
         for (at, aggregate) in request.aggregates.iter().enumerate() {
             let columns =
                 &self.states[states.len()..offsets.get(at + 1).map_or(self.states.len(), |next| next - offsets[0])];
@@ -94,7 +96,8 @@ impl GroupBatch {
     /// Returns the group of each row, and the first row of each group.
     fn assign_groups(&self, request: &AggregateRequest) -> (Vec<usize>, Vec<usize>) {
         let by_series = request.series.len() > self.texts.len();
-        let (mut known, mut first_rows) = (FastMap::default(), Vec::new());
+        let mut known = FastMap::default();
+        let mut first_rows = Vec::new();
         let assign = |row: usize| {
             let texts: Vec<_> =
                 self.texts.iter().map(|own| own.is_valid(row).then(|| own.as_binary::<i32>().value(row))).collect();
@@ -108,7 +111,8 @@ impl GroupBatch {
     }
 
     pub(super) fn into_result(mut self, request: &AggregateRequest, tables: &TableLookup) -> Result<RecordBatch, Halt> {
-        let (relation, precision) = (&request.rows.relation, request.rows.precision);
+        let relation = &request.rows.relation;
+        let precision = request.rows.precision;
         let key_column = |key: &SeriesKey| match key {
             SeriesKey::Tag(id) => tables.tags(&self.sids, *id, relation, precision),
             SeriesKey::TableName => tables.names(&self.sids),

@@ -53,7 +53,8 @@ pub(super) struct Groups {
 impl Groups {
     /// Creates an empty set of groups.
     pub(super) fn new(by_series: bool, windows: Option<Windows>) -> Self {
-        let (sids, starts) = (Vec::new(), Vec::new());
+        let sids = Vec::new();
+        let starts = Vec::new();
         Self {
             by_series,
             windows,

@@ -147,7 +147,8 @@ enum StepOutcome {
 impl Aggregation {
     /// Starts computing the aggregates of `request` over the snapshot of data in `prepared`.
     pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
-        let (columns, column_keys) = (InputColumns::new(&request), request.column_keys().count());
+        let columns = InputColumns::new(&request);
+        let column_keys = request.column_keys().count();
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
         let wanted = ScanSpec { columns: columns.all.clone(), series: prepared.series.clone(), range, tombstones };
@@ -156,7 +157,8 @@ impl Aggregation {
             .iter()
             .map(|one| AggregateStates::new(*one, request.data_type(*one), columns.has_second_key))
             .collect();
-        let (selects_rows, time) = (states.iter().any(AggregateStates::needs_keys), request.options.time);
+        let selects_rows = states.iter().any(AggregateStates::needs_keys);
+        let time = request.options.time;
         let looks_at_keys = selects_rows && time.is_none()
             || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
         let mut aggregation = Self {
@@ -218,7 +220,8 @@ impl Aggregation {
     /// Speeds up an unfiltered, ungrouped `count(*)` by taking row counts from run file headers. The counted files are
     /// excluded from the scan. A file qualifies only if no other rows or tombstones overlap it.
     fn count_whole_runs(&mut self) {
-        let (request, wanted) = (&self.request, &self.wanted);
+        let request = &self.request;
+        let wanted = &self.wanted;
         let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
             && request.series.is_empty()
             && !self.columns.has_conditions()
@@ -430,7 +433,8 @@ impl Aggregation {
         let texts: Vec<_> =
             self.columns.texts.iter().map(|at| ColumnView::from_array(&cells[*at]).encode(picks.rows)).collect();
         let cells: Vec<ColumnView<'_>> = cells[..self.cells.len()].iter().map(ColumnView::from_array).collect();
-        let (sids, keys) = (picks.sids(), picks.keys());
+        let sids = picks.sids();
+        let keys = picks.keys();
         let mut rows = Vec::new();
         let mut start = 0;
         while start < sids.len() {
@@ -484,7 +488,8 @@ impl Aggregation {
     ) {
         let second_keys = cells.iter().zip(&self.wanted.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
         let second_keys = second_keys.map(|(cells, column)| (*cells, column.data_type));
-        let (groups, times) = (self.count_groups(), self.columns.time.map(|at| cells[at]));
+        let groups = self.count_groups();
+        let times = self.columns.time.map(|at| cells[at]);
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(groups);
             let cells = self.columns.arguments[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);

@@ -27,7 +27,8 @@ impl Aggregation {
     /// Returns the keys and states of all groups, and clears the groups.
     pub(super) fn emit(&mut self) -> Result<RecordBatch, Halt> {
         let states = self.emit_states();
-        let (mut sids, mut starts) = (std::mem::take(&mut self.groups.sids), std::mem::take(&mut self.groups.starts));
+        let mut sids = std::mem::take(&mut self.groups.sids);
+        let mut starts = std::mem::take(&mut self.groups.starts);
         self.groups.clear();
         let mut texts = Vec::new();
         if let Some(value_groups) = &mut self.value_groups {
@@ -47,7 +48,8 @@ impl Aggregation {
         if let Some(search) = self.searches.last_mut() {
             search.record_complete(&self.groups.sids, &self.states);
         }
-        let (rows, precision) = (self.count_groups(), self.request.rows.precision);
+        let rows = self.count_groups();
+        let precision = self.request.rows.precision;
         let mut columns = Vec::new();
         for states in &mut self.states {
             states.resize(rows);

@@ -68,11 +68,13 @@ impl Refresh {
         request: &AggregateRequest,
     ) -> Result<Option<RefreshPart>, Halt> {
         let Some((windows, states_max)) = choose_windows(input, request) else { return Ok(None) };
-        let (range, time) = (find_cached_times(request), request.options.time);
+        let range = find_cached_times(request);
+        let time = request.options.time;
         let whole =
             TimeRange { min: windows.bounds_of(range.min - 1).1 + 1, max: windows.bounds_of(range.max + 1).0 - 1 };
-        let (cache, key, origin) =
-            (Arc::clone(&vnode.cache), (vnode.id, encode_key(input, request, &windows)), ViewStamp::new(input));
+        let cache = Arc::clone(&vnode.cache);
+        let key = (vnode.id, encode_key(input, request, &windows));
+        let origin = ViewStamp::new(input);
         let previous = cache.find(&key);
         let unchanged = match &previous {
             _ if whole.is_empty() => return Ok(None),
@@ -163,7 +165,9 @@ impl RefreshPart {
 
     /// Returns the states that need no scan. They must come first in the result.
     pub(crate) fn read_cached(&self, input: &ScanInput) -> Batches {
-        let (refresh, tables, hits) = (Arc::clone(&self.0), input.tables(), self.0.select_unchanged(self.0.whole));
+        let refresh = Arc::clone(&self.0);
+        let tables = input.tables();
+        let hits = self.0.select_unchanged(self.0.whole);
         Box::new((0..hits.len()).step_by(GROUPS_MAX).map(move |start| {
             let mut batch = refresh.build_result(hits.select(start..hits.len().min(start + GROUPS_MAX)), &tables)?;
             batch.schema_metadata_mut().insert(CACHE_HITS.to_owned(), hits.len().to_string());
@@ -229,7 +233,8 @@ fn choose_column_windows(input: &ScanInput, request: &AggregateRequest) -> Optio
 
 /// Returns the windows to cache and the most states that are worth it, or `None` if the request is not.
 fn choose_windows(input: &ScanInput, request: &AggregateRequest) -> Option<(Windows, usize)> {
-    let (rows, series) = (&request.rows, input.count_series(&input.series) as u64);
+    let rows = &request.rows;
+    let series = input.count_series(&input.series) as u64;
     let groups = if request.series.len() > request.column_keys().count() { series } else { 1 };
     // Among tables with the same timestamp, the order of reading decides which has the last value.
     let has_ties = (groups < series || request.options.time.is_some())

@@ -190,7 +190,8 @@ impl AggregateStates {
 
     /// Adds rows to the states of their groups.
     pub(super) fn update(&mut self, rows: &Rows<'_>) {
-        let (function, data_type) = (self.function, self.data_type);
+        let function = self.function;
+        let data_type = self.data_type;
         match &mut self.state {
             Accumulators::Count(counts) => update_counts(counts, rows),
             Accumulators::FirstLast(picks) => update_first_last(picks, function, data_type, rows),
@@ -502,7 +503,8 @@ float_extreme!(f32, f64);
 #[inline(always)]
 fn find_best<T: Copy>(values: &[T], worst: T, is_better: impl Fn(T, T) -> bool) -> T {
     let choose = |best: T, value: &T| if is_better(*value, best) { *value } else { best };
-    let ((chunks, rest), mut best) = (values.as_chunks::<LANES>(), [worst; LANES]);
+    let (chunks, rest) = values.as_chunks::<LANES>();
+    let mut best = [worst; LANES];
     for chunk in chunks {
         for lane in 0..LANES {
             best[lane] = choose(best[lane], &chunk[lane]);

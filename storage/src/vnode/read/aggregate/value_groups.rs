@@ -55,7 +55,8 @@ impl KeyColumn {
     fn subdivide(&mut self, texts: &CodedTexts, rows: &[u32], groups: &mut [u32]) {
         let mut lookups: Vec<Option<EntryLookup>> = vec![None; texts.count_entries()];
         for (row, group) in rows.iter().zip(groups) {
-            let (code, parent) = (texts.code(*row as usize), *group);
+            let code = texts.code(*row as usize);
+            let parent = *group;
             *group = match lookups[code] {
                 Some(lookup) if lookup.parent == parent => lookup.group,
                 earlier => {
@@ -87,7 +88,8 @@ impl KeyColumn {
         let position = match text {
             None => *self.null_position.get_or_insert(next),
             Some(text) => {
-                let (offsets, bytes) = (self.values.offsets_slice(), self.values.values_slice());
+                let offsets = self.values.offsets_slice();
+                let bytes = self.values.values_slice();
                 let read = |at: &u32| &bytes[offsets[*at as usize] as usize..offsets[*at as usize + 1] as usize];
                 let hash = |text: &[u8]| self.hasher.hash_one(text);
                 *self.positions.entry(hash(text), |at| read(at) == text, |at| hash(read(at))).or_insert(next).get()
@@ -170,7 +172,8 @@ impl ValueGroups {
         mask: Option<&BooleanBuffer>,
         texts: &[CodedTexts],
     ) -> (UInt32Array, Vec<GroupSpan>) {
-        let (mut rows, mut groups) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut groups = Vec::new();
         for span in spans {
             match mask.map(|mask| mask.slice(span.start as usize, span.rows().len())) {
                 Some(mask) => rows.extend(mask.set_indices().map(|row| span.start + row as u32)),
@@ -185,7 +188,8 @@ impl ValueGroups {
     /// A counting sort that visits only the groups that occur.
     fn sort_by_group(&mut self, rows: &[u32], groups: &[u32]) -> (UInt32Array, Vec<GroupSpan>) {
         self.counters.resize(self.len(), 0);
-        let (counters, mut spans) = (&mut self.counters[..], Vec::new());
+        let counters = &mut self.counters[..];
+        let mut spans = Vec::new();
         for &group in groups {
             if counters[group as usize] == 0 {
                 spans.push(GroupSpan { group, start: 0, end: 0 });

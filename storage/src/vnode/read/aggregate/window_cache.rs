@@ -177,7 +177,8 @@ impl WindowCache {
 
     /// Stores an entry, unless there is a newer one or no room. Evicts those that were used least recently.
     pub(super) fn insert(&self, key: EntryKey, entry: CacheEntry) {
-        let (bytes, mut memory) = (ENTRY_OVERHEAD + key.1.len() + entry.groups.bytes(), self.reserve());
+        let bytes = ENTRY_OVERHEAD + key.1.len() + entry.groups.bytes();
+        let mut memory = self.reserve();
         let mut contents = self.contents.lock();
         if contents.entries.peek(&key).is_some_and(|(known, _)| known.origin.clock > entry.origin.clock) {
             return;

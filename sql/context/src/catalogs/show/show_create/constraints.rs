@@ -40,7 +40,8 @@ impl DefinitionWriter {
     pub(super) fn format_indexes(self, table: &Relation) -> Result<String> {
         let mut text = String::new();
         for index in table.indexes().filter(|index| !index.is_constraint) {
-            let (unique, name) = (if index.unique { "UNIQUE " } else { "" }, self.quote_name(&index.name));
+            let unique = if index.unique { "UNIQUE " } else { "" };
+            let name = self.quote_name(&index.name);
             text += &format!("; CREATE {unique}INDEX {name} ON {} ", self.quote_stored_name(&table.name));
             text.extend(index.method.iter().map(|method| format!("USING {} ", self.quote_name(method))));
             text += &self.format_keys(table, index)?;
@@ -76,7 +77,8 @@ impl DefinitionWriter {
 
     fn format_foreign_key(self, database: &Database, table: &Relation, key: &ForeignKey) -> Option<String> {
         let (parent, referenced) = database.parent_of(key)?;
-        let (own, referenced) = (self.format_columns(table, &key.columns), self.format_columns(&parent, &referenced));
+        let own = self.format_columns(table, &key.columns);
+        let referenced = self.format_columns(&parent, &referenced);
         let mut text =
             format!("FOREIGN KEY ({own}) REFERENCES {} ({referenced})", self.quote_stored_name(&parent.name));
         text.extend(key.match_full.then_some(" MATCH FULL"));

@@ -130,7 +130,9 @@ impl NumberPattern {
     fn lay_out(&self, cells: &[u8], negative: bool) -> String {
         let (mut before, after) = self.signs(negative);
         let blank = if self.compact { "" } else { " " };
-        let (mut out, mut rest, mut after_digit) = (String::new(), cells.iter(), false);
+        let mut out = String::new();
+        let mut rest = cells.iter();
+        let mut after_digit = false;
         for element in &self.elements {
             match *element {
                 Element::Digit { .. } | Element::Point => {

@@ -22,10 +22,11 @@ impl TimeSteps<'_> {
             return None;
         }
         // Rounding towards or away from zero has other borders for negative numbers.
-        let (mut borders, mut needs_positive) = (Borders::every(ONE)?, false);
+        let mut borders = Borders::every(ONE)?;
+        let mut needs_positive = false;
         for _ in 0..OPERATIONS_MAX {
-            let (is_integer, whole) =
-                (self.has_type(expr, DataType::is_integer), borders.shift((-borders.offset).rem_euclid(ONE)));
+            let is_integer = self.has_type(expr, DataType::is_integer);
+            let whole = borders.shift((-borders.offset).rem_euclid(ONE));
             needs_positive |= is_integer;
             (expr, borders) = match (split_operation(expr), as_call(expr).map(|call| (call.name(), call.args()))) {
                 (Some((operand, Operator::Divide, by @ 1..)), _) => (
@@ -62,8 +63,8 @@ impl TimeSteps<'_> {
         };
         as_text(field).filter(|field| field.eq_ignore_ascii_case("epoch"))?;
         // EXTRACT rounds to microseconds.
-        let (is_rounded, ticks) =
-            (self.precision == Precision::Nano, |seconds| self.precision.ms_to_ticks(seconds * 1000));
+        let is_rounded = self.precision == Precision::Nano;
+        let ticks = |seconds| self.precision.ms_to_ticks(seconds * 1000);
         let valid = TimeRange {
             min: if needs_positive || !is_coarse { ticks(YEAR_S) } else { i64::MIN },
             max: if is_coarse { i64::MAX } else { ticks(MICROSECONDS_END_S) },

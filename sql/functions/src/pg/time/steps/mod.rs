@@ -125,7 +125,8 @@ impl<'a> TimeSteps<'a> {
             ),
             (name @ ("date_bin" | "time_bucket"), [width, time, rest @ ..]) => {
                 let constants = [width].into_iter().chain(rest).map(|arg| as_literal(arg)?.to_array().ok());
-                let (mut args, options) = (constants.collect::<Option<Vec<_>>>()?, call.config_options());
+                let mut args = constants.collect::<Option<Vec<_>>>()?;
+                let options = call.config_options();
                 args.insert(1, new_null_array(&time.data_type(self.schema).ok()?, 1));
                 (
                     time,
@@ -183,7 +184,8 @@ impl<'a> TimeSteps<'a> {
             }
             (name @ ("time_add" | "time_subtract"), [time, interval]) => {
                 let ScalarValue::IntervalMonthDayNano(Some(by)) = *as_literal(interval)? else { return None };
-                let (length, is_short) = (length_nanos(by), |nanos: i128| nanos.abs() <= SHIFT_NS_MAX.into());
+                let length = length_nanos(by);
+                let is_short = |nanos: i128| nanos.abs() <= SHIFT_NS_MAX.into();
                 (by.months == 0 && length % ONE == 0 && is_short(length) && is_short(by.nanoseconds.into()))
                     .then_some(())?;
                 let changes = self.examine_zone(self.zone_of(call, time)?).1.filter(|_| by.days != 0);

@@ -94,8 +94,8 @@ impl Coercer<'_> {
         if texts.is_empty() {
             return Ok(Expr::InList(of_numbers));
         }
-        let (of_texts, of_numbers) =
-            (self.coerce_in_list(InList::new(expr, texts, negated))?, self.coerce_in_list(of_numbers)?);
+        let of_texts = self.coerce_in_list(InList::new(expr, texts, negated))?;
+        let of_numbers = self.coerce_in_list(of_numbers)?;
         Ok(if negated { of_texts.and(of_numbers) } else { of_texts.or(of_numbers) })
     }
 
@@ -125,7 +125,8 @@ impl Coercer<'_> {
         let time: Option<DataType> =
             values.iter().find(|value| self.family(value) == TypeFamily::Time).map(|time| self.time_type(time));
         for value in values {
-            let (family, own) = (self.family(value), std::mem::take(value));
+            let family = self.family(value);
+            let own = std::mem::take(value);
             *value = match (family, &time) {
                 (TypeFamily::Other, _) => own,
                 (TypeFamily::Text | TypeFamily::Literal, _) if has_text => own,

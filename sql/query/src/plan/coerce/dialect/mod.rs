@@ -105,7 +105,8 @@ impl Coercer<'_> {
         let (Some(one), Some(other)) = (self.expr_type(&left), self.expr_type(&right)) else {
             return Ok((left, right));
         };
-        let (compares, adds) = (is_comparison(op), matches!(op, Operator::Plus | Operator::Minus));
+        let compares = is_comparison(op);
+        let adds = matches!(op, Operator::Plus | Operator::Minus);
         if adds && other.pg == PgType::INTERVAL {
             return self.convert_before_duration((left, one), (right, other));
         }

@@ -33,8 +33,8 @@ pub(super) fn compare_by_category(
         ('D', 'D') if left_type.pg != right_type.pg => {
             match common_type("", &[left_type.clone(), right_type.clone()]) {
                 Ok(to) => {
-                    let (left, right) =
-                        (coercer.convert(left, &left_type, &to)?, coercer.convert(right, &right_type, &to)?);
+                    let left = coercer.convert(left, &left_type, &to)?;
+                    let right = coercer.convert(right, &right_type, &to)?;
                     Ok(binary(left, op, right))
                 }
                 Err(_) => Err(undefined_operator(&left_type, &op.to_string(), &right_type)),

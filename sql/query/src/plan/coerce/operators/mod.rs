@@ -128,7 +128,8 @@ impl Coercer<'_> {
                 Ok(binary(self.coerce_to_boolean(left, name)?, op, self.coerce_to_boolean(right, name)?))
             }
             Plus | Minus | Multiply | Divide | Modulo | StringConcat => {
-                let (left, right) = ((left, left_type), (right, right_type));
+                let left = (left, left_type);
+                let right = (right, right_type);
                 let text = op == StringConcat;
                 let done = if text {
                     self.coerce_concatenation(left, right)?
@@ -176,7 +177,8 @@ impl Coercer<'_> {
         if !json(left.1) && !json(right.1) {
             return None;
         }
-        let (one, other) = (left.0.clone(), right.0.clone());
+        let one = left.0.clone();
+        let other = right.0.clone();
         let [concat, without, contains] = json_operators();
         Some(match op {
             _ if is_comparison(op) && both => {
@@ -298,7 +300,8 @@ impl Coercer<'_> {
         if !text(&left.1) && !other(&left.1) || !text(&right.1) && !other(&right.1) {
             return Ok(binary(left.0, Operator::StringConcat, right.0));
         }
-        let (left, right) = (shown(left)?, shown(right)?);
+        let left = shown(left)?;
+        let right = shown(right)?;
         if [&left, &right].into_iter().all(|side| self.arrow_type(side) == Some(DataType::Utf8)) {
             return Ok(call(&TEXTCAT, vec![left, right]));
         }
@@ -338,7 +341,8 @@ impl Coercer<'_> {
         }
         let integer = ExprType::from_arrow(DataType::Int64);
         let unknown = ExprType::unknown();
-        let (left, right) = (self.convert(left, &unknown, &integer)?, self.convert(right, &unknown, &integer)?);
+        let left = self.convert(left, &unknown, &integer)?;
+        let right = self.convert(right, &unknown, &integer)?;
         Ok(binary(left, op, right))
     }
 
@@ -364,7 +368,8 @@ impl Coercer<'_> {
         if op == Operator::Minus && moment(&left_arrow) && moment(&right_arrow) {
             let to =
                 common_type("", &[left_type.clone(), right_type.clone()]).map_err(|(error, _)| to_datafusion(error))?;
-            let (left, right) = (self.convert(left, &left_type, &to)?, self.convert(right, &right_type, &to)?);
+            let left = self.convert(left, &left_type, &to)?;
+            let right = self.convert(right, &right_type, &to)?;
             if self.context.tdengine_functions
                 && let DataType::Timestamp(_, zone) = &to.arrow
             {
@@ -519,7 +524,8 @@ impl Coercer<'_> {
             && let Ok(to) = common_type("", &all)
             && to.arrow == expr_type.arrow
         {
-            let (low, high) = (self.convert(*low, &low_type, &to)?, self.convert(*high, &high_type, &to)?);
+            let low = self.convert(*low, &low_type, &to)?;
+            let high = self.convert(*high, &high_type, &to)?;
             return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
         }
         let whole = |of: &ExprType| of.arrow.is_integer() || of.arrow.is_null() && of.pg != PgType::UNKNOWN;

@@ -102,8 +102,10 @@ fn recover_exact_average(average: f64) -> Result<i256> {
 /// the error is at most `tolerance`.
 fn find_fraction(value: f64, tolerance: f64) -> (i128, i128) {
     const ONE: i128 = 1 << 120;
-    let (mut dividend, mut divisor) = (ONE, (value * ONE as f64) as i128);
-    let (mut previous, mut current) = ((1, 0), (0, 1));
+    let mut dividend = ONE;
+    let mut divisor = (value * ONE as f64) as i128;
+    let mut previous = (1, 0);
+    let mut current = (0, 1);
     while divisor != 0 && (current.0 as f64 / current.1 as f64 - value).abs() > tolerance {
         let term = dividend / divisor;
         (dividend, divisor) = (divisor, dividend % divisor);

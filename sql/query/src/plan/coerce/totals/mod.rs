@@ -99,10 +99,12 @@ impl ClassInference<'_> {
         {
             return Ok((plan, classes.clone()));
         }
-        let (first, depth) = (self.scopes.len(), self.recursions.len());
+        let first = self.scopes.len();
+        let depth = self.recursions.len();
         let mut recursion =
             if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
-        let (is_join, mut inputs) = (matches!(plan, LogicalPlan::Join(_)), Vec::new());
+        let is_join = matches!(plan, LogicalPlan::Join(_));
+        let mut inputs = Vec::new();
         let rewrite_input = |input: LogicalPlan| {
             if is_join && is_lateral(&input) {
                 self.scopes.append(&mut inputs);
@@ -114,7 +116,9 @@ impl ClassInference<'_> {
         };
         let mut plan = plan.map_children(rewrite_input)?.data;
         self.scopes.append(&mut inputs);
-        let (schema, names, mut computed) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan), Vec::new());
+        let schema = merge_schema(&plan.inputs());
+        let names = NamePreserver::new(&plan);
+        let mut computed = Vec::new();
         let is_values = matches!(plan, LogicalPlan::Values(_));
         if !matches!(plan, LogicalPlan::Unnest(_)) {
             let mut rewrite = |expr: Expr| {

@@ -52,7 +52,8 @@ enum FunctionKind {
 }
 
 pub(super) fn encode(codec: &PlanCodec, expr: &PhysicalExprRef) -> Result<PhysicalExprNode> {
-    let (mut to, no_columns) = (Encoder::new(codec), Schema::empty());
+    let mut to = Encoder::new(codec);
+    let no_columns = Schema::empty();
     if let Some(literal) = expr.downcast_ref::<Literal>() {
         to.put(&ExprKind::Literal)?;
         to.put_scalar(literal.value())?;
@@ -113,28 +114,33 @@ pub(super) fn decode(
     let from = &mut Decoder::new(codec, context, &extension.expr);
     Ok(match from.take()? {
         ExprKind::Literal => {
-            let (value, field) = (from.take_scalar()?, from.take_field()?);
+            let value = from.take_scalar()?;
+            let field = from.take_field()?;
             Arc::new(Literal::new_with_metadata(value, Some(FieldMetadata::new_from_field(&field))))
         }
         ExprKind::Cast => {
             let (safe, has_arrow_formats, has_explicit_field): (bool, bool, bool) = from.take()?;
             let formats = if has_arrow_formats { CastOptions::default() } else { DEFAULT_CAST_OPTIONS };
             let options = Some(CastOptions { safe, ..formats });
-            let (field, operand) = (from.take_field()?, from.take_expr(schema)?);
+            let field = from.take_field()?;
+            let operand = from.take_expr(schema)?;
             Arc::new(match has_explicit_field {
                 true => CastExpr::new_with_target_field(operand, field, options),
                 false => CastExpr::new(operand, field.data_type().clone(), options),
             })
         }
         ExprKind::Call => {
-            let (function, result, args) =
-                (decode_function(codec, from)?, from.take_field()?, from.take_exprs(schema)?);
+            let function = decode_function(codec, from)?;
+            let result = from.take_field()?;
+            let args = from.take_exprs(schema)?;
             let name = function.name().to_owned();
             Arc::new(ScalarFunctionExpr::new(&name, function, args, result, from.options()))
         }
         // A literal would let the operators above derive other properties than they did on the coordinator.
         ExprKind::Subquery => {
-            let (field, results, index) = (from.take_field()?, ScalarSubqueryResults::new(1), SubqueryIndex::new(0));
+            let field = from.take_field()?;
+            let results = ScalarSubqueryResults::new(1);
+            let index = SubqueryIndex::new(0);
             from.take_list(Decoder::take_scalar)?.into_iter().try_for_each(|value| results.set(index, value))?;
             Arc::new(ScalarSubqueryExpr::new(field.data_type().clone(), field.is_nullable(), index, results))
         }

@@ -208,7 +208,8 @@ pub(super) struct PlanCodec {
 
 impl PlanCodec {
     pub(super) fn new(functions: &Arc<FunctionTable>, plane: &Arc<dyn DataPlane>) -> Self {
-        let (functions, plane) = (Arc::clone(functions), Arc::clone(plane));
+        let functions = Arc::clone(functions);
+        let plane = Arc::clone(plane);
         Self { functions, plane, assigned: BTreeSet::new(), omitted: Vec::new(), shared: Mutex::default() }
     }
 

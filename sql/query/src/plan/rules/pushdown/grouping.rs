@@ -43,10 +43,15 @@ impl Grouping {
     pub(super) fn plan(input: &ScanInput<'_>, rows: &RowsRequest, keys: &[Expr]) -> Option<Self> {
         let scan_schema = input.scan.schema();
         let columns = ScanColumns::new(input, rows, keys);
-        let (time, column, (precision, scanned)) = (columns.time, columns.time_column(), columns.describe_times());
+        let time = columns.time;
+        let column = columns.time_column();
+        let (precision, scanned) = columns.describe_times();
         let mut steps = TimeSteps::new(&scan_schema, time, precision, scanned);
-        let (mut series, mut sources) = (Vec::new(), vec![None; scan_schema.fields().len()]);
-        let (mut borders, mut all_windows, mut is_clause) = (Vec::new(), Vec::new(), Vec::new());
+        let mut series = Vec::new();
+        let mut sources = vec![None; scan_schema.fields().len()];
+        let mut borders = Vec::new();
+        let mut all_windows = Vec::new();
+        let mut is_clause = Vec::new();
         for expr in keys.iter().chain(&input.other_conditions) {
             let of_clause = columns.find_clause_windows(expr);
             is_clause.push(of_clause.is_some());
@@ -66,7 +71,8 @@ impl Grouping {
                 });
             }
         }
-        let (borders, window) = (borders.into_iter().reduce(Borders::union), series.len());
+        let borders = borders.into_iter().reduce(Borders::union);
+        let window = series.len();
         if let Some(borders) = borders {
             all_windows.push(borders.to_windows(precision)?);
             sources[time?] = Some(window);
@@ -131,7 +137,8 @@ impl<'a> ScanColumns<'a> {
     /// Returns the unit of the times, and those for which the windows should be right.
     fn describe_times(&self) -> (Precision, TimeRange) {
         let Some(column) = self.time_column() else { return (self.rows.precision, self.rows.range) };
-        let (precision, first) = (column.data_type.precision(self.rows.precision), self.rows.find_range(column.id).min);
+        let precision = column.data_type.precision(self.rows.precision);
+        let first = self.rows.find_range(column.id).min;
         let usual = precision.ms_to_ticks(USUAL_START_MS);
         (
             precision,

@@ -32,7 +32,8 @@ impl<'a> ScanInput<'a> {
             return Some(Self { scan, other_conditions: Vec::new(), columns: None });
         }
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-            let (input, schema) = (Self::find(projection.input())?, projection.schema());
+            let input = Self::find(projection.input())?;
+            let schema = projection.schema();
             let columns = projection.expr().iter().zip(schema.fields()).map(|(item, field)| {
                 // The metadata can name the type, on which functions depend.
                 let inlined = input.inline(&item.expr)?;
@@ -66,7 +67,8 @@ impl<'a> ScanInput<'a> {
                 None => Transformed::no(part),
             })
         };
-        let (inlined, mut nodes) = (Arc::clone(expr).transform_up(replace).ok()?.data, 0..NODES_MAX);
+        let inlined = Arc::clone(expr).transform_up(replace).ok()?.data;
+        let mut nodes = 0..NODES_MAX;
         let is_unfit = inlined.exists(|part| Ok(part.is_volatile_node() || nodes.next().is_none())).ok()?;
         (!is_unfit).then_some(inlined)
     }

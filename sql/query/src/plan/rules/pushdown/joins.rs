@@ -174,7 +174,9 @@ impl<'a> EarlyAggregate<'a> {
 
     /// Returns whether a key is a step function of time, or a column that is computed from tags and text.
     fn has_few_values(&self, key: &PhysicalExprRef) -> Option<bool> {
-        let (inlined, scan, schema) = (self.input.inline(key)?, self.input.scan, self.input.scan.schema());
+        let inlined = self.input.inline(key)?;
+        let scan = self.input.scan;
+        let schema = self.input.scan.schema();
         let columns: Vec<usize> = collect_columns(&inlined).iter().map(Column::index).collect();
         if let [time] = columns[..]
             && scan
@@ -216,7 +218,8 @@ impl<'a> EarlyAggregate<'a> {
         origins: &Origins,
         next_state: &mut usize,
     ) -> Option<CallInput> {
-        let (name, args) = (function.fun().name(), function.expressions());
+        let name = function.fun().name();
+        let args = function.expressions();
         let ignores_repeats = matches!((name, function.is_distinct()), ("min" | "max", _) | ("count", true));
         if ignores_repeats && self.add_keys(args.iter().chain(filter), origins).is_some() {
             return Some(CallInput::Rows);
@@ -244,7 +247,8 @@ impl<'a> EarlyAggregate<'a> {
         filter: Option<&PhysicalExprRef>,
         origins: &Origins,
     ) -> Option<()> {
-        let (args, schema) = (function.expressions(), self.series.schema());
+        let args = function.expressions();
+        let schema = self.series.schema();
         let is_column = args[0].downcast_ref::<CastExpr>().map_or(&args[0], CastExpr::expr).is::<Column>();
         if self.is_padded && !(is_column && IGNORING_NULLS.contains(&function.fun().name())) {
             return None;
@@ -276,7 +280,8 @@ impl<'a> EarlyAggregate<'a> {
         self.push_function(count_udaf(), vec![lit(1_i64)], None)?;
         let state_count = self.functions.iter().map(|own| Ok(own.state_fields()?.len())).sum::<Result<usize>>()?;
         let states = self.keys.len()..self.keys.len() + state_count;
-        let (mut sources, mut next_source) = (Vec::new(), states.end..);
+        let mut sources = Vec::new();
+        let mut next_source = states.end..;
         for (column, _) in (0..schema.fields().len()).map(|at| select_column(&schema, at)) {
             let mut source = self.keys.iter().position(|key| key.eq(&column));
             if source.is_none() && self.keys.iter().any(|key| collect_columns(key) == collect_columns(&column)) {
@@ -357,7 +362,8 @@ fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Pl
     }
     for (child, side) in plan.children().into_iter().zip([JoinSide::Left, JoinSide::Right]) {
         let Some(input) = replace_series(child, series, groups)? else { continue };
-        let (schema, added) = (input.schema(), child.schema().fields().len()..input.schema().fields().len());
+        let schema = input.schema();
+        let added = child.schema().fields().len()..input.schema().fields().len();
         if let Some(filter) = plan.downcast_ref::<FilterExec>() {
             return Ok(Some(Arc::new(FilterExec::try_new(Arc::clone(filter.predicate()), input)?)));
         }
@@ -382,7 +388,8 @@ fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Pl
             join.null_equality(),
             false,
         )?;
-        let (available, schema) = (list_join_columns(&wider), wider.schema());
+        let available = list_join_columns(&wider);
+        let schema = wider.schema();
         let wanted = list_join_columns(join).into_iter().chain(added.map(|index| ColumnIndex { index, side }));
         let items = wanted
             .filter_map(|column| available.iter().position(|own| *own == column))

@@ -23,14 +23,17 @@ pub(super) fn push_down_limit(sort: &SortExec, input: Arc<dyn ExecutionPlan>) ->
 }
 
 fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> {
-    let (scan, first, limit) = (input.scan, sort.expr().first(), sort.fetch()?);
+    let scan = input.scan;
+    let first = sort.expr().first();
+    let limit = sort.fetch()?;
     let key = input.inline(&first.expr)?;
     let key: &Column = unwrap_sort_key(&key).downcast_ref()?;
     let (Output::Column(column), ScanRequest::Rows(rows)) = (scan.output(key.index())?, &scan.requests().first()?.1)
     else {
         return None;
     };
-    let (descending, conditions) = (first.options.descending, input.other_conditions.clone());
+    let descending = first.options.descending;
+    let conditions = input.other_conditions.clone();
     let level = scan.plane().catalog().level;
     let is_useful = match column {
         ColumnId::KEY if sort.expr().len() == 1 && conditions.is_empty() => {

@@ -131,7 +131,8 @@ fn rewrite_aggregate(
     greatest: Option<TopK>,
     pushdown: Pushdown,
 ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let (input, is_simple) = (aggregate.input(), is_simple_partial(aggregate));
+    let input = aggregate.input();
+    let is_simple = is_simple_partial(aggregate);
     let half = PartialAggregate {
         groups: aggregate.group_expr().expr(),
         functions: aggregate.aggr_expr(),
@@ -221,7 +222,8 @@ impl PartialAggregate<'_> {
         if request.groups_by_column() && pushing.time == Some(ColumnId::KEY) {
             return Err("first or last by text".to_owned());
         }
-        let (mut parts, offsets) = (grouping.keys.clone(), request.state_offsets());
+        let mut parts = grouping.keys.clone();
+        let offsets = request.state_offsets();
         parts.extend(wanted.into_iter().flatten().map(|state| state.locate(&offsets)));
         if parts.len() != self.schema.fields().len() {
             return Err("the types of the aggregates".to_owned());
@@ -384,7 +386,8 @@ impl RequestBuilder<'_> {
                 vec![StateSource::Unchanged(self.add_aggregate(Function::Sum, id), 0)]
             }
             "sum" | "avg" if takes(Function::Sum) => {
-                let (sum, count) = (self.add_aggregate(Function::Sum, id), self.add_aggregate(Function::Count, id));
+                let sum = self.add_aggregate(Function::Sum, id);
+                let count = self.add_aggregate(Function::Count, id);
                 if floats {
                     vec![StateSource::OrZero(sum, 0), StateSource::OrZero(sum, 1), StateSource::Unchanged(count, 0)]
                 } else {

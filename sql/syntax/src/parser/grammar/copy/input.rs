@@ -25,7 +25,8 @@ pub(super) fn read_option(cursor: &mut Cursor<'_>, name: &str, options: &mut Cop
 }
 
 fn read_choice<T: Copy>(cursor: &mut Cursor<'_>, name: &str, choices: &[(&str, T)]) -> Result<T> {
-    let (position, given) = (cursor.position(), cursor.option_value()?);
+    let position = cursor.position();
+    let given = cursor.option_value()?;
     choices.iter().find(|(word, _)| given.eq_ignore_ascii_case(word)).map(|(_, value)| *value).ok_or_else(|| {
         let words: Vec<String> = choices.iter().map(|(word, _)| format!("'{word}'")).collect();
         error!(InvalidParameterValue, "COPY {} \"{given}\" not recognized", name.to_uppercase())
@@ -35,7 +36,8 @@ fn read_choice<T: Copy>(cursor: &mut Cursor<'_>, name: &str, choices: &[(&str, T
 }
 
 fn read_count(cursor: &mut Cursor<'_>, name: &str, minimum: u64) -> Result<u64> {
-    let (position, given) = (cursor.position(), cursor.integer()?);
+    let position = cursor.position();
+    let given = cursor.integer()?;
     u64::try_from(given).ok().filter(|count| *count >= minimum).ok_or_else(|| {
         error!(InvalidParameterValue, "COPY {} ({given}) must be at least {minimum}", name.to_uppercase()).at(position)
     })

@@ -33,7 +33,9 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
         return copy_database(cursor);
     }
     let mut options = RawCopyOptions::default();
-    let (mut table, mut columns, mut query) = (None, None, None);
+    let mut table = None;
+    let mut columns = None;
+    let mut query = None;
     if cursor.eat_token(&Token::LParen) {
         query = Some(query::select(cursor)?);
         cursor.expect_token(&Token::RParen)?;
@@ -235,7 +237,8 @@ fn flag(cursor: &mut Cursor<'_>, name: &str) -> Result<bool> {
 impl RawCopyOptions {
     /// Validates the options, and returns a statement that has no table, query or database yet.
     fn into_statement(mut self, is_from: bool) -> Result<CopyStatement> {
-        let (encoding, input) = (self.encoding, std::mem::take(&mut self.input));
+        let encoding = self.encoding;
+        let input = std::mem::take(&mut self.input);
         let format = self.into_format(is_from)?;
         input::check_options(&input, is_from, format == CopyFormat::Binary)?;
         Ok(CopyStatement { table: None, columns: None, query: None, is_from, format, encoding, database: None, input })
