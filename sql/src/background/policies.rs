@@ -122,7 +122,7 @@ impl PolicyScheduler {
             let (code, _) = history.runs.last()?.error.as_ref()?;
             Some(format!("a policy of {}.{} fails with SQLSTATE {code}", table.database.name, table.relation.name))
         };
-        self.0.lock().values().filter(|own| own.may_run()).filter_map(describe).collect()
+        self.0.lock().values().filter(|job| job.may_run()).filter_map(describe).collect()
     }
 
     pub(super) async fn run(self: &Arc<Self>, engine: &Arc<Engine>) {
@@ -137,8 +137,8 @@ impl PolicyScheduler {
             let jobs = self.update_jobs(engine, &clocks);
             queue.retain(|job| job.has_started || jobs.get(&job.id).is_some_and(OwnJob::is_due));
             let queued: BTreeSet<JobId> = queue.iter().map(|job| job.id).collect();
-            for (&id, own) in jobs.iter().filter(|(id, own)| !queued.contains(id) && own.is_due()) {
-                queue.push(QueuedJob { id, tables: list_used_tables(id.0, &own.table), has_started: false });
+            for (&id, own_job) in jobs.iter().filter(|(id, own_job)| !queued.contains(id) && own_job.is_due()) {
+                queue.push(QueuedJob { id, tables: list_used_tables(id.0, &own_job.table), has_started: false });
             }
             for id in admit_jobs(&mut queue) {
                 let Some(time_ms) = clocks.find_time(engine, id) else { continue };
@@ -146,7 +146,7 @@ impl PolicyScheduler {
             }
             let histories = jobs
                 .into_iter()
-                .map(|(id, own)| JobHistory { is_running: tasks.is_running(&id), ..own.history })
+                .map(|(id, own_job)| JobHistory { is_running: tasks.is_running(&id), ..own_job.history })
                 .collect();
             let _ = engine.plane.admin(Command::PublishPolicyRuns(histories)).await;
         }
@@ -186,10 +186,12 @@ impl PolicyScheduler {
     ) {
         let started_ms = now_ms();
         let outcome = Box::pin(run_job(&engine, &table, &job, time_ms)).await;
-        if let Some(own) = self.0.lock().get_mut(&id).filter(|own| own.job.policy.offsets == job.policy.offsets) {
+        if let Some(own_job) =
+            self.0.lock().get_mut(&id).filter(|own_job| own_job.job.policy.offsets == job.policy.offsets)
+        {
             let error = outcome.err().map(|error| (error.state().code().to_owned(), error.to_string()));
-            own.history.record(JobRun { started_ms, finished_ms: now_ms(), error });
-            own.ended_at = Instant::now();
+            own_job.history.record(JobRun { started_ms, finished_ms: now_ms(), error });
+            own_job.ended_at = Instant::now();
         }
     }
 }

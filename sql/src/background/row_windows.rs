@@ -177,7 +177,7 @@ impl<'a> WindowFinder<'a> {
         region
             .condition(self.source, times, Some("tbname"))
             .into_iter()
-            .for_each(|own| build::add_condition(&mut selection, own));
+            .for_each(|condition| build::add_condition(&mut selection, condition));
         selection
     }
 

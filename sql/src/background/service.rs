@@ -162,7 +162,7 @@ async fn clear_corrected_groups(engine: &Arc<Engine>, topic: &Topic) -> Result<(
             continue;
         };
         bad_rows::check_rows(engine, topic, times).await?;
-        let hashes = Vec::from_iter(engine.plane.catalog().vgroups.get(&vgroup).map(|own| own.hashes()));
+        let hashes = Vec::from_iter(engine.plane.catalog().vgroups.get(&vgroup).map(|record| record.hashes()));
         topic.group_client(&engine.plane, &name)?.send(&hashes, WatchAction::Report(None)).await?;
     }
     Ok(())

@@ -121,7 +121,9 @@ async fn find_database(context: &StatementContext, right: Right<'_>) -> Result<O
             }
         }
         Right::StopCompaction(id) => match context.plane().admin(Command::Status).await? {
-            Reply::Status(status) => status.compacts.iter().find(|own| own.id == id).map(|own| own.database),
+            Reply::Status(status) => {
+                status.compacts.iter().find(|compaction| compaction.id == id).map(|compaction| compaction.database)
+            }
             _ => None,
         },
         _ => None,
@@ -161,7 +163,7 @@ fn check_right(
                 if drops { "create or drop users" } else { "change this user" },
             )
         }
-        Right::CreateDatabase => (catalog.users.get(&user).is_some_and(|own| own.createdb), "create database"),
+        Right::CreateDatabase => (catalog.users.get(&user).is_some_and(|account| account.createdb), "create database"),
         Right::Replication => (principal.is_member_of(REPLICATION), "manage replication"),
     };
     if is_allowed { Ok(()) } else { Err(error!(InsufficientPrivilege, "permission denied to {action}")) }

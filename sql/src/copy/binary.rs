@@ -42,19 +42,19 @@ pub(super) fn parse_rows(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]
             return Err(format_error(rows, &format!("row field count is {count}, expected {columns}")));
         }
         let others = columns - numbers.widths.len();
-        let (end, own) = match row_end(data, at + 2, others) {
+        let (end, field_count) = match row_end(data, at + 2, others) {
             Ok(Some(start)) if numbers.all_present_at(data, start) => (Ok(Some(start)), others),
             _ => (row_end(data, at + 2, columns), columns),
         };
         match end {
             Ok(Some(end)) => {
                 rows.line += 1;
-                if own == columns {
+                if field_count == columns {
                     numbers.copy_into(rows, data);
                 }
-                parse_row(rows, &data[at + 2..end], own)?;
+                parse_row(rows, &data[at + 2..end], field_count)?;
                 at = end;
-                if own < columns {
+                if field_count < columns {
                     numbers.starts.push(end);
                     at += numbers.bytes;
                 }

@@ -245,8 +245,12 @@ impl Session {
     /// Returns the transaction characteristics that AND CHAIN passes on to the next transaction.
     fn characteristics(&self) -> Vec<(&'static str, String)> {
         let settings = self.context.settings.snapshot();
-        let of = |name| (name, settings.get(name).unwrap_or_default().to_owned());
-        vec![of("transaction_isolation"), of("transaction_read_only"), of("transaction_deferrable")]
+        let read_setting = |name| (name, settings.get(name).unwrap_or_default().to_owned());
+        vec![
+            read_setting("transaction_isolation"),
+            read_setting("transaction_read_only"),
+            read_setting("transaction_deferrable"),
+        ]
     }
 
     fn chain_transaction(&mut self, chain: bool, modes: Vec<(&'static str, String)>) -> Result<()> {

@@ -198,7 +198,7 @@ fn undefined_statement(name: &str) -> model::Error {
 fn type_oid(name: &str) -> Result<u32> {
     match PgType::from_name(name) {
         Some(PgType::UNKNOWN) => Ok(0),
-        Some(of) => Ok(of.oid),
+        Some(pg_type) => Ok(pg_type.oid),
         None => Err(error!(UndefinedObject, "type \"{name}\" does not exist")),
     }
 }

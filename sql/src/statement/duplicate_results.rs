@@ -75,8 +75,9 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
     let tags: Vec<ColumnId> = stream.target.tags.iter().map(|tag| tag.id).collect();
     for table in &rows.tables {
         let Some(given) = &table.create else { continue };
-        let find =
-            |id: &ColumnId| given.iter().find(|(own, _)| own == id).map_or(Value::Null, |(_, value)| value.clone());
+        let find = |id: &ColumnId| {
+            given.iter().find(|(tag_id, _)| tag_id == id).map_or(Value::Null, |(_, value)| value.clone())
+        };
         let values: Vec<_> = tags.iter().map(find).collect();
         new_tables.insert(table.name.as_str(), values.clone());
         groups.insert(table.name.to_string(), naming.name_child(&values)?);

@@ -109,7 +109,9 @@ pub(crate) async fn table_query(
     let implicit = found.as_ref().ok().and_then(|found| found.plain_table()?.copied_columns());
     let list = match columns.or(implicit.as_deref()) {
         None => match found.as_ref().map(|found| &found.object) {
-            Ok(TableOrView::Table(Table::Relation(of))) if of.kind == RelationKind::Super => "tbname, *".to_owned(),
+            Ok(TableOrView::Table(Table::Relation(table))) if table.kind == RelationKind::Super => {
+                "tbname, *".to_owned()
+            }
             _ => "*".to_owned(),
         },
         Some(columns) => {

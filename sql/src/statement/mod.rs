@@ -247,9 +247,9 @@ impl StatementContext {
     /// Returns the session's settings for formatting and parsing values.
     #[must_use]
     pub fn value_settings(&self) -> ValueSettings {
-        let mut of = self.settings.snapshot().values();
-        of.oid_names = Some(Arc::new(self.catalog_context()));
-        of
+        let mut settings = self.settings.snapshot().values();
+        settings.oid_names = Some(Arc::new(self.catalog_context()));
+        settings
     }
 
     /// Like [`Self::value_settings`], but a batch of INSERTs builds them only once.

@@ -34,8 +34,8 @@ impl StatementContext {
             (context.user, context.database, context.search_path) =
                 (user.clone(), database.clone(), Default::default());
             // Without the session's settings and sequences, the query cannot act for the user who refreshes it.
-            let own = CatalogContext::new(Arc::clone(&context.catalog), self.shared_plane(), &database, user);
-            context.catalogs = Some(Arc::new(CatalogContext { settings, now_us: context.now_us, ..own }));
+            let base = CatalogContext::new(Arc::clone(&context.catalog), self.shared_plane(), &database, user);
+            context.catalogs = Some(Arc::new(CatalogContext { settings, now_us: context.now_us, ..base }));
         }
         Arc::new(context)
     }

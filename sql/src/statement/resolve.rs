@@ -100,14 +100,14 @@ pub(crate) async fn locate<'a>(
     let locate_in = |catalog: Arc<Catalog>| {
         let (wanted, schema) = scope.path.split_qualifier(&catalog, current, &name.qualifier)?;
         match (catalog.database(wanted), schema) {
-            (Some(own), Some(schema))
+            (Some(database), Some(schema))
                 if schema != TEMPORARY_ALIAS
                     && Some(schema) != scope.path.temporary.as_deref()
-                    && !own.has_schema(schema) =>
+                    && !database.has_schema(schema) =>
             {
                 Err(undefined_schema(schema))
             }
-            (Some(own), _) => Ok((Arc::clone(own), schema)),
+            (Some(database), _) => Ok((Arc::clone(database), schema)),
             // With `postgres_tables`, an unknown qualifier is reported as a schema.
             (None, _) if !scope.path.implies_public && name.qualifier == [wanted] => Err(undefined_schema(wanted)),
             (None, _) => Err(undefined_database(wanted)),

@@ -147,8 +147,8 @@ fn check_digits(values: &ArrayRef) -> Result<()> {
 pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Option<CellValue>> {
     let out_of_range = || {
         let name = &column.name;
-        let of = column.data_type;
-        error!(NumericValueOutOfRange, "value out of range for column \"{name}\" of type {of}")
+        let data_type = column.data_type;
+        error!(NumericValueOutOfRange, "value out of range for column \"{name}\" of type {data_type}")
     };
     let to = column.data_type.arrow(Precision::Milli);
     let text = |text: String| Ok(Some(CellValue::Text(text.into_bytes())));
@@ -217,7 +217,7 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
 
 /// Returns whether Arrow can cast values of type `from` for a column whose type is `data_type`, stored as `to`.
 fn has_direct_cast(from: &Arrow, data_type: DataType, to: &Arrow) -> bool {
-    let binary = |of: &Arrow| matches!(of, Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView);
+    let binary = |arrow_type: &Arrow| matches!(arrow_type, Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView);
     !matches!(data_type, DataType::Array(_) | DataType::WideNumeric | DataType::Interval(..) | DataType::Time(Some(_)))
         && (from == to
             || (from.is_numeric() && to.is_numeric())

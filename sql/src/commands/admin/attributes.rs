@@ -55,21 +55,22 @@ pub(super) fn plan_user_attributes(
 
 /// Checks that a user who is no superuser gives another no more than it has itself.
 fn check_delegation(catalog: &Catalog, manager: &str, options: &UserOptions) -> Result<()> {
-    let own = catalog.users.get(manager);
+    let account = catalog.users.get(manager);
     for (keyword, given, is_allowed) in [
         ("SUPERUSER", options.superuser, false),
         ("CREATEROLE", options.createrole, false),
-        ("CREATEDB", options.createdb, own.is_some_and(|own| own.createdb)),
-        ("SYSINFO", options.sysinfo, own.is_some_and(|own| own.sysinfo)),
+        ("CREATEDB", options.createdb, account.is_some_and(|account| account.createdb)),
+        ("SYSINFO", options.sysinfo, account.is_some_and(|account| account.sysinfo)),
     ] {
         if given == Some(true) && !is_allowed {
             fail!(InsufficientPrivilege, "permission denied to give a user {keyword}");
         }
     }
     for (limit, given) in &options.limits {
-        if let Some(own) = catalog.user_attribute(manager, *limit).filter(|own| given.is_none_or(|given| given > *own))
+        if let Some(own_limit) =
+            catalog.user_attribute(manager, *limit).filter(|own_limit| given.is_none_or(|given| given > *own_limit))
         {
-            fail!(InsufficientPrivilege, "permission denied to raise {} above your own {own}", limit.keyword());
+            fail!(InsufficientPrivilege, "permission denied to raise {} above your own {own_limit}", limit.keyword());
         }
     }
     Ok(())
@@ -113,7 +114,7 @@ pub(crate) async fn set_database_attributes(
     let mut entries = Vec::new();
     for option in given {
         let DatabaseOption::Attribute(attribute, value) = *option else { continue };
-        if value == catalog.database(name).and_then(|own| catalog.database_attribute(own.id, attribute)) {
+        if value == catalog.database(name).and_then(|database| catalog.database_attribute(database.id, attribute)) {
             continue;
         }
         // Earlier versions ignored these options.

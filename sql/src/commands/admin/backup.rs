@@ -196,7 +196,8 @@ pub(crate) async fn await_cluster_archive(
     given: &[DatabaseOption],
 ) -> Result<()> {
     let catalog = context.plane().catalog();
-    let archived = catalog.database(name).map(|own| own.id).filter(|id| catalog.recovery.archives.contains_key(id));
+    let archived =
+        catalog.database(name).map(|database| database.id).filter(|id| catalog.recovery.archives.contains_key(id));
     if let Some(database) = archived.filter(|id| !catalog.remote_wals.contains_key(id))
         && archive_options(given) == (None, None)
     {

@@ -58,8 +58,8 @@ async fn force_quorum_recovery(context: &mut StatementContext, vgroups: &[u32]) 
     let restored = join_all(changes).await;
     let catalog = plane.catalog();
     for (vgroup, restored) in vgroups.iter().zip(&restored) {
-        let of = format!("vgroup {vgroup} ");
-        let told = |alert: &&Alert| alert.name == "restored" && alert.message.starts_with(&of);
+        let prefix = format!("vgroup {vgroup} ");
+        let told = |alert: &&Alert| alert.name == "restored" && alert.message.starts_with(&prefix);
         if let (Ok(_), Some(alert)) = (restored, catalog.work.alerts.iter().rfind(told)) {
             context.notice("00000", alert.message.clone());
         }
@@ -76,7 +76,7 @@ async fn run_kill(context: &StatementContext, target: Target) -> Result<()> {
             return Err(Error::internal(format!("unexpected reply to a request for the connections: {other:?}")));
         }
     };
-    let Some(other) = all.iter().find(|of| (of.dnode, of.backend) == (dnode, backend)) else {
+    let Some(other) = all.iter().find(|connection| (connection.dnode, connection.backend) == (dnode, backend)) else {
         return Err(error!(UndefinedObject, "the connection does not exist on any reachable dnode")
             .with_hint("See SHOW CONNECTIONS and SHOW DNODES"));
     };

@@ -80,8 +80,8 @@ pub(crate) async fn await_remote_wal(context: &StatementContext, table: &TableNa
     }
     // If the database does not exist, there is no remote WAL to wait for.
     match resolve::database_of(context.plane(), &context.name_scope(), table).await {
-        Ok(own) if catalog.remote_wals.contains_key(&own.id) => {
-            context.plane().write(WriteBatch { database: own.id, changes: Vec::new() }).await.map(drop)
+        Ok(database) if catalog.remote_wals.contains_key(&database.id) => {
+            context.plane().write(WriteBatch { database: database.id, changes: Vec::new() }).await.map(drop)
         }
         _ => Ok(()),
     }

@@ -45,7 +45,7 @@ pub(crate) async fn create_user(
         password: None,
         superuser: false,
         enabled: true,
-        sysinfo: !is_delegated || catalog.users.get(&creator).is_some_and(|own| own.sysinfo),
+        sysinfo: !is_delegated || catalog.users.get(&creator).is_some_and(|account| account.sysinfo),
         createdb: false,
         created_ms: 0,
     };

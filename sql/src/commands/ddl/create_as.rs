@@ -28,8 +28,8 @@ use syntax::pgvalue::numeric::DisplayScale;
 use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 
 /// Runs CREATE TABLE … AS and returns its command tag.
-pub(crate) async fn create_table_as(context: &mut StatementContext, of: CreateTableAs) -> Result<String> {
-    let CreateTableAs { mut create, names, query, no_data: empty } = of;
+pub(crate) async fn create_table_as(context: &mut StatementContext, statement: CreateTableAs) -> Result<String> {
+    let CreateTableAs { mut create, names, query, no_data: empty } = statement;
     let done = "CREATE TABLE AS".to_owned();
     if create.table.is_temporary()
         && !objects::is_supported(context, &*resolve::database(context.plane(), &context.database).await?)

@@ -425,12 +425,12 @@ pub(super) async fn drop_tables(
     }
     let upgraded = found.iter().flatten().filter(|found| context.has_properties(found.database.id));
     let plain: Vec<_> =
-        upgraded.filter_map(|found| found.relation().ok()).filter(|of| !of.is_time_series()).cloned().collect();
+        upgraded.filter_map(|found| found.relation().ok()).filter(|table| !table.is_time_series()).cloned().collect();
     let mut dropped = DropSet::default();
     for (name, found) in names.iter().zip(&found) {
         let Some(found) = found else { continue };
         match found.relation()? {
-            table if plain.iter().any(|of| of.suid == table.suid) => {
+            table if plain.iter().any(|other| other.suid == table.suid) => {
                 dropped.add(&found.database, &SchemaObject::Table(table.clone()))
             }
             _ => dropped.add_name(&found.database, &name.name),
@@ -457,7 +457,7 @@ pub(super) async fn drop_tables(
                 children.entry((found.database.id, child.parent.suid)).or_default().insert(&child.name);
             }
             TableOrView::Table(Table::Relation(relation))
-                if plain.iter().all(|of| of.suid != relation.suid) && parents.insert(relation.suid) =>
+                if plain.iter().all(|table| table.suid != relation.suid) && parents.insert(relation.suid) =>
             {
                 context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
             }

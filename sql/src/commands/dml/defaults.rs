@@ -145,7 +145,7 @@ fn has_defaults(context: &StatementContext, suid: Suid) -> bool {
 /// Returns the sequence whose next value is the whole default of a column.
 fn default_sequence(database: &Database, relation: &Arc<Relation>, column: &Column) -> Result<Option<Sequence>> {
     if column.serial_name().is_some() {
-        return Ok(relation.sequence_of(column).map(|own| Sequence::new(relation, own)));
+        return Ok(relation.sequence_of(column).map(|definition| Sequence::new(relation, definition)));
     }
     let Some(default) = column.default.as_deref().filter(|text| text.contains("regclass")) else { return Ok(None) };
     let stored = nextval_argument(&syntax::parser::parse_expression(default)?).and_then(referenced_sequence);
@@ -230,7 +230,7 @@ pub(super) fn expand_sequence_defaults(
         let given = target
             .columns
             .as_ref()
-            .map_or((at < width).then_some(at), |names| names.iter().position(|own| own.name == column.name));
+            .map_or((at < width).then_some(at), |names| names.iter().position(|name| name.name == column.name));
         let sequence = default_sequence(&table.database, relation, column)?;
         let default = sequence.map(|_| default_expression(&table.database, relation, column)).transpose()?;
         columns.extend((given.is_some() || default.is_some()).then_some((&column.name, given, default)));

@@ -51,7 +51,10 @@ impl DuplicateCounter {
     pub(crate) fn add(&mut self, batches: &[InsertBatch]) {
         for rows in batches.iter().map(|batch| &batch.rows) {
             let Keys::Given(keys) = &rows.keys else { continue };
-            let grown = self.reserved.as_ref().is_some_and(|of| of.try_grow(keys.len() * size_of::<u64>()).is_ok());
+            let grown = self
+                .reserved
+                .as_ref()
+                .is_some_and(|reservation| reservation.try_grow(keys.len() * size_of::<u64>()).is_ok());
             if !grown {
                 (self.hashes, self.reserved) = (Vec::new(), None);
                 return;

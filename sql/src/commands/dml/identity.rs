@@ -47,7 +47,8 @@ pub(crate) fn check_insert(insert: &mut Insert, tables: &impl TableResolver) -> 
 fn apply_overriding(target: &mut InsertTarget, table: &Relation) -> Result<()> {
     let InsertSource::Values(rows) = &mut target.source else { return Ok(()) };
     for (at, column) in table.columns.iter().enumerate().filter(|(_, column)| table.identity(column.id).is_some()) {
-        let at = target.columns.as_ref().map_or(Some(at), |named| named.iter().position(|of| of.name == column.name));
+        let at =
+            target.columns.as_ref().map_or(Some(at), |named| named.iter().position(|name| name.name == column.name));
         for value in rows.iter_mut().filter_map(|row| row.values.get_mut(at?)) {
             if !is_default_keyword(value) && !accepts_value(table, column, target.overriding)? {
                 *value = Expr::Identifier(Ident::new("DEFAULT"));

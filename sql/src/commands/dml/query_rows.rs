@@ -80,8 +80,8 @@ fn convert_batch(
     let mut losses = InputLosses::default();
     let (tables, ordinals) = match (&resolved.table, names) {
         (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
-        (Table::Relation(of), _) if of.kind != RelationKind::Super => {
-            (vec![TableRef { name: of.series().into(), create: None }], Vec::new())
+        (Table::Relation(table), _) if table.kind != RelationKind::Super => {
+            (vec![TableRef { name: table.series().into(), create: None }], Vec::new())
         }
         (Table::Relation(_), names) => {
             let names = names.map_or_else(|| name_tables_by_tags(relation, &tags, batch.num_rows()), Ok)?;
@@ -129,7 +129,7 @@ fn resolve_destinations<'a>(
     resolved: &ResolvedTable,
     relation: &'a Relation,
 ) -> Result<Vec<Destination<'a>>> {
-    let is_super = matches!(&resolved.table, Table::Relation(of) if of.kind == RelationKind::Super);
+    let is_super = matches!(&resolved.table, Table::Relation(table) if table.kind == RelationKind::Super);
     let Some(named) = &target.columns else {
         if is_super {
             return Err(missing_tbname(relation).at(target.table.position));

@@ -382,11 +382,11 @@ impl<'a> Upsert<'a> {
         {
             // A float column reads the digits directly.
             let is_float = column.data_type.is_float() && matches!(value, Expr::Value(_));
-            visit_assigned_literals(value, &mut |literal, own| {
-                types.push(match own {
+            visit_assigned_literals(value, &mut |literal, literal_type| {
+                types.push(match literal_type {
                     LiteralType::Operand(PgType::NUMERIC) if is_float => PgType::TEXT,
                     LiteralType::Operand(PgType::NUMERIC) => return,
-                    LiteralType::Operand(own) => own,
+                    LiteralType::Operand(pg_type) => pg_type,
                     _ => PgType::TEXT,
                 });
                 let text = build::as_string_literal(literal).map_or_else(|| literal.to_string(), str::to_owned);

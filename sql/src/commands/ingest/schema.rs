@@ -49,8 +49,9 @@ impl Refusals {
                 .admit(need, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })
                 .map(drop)
         };
-        let may_insert =
-            |table: &TableStage| table.stored.iter().try_for_each(|own| admit(Need::Any(Privileges::INSERT), own));
+        let may_insert = |table: &TableStage| {
+            table.stored.iter().try_for_each(|stored| admit(Need::Any(Privileges::INSERT), stored))
+        };
         if round.tables.iter().all(|table| !table.is_changed() && may_insert(table).is_ok()) {
             return Ok(true);
         }
@@ -67,7 +68,8 @@ impl Refusals {
                 context.note_implied_objects([table.draft.name.clone()]);
                 self.tables.insert(table.draft.name.clone(), error);
             } else if table.is_changed() {
-                let allowed = table.stored.as_ref().map_or_else(|| may_create.clone(), |own| admit(Need::Alter, own));
+                let allowed =
+                    table.stored.as_ref().map_or_else(|| may_create.clone(), |stored| admit(Need::Alter, stored));
                 if let Err(error) = allowed.and_then(|()| room.take(table)) {
                     context.note_implied_objects([table.draft.name.clone()]);
                     self.refuse_change(table, error);
@@ -176,7 +178,7 @@ fn check_child(
             && !database.relations.contains_key(name)
             && database.relations.get_by_series(name).is_none() =>
         {
-            let given = |id| child.create.iter().flatten().find(|(own, _)| *own == id);
+            let given = |id| child.create.iter().flatten().find(|(tag_id, _)| *tag_id == id);
             stable.tags.iter().map(|tag| given(tag.id).map_or(Value::Null, |(_, value)| value.clone())).collect()
         }
         _ => return Err(foreign_child_error(name)),

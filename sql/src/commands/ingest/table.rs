@@ -169,8 +169,9 @@ impl TableStage {
             highest = highest.max(index);
             self.targets.push(index);
         }
-        let is_set =
-            |index| self.targets.iter().zip(&*fields).any(|(own, field)| own == index && field.value != Value::Null);
+        let is_set = |index| {
+            self.targets.iter().zip(&*fields).any(|(target, field)| target == index && field.value != Value::Null)
+        };
         match self.required.iter().find(|index| !is_set(*index)) {
             Some(index) => Err(not_null_violation(&self.draft.columns[*index].name, &self.draft.name)),
             None => {

@@ -39,11 +39,11 @@ pub(super) fn bind_names(context: &StatementContext, database: &Database, text: 
 pub(super) fn bind_own_sequences(context: &StatementContext, database: &Database, text: &str) -> Result<String> {
     let catalogs = context.catalog_context();
     map_sequence_names(text, |name| {
-        let own = find_sequence(&catalogs, name).ok().filter(|own| {
-            database.relations.get_by_suid(own.relation.suid).is_some()
-                && !is_temporary_schema(own.relation.schema_name())
+        let sequence = find_sequence(&catalogs, name).ok().filter(|sequence| {
+            database.relations.get_by_suid(sequence.relation.suid).is_some()
+                && !is_temporary_schema(sequence.relation.schema_name())
         });
-        Ok(own.map(|sequence| sequence_reference(&sequence.name)))
+        Ok(sequence.map(|sequence| sequence_reference(&sequence.name)))
     })
 }
 
@@ -62,9 +62,9 @@ pub(crate) fn bind_time(context: &StatementContext, text: &str, pg_type: PgType)
         return Some(bounds.to_string());
     }
     let pg_type = if text.starts_with('{') { pg_type.array_type()? } else { pg_type };
-    let own = context.value_settings();
+    let settings = context.value_settings();
     let read = |time_zone, date_order| {
-        decode(pg_type, false, text.as_bytes(), &ValueSettings { time_zone, date_order, ..own.clone() }).ok()
+        decode(pg_type, false, text.as_bytes(), &ValueSettings { time_zone, date_order, ..settings.clone() }).ok()
     };
     // Words such as `today` are meant to move.
     if !text.contains(|letter: char| letter.is_ascii_digit())
@@ -72,7 +72,7 @@ pub(crate) fn bind_time(context: &StatementContext, text: &str, pg_type: PgType)
     {
         return None;
     }
-    scalar_text(&read(own.time_zone, own.date_order)?, &Default::default()).ok()?
+    scalar_text(&read(settings.time_zone, settings.date_order)?, &Default::default()).ok()?
 }
 
 /// Returns the type of date or timestamp that `pg_type` is, or of which it is an array.

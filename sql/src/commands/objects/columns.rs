@@ -50,8 +50,8 @@ impl SequenceBinder<'_> {
             fail!(SyntaxError, "{} is an identity column", self.describe_column());
         }
         // The column's own sequence outlives the default that implied it.
-        if let Some(own) = self.table.sequence_of(self.column()) {
-            self.table.put_sequence(own);
+        if let Some(sequence) = self.table.sequence_of(self.column()) {
+            self.table.put_sequence(sequence);
         }
         let (pg_type, _) = PgType::from_column_type(self.column().data_type);
         let column_type = super::binding::find_time_type(pg_type);
@@ -89,40 +89,40 @@ impl SequenceBinder<'_> {
 
     /// Gives a column that LIKE has copied from `source` the same identity, or else the use of the same sequence.
     pub(crate) fn copy_from(&mut self, source: &Relation, with_identity: bool) {
-        let Some((original, own)) =
-            source.column(&self.column().name).and_then(|of| Some((of, source.sequence_of(of)?)))
+        let Some((original, definition)) =
+            source.column(&self.column().name).and_then(|column| Some((column, source.sequence_of(column)?)))
         else {
             return;
         };
         let column = self.column().id;
         let name = self.choose_name();
-        if own.identity.is_some() {
+        if definition.identity.is_some() {
             self.table.columns[self.at].default = with_identity.then(|| serial_default(&name));
             if with_identity {
-                self.table.put_sequence(SequenceDefinition { column, name: Some(name), comment: None, ..own });
+                self.table.put_sequence(SequenceDefinition { column, name: Some(name), comment: None, ..definition });
             }
         } else if self.column().serial_name().is_some() {
             let shared = super::own_sequence(self.database, source, original)
                 .filter(|_| !is_temporary_schema(source.schema_name()));
             self.table.columns[self.at].default =
-                Some(serial_default(&shared.map_or(name, |of| sequence_reference(&of.name))));
+                Some(serial_default(&shared.map_or(name, |sequence| sequence_reference(&sequence.name))));
         }
     }
 
     /// Carries the counter of the column's sequence over to `successor`, which is about to replace the column.
     pub(crate) async fn pass_counter_to(&self, successor: model::ColumnId) -> Result<()> {
-        let Some(own) = self.table.sequence_of(self.column()) else { return Ok(()) };
-        let state = self.context.sequences.state(&self.to_sequence(own.clone()));
-        if !state.is_called && state.last == own.options.start {
+        let Some(definition) = self.table.sequence_of(self.column()) else { return Ok(()) };
+        let state = self.context.sequences.state(&self.to_sequence(definition.clone()));
+        if !state.is_called && state.last == definition.options.start {
             return Ok(());
         }
-        let moved = self.to_sequence(SequenceDefinition { column: successor, ..own });
+        let moved = self.to_sequence(SequenceDefinition { column: successor, ..definition });
         self.context.sequences.set_value(&moved, state.last, state.is_called).await
     }
 
     /// Adds, alters or drops the column's own sequence.
     pub(crate) fn change(&mut self, change: &ColumnSequence) -> Result<()> {
-        let identity = self.table.sequence_of(self.column()).filter(|own| own.identity.is_some());
+        let identity = self.table.sequence_of(self.column()).filter(|sequence| sequence.identity.is_some());
         match (change, identity) {
             (ColumnSequence::Serial, _) => {
                 self.table.columns[self.at].default = Some(serial_default(&self.choose_name()))
@@ -136,16 +136,16 @@ impl SequenceBinder<'_> {
             (ColumnSequence::AddIdentity(..), Some(_)) => {
                 fail!(ObjectNotInPrerequisiteState, "{} is already an identity column", self.describe_column())
             }
-            (ColumnSequence::SetIdentity(kind, clauses), Some(own)) => {
+            (ColumnSequence::SetIdentity(kind, clauses), Some(definition)) => {
                 if clauses.data_type.is_some() || clauses.owned_by.is_some() || clauses.name.is_some() {
                     fail!(SyntaxError, "AS, OWNED BY and SEQUENCE NAME cannot be set for an identity column");
                 }
-                let (altered, value) = alter_options(self.context, &self.to_sequence(own), clauses)?;
+                let (altered, value) = alter_options(self.context, &self.to_sequence(definition), clauses)?;
                 value.map_or(Ok(()), |value| restart(self.context, self.database, &altered, value))?;
                 self.table
                     .put_sequence(SequenceDefinition { identity: kind.or(altered.identity), ..altered.definition });
             }
-            (ColumnSequence::DropIdentity { .. }, Some(own)) => self.table.remove_sequence(own.column),
+            (ColumnSequence::DropIdentity { .. }, Some(definition)) => self.table.remove_sequence(definition.column),
             (ColumnSequence::DropIdentity { if_exists: true }, None) => {
                 let message = format!("{} is not an identity column", self.describe_column());
                 notice_skipped(self.context, "00000", &message);
@@ -179,14 +179,14 @@ impl SequenceBinder<'_> {
         let name = clauses.name.as_ref().map_or_else(|| self.choose_name(), |given| given.name.clone());
         check_name_free(self.database, &qualify_new_name(schema, &name)?)?;
         let options = resolve_options(None, &SequenceClauses { data_type: Some(column.data_type), ..clauses.clone() })?;
-        let own =
+        let definition =
             SequenceDefinition { options, identity: Some(kind), ..SequenceDefinition::new(column, Some(name.clone())) };
         // The column may still have the counter of an earlier sequence.
         if self.context.plane().catalog().serials.contains_key(&(self.table.suid, column.id)) {
-            restart(self.context, self.database, &self.to_sequence(own.clone()), options.start)?;
+            restart(self.context, self.database, &self.to_sequence(definition.clone()), options.start)?;
         }
         self.table.columns[self.at].default = Some(serial_default(&name));
-        self.table.put_sequence(own);
+        self.table.put_sequence(definition);
         Ok(())
     }
 

@@ -319,7 +319,7 @@ async fn alter(
     if_not_exists: bool,
 ) -> Result<()> {
     let mut record = Relation::clone(old);
-    let mut labels = old.enum_type().map(|own| own.labels.clone()).unwrap_or_default();
+    let mut labels = old.enum_type().map(|enum_type| enum_type.labels.clone()).unwrap_or_default();
     let locate = |labels: &[String], label: &String| {
         labels
             .iter()
@@ -371,13 +371,15 @@ async fn store_altered(
 ) -> Result<()> {
     let mut edit = RelationEdit::default();
     if let Some(new) = record.enum_type() {
-        for table in database.tables().filter(|table| table.enum_columns().any(|(_, own)| own.series == new.series)) {
+        for table in
+            database.tables().filter(|table| table.enum_columns().any(|(_, enum_type)| enum_type.series == new.series))
+        {
             let table = edited(&mut edit, table);
             for property in &mut table.properties {
-                if let Property::EnumColumn((_, own)) = property
-                    && own.series == new.series
+                if let Property::EnumColumn((_, enum_type)) = property
+                    && enum_type.series == new.series
                 {
-                    *own = Arc::clone(&new);
+                    *enum_type = Arc::clone(&new);
                 }
             }
             rename.iter().try_for_each(|rename| rename.rewrite_defaults(table, &record))?;

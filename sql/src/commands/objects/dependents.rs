@@ -51,23 +51,24 @@ impl DropSet {
 
     /// Adds an object, and the sequences that it owns.
     pub(crate) fn add(&mut self, database: &Arc<Database>, object: &SchemaObject) {
-        let own = self.entry(database);
-        own.names.insert(object.name().to_owned(), object.kind().noun());
+        let entry = self.entry(database);
+        entry.names.insert(object.name().to_owned(), object.kind().noun());
         match object {
             SchemaObject::Table(record) if record.is_schema() || record.definition().is_some() => {
-                own.edit.dropped.push(record.suid)
+                entry.edit.dropped.push(record.suid)
             }
             SchemaObject::Table(table) => {
-                own.tables.push(Arc::clone(table));
-                own.names
+                entry.tables.push(Arc::clone(table));
+                entry
+                    .names
                     .extend(database.sequences_owned_by(table).map(|sequence| (sequence.name.clone(), "sequence")));
             }
-            SchemaObject::View(view) => own.edit.dropped.push(view.suid),
+            SchemaObject::View(view) => entry.edit.dropped.push(view.suid),
             SchemaObject::Sequence(sequence) if sequence.is_standalone() => {
-                own.edit.dropped.push(sequence.relation.suid)
+                entry.edit.dropped.push(sequence.relation.suid)
             }
             SchemaObject::Sequence(sequence) => {
-                edited(&mut own.edit, &sequence.relation).remove_sequence(sequence.column)
+                edited(&mut entry.edit, &sequence.relation).remove_sequence(sequence.column)
             }
         }
     }
@@ -80,9 +81,9 @@ impl DropSet {
     /// Adds the table of a materialized view or TSMA.
     pub(crate) fn add_time_series(&mut self, database: &Arc<Database>, table: &Relation) {
         self.add_name(database, &table.name);
-        let own = self.entry(database);
-        own.edit.dropped.push(table.suid);
-        own.is_immediate = true;
+        let entry = self.entry(database);
+        entry.edit.dropped.push(table.suid);
+        entry.is_immediate = true;
     }
 
     /// Drops the objects, after dealing with their dependents as `behavior` says.
@@ -91,18 +92,18 @@ impl DropSet {
         context: &mut StatementContext,
         behavior: Option<DropBehavior>,
     ) -> Result<()> {
-        for own in self.0.values_mut() {
-            own.include_tables(context, behavior).await?;
-            own.include_callers(context, behavior)?;
-            own.include_views(context, behavior)?;
-            own.include_defaults(context, behavior)?;
+        for entry in self.0.values_mut() {
+            entry.include_tables(context, behavior).await?;
+            entry.include_callers(context, behavior)?;
+            entry.include_views(context, behavior)?;
+            entry.include_defaults(context, behavior)?;
             if behavior == Some(DropBehavior::Cascade) {
-                context.note_implied_objects(own.names.keys().cloned());
+                context.note_implied_objects(entry.names.keys().cloned());
             }
         }
         let mut dependents = crate::commands::streams::dependents::Dependents::default();
-        for own in self.0.values_mut() {
-            dependents.add(context, &own.database, &own.names, &mut own.edit, behavior)?;
+        for entry in self.0.values_mut() {
+            dependents.add(context, &entry.database, &entry.names, &mut entry.edit, behavior)?;
         }
         Box::pin(dependents.drop_all(context)).await?;
         for DatabaseDrop { database, edit, is_immediate, .. } in self.0.into_values() {
@@ -145,9 +146,9 @@ pub(super) fn drop_views_cascade(
 ) -> Result<RelationEdit> {
     let mut dropped = DropSet::default();
     views.iter().for_each(|view| dropped.add(database, &SchemaObject::View(Arc::clone(view))));
-    let own = dropped.entry(database);
-    own.include_views(context, Some(DropBehavior::Cascade))?;
-    Ok(std::mem::take(&mut own.edit))
+    let entry = dropped.entry(database);
+    entry.include_views(context, Some(DropBehavior::Cascade))?;
+    Ok(std::mem::take(&mut entry.edit))
 }
 
 impl DatabaseDrop {
@@ -233,8 +234,9 @@ impl DatabaseDrop {
         }
         for table in self.database.tables().filter(|table| !self.names.contains_key(&table.name)) {
             for (at, column) in table.columns.iter().enumerate() {
-                let own = super::own_sequence(&self.database, table, column).map(|own| own.name.clone());
-                let mut used = column.default.iter().flat_map(|text| list_sequences(text)).chain(own);
+                let own_sequence =
+                    super::own_sequence(&self.database, table, column).map(|sequence| sequence.name.clone());
+                let mut used = column.default.iter().flat_map(|text| list_sequences(text)).chain(own_sequence);
                 let Some(name) = used.find(|name| self.names.contains_key(name)) else { continue };
                 let cascade = behavior == Some(DropBehavior::Cascade);
                 context.notice(
@@ -278,8 +280,8 @@ fn find_source(database: &Database, view: &View, names: &BTreeMap<String, &str>)
         sources.push(match parts {
             [name] => name.clone(),
             [schema, name] if database.has_schema(schema) => stored_name(schema, name).into_owned(),
-            [own, name] if *own == database.name => name.clone(),
-            [own, schema, name] if *own == database.name => stored_name(schema, name).into_owned(),
+            [qualifier, name] if *qualifier == database.name => name.clone(),
+            [qualifier, schema, name] if *qualifier == database.name => stored_name(schema, name).into_owned(),
             _ => return None,
         });
         None
@@ -313,11 +315,14 @@ pub(crate) fn update_sequences(database: &Database, edit: &mut RelationEdit) -> 
     let mut new_names: BTreeMap<String, Option<String>> = BTreeMap::new();
     for old in changed.iter().filter_map(|suid| database.relations.get_by_suid(*suid)) {
         let new = edit.relations.iter().find(|new| new.suid == old.suid).cloned().map(Arc::new);
-        for own in old.sequences().filter(|own| database.sequence(&own.name).is_some_and(|of| of.key() == own.key())) {
-            let kept = new
-                .as_ref()
-                .and_then(|new| new.sequences().find(|kept| kept.column == own.column || kept.name == own.name));
-            new_names.insert(own.name, kept.map(|kept| kept.name));
+        for sequence in old
+            .sequences()
+            .filter(|sequence| database.sequence(&sequence.name).is_some_and(|found| found.key() == sequence.key()))
+        {
+            let kept = new.as_ref().and_then(|new| {
+                new.sequences().find(|kept| kept.column == sequence.column || kept.name == sequence.name)
+            });
+            new_names.insert(sequence.name, kept.map(|kept| kept.name));
         }
         for owned in database.sequences_owned_by(old).filter(|owned| !changed.contains(&owned.relation.suid)) {
             new_names.insert(owned.name.clone(), follow_owner(edit, owned, old, new.as_deref()));
@@ -333,17 +338,17 @@ fn align_with_columns(table: &mut Relation) -> Result<()> {
     let Relation { properties, columns, .. } = table;
 
     for property in properties {
-        let Property::Sequence(own) = property else { continue };
-        let Some(column) = columns.iter_mut().find(|column| column.id == own.column) else { continue };
-        if own.identity.is_some() {
+        let Property::Sequence(sequence) = property else { continue };
+        let Some(column) = columns.iter_mut().find(|column| column.id == sequence.column) else { continue };
+        if sequence.identity.is_some() {
             if column.nullable {
                 return Err(error!(SyntaxError, "column \"{}\" is an identity column", column.name));
             }
             let retyped = SequenceClauses { data_type: Some(column.data_type), ..SequenceClauses::default() };
-            own.options = resolve_options(Some(own.options), &retyped)?;
+            sequence.options = resolve_options(Some(sequence.options), &retyped)?;
         }
         if column.serial_name().is_some() {
-            column.default = own.name.as_deref().map(serial_default);
+            column.default = sequence.name.as_deref().map(serial_default);
         }
     }
     Ok(())

@@ -20,10 +20,10 @@ pub(super) struct LabelRename {
 
 /// Returns the columns of `table` that have the enum `record` as their type.
 fn list_columns<'a>(table: &'a Relation, record: &Relation) -> Vec<&'a Column> {
-    let has_type = |series: &String| record.enum_type().is_some_and(|own| own.series == *series);
+    let has_type = |series: &String| record.enum_type().is_some_and(|enum_type| enum_type.series == *series);
     table
         .enum_columns()
-        .filter(|(_, own)| has_type(&own.series))
+        .filter(|(_, enum_type)| has_type(&enum_type.series))
         .filter_map(|(id, _)| table.column_by_id(*id))
         .collect()
 }

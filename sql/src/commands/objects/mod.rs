@@ -213,11 +213,13 @@ pub(crate) async fn alter(
     match object {
         SchemaObject::View(view) => views::replace(&mut edit, view, new_name, view.query.clone()),
         SchemaObject::Table(table) => rename_relation(&mut edit, table, new_name),
-        SchemaObject::Sequence(own) if own.is_standalone() => rename_relation(&mut edit, &own.relation, new_name),
-        SchemaObject::Sequence(own) => {
+        SchemaObject::Sequence(sequence) if sequence.is_standalone() => {
+            rename_relation(&mut edit, &sequence.relation, new_name)
+        }
+        SchemaObject::Sequence(sequence) => {
             let definition =
-                SequenceDefinition { name: Some(split_name(&new_name).1.to_owned()), ..own.definition.clone() };
-            edited(&mut edit, &own.relation).put_sequence(definition);
+                SequenceDefinition { name: Some(split_name(&new_name).1.to_owned()), ..sequence.definition.clone() };
+            edited(&mut edit, &sequence.relation).put_sequence(definition);
         }
     }
     apply_edit(context, database, edit).await?;
@@ -237,7 +239,7 @@ fn check_move(database: &Database, object: &SchemaObject, schema: &str) -> Resul
             .all_indexes()
             .iter()
             .try_for_each(|index| check_name_free(database, &stored_name(schema, &index.name))),
-        SchemaObject::Sequence(own) if database.sequence_owner(own).is_some() => {
+        SchemaObject::Sequence(sequence) if database.sequence_owner(sequence).is_some() => {
             fail!(FeatureNotSupported, "cannot move an owned sequence into another schema")
         }
         _ => Ok(()),
@@ -348,9 +350,9 @@ pub(crate) async fn set_comment(
         let Some(view) = materialized::find(context, name).await? else { return Ok(false) };
         SchemaObject::Table(Arc::clone(&view.relation)).authorize(context, Need::Alter, &database).await?;
         edited(&mut edit, &view.relation).comment = comment;
-    } else if let Some((_, SchemaObject::Sequence(own))) = find_target(context, kind, name, false).await? {
-        SchemaObject::Sequence(own.clone()).authorize(context, Need::Alter, &database).await?;
-        edited(&mut edit, &own.relation).put_sequence(SequenceDefinition { comment, ..own.definition });
+    } else if let Some((_, SchemaObject::Sequence(sequence))) = find_target(context, kind, name, false).await? {
+        SchemaObject::Sequence(sequence.clone()).authorize(context, Need::Alter, &database).await?;
+        edited(&mut edit, &sequence.relation).put_sequence(SequenceDefinition { comment, ..sequence.definition });
     }
     apply_edit(context, &database, edit).await.map(|()| true)
 }
@@ -434,7 +436,7 @@ pub(crate) fn default_expression(
     let qualify = |stored: &str| quote_table_name(&database.name, stored);
     let mut default =
         syntax::parser::parse_expression(&match (own_sequence(database, table, column), &column.default) {
-            (Some(own), _) => format!("nextval({})", quote_standard_literal(&qualify(&own.name))),
+            (Some(sequence), _) => format!("nextval({})", quote_standard_literal(&qualify(&sequence.name))),
             (None, Some(text)) => {
                 map_sequence_names(text, |name| Ok(referenced_sequence(name).as_deref().map(qualify)))?
             }

@@ -89,14 +89,14 @@ pub(super) async fn alter(context: &mut StatementContext, name: &str, action: Ob
     for view in database.views.values().cloned().chain(database.tables().filter_map(|table| table.as_view())) {
         let query = qualify_tables(&view.query, |parts| match parts {
             [schema, _] if schema == name => Some(vec![new.clone()]),
-            [own, schema, _] if *own == database.name && schema == name => Some(vec![new.clone()]),
+            [qualifier, schema, _] if *qualifier == database.name && schema == name => Some(vec![new.clone()]),
             _ => None,
         })?;
         // Column references can be qualified with the schema too.
         let query = if names_database { query } else { requalify(&query, name, &new, false)? };
-        let (schema, own) = split_name(&view.name);
+        let (schema, local_name) = split_name(&view.name);
         if schema == name && database.views.contains_key(&view.name) {
-            views::replace(&mut edit, &view, stored_name(&new, own).into_owned(), query);
+            views::replace(&mut edit, &view, stored_name(&new, local_name).into_owned(), query);
         } else if query != view.query {
             views::store_query(&mut edit, &database, &View { query, ..View::clone(&view) });
         }

@@ -245,7 +245,8 @@ impl ViewUpdate {
             let change = CatalogChange::CreateView { database, name, query, or_replace: true };
             return plane.change_catalog(change).await.map(drop);
         }
-        let committed = plane.catalog().database_by_id(database).and_then(|of| Some(of.views.get(&name)?.suid));
+        let committed =
+            plane.catalog().database_by_id(database).and_then(|database| Some(database.views.get(&name)?.suid));
         let mut edit = RelationEdit::default();
         views::store_query(&mut edit, &self.database, &self.view);
         if is_deferred || committed != Some(self.view.suid) {

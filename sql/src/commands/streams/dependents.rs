@@ -68,10 +68,10 @@ impl Dependents {
             if *noun == "view" && !names.contains_key(&table.name) {
                 edit.dropped.push(table.suid);
             }
-            let own = catalog.stream(table.suid).filter(|_| edit.dropped.contains(&table.suid));
-            let object = own.as_ref().map_or_else(|| format!("{noun} {name}"), Stream::describe);
+            let dropped_stream = catalog.stream(table.suid).filter(|_| edit.dropped.contains(&table.suid));
+            let object = dropped_stream.as_ref().map_or_else(|| format!("{noun} {name}"), Stream::describe);
             let (readers, topics) = catalog.readers(table.suid);
-            let writer = catalog.stream(table.suid).filter(|_| own.is_none());
+            let writer = catalog.stream(table.suid).filter(|_| dropped_stream.is_none());
             let streams = readers.iter().chain(&writer).map(Stream::describe);
             for dependent in streams.chain(topics.iter().map(|topic| format!("topic {}", topic.record.name))) {
                 context.notice("00000", check_cascade(&object, &dependent, behavior == Some(DropBehavior::Cascade))?);

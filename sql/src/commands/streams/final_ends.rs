@@ -46,8 +46,8 @@ impl FinalEnds<'_> {
         for part in crossing.chunks(WRITTEN_TABLES_MAX) {
             let comments = self.read_comments(part.iter().map(|(child, _)| child.clone()).collect()).await?;
             let changes = part.iter().zip(comments).map(|((name, TimeRange { min, max }), comment)| {
-                let own = comment.split(COMMENT_PREFIX).next().unwrap_or_default().trim_end();
-                let text = format!("{own} {COMMENT_PREFIX}{min} to {max}").trim_start().to_owned();
+                let user_comment = comment.split(COMMENT_PREFIX).next().unwrap_or_default().trim_end();
+                let text = format!("{user_comment} {COMMENT_PREFIX}{min} to {max}").trim_start().to_owned();
                 Change::SetTags {
                     suid: self.stream.target.suid,
                     name: name.clone(),

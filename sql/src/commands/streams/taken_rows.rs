@@ -54,7 +54,7 @@ impl DataPlane for TakenRowsPlane {
                 .catalog()
                 .vgroups
                 .get(&vgroup)
-                .is_some_and(|own| own.hashes().intersect(self.batch.hashes).is_none());
+                .is_some_and(|record| record.hashes().intersect(self.batch.hashes).is_none());
             let request = match request {
                 _ if is_outside => return Ok(futures::stream::empty().boxed()),
                 ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _) => ScanRequest::Taken(TakenRowsRequest {

@@ -63,10 +63,10 @@ pub(crate) async fn set_chunk_options(
         let outcome = match option {
             _ if !has_options(context, database) => Err(feature_level::upgrade_required("has no chunks")),
             ChunkOption::SegmentBy(names) => find_columns(table, names.as_deref().unwrap_or_default())
-                .map(|ids| table.edit_hypertable_options(|own| own.segments = ids)),
+                .map(|ids| table.edit_hypertable_options(|options| options.segments = ids)),
             ChunkOption::Interval(text) => parse_interval(context, table, text.as_deref())
                 .await
-                .map(|length| table.edit_hypertable_options(|own| own.interval = length)),
+                .map(|length| table.edit_hypertable_options(|options| options.interval = length)),
         };
         outcome.or_else(|error| if table.is_sharded() { Err(error) } else { warn_or_refuse(context, error) })?;
     }
@@ -150,10 +150,10 @@ pub(crate) fn check_rules(context: &mut StatementContext, before: &Relation, tab
             context.notice("00000", format!("table \"{}\" is sharded: {SHARD_RULES}", table.local_name()));
         }
     }
-    let is_tiered = |own: &Relation| own.hypertable_options().cold_after_ms.is_some();
+    let is_tiered = |relation: &Relation| relation.hypertable_options().cold_after_ms.is_some();
     let is_new = |key: &Index| !is_tiered(before) || before.unique_keys().iter().all(|old| old.keys != key.keys);
     let ascends = |id: &ColumnId| {
-        table.column_by_id(*id).is_some_and(|own| table.time_column() == Some(own) || is_serial(table, own))
+        table.column_by_id(*id).is_some_and(|column| table.time_column() == Some(column) || is_serial(table, column))
     };
     if is_tiered(table)
         && let Some(key) =
@@ -169,7 +169,10 @@ pub(crate) fn check_rules(context: &mut StatementContext, before: &Relation, tab
 }
 
 fn is_serial(table: &Relation, column: &Column) -> bool {
-    table.properties.iter().any(|own| matches!(own, Property::Sequence(sequence) if sequence.column == column.id))
+    table
+        .properties
+        .iter()
+        .any(|property| matches!(property, Property::Sequence(sequence) if sequence.column == column.id))
         || column.data_type.is_integer()
             && column.default.as_ref().is_some_and(|default| default.starts_with("nextval("))
 }

@@ -366,7 +366,7 @@ impl ProcedureCall<'_> {
                 time,
                 ..table.hypertable().cloned().unwrap_or_default()
             }));
-            edited.edit_hypertable_options(|own| own.is_only_declared = false);
+            edited.edit_hypertable_options(|options| options.is_only_declared = false);
             self.store(edited, &options).await?;
         }
         Ok(true)

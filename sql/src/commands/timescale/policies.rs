@@ -166,7 +166,7 @@ impl ProcedureCall<'_> {
         let (policy, options) = job.map(|job| (job.policy, job.options)).unzip();
         *hypertable.policy_mut(kind) = policy;
         table.replace_property(Property::Hypertable(hypertable));
-        table.edit_hypertable_options(|own| own.jobs[kind as usize] = options.unwrap_or_default());
+        table.edit_hypertable_options(|stored| stored.jobs[kind as usize] = options.unwrap_or_default());
         self.store(table, &[]).await
     }
 

@@ -203,7 +203,7 @@ impl RangeDeleter<'_> {
         let catalog = self.context.plane().catalog();
         match catalog
             .database_by_id(self.table.database.id)
-            .map(|own| catalog.list_series_in(own, &self.table.relation, vgroup))
+            .map(|database| catalog.list_series_in(database, &self.table.relation, vgroup))
         {
             Some(names) if !names.is_empty() => Ok(Tables::Named(names)),
             _ => fail!(SerializationFailure, "vgroup {} was split while old rows were being deleted", vgroup.0),

@@ -314,7 +314,7 @@ impl KeyTracker {
         for check in self.checks.iter_mut().filter(|check| check.database == database) {
             let Some(key) = KeyConstraint::find(catalog, check.constraint) else { continue };
             let is_missing = |hash: &u128| {
-                missing.iter().any(|own| own.contains_hash(key.table.relation.shard_hash(key.find_shard(*hash))))
+                missing.iter().any(|range| range.contains_hash(key.table.relation.shard_hash(key.find_shard(*hash))))
             };
             check.keys = check.keys.subset(check.keys.hashes.iter().copied().filter(is_missing).collect());
         }

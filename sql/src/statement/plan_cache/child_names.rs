@@ -32,7 +32,7 @@ impl ChildName {
     pub(super) fn extract(key: &mut String, context: &StatementContext) -> Option<Self> {
         let lower = key.to_ascii_lowercase();
         let is_word = |next: char| next.is_ascii_alphanumeric() || next == '_';
-        let is_unique = |word: &str| lower.split(|next| !is_word(next)).filter(|own| *own == word).count() == 1;
+        let is_unique = |word: &str| lower.split(|next| !is_word(next)).filter(|other| *other == word).count() == 1;
         let written = lower.split_ascii_whitespace().skip_while(|word| *word != "from").nth(1)?.trim_end_matches(';');
         let parts: Vec<String> = written.split('.').map(str::to_owned).collect();
         let catalog = context.plane().catalog();

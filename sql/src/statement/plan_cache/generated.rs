@@ -52,7 +52,7 @@ impl TreeKey {
         let mut masked = Box::new(query.clone());
         let mut literals = Vec::new();
         visit_literals(&mut masked, &mut |text, _| literals.push(std::mem::take(text)));
-        let oids: Vec<u32> = types.iter().map(|own| own.oid).collect();
+        let oids: Vec<u32> = types.iter().map(|pg_type| pg_type.oid).collect();
         let hash = context.plans.shared.hasher.hash_one((&masked, &planning.user, &planning.database));
         let normalized =
             NormalizedText { key: format!("#{hash:x}{oids:?}"), literals, positions: Vec::new(), child: None };
@@ -140,8 +140,8 @@ fn visit_operands(expr: &mut Expr, visit: &mut dyn FnMut(&mut Expr, LiteralType)
             [left, right].into_iter().for_each(|operand| visit_operands(operand, visit))
         }
         Expr::Value(ast::ValueWithSpan { value: Value::Number(digits, _), .. }) => {
-            if let Some(own) = LiteralType::for_operand(digits) {
-                visit(expr, own);
+            if let Some(literal_type) = LiteralType::for_operand(digits) {
+                visit(expr, literal_type);
             }
         }
         _ => {}

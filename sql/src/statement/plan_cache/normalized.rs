@@ -184,8 +184,8 @@ impl PlanCache {
         };
         for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&planning)) {
             let child = match &cached.child {
-                ChildSlot::Fixed(own) if *own == normalized.child => None,
-                ChildSlot::AnyOf(own) if Some(*own) == parent => normalized.child.clone().map(|child| child.name),
+                ChildSlot::Fixed(child) if *child == normalized.child => None,
+                ChildSlot::AnyOf(suid) if Some(*suid) == parent => normalized.child.clone().map(|child| child.name),
                 _ => continue,
             };
             if let Some(values) = cached.bind_literals(&normalized.literals, &planning) {
@@ -308,9 +308,9 @@ fn parameterize(
     if planned.context.has_write_target() && !planned.context.tdengine_functions && most == ParameterizeLevel::Counts {
         for item in &mut select.projection {
             if let ast::SelectItem::ExprWithAlias { expr, .. } = item {
-                super::generated::visit_assigned_literals(expr, &mut |literal, own| {
+                super::generated::visit_assigned_literals(expr, &mut |literal, literal_type| {
                     if let Some((place, _)) = replacing.find_literal(literal) {
-                        replacing.replace_literal(place, Some(own), literal);
+                        replacing.replace_literal(place, Some(literal_type), literal);
                     }
                 });
             }
@@ -320,20 +320,20 @@ fn parameterize(
     let Parameterizer { slots, extracted: mut found, .. } = replacing;
     // Parameters are numbered in the order of the text, which is also the order of their values.
     found.sort_by_key(|one| one.index);
-    let mut own = vec![0; normalized.literals.len()];
+    let mut parameter_numbers = vec![0; normalized.literals.len()];
     let mut fields = Vec::new();
     let mut values = Vec::new();
     for (at, one) in found.into_iter().enumerate() {
-        own[one.index] = at + 1;
+        parameter_numbers[one.index] = at + 1;
         let name = format!("${}", at + 1);
         let data_type = match &slots[one.index] {
-            LiteralSlot::Parameter(LiteralType::Operand(own)) => own.arrow(),
+            LiteralSlot::Parameter(LiteralType::Operand(pg_type)) => pg_type.arrow(),
             _ => one.value.data_type(),
         };
         fields.push(Arc::new(Field::new(name, data_type, true)));
         values.push(one.value);
     }
-    renumber_placeholders(&mut query, &own);
+    renumber_placeholders(&mut query, &parameter_numbers);
     Some(ParameterizedQuery { query, slots, fields, values })
 }
 
@@ -452,7 +452,9 @@ impl<'a> Parameterizer<'a> {
     }
 
     fn replace_literal(&mut self, place: usize, constant: Option<LiteralType>, expr: &mut Expr) {
-        let value = constant.as_ref().and_then(|of| of.parse(&self.normalized.literals[place], self.context));
+        let value = constant
+            .as_ref()
+            .and_then(|literal_type| literal_type.parse(&self.normalized.literals[place], self.context));
         let (Some(constant), Some(value)) = (constant, value) else { return };
         self.slots[place] = LiteralSlot::Parameter(constant);
         self.extracted.push(ExtractedLiteral { index: place, value });

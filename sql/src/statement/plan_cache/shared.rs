@@ -60,7 +60,7 @@ impl CachedPlan {
         let mut values = Vec::with_capacity(literals.len());
         for (slot, literal) in self.slots.iter().zip(literals) {
             match slot {
-                LiteralSlot::Fixed(own) if own == literal => {}
+                LiteralSlot::Fixed(fixed) if fixed == literal => {}
                 LiteralSlot::Fixed(_) => return None,
                 LiteralSlot::Parameter(constant) => values.push(constant.parse(literal, context)?),
             }

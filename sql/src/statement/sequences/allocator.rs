@@ -68,8 +68,9 @@ impl SequenceSlot {
     fn fill(&self, catalog: &Catalog, sequence: &Sequence, count: usize, values: &mut Vec<i64>) -> Result<bool> {
         let term = ownership_term(catalog, sequence)?;
         let epoch = Counter::load(&catalog.serials, sequence.key()).map_or(0, |counter| counter.epoch);
-        let is_valid =
-            |of: &&mut ReservedRange| of.term == term && of.end.epoch >= epoch && of.options == sequence.options;
+        let is_valid = |range: &&mut ReservedRange| {
+            range.term == term && range.end.epoch >= epoch && range.options == sequence.options
+        };
         if let Some(range) = self.range.lock().as_mut().filter(is_valid) {
             while values.len() < count && range.used != range.end {
                 values.push(take_next(&mut range.used, sequence)?);
@@ -188,13 +189,13 @@ impl SequenceAllocator {
         let options = sequence.options;
         // A column that ALTER TABLE is adding is not in the catalog yet.
         let stored =
-            catalog.relation(sequence.relation.suid).filter(|(_, of)| of.column_by_id(sequence.column).is_some());
+            catalog.relation(sequence.relation.suid).filter(|(_, table)| table.column_by_id(sequence.column).is_some());
         let Some((database, _)) = stored else { return Ok(None) };
         let Some((table, column)) = database.sequence_owner(sequence) else { return Ok(None) };
         // In PostgreSQL, a new sequence ignores the values that rows were given explicitly.
         let starts_as_declared = !catalog.serials.contains_key(&sequence.key())
             && catalog.ownership(database.id, table.suid).term == 0
-            && context.catalogs.as_ref().is_some_and(|of| of.settings.snapshot().postgres_tables());
+            && context.catalogs.as_ref().is_some_and(|catalogs| catalogs.settings.snapshot().postgres_tables());
         let is_number = column.data_type.arrow(Precision::default()).is_numeric();
         if starts_as_declared || options.increment < 0 || options.cycle || !is_number {
             return Ok(None);
@@ -223,8 +224,9 @@ impl SequenceAllocator {
     /// Returns the counter of a sequence, without the values that this dnode has reserved last but not used.
     pub(super) fn state(&self, sequence: &Sequence) -> Counter {
         let stored = Counter::load(&self.plane.catalog().serials, sequence.key());
-        let own = self.slot(sequence.key()).range.lock().filter(|range| Some(range.end) == stored);
-        own.map(|range| range.used)
+        let range = self.slot(sequence.key()).range.lock().filter(|range| Some(range.end) == stored);
+        range
+            .map(|range| range.used)
             .or(stored)
             .unwrap_or(Counter::starting_at(sequence.options.start, &sequence.options))
     }

@@ -54,7 +54,11 @@ struct Restart {
 
 impl SessionState {
     fn private_counter(&mut self, sequence: &Sequence) -> Option<&mut Counter> {
-        self.restarts.iter_mut().rev().find(|of| of.sequence.key() == sequence.key()).map(|of| &mut of.counter)
+        self.restarts
+            .iter_mut()
+            .rev()
+            .find(|restart| restart.sequence.key() == sequence.key())
+            .map(|restart| &mut restart.counter)
     }
 }
 
@@ -109,7 +113,11 @@ impl SessionSequences {
 
     /// Records that RELEASE has left only `savepoints` savepoints open.
     pub(crate) fn release_to(&self, savepoints: usize) {
-        self.state.lock().restarts.iter_mut().for_each(|of| of.savepoints = of.savepoints.min(savepoints));
+        self.state
+            .lock()
+            .restarts
+            .iter_mut()
+            .for_each(|restart| restart.savepoints = restart.savepoints.min(savepoints));
     }
 
     /// Publishes the counters of the sequences that the transaction has restarted.
@@ -152,7 +160,7 @@ impl SequenceValues for SessionSequences {
                 );
             }
             let counter = Counter { is_called, ..Counter::starting_at(value, &sequence.options) };
-            let is_private = self.state.lock().private_counter(sequence).map(|own| *own = counter).is_some();
+            let is_private = self.state.lock().private_counter(sequence).map(|private| *private = counter).is_some();
             if !is_private {
                 self.allocator.set(sequence, counter).await?;
             }

@@ -252,9 +252,9 @@ impl SchemaOverlay {
             let mut view_ids = BTreeMap::new();
             for database in stored.databases.values() {
                 for definition in state.latest(database.id).into_values() {
-                    let Definition::View(own) = definition else { continue };
-                    let committed = database.views.get(&own.name).filter(|view| view.query == own.query);
-                    view_ids.extend(committed.map(|view| (own.suid, view.suid)));
+                    let Definition::View(pending) = definition else { continue };
+                    let committed = database.views.get(&pending.name).filter(|view| view.query == pending.query);
+                    view_ids.extend(committed.map(|view| (pending.suid, view.suid)));
                 }
             }
             state.access.changes_to_commit(&stored, &view_ids)

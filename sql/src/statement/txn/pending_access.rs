@@ -47,13 +47,14 @@ impl PendingAccess {
     }
 
     pub(crate) fn roll_back_to(&mut self, savepoints: usize) {
-        self.objects.retain(|(own, _)| *own < savepoints);
-        self.changes.retain(|(own, _)| *own < savepoints);
+        self.objects.retain(|(depth, _)| *depth < savepoints);
+        self.changes.retain(|(depth, _)| *depth < savepoints);
     }
 
     pub(crate) fn release_to(&mut self, savepoints: usize) {
-        let counts = self.objects.iter_mut().map(|(own, _)| own).chain(self.changes.iter_mut().map(|(own, _)| own));
-        counts.for_each(|own| *own = savepoints.min(*own));
+        let counts =
+            self.objects.iter_mut().map(|(depth, _)| depth).chain(self.changes.iter_mut().map(|(depth, _)| depth));
+        counts.for_each(|depth| *depth = savepoints.min(*depth));
     }
 
     /// Records the owners and grants of the objects that `edit` adds to the transaction's catalog `before`.
@@ -72,7 +73,7 @@ impl PendingAccess {
         let (mut new, mut access, mut objects) = (Database::clone(old), before.access.clone(), Vec::new());
         for record in edit.relations.iter().cloned().map(Arc::new) {
             let previous = old.relations.get_by_suid(record.suid);
-            let known = previous.filter(|own| !own.is_hidden()).map(list_objects).unwrap_or_default();
+            let known = previous.filter(|previous| !previous.is_hidden()).map(list_objects).unwrap_or_default();
             objects.extend(list_objects(&record).into_iter().filter(|object| !known.contains(object)));
             if let Some(previous) = previous {
                 new.relations.remove(&previous.name);
@@ -81,7 +82,9 @@ impl PendingAccess {
         }
         for view in &edit.views {
             let previous = new.views.insert(view.name.clone(), Arc::new(view.clone()));
-            objects.extend(previous.is_none_or(|own| own.suid != view.suid).then_some(Object::Relation(view.suid)));
+            objects.extend(
+                previous.is_none_or(|previous| previous.suid != view.suid).then_some(Object::Relation(view.suid)),
+            );
         }
         access.adopt_new_objects(old, &new, creator, &edit.replaced_views);
         for object in objects {
@@ -164,13 +167,17 @@ impl NewObject {
 }
 
 fn list_objects(record: &Arc<Relation>) -> Vec<Object> {
-    record.sequences().map(|own| Object::Sequence(record.suid, own.column)).chain([Object::of_record(record)]).collect()
+    record
+        .sequences()
+        .map(|sequence| Object::Sequence(record.suid, sequence.column))
+        .chain([Object::of_record(record)])
+        .collect()
 }
 
 /// Removes the changes whose object or grantee has been dropped since.
 fn without_dropped(catalog: &Catalog, mut changes: Vec<AccessChange>) -> Vec<AccessChange> {
     let views: BTreeSet<Suid> =
-        catalog.databases.values().flat_map(|own| own.views.values()).map(|view| view.suid).collect();
+        catalog.databases.values().flat_map(|database| database.views.values()).map(|view| view.suid).collect();
     let exists = |id: DatabaseId, object: &Object| {
         catalog.database_by_id(id).is_some_and(|database| object.exists_in(database, &|suid| views.contains(&suid)))
     };

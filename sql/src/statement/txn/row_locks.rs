@@ -141,7 +141,7 @@ impl<K: Copy + Ord + Hash> OptimisticLock<'_, K> {
 
 impl<K: Copy + Ord + Hash> LockState<K> {
     fn try_acquire(&mut self, suid: Suid, keys: &LockScope<K>) -> Option<u64> {
-        if self.held.values().any(|(of, held)| *of == suid && overlaps(held, keys)) {
+        if self.held.values().any(|(table, held)| *table == suid && overlaps(held, keys)) {
             return None;
         }
         self.next += 1;
@@ -199,7 +199,9 @@ impl<K: Copy + Ord + Hash> ReadGuard<K> {
         let newer = |at: &u64| *at > self.started_at;
         let written = match claim.keys.as_ref().filter(|keys| keys.len() <= state.written.len()) {
             Some(few) => few.iter().any(|key| state.written.get(&(claim.suid, *key)).is_some_and(newer)),
-            None => state.written.iter().any(|((of, key), at)| *of == claim.suid && newer(at) && claim.contains(key)),
+            None => {
+                state.written.iter().any(|((table, key), at)| *table == claim.suid && newer(at) && claim.contains(key))
+            }
         };
         !(written || newer(&state.history_cleared_at) || state.tables.get(&claim.suid).is_some_and(newer))
     }
@@ -270,7 +272,7 @@ mod tests {
     async fn large_lock_is_recorded_per_table_only_while_readers_exist() {
         let claims = LockTable::default();
         let reader = claims.register_reader();
-        let claim = |suid, of| claims.lock(Suid(suid), Some(keys(of)));
+        let claim = |suid, range| claims.lock(Suid(suid), Some(keys(range)));
         drop(claim(1, 0..KEYS_MAX as i64 + 1).await);
         assert!(!reader.is_valid(&claim(1, -1..0).await));
         assert!(reader.is_valid(&claim(2, 0..1).await));

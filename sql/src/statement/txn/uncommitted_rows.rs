@@ -39,17 +39,17 @@ pub(crate) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
     if !changes.iter().any(targets_uncommitted_rows) {
         return Ok(changes);
     }
-    let mut own = UncommittedRows::default();
+    let mut uncommitted = UncommittedRows::default();
     let mut folded: Vec<Change> = Vec::with_capacity(changes.len());
     for change in changes {
         match change {
             Change::Rows(rows) => match &rows.keys {
                 Keys::Assigned(count) => {
-                    own.add(rows.suid, folded.len(), *count);
+                    uncommitted.add(rows.suid, folded.len(), *count);
                     folded.push(Change::Rows(rows));
                 }
                 Keys::Given(keys) if keys.iter().any(|key| *key >= UNCOMMITTED_ROW_ID) => {
-                    own.update(&rows, keys, &mut folded)?;
+                    uncommitted.update(&rows, keys, &mut folded)?;
                     let stored = filter_rows(&rows, |row| keys[row] < UNCOMMITTED_ROW_ID)?;
                     folded.extend(stored.map(Change::Rows));
                 }
@@ -57,7 +57,7 @@ pub(crate) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
             },
             Change::DeleteKeys { suid, mut ordinals, names, mut keys, second_keys } if second_keys.is_empty() => {
                 for key in keys.iter().filter(|key| **key >= UNCOMMITTED_ROW_ID) {
-                    own.delete(suid, *key);
+                    uncommitted.delete(suid, *key);
                 }
                 let stored: Vec<bool> = keys.iter().map(|key| *key < UNCOMMITTED_ROW_ID).collect();
                 let mut at = stored.iter();
@@ -70,7 +70,7 @@ pub(crate) fn merge_changes(changes: Vec<Change>) -> Result<Vec<Change>> {
             other => folded.push(other),
         }
     }
-    own.remove_deleted(folded)
+    uncommitted.remove_deleted(folded)
 }
 
 /// Returns whether a change refers to rows that the transaction has inserted.
@@ -85,19 +85,19 @@ fn targets_uncommitted_rows(change: &Change) -> bool {
 
 impl UncommittedRows {
     fn add(&mut self, suid: Suid, at: usize, count: usize) {
-        let of = self.0.entry(suid).or_default();
+        let inserts = self.0.entry(suid).or_default();
         // A scan's overlay numbers rows in the same way: consecutively over all rows that the transaction inserts into
         // the relation.
-        let first = of.last().map_or(UNCOMMITTED_ROW_ID, |last| last.first_id + last.deleted.len() as i64);
-        of.push(InsertedRows { change_index: at, first_id: first, deleted: vec![false; count] });
+        let first = inserts.last().map_or(UNCOMMITTED_ROW_ID, |last| last.first_id + last.deleted.len() as i64);
+        inserts.push(InsertedRows { change_index: at, first_id: first, deleted: vec![false; count] });
     }
 
     /// Finds the change that inserted the row with this temporary id, and the row's index within it.
     fn find(&mut self, suid: Suid, key: i64) -> Option<(&mut InsertedRows, usize)> {
-        let of = self.0.get_mut(&suid)?;
-        let at = of.partition_point(|added| added.first_id <= key).checked_sub(1)?;
-        let row = usize::try_from(key - of[at].first_id).ok()?;
-        (row < of[at].deleted.len()).then(|| (&mut of[at], row))
+        let inserts = self.0.get_mut(&suid)?;
+        let at = inserts.partition_point(|added| added.first_id <= key).checked_sub(1)?;
+        let row = usize::try_from(key - inserts[at].first_id).ok()?;
+        (row < inserts[at].deleted.len()).then(|| (&mut inserts[at], row))
     }
 
     fn delete(&mut self, suid: Suid, key: i64) {

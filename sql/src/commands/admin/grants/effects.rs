@@ -52,7 +52,7 @@ fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Ca
     let old = before.principal(user);
     let new = after.principal(user);
     for (id, object) in
-        after.access.databases.iter().flat_map(|(id, own)| own.acls.keys().map(move |object| (*id, object)))
+        after.access.databases.iter().flat_map(|(id, access)| access.acls.keys().map(move |object| (*id, object)))
     {
         let is_narrowed = |wanted| {
             old.granted_permission(wanted, id, object) == Permission::Full
@@ -98,7 +98,7 @@ pub(crate) fn report_to_pg_dump(context: &mut StatementContext) {
     let catalog = context.plane().catalog();
     let user = context.current_user();
     let Some(database) = catalog.database(context.database()) else { return };
-    for object in catalog.access.databases.get(&database.id).into_iter().flat_map(|own| own.acls.keys()) {
+    for object in catalog.access.databases.get(&database.id).into_iter().flat_map(|access| access.acls.keys()) {
         if let Object::Relation(suid) = object
             && let Permission::Conditional(_) =
                 catalog.principal(&user).permission(Privileges::SELECT, database.id, object)

@@ -120,7 +120,7 @@ fn plan_memberships(
                 require_superuser(context, "grant or revoke roles")?;
             }
             super::attributes::check_may_grant_role(&catalog, &manager, role)?;
-            let is_member = catalog.access.roles.get(member).is_some_and(|own| own.member_of.contains(role));
+            let is_member = catalog.access.roles.get(member).is_some_and(|record| record.member_of.contains(role));
             if grants && is_member {
                 context.notice("00000", format!("role \"{member}\" is already a member of role \"{role}\""));
             } else if !grants && !is_member {

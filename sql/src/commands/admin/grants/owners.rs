@@ -109,14 +109,16 @@ fn plan_owner(context: &StatementContext, target: &AccessTarget, owner: &RoleNam
     check_creation_right(context, target, &owner)?;
     let sequences = target.table().into_iter().flat_map(|table| database.sequences_owned_by(table));
     let materialized = database.materialized_table(&target.name).filter(|_| target.noun == "view");
-    let records = sequences.map(|own| &own.relation).chain(materialized);
+    let records = sequences.map(|sequence| &sequence.relation).chain(materialized);
     let objects = records.map(|record| Object::Relation(record.suid)).chain([target.object.clone()]);
     Ok(objects.map(|object| AccessChange::Owner(database.id, object, owner.clone())).collect())
 }
 
 fn is_owned_sequence(target: &AccessTarget) -> bool {
     let AccessTarget { database, object: Object::Sequence(..), name, .. } = target else { return false };
-    database.sequence(name).is_some_and(|own| !own.is_standalone() || database.sequence_owner(own).is_some())
+    database
+        .sequence(name)
+        .is_some_and(|sequence| !sequence.is_standalone() || database.sequence_owner(sequence).is_some())
 }
 
 /// Checks PostgreSQL's rule that a change of owner achieves nothing that dropping and creating the object could not.
@@ -126,7 +128,7 @@ fn check_creation_right(context: &StatementContext, target: &AccessTarget, owner
     let database = Arc::clone(&target.database);
     let (creator, parent) = match (&target.object, split_name(&target.name).0) {
         (_, schema) if is_temporary_schema(schema) || catalog.principal(&user).is_superuser() => return Ok(()),
-        (Object::Database, _) if catalog.users.get(&user).is_some_and(|own| own.createdb) => return Ok(()),
+        (Object::Database, _) if catalog.users.get(&user).is_some_and(|account| account.createdb) => return Ok(()),
         (Object::Database, _) => fail!(InsufficientPrivilege, "permission denied to change owner of database"),
         (Object::Schema(_), _) => (user.as_str(), AccessTarget::of_database(database, Object::Database)),
         (_, schema) => (owner, AccessTarget::of_schema(database, schema)?),
@@ -158,12 +160,13 @@ pub(super) async fn plan_drop_owned(context: &StatementContext, roles: &[RoleNam
     super::require_superuser(context, "run DROP OWNED")?;
     let current = resolve::database(context.plane(), &context.database).await?;
     let catalog = context.plane().catalog();
-    if let Some(owned) = list_owned(&catalog, &current, &roles)?.iter().find(|own| own.object != Object::Database) {
+    if let Some(owned) = list_owned(&catalog, &current, &roles)?.iter().find(|target| target.object != Object::Database)
+    {
         return Err(error!(FeatureNotSupported, "DROP OWNED cannot drop {} {}", owned.noun, owned.local_name())
             .with_hint("Drop the role's objects or run REASSIGN OWNED first."));
     }
     let mut changes = Vec::new();
-    for (object, acl) in catalog.access.databases.get(&current.id).into_iter().flat_map(|own| &own.acls) {
+    for (object, acl) in catalog.access.databases.get(&current.id).into_iter().flat_map(|access| &access.acls) {
         let is_own_default = matches!(object, Object::Defaults { creator, .. } if roles.contains(creator));
         for grantee in acl.grants.keys().filter(|grantee| is_own_default || roles.contains(grantee)).cloned() {
             let privileges = Privileges::ALL;
@@ -176,8 +179,11 @@ pub(super) async fn plan_drop_owned(context: &StatementContext, roles: &[RoleNam
 
 /// Returns the databases, and the objects in the `current` one, that belong to one of `roles`.
 fn list_owned(catalog: &Catalog, current: &Arc<Database>, roles: &[String]) -> Result<Vec<AccessTarget>> {
-    let mut targets: Vec<_> =
-        catalog.databases.values().map(|own| AccessTarget::of_database(Arc::clone(own), Object::Database)).collect();
+    let mut targets: Vec<_> = catalog
+        .databases
+        .values()
+        .map(|database| AccessTarget::of_database(Arc::clone(database), Object::Database))
+        .collect();
     for name in current.schemas().map(|record| record.schema_name()).chain([PUBLIC]) {
         let schema = AccessTarget::of_schema(Arc::clone(current), name)?;
         targets.extend(

@@ -26,7 +26,9 @@ pub(super) async fn plan_grant(
         _ => resolve_role(context, role),
     };
     let grantees = statement.grantees.iter().map(resolve_grantee).collect::<Result<_>>()?;
-    if statement.condition.is_some() && !statement.targets.iter().all(|own| matches!(own, GrantTarget::Object(..))) {
+    if statement.condition.is_some()
+        && !statement.targets.iter().all(|target| matches!(target, GrantTarget::Object(..)))
+    {
         fail!(WrongObjectType, "a condition on tags needs the name of a super table");
     }
     let mut planner = GrantPlanner { context, statement, grantees, changes: Vec::new() };
@@ -267,7 +269,7 @@ impl GrantPlanner<'_> {
                 PrivilegeName::All => P::ALL,
                 PrivilegeName::Write => write,
                 PrivilegeName::Execute => P::NONE,
-                PrivilegeName::Single(own) => own.within(all.with(further)),
+                PrivilegeName::Single(privilege) => privilege.within(all.with(further)),
             };
             if named == P::NONE {
                 fail!(InvalidGrantOperation, "invalid privilege type {} for {noun}", name.keyword());

@@ -84,14 +84,14 @@ impl AccessTarget {
         let views = self.database.views.values().filter(|view| is_inside(&view.name)).cloned().map(SchemaObject::View);
         let found: Vec<SchemaObject> = match class {
             ObjectClass::Tables => {
-                records.filter(|own| own.is_table()).cloned().map(SchemaObject::Table).chain(views).collect()
+                records.filter(|record| record.is_table()).cloned().map(SchemaObject::Table).chain(views).collect()
             }
             ObjectClass::Sequences => {
-                records.flat_map(Relation::sequences).map(|own| SchemaObject::Sequence(own.into())).collect()
+                records.flat_map(Relation::sequences).map(|sequence| SchemaObject::Sequence(sequence.into())).collect()
             }
             ObjectClass::Functions => Vec::new(),
         };
-        found.iter().map(|own| Self::of_object(Arc::clone(&self.database), own)).collect()
+        found.iter().map(|object| Self::of_object(Arc::clone(&self.database), object)).collect()
     }
 
     /// Returns the definition of the object, if it is a table.

@@ -62,7 +62,7 @@ impl TableEditor<'_> {
         if stored.properties.is_empty() {
             stored = with_explicit_properties(&stored);
         }
-        let hide = |of: &Column| Column::new(of.id, format!(".hidden.{}", of.id), of.data_type);
+        let hide = |column: &Column| Column::new(column.id, format!(".hidden.{}", column.id), column.data_type);
         stored.properties.extend(column.map(hide).map(Property::HiddenColumn));
         stored.next_column = self.table.next_column;
         let edit = RelationEdit { relations: vec![stored], ..RelationEdit::default() };
@@ -125,8 +125,11 @@ impl TableEditor<'_> {
         self.check_default(&column)?;
         self.add_constraints(constraints).await?;
         self.unchecked_columns.insert(column.id);
-        let generated =
-            self.table.generated_columns().find(|of| of.column == column.id).map(|of| of.expression.clone());
+        let generated = self
+            .table
+            .generated_columns()
+            .find(|generated| generated.column == column.id)
+            .map(|generated| generated.expression.clone());
         if generated.is_some() || column.default.is_some() {
             self.fill_column(&column, &self.table.clone(), generated.as_deref()).await
         } else if self.context.defers_ddl() {
@@ -233,7 +236,7 @@ impl TableEditor<'_> {
             AlterColumn::DropExpression { .. } => {
                 self.table
                     .properties
-                    .retain(|property| !matches!(property, Property::Generated(of) if of.column == id));
+                    .retain(|property| !matches!(property, Property::Generated(generated) if generated.column == id));
             }
         }
         Ok(())
@@ -273,7 +276,7 @@ impl TableEditor<'_> {
         (new.id, new.compression.encode) = (self.allocate_column_id()?, None);
         // Each conversion of a statement reads the values from before the statement.
         let source =
-            if self.before.column(name).is_some_and(|of| of.id == old.id) { &self.before } else { &self.table };
+            if self.before.column(name).is_some_and(|column| column.id == old.id) { &self.before } else { &self.table };
         self.fill_column(&new, &source.clone(), Some(&expression)).await?;
         self.sequence_binder(name)?.pass_counter_to(new.id).await?;
         self.replace_column(&old, new).await

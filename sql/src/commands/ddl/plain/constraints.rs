@@ -63,12 +63,14 @@ pub(super) fn check_key_types(
     referenced: &[ColumnId],
 ) -> Result<()> {
     let pairs = key.columns.iter().zip(referenced);
-    for (own, other) in pairs.filter_map(|(own, other)| child.column_by_id(*own).zip(parent.column_by_id(*other))) {
-        if [own.data_type, other.data_type].contains(&model::DataType::WideNumeric) {
+    for (referencing, other) in
+        pairs.filter_map(|(column_id, other)| child.column_by_id(*column_id).zip(parent.column_by_id(*other)))
+    {
+        if [referencing.data_type, other.data_type].contains(&model::DataType::WideNumeric) {
             fail!(FeatureNotSupported, "a numeric column in a foreign key needs a precision, such as numeric(38)");
         }
-        let [left, right] = [own, other].map(|column| column.data_type.query_arrow(Precision::default()));
-        let is_exact = |of: &Arrow| of.is_integer() || of.is_decimal();
+        let [left, right] = [referencing, other].map(|column| column.data_type.query_arrow(Precision::default()));
+        let is_exact = |data_type: &Arrow| data_type.is_integer() || data_type.is_decimal();
         let are_times =
             matches!((&left, &right), (Arrow::Timestamp(_, zone), Arrow::Timestamp(_, other)) if zone == other);
         if !(left == right
@@ -79,7 +81,7 @@ pub(super) fn check_key_types(
             return Err(error!(DatatypeMismatch, "foreign key constraint \"{}\" cannot be implemented", key.name)
                 .with_detail(format!(
                     "Column \"{}\" has type {}, but references \"{}\" of type {}.",
-                    own.name, own.data_type, other.name, other.data_type
+                    referencing.name, referencing.data_type, other.name, other.data_type
                 )));
         }
     }
@@ -147,8 +149,11 @@ impl TableEditor<'_> {
                 );
             }
             self.table.primary_key = index.columns().unwrap_or_default();
-            for column in
-                self.table.columns.iter_mut().filter(|of| of.nullable && self.table.primary_key.contains(&of.id))
+            for column in self
+                .table
+                .columns
+                .iter_mut()
+                .filter(|column| column.nullable && self.table.primary_key.contains(&column.id))
             {
                 column.nullable = false;
                 self.unchecked_columns.insert(column.id);
@@ -190,7 +195,8 @@ impl TableEditor<'_> {
         let expression = self.check_expression(text, ExpressionRole::Generated(data_type)).await?;
         self.table.properties.push(Property::Generated(Generated { column, expression }));
         for generated in self.table.generated_columns() {
-            let is_generated = |name: &String| self.table.column(name).is_some_and(|of| self.is_generated(of.id));
+            let is_generated =
+                |name: &String| self.table.column(name).is_some_and(|column| self.is_generated(column.id));
             if let Some(name) = referenced_columns(&generated.expression)?.into_iter().find(is_generated) {
                 fail!(InvalidObjectDefinition, "cannot use generated column \"{name}\" in a generation expression");
             }

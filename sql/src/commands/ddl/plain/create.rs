@@ -60,7 +60,8 @@ pub(in crate::commands::ddl) async fn create_table(
     let mut editor = TableEditor::new(context, Arc::clone(database), table);
     editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
     editor.check_table_name(&name.name)?;
-    let with_defaults: Vec<_> = columns.iter().filter(|of| of.default.is_some()).map(|of| of.name.clone()).collect();
+    let with_defaults: Vec<_> =
+        columns.iter().filter(|column| column.default.is_some()).map(|column| column.name.clone()).collect();
     let mut columns = columns.into_iter();
     let mut done = 0;
     for like in &likes {

@@ -28,7 +28,7 @@ pub(crate) fn dependency_error(object: &str, dependent: &str) -> model::Error {
 
 /// Removes a foreign key from `child` because `object` is dropped. The result is that of [`check_cascade`].
 pub(super) fn drop_reference(child: &mut Relation, key: &ForeignKey, object: &str, cascade: bool) -> Result<String> {
-    child.properties.retain(|property| !matches!(property, Property::ForeignKey(own) if own.id == key.id));
+    child.properties.retain(|property| !matches!(property, Property::ForeignKey(other) if other.id == key.id));
     check_cascade(object, &format!("constraint {} on table {}", key.name, child.name), cascade)
 }
 

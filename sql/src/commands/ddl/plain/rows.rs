@@ -188,17 +188,17 @@ impl TableEditor<'_> {
             return Ok(());
         }
         let names = column_names(child, &key.columns);
-        let own: Vec<_> = names.iter().map(|name| format!("__child.{}", double_quote(name))).collect();
-        let equal: Vec<_> = own
+        let child_columns: Vec<_> = names.iter().map(|name| format!("__child.{}", double_quote(name))).collect();
+        let equal: Vec<_> = child_columns
             .iter()
             .zip(column_names(&parent, &referenced))
-            .map(|(own, other)| format!("{own} = __parent.{}", double_quote(&other)))
+            .map(|(column, other)| format!("{column} = __parent.{}", double_quote(&other)))
             .collect();
         let query = format!(
             "SELECT {} FROM {} WHERE ({} IS NOT NULL) AND NOT EXISTS (SELECT 1 FROM {} WHERE {})",
-            own.join(", "),
+            child_columns.join(", "),
             self.source(0, "__child"),
-            own.join(if key.match_full { " IS NOT NULL OR " } else { " IS NOT NULL AND " }),
+            child_columns.join(if key.match_full { " IS NOT NULL OR " } else { " IS NOT NULL AND " }),
             self.source(1, "__parent"),
             equal.join(" AND ")
         );
