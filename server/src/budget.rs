@@ -82,16 +82,16 @@ impl MemoryBudget {
     fn compute(config: &Config, machine: u64) -> Result<Self, String> {
         let total = config.memory.to_bytes(machine, percent_of(machine, 50));
         if total < BUDGET_MIN {
-            let told = format!(
+            let message = format!(
                 "the memory budget is {}, but must be at least {}",
                 format_bytes(total),
                 format_bytes(BUDGET_MIN)
             );
             return Err(match config.memory {
-                Size::Bytes(_) => told,
+                Size::Bytes(_) => message,
                 // An operator who uses the default may not know that it is a percentage.
                 _ => format!(
-                    "{told}: the budget is a percentage of the {} available here, so increase the setting \"memory\"",
+                    "{message}: the budget is a percentage of the {} available here, so increase the setting \"memory\"",
                     format_bytes(machine)
                 ),
             });

@@ -12,7 +12,7 @@ use crate::{EXIT_CANNOT_START, stdio};
 /// Creates the requested certificate, and prints the next steps.
 pub(crate) fn run(what: &CertSubcommand) -> ExitCode {
     match create_files(what) {
-        Ok(done) => stdio::print_output(&done),
+        Ok(summary) => stdio::print_output(&summary),
         Err(fault) => {
             let hint = match (fault.kind(), what) {
                 (io::ErrorKind::AlreadyExists, CertSubcommand::Ca { .. }) => {

@@ -64,12 +64,12 @@ pub fn run() -> ExitCode {
         Command::Arbitrator(options) => {
             load_config(options.into_config_args()).map_or_else(|code| code, run_arbitrator)
         }
-        Command::Restore(asked) => load_config(asked.options).map_or_else(
+        Command::Restore(arguments) => load_config(arguments.options).map_or_else(
             |code| code,
-            |config| run_offline(&config, process::force_metadata_recovery(&config, &asked.gone)),
+            |config| run_offline(&config, process::force_metadata_recovery(&config, &arguments.gone)),
         ),
-        Command::Readdress(asked) => load_config(asked.options)
-            .map_or_else(|code| code, |config| run_offline(&config, process::readdress(&config, &asked.dnode))),
+        Command::Readdress(arguments) => load_config(arguments.options)
+            .map_or_else(|code| code, |config| run_offline(&config, process::readdress(&config, &arguments.dnode))),
         Command::Password(options) => load_config(options)
             .map_or_else(|code| code, |config| report_exit(password::request_reset(&config.data_dir))),
         Command::Backup(what) => backup::run(what.execute()),
@@ -181,9 +181,9 @@ fn run_arbitrator(config: Config) -> ExitCode {
     prepare_process(&config);
     match build_runtime("serve", core_count(), 0) {
         Ok(runtime) => {
-            let done = runtime.block_on(process::run_arbitrator(config));
+            let result = runtime.block_on(process::run_arbitrator(config));
             runtime.shutdown_background();
-            report_exit(done)
+            report_exit(result)
         }
         Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
@@ -194,9 +194,9 @@ fn run_proxy(options: proxy::ProxyArgs) -> ExitCode {
     raise_open_file_limit();
     match build_runtime("proxy", core_count(), 0) {
         Ok(runtime) => {
-            let done = runtime.block_on(proxy::run(options));
+            let result = runtime.block_on(proxy::run(options));
             runtime.shutdown_background();
-            report_exit(done)
+            report_exit(result)
         }
         Err(fault) => report_exit(Err(format!("cannot start threads: {fault}"))),
     }
@@ -212,8 +212,8 @@ fn run_offline(config: &Config, command: impl Future<Output = Result<(), process
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-fn report_exit(done: Result<(), impl std::fmt::Display>) -> ExitCode {
-    match done {
+fn report_exit(result: Result<(), impl std::fmt::Display>) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(fault) => {
             stdio::print_error(fault);
@@ -246,11 +246,11 @@ fn run_on_server_threads<F: Future<Output = Result<(), StartError>>>(
         (Ok(runtime), Ok(queries)) => (runtime, queries),
         (Err(fault), _) | (_, Err(fault)) => return Err(StartError::Other(format!("cannot start threads: {fault}"))),
     };
-    let done = runtime.block_on(server(config, queries.handle().clone()));
+    let result = runtime.block_on(server(config, queries.handle().clone()));
     // Tasks that are still running can be abandoned, because the log has been synced.
     queries.shutdown_background();
     runtime.shutdown_background();
-    done
+    result
 }
 
 #[cfg(test)]

@@ -18,9 +18,9 @@ pub(crate) fn secure_data_dir(directory: &Path) -> io::Result<u32> {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     std::fs::create_dir_all(directory)?;
     let before = file_mode(directory)?;
-    let done = restrict_access(directory);
+    let result = restrict_access(directory);
     let name = directory.display();
-    match done {
+    match result {
         Err(fault) => {
             tracing::warn!(%fault, "could not restrict the permissions of {name}, so other users may be able to \
                 read it")
@@ -40,15 +40,15 @@ fn file_mode(path: &Path) -> io::Result<u32> {
 /// Removes the access of other users from a file, or recursively from a directory. Symbolic links are followed, because
 /// the log may be on another disk. Continues after an error, and returns the first one.
 fn restrict_access(path: &Path) -> io::Result<()> {
-    let mut done = Ok(());
+    let mut result = Ok(());
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            done = done.and(restrict_access(&entry?.path()));
+            result = result.and(restrict_access(&entry?.path()));
         }
     }
     let mode = file_mode(path)?;
     if mode & GROUP_AND_OTHER_BITS != 0 {
-        done = done.and(std::fs::set_permissions(path, PermissionsExt::from_mode(mode & !GROUP_AND_OTHER_BITS)));
+        result = result.and(std::fs::set_permissions(path, PermissionsExt::from_mode(mode & !GROUP_AND_OTHER_BITS)));
     }
-    done
+    result
 }

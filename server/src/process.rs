@@ -223,11 +223,11 @@ fn dnode_settings(config: &Config, budget: &MemoryBudget, rpc: &TcpListener) -> 
 /// Collects what the SQL engine needs to know about this process.
 fn engine_settings(config: &Config, data_mode: Option<u32>, registry: &Arc<SessionRegistry>) -> EngineSettings {
     let mode = data_mode.map(|mode| ("data_directory_mode", format!("{mode:04o}")));
-    let most = ("max_connections", config.pg_connections_max.to_string());
+    let connections_max = ("max_connections", config.pg_connections_max.to_string());
     EngineSettings {
         password_length_min: config.password_length_min,
         backup_urls: config.backup_role_urls(),
-        server_settings: mode.into_iter().chain([most]).collect(),
+        server_settings: mode.into_iter().chain([connections_max]).collect(),
         variables: Some(config.variables()),
         observer: Some(Arc::clone(registry) as _),
     }
@@ -384,13 +384,13 @@ async fn shut_down(
     phase: &watch::Sender<ServerPhase>,
     mut serving: JoinHandle<()>,
     audit: Option<Arc<AuditLog>>,
-    told: Instant,
+    signalled_at: Instant,
 ) -> Result<(), StartError> {
     tracing::info!("stopping");
     phase.send_replace(ServerPhase::Leaving);
     tokio::join!(node.drain(), tokio::time::sleep(Duration::from_millis(config.stop_delay_ms)));
     phase.send_replace(ServerPhase::Draining);
-    let drain_max = (SHUTDOWN_TIMEOUT - FLUSH_MIN - CANCEL_GRACE).saturating_sub(told.elapsed());
+    let drain_max = (SHUTDOWN_TIMEOUT - FLUSH_MIN - CANCEL_GRACE).saturating_sub(signalled_at.elapsed());
     if tokio::time::timeout(Duration::from_millis(config.drain_ms).min(drain_max), &mut serving).await.is_err() {
         phase.send_replace(ServerPhase::Stopping);
         if tokio::time::timeout(CANCEL_GRACE, &mut serving).await.is_err() {
@@ -401,7 +401,7 @@ async fn shut_down(
     if let Some(audit) = audit {
         audit.close().await;
     }
-    let left = SHUTDOWN_TIMEOUT.saturating_sub(told.elapsed());
+    let left = SHUTDOWN_TIMEOUT.saturating_sub(signalled_at.elapsed());
     node.shutdown(left)
         .await
         .map_err(|fault| StartError::Other(format!("could not sync the write-ahead log at shutdown: {fault}")))

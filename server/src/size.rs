@@ -106,13 +106,15 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
         let (top, files): (_, &[&str]) = match controllers {
             // Linux throttles a process above `memory.high`.
             "" => (root.to_owned(), &["memory.max", "memory.high"]),
-            some if some.split(',').any(|name| name == "memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
+            controllers if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), &["memory.limit_in_bytes"])
+            }
             _ => continue,
         };
-        let own = top.join(path.trim_start_matches('/'));
+        let group_folder = top.join(path.trim_start_matches('/'));
         // Inside a container the path may be the host's and not exist. The root directory is then the container's own
         // group.
-        for folder in own.ancestors().take_while(|folder| folder.starts_with(&top)) {
+        for folder in group_folder.ancestors().take_while(|folder| folder.starts_with(&top)) {
             let read_limit = |file| std::fs::read_to_string(folder.join(file)).ok()?.trim().parse().ok();
             least = files.iter().filter_map(read_limit).chain(least).min();
         }

@@ -33,7 +33,7 @@ impl Peers for ClusterPeers {
     fn send(&self, dnode: DnodeId, is_bulk: bool, request: HttpRequest) -> BoxFuture<'static, HttpResponse> {
         // A dropped dnode has no endpoint, and so cannot be reached.
         let endpoint =
-            self.node.plane().catalog().dnodes.get(&dnode).map(|own| own.endpoint.clone()).unwrap_or_default();
+            self.node.plane().catalog().dnodes.get(&dnode).map(|record| record.endpoint.clone()).unwrap_or_default();
         let network = Arc::clone(&self.network);
         async move { network.call_worker(&endpoint, is_bulk, request).await }.boxed()
     }

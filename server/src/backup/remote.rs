@@ -77,13 +77,13 @@ impl ServerArgs {
                 .with_hint("The operation may still be running in the cluster. Check SHOW TRANSACTIONS")
         };
         let (notices, heard) = channel();
-        let said = self
+        let messages = self
             .connect(notices)
             .await?
             .simple_query(statements)
             .await
             .map_err(|fault| server_error_or(&fault, lost))?;
-        Ok((heard.try_iter().collect(), said))
+        Ok((heard.try_iter().collect(), messages))
     }
 
     /// Runs a query, and returns its rows.
@@ -108,9 +108,9 @@ impl ServerArgs {
             && let Ok(client) = self.connect(channel().0).await
         {
             while let Ok(row) = client.query_one(PROGRESS_QUERY, &[&operation]).await {
-                let [done, all] = [0, 1].map(|at| row.get::<_, i64>(at).unsigned_abs());
-                bar.set_length(all.max(1));
-                bar.set_position(done);
+                let [done_bytes, total_bytes] = [0, 1].map(|at| row.get::<_, i64>(at).unsigned_abs());
+                bar.set_length(total_bytes.max(1));
+                bar.set_position(done_bytes);
                 bar.set_message(row.get::<_, String>(2));
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

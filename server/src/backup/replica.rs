@@ -190,8 +190,8 @@ impl SinkArgs {
         let query =
             format!("SELECT {columns} FROM information_schema.ins_replicas WHERE {}", in_condition("replica", ids));
         let rows = self.server().query_rows(&query).await?;
-        let (subscribers, own): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.get::<_, bool>(2));
-        let is_own = |name: &str| own.iter().any(|row| ids.is_empty() || row.get::<_, &str>(0) == name);
+        let (subscribers, local_replicas): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.get::<_, bool>(2));
+        let is_own = |name: &str| local_replicas.iter().any(|row| ids.is_empty() || row.get::<_, &str>(0) == name);
         Ok(subscribers.iter().filter(|row| !is_own(row.get(0))).map(|row| (row.get(0), row.get(1))).collect())
     }
 
@@ -233,14 +233,14 @@ impl SinkArgs {
         if sinks.is_empty() {
             return options.execute(&self.server()).await;
         }
-        let mut all = CommandOutput { lines: Vec::new(), damaged: false };
+        let mut combined = CommandOutput { lines: Vec::new(), damaged: false };
         for (id, hosts) in sinks {
             options.id = Some(id);
             let answer = options.execute(&ServerArgs::new(&with_hosts(&self.to, &hosts))).await?;
-            all.lines.extend(answer.lines);
-            all.damaged |= answer.damaged;
+            combined.lines.extend(answer.lines);
+            combined.damaged |= answer.damaged;
         }
-        Ok(all)
+        Ok(combined)
     }
 
     /// Lists the replication links that the server knows. For an outgoing link, it also queries the receiving cluster,
@@ -253,7 +253,9 @@ impl SinkArgs {
         let mut answer = self.run(&query(ids)).await?;
         for (id, hosts) in self.remote_sinks(ids).await? {
             match self.forward(&hosts, &query(&[id])).await {
-                Ok(theirs) => answer.lines.extend([format!("At the sink {hosts}:")].into_iter().chain(theirs.lines)),
+                Ok(sink_answer) => {
+                    answer.lines.extend([format!("At the sink {hosts}:")].into_iter().chain(sink_answer.lines))
+                }
                 Err(error) => answer.lines.push(format!("Could not query the sink {hosts}: {error}")),
             }
         }

@@ -69,26 +69,33 @@ impl StoreArgs {
         let (archive, found) = self.open().await?;
         let damaged =
             found.iter().filter_map(ListedBackup::error).any(|error| error.state() == SqlState::DataCorrupted);
-        let line = |[id, time, until, all, new, what]: [String; 6]| {
-            format!("{id:<25}{time:<28}{until:<26}{all:>10}{new:>10}  {what}")
+        let line = |[id, time, until, size, new, what]: [String; 6]| {
+            format!("{id:<25}{time:<28}{until:<26}{size:>10}{new:>10}  {what}")
         };
         let mut lines = vec![line(["id", "time", "log until", "MB", "new MB", "databases"].map(str::to_owned))];
         let statuses = archive.statuses(found, None).await;
-        let clusters: BTreeSet<u64> = statuses.iter().filter_map(|of| of.cluster).collect();
-        for of in statuses {
-            let [time, until] = [of.time_ms, of.until_ms].map(|ms| ms.map(format_time_ms).unwrap_or_default());
-            lines.push(match of.bytes {
+        let clusters: BTreeSet<u64> = statuses.iter().filter_map(|status| status.cluster).collect();
+        for status in statuses {
+            let [time, until] = [status.time_ms, status.until_ms].map(|ms| ms.map(format_time_ms).unwrap_or_default());
+            lines.push(match status.bytes {
                 Some(_) => {
-                    let mut databases = of.databases.join(", ");
-                    if !of.dropped.is_empty() {
-                        databases = format!("{databases} (dropped: {})", of.dropped.join(", "));
+                    let mut databases = status.databases.join(", ");
+                    if !status.dropped.is_empty() {
+                        databases = format!("{databases} (dropped: {})", status.dropped.join(", "));
                     }
-                    if let Some(cluster) = of.cluster.filter(|_| clusters.len() > 1) {
+                    if let Some(cluster) = status.cluster.filter(|_| clusters.len() > 1) {
                         databases = format!("{databases} (cluster {cluster:016x})");
                     }
-                    line([of.id, time, until, format_megabytes(of.bytes), format_megabytes(of.new_bytes), databases])
+                    line([
+                        status.id,
+                        time,
+                        until,
+                        format_megabytes(status.bytes),
+                        format_megabytes(status.new_bytes),
+                        databases,
+                    ])
                 }
-                None => format!("{:<25}{}", of.id, of.state),
+                None => format!("{:<25}{}", status.id, status.state),
             });
         }
         Ok(CommandOutput { lines, damaged })
@@ -98,7 +105,7 @@ impl StoreArgs {
     /// Without `read`, only sizes are compared.
     pub(super) async fn verify(&self, id: Option<&str>, read: bool) -> Result<CommandOutput> {
         let (archive, mut found) = self.open().await?;
-        found.retain(|of| of.manifest.is_some() && id.is_none_or(|id| of.id == id));
+        found.retain(|backup| backup.manifest.is_some() && id.is_none_or(|id| backup.id == id));
         if found.is_empty() {
             fail!(UndefinedObject, "no matching complete backup found in {}", archive.url());
         }
@@ -108,9 +115,9 @@ impl StoreArgs {
         }
         let complete = found.iter().filter_map(ListedBackup::complete).collect::<Vec<_>>();
         let bar = progress_bar();
-        let progress = |done, all| {
-            bar.set_length(all);
-            bar.set_position(done);
+        let progress = |done_bytes, total_bytes| {
+            bar.set_length(total_bytes);
+            bar.set_position(done_bytes);
         };
         let mut lines = archive.verify(&complete, read, progress).await?;
         lines.extend(faults().map(ToString::to_string));
@@ -120,14 +127,14 @@ impl StoreArgs {
         Ok(CommandOutput { lines, damaged: wrong > 0 })
     }
 
-    /// Deletes the backups that the retention policy `kept` does not keep. With `dry_run`, only lists them.
-    pub(super) async fn delete(&self, kept: RetentionPolicy, dry_run: bool) -> Result<CommandOutput> {
+    /// Deletes the backups that `retention` does not keep. With `dry_run`, only lists them.
+    pub(super) async fn delete(&self, retention: RetentionPolicy, dry_run: bool) -> Result<CommandOutput> {
         let archive = self.open().await?.0;
         let now_ms = SystemClock.now_ms();
         let ((ids, bytes), deleted, freed) = if dry_run {
-            (archive.preview_delete(kept, now_ms).await?, "would delete", "would be freed")
+            (archive.preview_delete(retention, now_ms).await?, "would delete", "would be freed")
         } else {
-            (archive.delete_until(kept, now_ms, stop_signal()?).await?, "deleted", "were freed")
+            (archive.delete_until(retention, now_ms, stop_signal()?).await?, "deleted", "were freed")
         };
         let lines = ids.iter().map(|id| format!("{deleted} {id}"));
         Ok(CommandOutput {

@@ -101,23 +101,23 @@ impl ClientConfig {
     /// Returns a tokio-postgres configuration with `address` as its only host. The other parameters are copied one by
     /// one, because tokio-postgres cannot remove hosts from a configuration.
     pub(super) fn for_address(&self, address: &Address) -> tokio_postgres::Config {
-        let all = &self.login;
-        let mut one = tokio_postgres::Config::new();
-        one.host(&address.host).port(address.port).ssl_mode(self.tls.ssl_mode());
-        one.ssl_negotiation(all.get_ssl_negotiation()).channel_binding(all.get_channel_binding());
-        one.target_session_attrs(all.get_target_session_attrs());
-        one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
-        address.ip.map(|ip| one.hostaddr(ip));
-        all.get_user().map(|user| one.user(user));
-        let listed = || self.passwords.find(address, all.get_dbname()?, all.get_user()?).map(str::as_bytes);
-        all.get_password().or_else(listed).map(|password| one.password(password));
-        all.get_dbname().map(|database| one.dbname(database));
-        all.get_options().map(|options| one.options(options));
-        all.get_application_name().map(|name| one.application_name(name));
-        all.get_tcp_user_timeout().map(|timeout| one.tcp_user_timeout(*timeout));
-        all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
-        all.get_keepalives_retries().map(|retries| one.keepalives_retries(retries));
-        one
+        let login = &self.login;
+        let mut config = tokio_postgres::Config::new();
+        config.host(&address.host).port(address.port).ssl_mode(self.tls.ssl_mode());
+        config.ssl_negotiation(login.get_ssl_negotiation()).channel_binding(login.get_channel_binding());
+        config.target_session_attrs(login.get_target_session_attrs());
+        config.keepalives(login.get_keepalives()).keepalives_idle(login.get_keepalives_idle());
+        address.ip.map(|ip| config.hostaddr(ip));
+        login.get_user().map(|user| config.user(user));
+        let listed = || self.passwords.find(address, login.get_dbname()?, login.get_user()?).map(str::as_bytes);
+        login.get_password().or_else(listed).map(|password| config.password(password));
+        login.get_dbname().map(|database| config.dbname(database));
+        login.get_options().map(|options| config.options(options));
+        login.get_application_name().map(|name| config.application_name(name));
+        login.get_tcp_user_timeout().map(|timeout| config.tcp_user_timeout(*timeout));
+        login.get_keepalives_interval().map(|interval| config.keepalives_interval(interval));
+        login.get_keepalives_retries().map(|retries| config.keepalives_retries(retries));
+        config
     }
 }
 

@@ -48,14 +48,15 @@ pub(crate) enum ClientError {
 
 impl From<&tokio_postgres::Error> for ClientError {
     fn from(fault: &tokio_postgres::Error) -> Self {
-        let Some(said) = fault.as_db_error() else {
+        let Some(server_error) = fault.as_db_error() else {
             return Self::Connection(
                 fault.source().map_or_else(|| fault.to_string(), |cause| format!("{fault}: {cause}")),
             );
         };
-        let state = SqlState::from_code(said.code().code()).unwrap_or(SqlState::InternalError);
-        let error = said.detail().into_iter().fold(Error::new(state, said.message()), Error::with_detail);
-        Self::Rejected(said.hint().into_iter().fold(error, Error::with_hint))
+        let state = SqlState::from_code(server_error.code().code()).unwrap_or(SqlState::InternalError);
+        let error =
+            server_error.detail().into_iter().fold(Error::new(state, server_error.message()), Error::with_detail);
+        Self::Rejected(server_error.hint().into_iter().fold(error, Error::with_hint))
     }
 }
 

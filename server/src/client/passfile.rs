@@ -68,9 +68,9 @@ impl Passwords {
     /// Returns the password of the first line that matches.
     pub(crate) fn find(&self, server: &Address, database: &str, user: &str) -> Option<&str> {
         let port = server.port.to_string();
-        let wanted = [server.host.as_str(), &port, database, user];
+        let login_keys = [server.host.as_str(), &port, database, user];
         let matches = |entry: &&Entry| {
-            entry.keys.iter().zip(wanted).all(|(key, wanted)| key.as_deref().is_none_or(|key| key == wanted))
+            entry.keys.iter().zip(login_keys).all(|(key, login_key)| key.as_deref().is_none_or(|key| key == login_key))
         };
         self.0.iter().find(matches).map(|entry| entry.password.as_str())
     }

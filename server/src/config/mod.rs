@@ -599,8 +599,8 @@ fn read_file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
         Err(_) if path.extension().is_some_and(|extension| extension == "cfg") => {
-            let (settings, told) = taos::read(&text, |key| find_definition(&canonical_key(key)).is_some());
-            warnings.extend(told.into_iter().map(|what| format!("{name}: {what}")));
+            let (settings, file_warnings) = taos::read(&text, |key| find_definition(&canonical_key(key)).is_some());
+            warnings.extend(file_warnings.into_iter().map(|what| format!("{name}: {what}")));
             return settings;
         }
         Err(fault) => {

@@ -39,14 +39,14 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
         let Some(name) = words.next() else { continue };
         let key = name.to_ascii_lowercase();
         let value = words.next().unwrap_or_default().to_owned();
-        match EQUIVALENTS.iter().find(|(theirs, _)| *theirs == key) {
-            Some((_, ours)) => {
+        match EQUIVALENTS.iter().find(|(taos_key, _)| *taos_key == key) {
+            Some((_, setting)) => {
                 // TDengine allows several data directories, each followed by its tier and a primary flag.
-                if key == "datadir" && settings.iter().any(|(known, _)| known == ours) {
+                if key == "datadir" && settings.iter().any(|(known, _)| known == setting) {
                     warnings.push(format!("ignoring {name} {value}: only one data directory is supported"));
                     continue;
                 }
-                settings.push(((*ours).to_owned(), value));
+                settings.push(((*setting).to_owned(), value));
             }
             None if matches!(key.as_str(), "fqdn" | "serverport" | "firstep") => drop(named.insert(key, value)),
             None if is_ours(name) => settings.push((name.to_owned(), value)),
@@ -70,21 +70,21 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> (Vec<(String, 
 /// Derives `rpc_listen`, `endpoint` and `first_ep` from TDengine's `fqdn`, `serverPort` and `firstEp`. If `firstEp`
 /// names this dnode itself, `first_ep` is left unset, because there is no other dnode to join.
 fn derive_endpoints(named: &BTreeMap<String, String>, settings: &mut Vec<(String, String)>) {
-    let of = |name: &str| named.get(name).filter(|value| !value.is_empty());
-    let port = of("serverport").map_or(DEFAULT_PORT, String::as_str);
-    if of("serverport").is_some() {
+    let parameter = |name: &str| named.get(name).filter(|value| !value.is_empty());
+    let port = parameter("serverport").map_or(DEFAULT_PORT, String::as_str);
+    if parameter("serverport").is_some() {
         settings.push(("rpc_listen".to_owned(), format!("127.0.0.1:{port}")));
     }
-    let host = of("fqdn").cloned().or_else(|| {
+    let host = parameter("fqdn").cloned().or_else(|| {
         let system = rustix::system::uname();
-        of("firstep").map(|_| system.nodename().to_string_lossy().into_owned())
+        parameter("firstep").map(|_| system.nodename().to_string_lossy().into_owned())
     });
     let Some(host) = host else { return };
     let endpoint = format!("{host}:{port}");
-    let first =
-        of("firstep").map(|first| if first.contains(':') { first.clone() } else { format!("{first}:{DEFAULT_PORT}") });
-    let own = [&endpoint, &format!("localhost:{port}"), &format!("127.0.0.1:{port}")];
-    if let Some(first) = first.filter(|first| !own.contains(&first)) {
+    let first = parameter("firstep")
+        .map(|first| if first.contains(':') { first.clone() } else { format!("{first}:{DEFAULT_PORT}") });
+    let local_endpoints = [&endpoint, &format!("localhost:{port}"), &format!("127.0.0.1:{port}")];
+    if let Some(first) = first.filter(|first| !local_endpoints.contains(&first)) {
         settings.push(("first_ep".to_owned(), first));
     }
     settings.push(("endpoint".to_owned(), endpoint));
@@ -98,8 +98,8 @@ mod tests {
         read(text, |name| name == "pg_listen").0
     }
 
-    fn pairs(of: &[(&str, &str)]) -> Vec<(String, String)> {
-        of.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+    fn pairs(entries: &[(&str, &str)]) -> Vec<(String, String)> {
+        entries.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     }
 
     #[test]

@@ -58,29 +58,29 @@ fn kubernetes_service_variables_are_ignored() {
         ("MARIGRAPH_SERVICE_HOST", "10.0.0.7"),
         ("MARIGRAPH_SERVICE_PORT_PG", "5433"),
     ];
-    let of = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
+    let to_owned = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
     let (config, warnings) =
-        load(&ConfigLayers { environment: links.iter().map(of).collect(), ..ConfigLayers::default() }).unwrap();
+        load(&ConfigLayers { environment: links.iter().map(to_owned).collect(), ..ConfigLayers::default() }).unwrap();
     assert_eq!((config, warnings.len()), (Config::default(), 1));
     assert!(links.iter().all(|(name, _)| warnings[0].contains(name)), "{warnings:?}");
     // Kubernetes does not set this value, so it is the user's mistake and must be reported.
-    let environment = BTreeMap::from([of(&("MARIGRAPH_PORT", "5433"))]);
+    let environment = BTreeMap::from([to_owned(&("MARIGRAPH_PORT", "5433"))]);
     assert!(load(&ConfigLayers { environment, ..ConfigLayers::default() }).is_err());
 }
 
 #[test]
 fn non_loopback_rpc_requires_tls_and_join_token() {
-    let told =
+    let validate =
         |pairs: &[(&str, &str)]| load(&ConfigLayers { flags: flags(pairs), ..ConfigLayers::default() }).map(|_| ());
     let open = ("rpc_listen", "10.0.0.1:6030");
     let tls = ("rpc_tls_dir", "tls");
     let token = ("join_token", "t");
-    assert_eq!(told(&[open, tls, token]), Ok(()));
+    assert_eq!(validate(&[open, tls, token]), Ok(()));
     for short in [&[open][..], &[open, tls], &[open, token]] {
-        let problems = told(short).unwrap_err();
+        let problems = validate(short).unwrap_err();
         assert!(problems.len() == 1 && problems[0].contains("unless rpc_tls_dir"), "{problems:?}");
     }
-    let everywhere = told(&[("rpc_listen", "0.0.0.0:6030"), tls, token]).unwrap_err();
+    let everywhere = validate(&[("rpc_listen", "0.0.0.0:6030"), tls, token]).unwrap_err();
     assert!(everywhere.len() == 1 && everywhere[0].starts_with("endpoint must be set"), "{everywhere:?}");
 }
 

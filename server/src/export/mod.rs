@@ -108,7 +108,8 @@ impl ExportArgs {
         if series.is_none() && self.format == FileFormat::Lines {
             fail!(WrongObjectType, "only a time series can be exported as line protocol");
         }
-        if self.format == FileFormat::Lines && table.iter().flat_map(|table| &table.columns).any(|of| of.is_second_key)
+        if self.format == FileFormat::Lines
+            && table.iter().flat_map(|table| &table.columns).any(|column| column.is_second_key)
         {
             fail!(WrongObjectType, "line protocol has no composite keys: export this table as CSV or Parquet");
         }

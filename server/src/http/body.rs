@@ -153,8 +153,8 @@ pub(super) fn check_size(bytes: u64, bytes_max: u64) -> model::Result<()> {
 }
 
 /// Returns the error for a header that names a format which the path does not accept.
-pub(super) fn unsupported_format(header: &str, given: &str, wanted: &str) -> HttpError {
-    let error = error!(FeatureNotSupported, "{header} must be {wanted}, not {}", quote_input(given));
+pub(super) fn unsupported_format(header: &str, given: &str, expected: &str) -> HttpError {
+    let error = error!(FeatureNotSupported, "{header} must be {expected}, not {}", quote_input(given));
     HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, error)
 }
 

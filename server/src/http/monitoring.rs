@@ -62,29 +62,29 @@ async fn health(State(site): State<HttpState>) -> impl IntoResponse {
 }
 
 /// Returns the status code and the body of `/health` for a dnode that has started.
-fn health_status(pages: &ServerComponents, own: &Gauges) -> (StatusCode, serde_json::Value) {
+fn health_status(pages: &ServerComponents, gauges: &Gauges) -> (StatusCode, serde_json::Value) {
     let fenced = pages.engine.plane().catalog().fenced_error().map(|why| why.to_string());
     let stopping = *pages.phase.borrow() > ServerPhase::Serving;
     let stall = pages.node.stall_error().map(|why| why.to_string());
     let (word, reason) = match () {
         () if stopping => ("stopping", None),
-        () if own.failure.is_some() => ("failed", None),
+        () if gauges.failure.is_some() => ("failed", None),
         () if fenced.is_some() => ("fenced", fenced),
         () if stall.is_some() => ("stalled", stall),
-        () if own.leaderless.is_some() => ("no leader", own.leaderless.clone()),
-        () if own.partition.is_some() => ("partitioned", own.partition.clone()),
+        () if gauges.leaderless.is_some() => ("no leader", gauges.leaderless.clone()),
+        () if gauges.partition.is_some() => ("partitioned", gauges.partition.clone()),
         () => ("ok", None),
     };
     let code = if word == "ok" { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({
         "status": word,
         "version": VERSION,
-        "dnode": own.dnode,
-        "dnodes": own.dnodes,
-        "vnodes": own.vnodes.len(),
-        "vnodes_broken": own.broken.len(),
-        "broken": own.broken,
-        "failure": own.failure,
+        "dnode": gauges.dnode,
+        "dnodes": gauges.dnodes,
+        "vnodes": gauges.vnodes.len(),
+        "vnodes_broken": gauges.broken.len(),
+        "broken": gauges.broken,
+        "failure": gauges.failure,
         "reason": reason,
     });
     (code, body)
@@ -208,57 +208,57 @@ fn write_gauge<T: Display>(
 }
 
 /// Appends the gauges for health, redundancy and alerts.
-fn render_health(text: &mut String, own: &Gauges, is_healthy: bool) {
-    let groups = &own.redundancy.groups;
+fn render_health(text: &mut String, gauges: &Gauges, is_healthy: bool) {
+    let groups = &gauges.redundancy.groups;
     for (gauge, value) in [
         (HEALTHY, usize::from(is_healthy)),
-        (DNODES_OFFLINE, own.redundancy.dnodes.values().filter(|status| *status == "offline").count()),
+        (DNODES_OFFLINE, gauges.redundancy.dnodes.values().filter(|status| *status == "offline").count()),
         (REPLICAS_MISSING, groups.iter().map(|group| group.missing_voters()).sum()),
     ] {
         write_gauge(text, gauge, [(String::new(), value)]);
     }
-    write_gauge(text, DISK_FREE, own.disk_bytes.map(|(free, _)| (String::new(), free)));
-    write_gauge(text, DISK_SIZE, own.disk_bytes.map(|(_, size)| (String::new(), size)));
-    write_gauge(text, RETAINED_LOG, [(String::new(), own.retained_log_bytes)]);
+    write_gauge(text, DISK_FREE, gauges.disk_bytes.map(|(free, _)| (String::new(), free)));
+    write_gauge(text, DISK_SIZE, gauges.disk_bytes.map(|(_, size)| (String::new(), size)));
+    write_gauge(text, RETAINED_LOG, [(String::new(), gauges.retained_log_bytes)]);
     let tolerated = groups.iter().map(|group| (format!("vgroup=\"{}\"", group.id.0), group.failures_tolerated()));
     write_gauge(text, FAILURES_TOLERATED, tolerated);
-    for (gauge, alerts) in [(ALERT, &own.alerts), (CLUSTER_ALERT, &own.cluster_alerts)] {
+    for (gauge, alerts) in [(ALERT, &gauges.alerts), (CLUSTER_ALERT, &gauges.cluster_alerts)] {
         write_gauge(text, gauge, alerts.iter().map(|(name, dnode)| (format!("name=\"{name}\",dnode=\"{dnode}\""), 1)));
     }
 }
 
 /// Appends the gauges of this dnode and its vnodes to `text`, in Prometheus format. They are not stored in the global
 /// metrics recorder, which would keep reporting vnodes that have moved to other dnodes.
-fn render_gauges(text: &mut String, own: &Gauges) {
+fn render_gauges(text: &mut String, gauges: &Gauges) {
     for (gauge, value) in [
-        (VNODES, own.vnodes.len()),
-        (VNODES_BROKEN, own.broken.len()),
-        (UNARCHIVED, own.unarchived_databases),
-        (STANDBY_STUCK, usize::from(own.standby_stuck)),
-        (RESTORES_STALLED, own.restores_stalled),
-        (SCHEDULES_FAILING, own.schedules_failing),
+        (VNODES, gauges.vnodes.len()),
+        (VNODES_BROKEN, gauges.broken.len()),
+        (UNARCHIVED, gauges.unarchived_databases),
+        (STANDBY_STUCK, usize::from(gauges.standby_stuck)),
+        (RESTORES_STALLED, gauges.restores_stalled),
+        (SCHEDULES_FAILING, gauges.schedules_failing),
     ] {
         write_gauge(text, gauge, [(String::new(), value)]);
     }
     let database =
         |name: &str| format!("database=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let labels = |vnode: &VnodeGauges| format!("vgroup=\"{}\",{}", vnode.vgroup, database(&vnode.database));
-    for (gauge, all) in [
-        (BACKUP_AGE, &own.backup_ages),
-        (ARCHIVE_LAG, &own.archive_lags),
-        (STANDBY_LAG, &own.standby_lags),
-        (REPLICATION_LAG, &own.replica_lags),
+    for (gauge, samples) in [
+        (BACKUP_AGE, &gauges.backup_ages),
+        (ARCHIVE_LAG, &gauges.archive_lags),
+        (STANDBY_LAG, &gauges.standby_lags),
+        (REPLICATION_LAG, &gauges.replica_lags),
     ] {
-        write_gauge(text, gauge, all.iter().map(|(name, ms)| (database(name), *ms as f64 / 1000.0)));
+        write_gauge(text, gauge, samples.iter().map(|(name, ms)| (database(name), *ms as f64 / 1000.0)));
     }
-    let failing = own.failing_archives.iter().map(|(name, fails)| (database(name), u8::from(*fails)));
+    let failing = gauges.failing_archives.iter().map(|(name, fails)| (database(name), u8::from(*fails)));
     write_gauge(text, ARCHIVE_FAILING, failing);
     for (name, what, value) in VNODE_GAUGES {
-        write_gauge(text, (name, what), own.vnodes.iter().map(|vnode| (labels(vnode), value(vnode))));
+        write_gauge(text, (name, what), gauges.vnodes.iter().map(|vnode| (labels(vnode), value(vnode))));
     }
-    let offsets = own.clock_offsets.iter().map(|(dnode, ms)| (format!("dnode=\"{dnode}\""), *ms as f64 / 1000.0));
+    let offsets = gauges.clock_offsets.iter().map(|(dnode, ms)| (format!("dnode=\"{dnode}\""), *ms as f64 / 1000.0));
     write_gauge(text, CLOCK_SKEW, offsets);
-    let roles = own.vnodes.iter().map(|vnode| (format!("{},role=\"{}\"", labels(vnode), vnode.role), 1));
+    let roles = gauges.vnodes.iter().map(|vnode| (format!("{},role=\"{}\"", labels(vnode), vnode.role), 1));
     write_gauge(text, VNODE_ROLE, roles);
 }
 
@@ -277,10 +277,10 @@ mod tests {
         };
         let mut text = String::new();
         render_gauges(&mut text, &Gauges { vnodes: vec![vnode], clock_offsets: vec![(2, -1500)], ..Gauges::default() });
-        let told = |line: &str| assert!(text.lines().any(|own| own == line), "{line} in\n{text}");
-        told("marigraph_vnodes 1");
-        told(r#"marigraph_clock_ahead_seconds{dnode="2"} -1.5"#);
-        told(r#"marigraph_vnode_lag_entries{vgroup="7",database="a \"b\" \\"} 3"#);
-        told(r#"marigraph_vnode_role{vgroup="7",database="a \"b\" \\",role="leader"} 1"#);
+        let assert_has_line = |line: &str| assert!(text.lines().any(|rendered| rendered == line), "{line} in\n{text}");
+        assert_has_line("marigraph_vnodes 1");
+        assert_has_line(r#"marigraph_clock_ahead_seconds{dnode="2"} -1.5"#);
+        assert_has_line(r#"marigraph_vnode_lag_entries{vgroup="7",database="a \"b\" \\"} 3"#);
+        assert_has_line(r#"marigraph_vnode_role{vgroup="7",database="a \"b\" \\",role="leader"} 1"#);
     }
 }

@@ -113,7 +113,7 @@ impl HttpSession {
     pub(super) async fn parse_one(&mut self, text: String) -> Result<ParsedStatement> {
         match <[_; 1]>::try_from(self.parse(text).await?) {
             Ok([parsed]) => Ok(parsed),
-            Err(all) => fail!(SyntaxError, "the request must contain one statement, not {}", all.len()),
+            Err(statements) => fail!(SyntaxError, "the request must contain one statement, not {}", statements.len()),
         }
     }
 

@@ -342,7 +342,7 @@ fn explain_invalid_lines(report: &CheckReport, is_new_table: bool) -> Error {
 
 fn print_report(files: &[InputFile], report: &CheckReport, shows_preview: bool) {
     for (file, plan) in files.iter().zip(&report.plans) {
-        if !plan.options.exact || plan.notations.iter().any(|own| matches!(own, Notation::Time(_))) {
+        if !plan.options.exact || plan.notations.iter().any(|notation| matches!(notation, Notation::Time(_))) {
             print_status(format_args!("{}: {}", file.name, plan.describe()));
         }
         plan.warnings.iter().for_each(|warning| print_error(format_args!("warning: {}: {warning}", file.name)));

@@ -249,7 +249,7 @@ impl<'a> RowConverter<'a> {
                 out.truncate(out.len() - " 00:00:00".len());
             }
             DataType::LocalTimestamp(_) => {
-                let instant = time.zone.map(|own| time.epoch_seconds(own));
+                let instant = time.zone.map(|stated_zone| time.epoch_seconds(stated_zone));
                 let local =
                     instant.map_or(time.local_seconds(), |instant| instant + i64::from(zone.offset_at(instant)));
                 write_iso_time(out, local, time.nanos);

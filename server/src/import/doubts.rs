@@ -37,7 +37,8 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
             warnings
                 .push(format!("all times are midnight; if \"{name}\" is the time of day, add --time-of-day {name}"));
         }
-        let is_text = mapping.iter().any(|(source, own)| source.index == index && own.data_type == DataType::Text);
+        let is_text =
+            mapping.iter().any(|(source, target)| source.index == index && target.data_type == DataType::Text);
         if is_text && profile.layout.dialect.json.is_some() && column.is_mostly(column.numbers) {
             warnings.push(format!(
                 "column \"{name}\" is text, because its numbers are strings; \

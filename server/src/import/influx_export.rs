@@ -21,8 +21,8 @@ pub(super) struct ExportFilter {
 }
 
 impl ExportFilter {
-    pub(super) fn new(wanted: Option<&String>) -> Self {
-        Self { wanted: wanted.filter(|wanted| *wanted != "all").cloned(), ..Self::default() }
+    pub(super) fn new(context: Option<&String>) -> Self {
+        Self { wanted: context.filter(|context| *context != "all").cloned(), ..Self::default() }
     }
 
     /// Appends what remains of the next block to `out`.

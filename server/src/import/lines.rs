@@ -151,10 +151,10 @@ impl SyntaxCheck {
     }
 
     /// Fails unless it is clear which parts of an InfluxDB export are wanted.
-    fn check_context(&self, wanted: Option<&String>) -> Result<()> {
-        let problem = match wanted {
-            Some(wanted) if wanted != "all" && !self.contexts.contains(wanted) => {
-                format!("the input has no context {wanted}")
+    fn check_context(&self, context: Option<&String>) -> Result<()> {
+        let problem = match context {
+            Some(context) if context != "all" && !self.contexts.contains(context) => {
+                format!("the input has no context {context}")
             }
             None if self.contexts.len() > 1 && (self.has_ddl || self.keys.replaced > 0) => {
                 "the input has several databases or retention policies, whose rows can replace each other".to_owned()

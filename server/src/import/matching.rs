@@ -55,13 +55,15 @@ pub(super) fn match_columns(profile: &Profile, table: &Destination) -> Result<Co
 }
 
 fn match_by_position(profile: &Profile, table: &Destination) -> Result<Vec<Option<usize>>> {
-    let all = profile.columns.len();
-    let filled = (0..all).rfind(|index| !is_padding(profile, *index)).map_or(0, |last| last + 1);
+    let column_count = profile.columns.len();
+    let filled = (0..column_count).rfind(|index| !is_padding(profile, *index)).map_or(0, |last| last + 1);
     let omitted = usize::from(table.columns[0].role == ColumnRole::Tbname && profile.columns[0].times > 0);
     let expected = table.columns.len() - omitted;
-    if !(filled..=all).contains(&expected) {
-        let error =
-            error!(BadCopyFileFormat, "the file has no header and {all} columns, but {} has {expected}", table.path);
+    if !(filled..=column_count).contains(&expected) {
+        let error = error!(
+            BadCopyFileFormat,
+            "the file has no header and {column_count} columns, but {} has {expected}", table.path
+        );
         return Err(error.with_hint("Add a line with the names of the columns."));
     }
     Ok((0..table.columns.len()).map(|at| at.checked_sub(omitted)).collect())

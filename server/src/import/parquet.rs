@@ -83,8 +83,10 @@ impl ParquetText {
 
     fn format_batch(&mut self, batch: &RecordBatch) -> io::Result<String> {
         let mut readable = format_columns(batch)?.into_iter();
-        let mut columns: Vec<_> =
-            self.columns[..self.width].iter().map(|own| own.data_type.is_ok().then(|| readable.next())?).collect();
+        let mut columns: Vec<_> = self.columns[..self.width]
+            .iter()
+            .map(|column| column.data_type.is_ok().then(|| readable.next())?)
+            .collect();
         if let Some((indexes, reader)) = &mut self.wide_times
             && let Some(batch) = reader.next()
         {
@@ -95,7 +97,10 @@ impl ParquetText {
         let mut text = String::new();
         for row in 0..batch.num_rows() {
             for (column, stated) in columns.iter().zip(&self.columns) {
-                match (column.as_ref().filter(|own| own.is_valid(row)).map(|own| own.value(row)), &stated.data_type) {
+                match (
+                    column.as_ref().filter(|array| array.is_valid(row)).map(|array| array.value(row)),
+                    &stated.data_type,
+                ) {
                     (None, _) => {}
                     (Some(hex), Ok(DataType::Uuid)) => {
                         text += &[2..10, 10..14, 14..18, 18..22, 22..34]

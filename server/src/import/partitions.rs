@@ -34,7 +34,8 @@ fn parse_folders(path: &Path) -> BTreeMap<String, String> {
 pub(super) fn assign_partitions(files: &mut [InputFile], arguments: &[PathBuf], table: &Destination) {
     let folders: Vec<_> = files.iter().map(|file| parse_folders(&file.path)).collect();
     for name in folders.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
-        let values: Vec<_> = folders.iter().map(|own| own.get(name).filter(|value| *value != NULL_VALUE)).collect();
+        let values: Vec<_> =
+            folders.iter().map(|partition| partition.get(name).filter(|value| *value != NULL_VALUE)).collect();
         let matters =
             values.iter().any(|value| *value != values[0]) || !parse_folders(&arguments[0]).contains_key(name);
         let has_column = table.columns.iter().any(|column| normalize_name(&column.name) == normalize_name(name));

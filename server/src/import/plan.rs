@@ -193,7 +193,7 @@ impl ImportPlan {
         }
         self.warn_about_label(source, &column);
         self.notations.push(notation.unwrap_or_else(|question| {
-            if self.questions.iter().all(|asked| asked.option != question.option) {
+            if self.questions.iter().all(|earlier| earlier.option != question.option) {
                 self.questions.push(question);
             }
             Notation::Standard
@@ -262,7 +262,8 @@ impl ImportPlan {
 
     /// Lets the database that this plan creates hold the times of another file too.
     pub(super) fn extend_new_database(&mut self, needed: TimeLimits) {
-        let precision = std::cmp::min_by_key(self.limits.precision, needed.precision, |own| own.nanos_per_tick());
+        let precision =
+            std::cmp::min_by_key(self.limits.precision, needed.precision, |precision| precision.nanos_per_tick());
         self.limits = TimeLimits { precision, keep_minutes: self.limits.keep_minutes.max(needed.keep_minutes) };
         self.create[0] = format_create_database(&self.table.path.database, self.limits);
     }

@@ -84,10 +84,10 @@ fn limit_binary_columns(mapping: &mut ColumnMapping) {
         .iter_mut()
         .filter(|(_, column)| column.role != ColumnRole::Tag)
         .map(|(_, column)| &mut column.data_type);
-    let (binary, others): (Vec<_>, Vec<_>) = types.partition(|own| **own == DataType::BYTEA);
-    let free = ROW_BYTES_MAX.saturating_sub(others.iter().map(|own| own.length()).sum());
+    let (binary, others): (Vec<_>, Vec<_>) = types.partition(|data_type| **data_type == DataType::BYTEA);
+    let free = ROW_BYTES_MAX.saturating_sub(others.iter().map(|data_type| data_type.length()).sum());
     let length = (free / binary.len().max(1) as u32).saturating_sub(2).clamp(1, DataType::STRING_LENGTH_MAX);
-    binary.into_iter().for_each(|own| *own = DataType::Varbinary(length));
+    binary.into_iter().for_each(|data_type| *data_type = DataType::Varbinary(length));
 }
 
 /// Returns whether a column has neither a name nor values, as after a separator at the end of each line.
@@ -142,7 +142,10 @@ pub(super) fn has_time_name(name: &str) -> bool {
 /// Returns whether the files are divided by a column that is no part of the time.
 fn is_device_partition(profile: &Profile, index: usize) -> bool {
     let name = profile.layout.names[index].as_str();
-    let is_label = profile.options.stated_type(index).is_some_and(|own| own == DataType::Text || own.is_integer());
+    let is_label = profile
+        .options
+        .stated_type(index)
+        .is_some_and(|data_type| data_type == DataType::Text || data_type.is_integer());
     is_label
         && profile.options.stated[index].is_partition
         && !has_time_name(name)

@@ -43,7 +43,7 @@ impl TimeNotation {
 
     /// Returns the notations to try. The first is the one that the user has `given`, or else [`Self::ISO`].
     pub(super) fn list_candidates(given: Option<&str>) -> Result<Vec<Self>> {
-        let mut all = vec![
+        let mut candidates = vec![
             Self::ISO,
             Self { name: "dmy", label: "day first", rule: Rule::Ordered(DateOrder::Dmy) },
             Self { name: "mdy", label: "month first", rule: Rule::Ordered(DateOrder::Mdy) },
@@ -52,7 +52,7 @@ impl TimeNotation {
             Self { name: "spreadsheet", label: "a spreadsheet's days since 1900", rule: Rule::Spreadsheet },
         ];
         if let Some(given) = given {
-            return Ok(vec![match all.into_iter().find(|notation| notation.name.eq_ignore_ascii_case(given)) {
+            return Ok(vec![match candidates.into_iter().find(|notation| notation.name.eq_ignore_ascii_case(given)) {
                 Some(named) => named,
                 None => Self {
                     name: "",
@@ -67,9 +67,13 @@ impl TimeNotation {
             ("epoch us", "microseconds since 1970", 1e6),
             ("epoch ns", "nanoseconds since 1970", 1e9),
         ] {
-            all.push(Self { name, label, rule: Rule::Epoch { format: TimeFormat::parse(name)?.into(), per_second } });
+            candidates.push(Self {
+                name,
+                label,
+                rule: Rule::Epoch { format: TimeFormat::parse(name)?.into(), per_second },
+            });
         }
-        Ok(all)
+        Ok(candidates)
     }
 
     /// Returns whether ordinary numbers look like this notation, so that the user must confirm it.

@@ -175,8 +175,9 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         Statement::Channel(ChannelCommand::Notify(..)) => Action::WriteRows,
         Statement::Use(database) => Action::Use(database),
         Statement::Prepare { name, types, text } => {
-            let oid =
-                |name: &String| PgType::from_name(name).filter(|of| *of != PgType::UNKNOWN).map_or(0, |of| of.oid);
+            let oid = |name: &String| {
+                PgType::from_name(name).filter(|pg_type| *pg_type != PgType::UNKNOWN).map_or(0, |pg_type| pg_type.oid)
+            };
             Action::Prepare(name, PreparedStatement::new(text, types.iter().map(oid).collect(), escapes))
         }
         Statement::Execute { name, arguments } if !arguments.iter().any(syntax::side_effects::has_side_effects) => {

@@ -248,7 +248,9 @@ impl Batch {
             }
             (_, running) => {
                 self.answered = true;
-                if let (reply::DATA_ROW, Some(Action::SetConfig(calls))) = (kind, running.and_then(|of| of.action())) {
+                if let (reply::DATA_ROW, Some(Action::SetConfig(calls))) =
+                    (kind, running.and_then(|request| request.action()))
+                {
                     state.record_row(calls, &message.fields(charset).values().unwrap_or_default());
                 }
             }

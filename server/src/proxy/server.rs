@@ -265,11 +265,12 @@ impl ServerConnection {
 
 /// Returns the SQL text of a PREPARE that recreates `statement` under `name`.
 fn prepare_statement(name: &str, statement: &PreparedStatement) -> String {
-    let type_name = |oid: &u32| match PgType::from_oid(*oid).map(|of| (of.name, PgType::from_oid(of.element))) {
-        Some((_, Some(element))) => format!("{}[]", element.name),
-        Some((name, None)) => name.to_owned(),
-        None => "unknown".to_owned(),
-    };
+    let type_name =
+        |oid: &u32| match PgType::from_oid(*oid).map(|pg_type| (pg_type.name, PgType::from_oid(pg_type.element))) {
+            Some((_, Some(element))) => format!("{}[]", element.name),
+            Some((name, None)) => name.to_owned(),
+            None => "unknown".to_owned(),
+        };
     let types = statement.types.iter().map(type_name).collect::<Vec<_>>().join(", ");
     let types = if types.is_empty() { types } else { format!("({types})") };
     format!("PREPARE {} {types} AS {}", quote_with_backticks(name), statement.text)

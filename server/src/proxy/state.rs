@@ -199,7 +199,7 @@ impl SessionState {
     }
 
     fn find_savepoint(&self, name: &str) -> Option<usize> {
-        self.savepoints.iter().rposition(|(own, _)| own == name)
+        self.savepoints.iter().rposition(|(savepoint, _)| savepoint == name)
     }
 
     /// Returns whether the session has no USE, committed setting changes or prepared statements to restore on a new

@@ -110,7 +110,7 @@ impl StatementLog {
         if shard.len() >= ENTRIES_MAX / SHARDS && !shard.contains_key(&key) {
             // Evict the least used tenth. Usage decays, so that yesterday's statements make room for today's.
             let mut ranked: Vec<_> = shard.iter_mut().map(|(key, totals)| (totals.decay_usage(), *key)).collect();
-            ranked.sort_unstable_by(|one, other| one.0.total_cmp(&other.0));
+            ranked.sort_unstable_by(|first, other| first.0.total_cmp(&other.0));
             ranked[..ranked.len() / 10].iter().for_each(|(_, key)| drop(shard.remove(key)));
         }
         update(shard.entry(key).or_insert_with(|| Box::new(Totals::new(user, database, text))));
@@ -123,7 +123,7 @@ impl StatementLog {
             StatisticsRequest::Totals => {
                 self.shards
                     .iter()
-                    .for_each(|shard| answer.totals.extend(shard.lock().values().map(|own| own.summarize())));
+                    .for_each(|shard| answer.totals.extend(shard.lock().values().map(|totals| totals.summarize())));
             }
             StatisticsRequest::Slow => answer.slow.extend(self.slow.lock().iter().cloned()),
             StatisticsRequest::Reset => self.shards.iter().for_each(|shard| shard.lock().clear()),
@@ -140,13 +140,13 @@ mod tests {
     fn a_frequent_statement_survives_many_rare_ones() {
         let log = StatementLog::new(0);
         let run = |text: &str, nanos| {
-            log.update_totals("u", "d", &StatementText::from_label(text), |own| own.add(nanos, 1, false))
+            log.update_totals("u", "d", &StatementText::from_label(text), |totals| totals.add(nanos, 1, false))
         };
         (1..=1000).for_each(|micros| run("frequent", micros * 1000));
         (0..3 * ENTRIES_MAX).for_each(|number| run(&format!("rare{number}"), 1));
-        let all = log.handle_request(StatisticsRequest::Totals).totals;
-        assert!(all.len() <= ENTRIES_MAX);
-        let frequent = all.iter().find(|totals| totals.query == "frequent").unwrap();
+        let entries = log.handle_request(StatisticsRequest::Totals).totals;
+        assert!(entries.len() <= ENTRIES_MAX);
+        let frequent = entries.iter().find(|totals| totals.query == "frequent").unwrap();
         assert_eq!((frequent.calls, frequent.min_ns, frequent.stddev_ns / 1000), (1000, 1000, 288));
         assert!((990_000..=1_000_000).contains(&frequent.p99_ns));
     }

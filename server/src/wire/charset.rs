@@ -43,7 +43,7 @@ impl ValueKind {
     pub(crate) fn classify(pg_type: PgType, binary: bool) -> Self {
         let is_text = |oid: u32| {
             let texts = [PgType::TEXT, PgType::VARCHAR, PgType::BPCHAR, PgType::NAME, PgType::JSON, PgType::JSONB];
-            oid == PgType::UNKNOWN.oid || texts.iter().any(|of| of.oid == oid)
+            oid == PgType::UNKNOWN.oid || texts.iter().any(|pg_type| pg_type.oid == oid)
         };
         match pg_type {
             _ if !binary || is_text(pg_type.oid) => Self::Text,
@@ -73,14 +73,18 @@ impl Charset {
 
     fn decode_byte(self, byte: u8) -> Option<char> {
         match byte.checked_sub(0x80).and_then(|at| WIN1252_CHARS.get(usize::from(at))) {
-            Some(own) if self == Self::Win1252 => Some(*own).filter(|own| *own != '\0'),
+            Some(character) if self == Self::Win1252 => Some(*character).filter(|character| *character != '\0'),
             _ => Some(char::from(byte)),
         }
     }
 
     fn encode_char(self, character: char) -> Option<u8> {
-        let windows =
-            || WIN1252_CHARS.iter().position(|own| *own == character && *own != '\0').map(|at| 0x80 + at as u8);
+        let windows = || {
+            WIN1252_CHARS
+                .iter()
+                .position(|candidate| *candidate == character && *candidate != '\0')
+                .map(|at| 0x80 + at as u8)
+        };
         match u8::try_from(u32::from(character)) {
             Ok(0x80..=0x9f) if self == Self::Win1252 => None,
             Ok(byte) => Some(byte),
@@ -175,7 +179,7 @@ impl Charset {
     /// Converts the protocol message at `out[at..]` from UTF-8 to the client's encoding, in place. This affects column
     /// names, errors, notices, command tags and settings.
     pub(crate) fn convert_message(self, out: &mut BytesMut, at: usize) {
-        let done = self.rewrite(out, at, |message, out| {
+        let result = self.rewrite(out, at, |message, out| {
             let kind = message[0];
             let body = &message[5..];
             put_frame(kind, out, |out| match kind {
@@ -201,7 +205,7 @@ impl Charset {
                 }
             })
         });
-        debug_assert!(done.is_ok(), "a conversion with a replacement character cannot fail");
+        debug_assert!(result.is_ok(), "a conversion with a replacement character cannot fail");
     }
 
     fn put_fields(self, mut row: &[u8], values: &[ValueKind], out: &mut BytesMut) -> Result<()> {
@@ -319,8 +323,8 @@ mod tests {
         let mut out = row(&[Some("für".as_bytes()), Some(&[0xc3, 0xbc]), None]);
         out.extend_from_slice(&row(&[Some(b"x"), None, Some("é".as_bytes())]));
         Charset::Latin1.convert_data_rows(&mut out, 0, &kinds).unwrap();
-        let mut wanted = row(&[Some(b"f\xfcr"), Some(&[0xc3, 0xbc]), None]);
-        wanted.extend_from_slice(&row(&[Some(b"x"), None, Some(b"\xe9")]));
-        assert_eq!(out, wanted);
+        let mut expected = row(&[Some(b"f\xfcr"), Some(&[0xc3, 0xbc]), None]);
+        expected.extend_from_slice(&row(&[Some(b"x"), None, Some(b"\xe9")]));
+        assert_eq!(out, expected);
     }
 }

@@ -206,7 +206,7 @@ where
 
     async fn dispatch_message(&mut self, kind: u8, message: Result<Message>) -> Result<bool, WireError> {
         let simple = matches!(kind, b'Q' | b'F');
-        let done = match message {
+        let result = match message {
             Err(error) => Err(WireError::Statement(error)),
             Ok(Message::Terminate(_)) => return Ok(false),
             Ok(Message::Query(query)) => self.handle_query(query.query).await,
@@ -219,7 +219,7 @@ where
             Ok(_) if self.skipping => return Ok(true),
             Ok(message) => self.handle_extended(message).await,
         };
-        match done {
+        match result {
             Ok(()) => self.audit(SessionAuditor::succeed),
             Err(WireError::Statement(error)) if error.state() != SqlState::ConnectionFailure => {
                 self.report_error(&error);
@@ -428,7 +428,7 @@ where
                 let _ = self.guard.run(&mut self.input, self.session.end_implicit(false)).await;
                 Err(WireError::Statement(error))
             }
-            done => done,
+            result => result,
         }
     }
 
@@ -560,7 +560,7 @@ where
         if std::mem::take(&mut self.implicit) {
             match self.end_implicit(ok).await {
                 Err(WireError::Statement(error)) => self.report_error(&error),
-                done => done?,
+                result => result?,
             }
         }
         self.send_ready().await

@@ -60,8 +60,8 @@ impl ConnectionCounts {
 
     /// Counts a new connection, or fails with 53300. `open_files` says whether enough file descriptors are left.
     pub(super) fn admit(&mut self, mut new: Applicant, open_files: Result<()>) -> Result<Applicant> {
-        let own = self.by_user.get(&new.user).copied().unwrap_or(0);
-        if new.user_limit.is_some_and(|limit| own as u64 >= limit) {
+        let user_connections = self.by_user.get(&new.user).copied().unwrap_or(0);
+        if new.user_limit.is_some_and(|limit| user_connections as u64 >= limit) {
             fail!(TooManyConnections, "too many connections for role \"{}\"", new.user);
         }
         if new
@@ -70,7 +70,7 @@ impl ConnectionCounts {
         {
             fail!(TooManyConnections, "too many connections for database \"{}\"", new.database);
         }
-        let reserve = if own < self.reserve.div_ceil(RESERVE_DIVISOR) { self.reserve } else { 0 };
+        let reserve = if user_connections < self.reserve.div_ceil(RESERVE_DIVISOR) { self.reserve } else { 0 };
         let room = match self.total < self.total_max.saturating_add(reserve) {
             true => open_files,
             false => Err(error!(TooManyConnections, "sorry, too many clients already")

@@ -46,13 +46,13 @@ impl<S: WireSession> Statement<S> {
     /// Checks a Bind message for this statement, which is called `name`, and takes its parameters.
     fn read_parameters(&self, name: &str, bind: &mut Bind, charset: Charset) -> Result<Vec<Parameter>> {
         let given = bind.parameters.len();
-        let wanted = self.description.parameters.len();
+        let expected = self.description.parameters.len();
         let formats = &bind.parameter_format_codes;
         check_formats(formats, given, "parameter", || format!("{given} parameters"))?;
-        if given != wanted {
+        if given != expected {
             fail!(
                 ProtocolViolation,
-                "bind message supplies {given} parameters, but prepared statement \"{name}\" requires {wanted}"
+                "bind message supplies {given} parameters, but prepared statement \"{name}\" requires {expected}"
             );
         }
         if let Some(columns) = &self.description.columns {
@@ -106,14 +106,14 @@ enum PortalState {
 fn is_binary(formats: &[i16], at: usize) -> bool {
     match formats {
         [] => false,
-        [all] => *all == 1,
+        [format] => *format == 1,
         each => each.get(at) == Some(&1),
     }
 }
 
-fn check_formats(formats: &[i16], count: usize, what: &str, of: impl FnOnce() -> String) -> Result<()> {
+fn check_formats(formats: &[i16], count: usize, what: &str, describe_expected: impl FnOnce() -> String) -> Result<()> {
     if formats.len() > 1 && formats.len() != count {
-        fail!(ProtocolViolation, "bind message has {} {what} formats but {}", formats.len(), of());
+        fail!(ProtocolViolation, "bind message has {} {what} formats but {}", formats.len(), describe_expected());
     }
     match formats.iter().find(|code| !matches!(code, 0 | 1)) {
         Some(code) => fail!(InvalidParameterValue, "unsupported format code: {code}"),
@@ -204,16 +204,16 @@ where
         if name.is_empty() {
             return Ok(known.ok_or_else(|| unknown_statement(name))?);
         }
-        let Some(kept) = self.session.stored_statement(name) else {
+        let Some(stored) = self.session.stored_statement(name) else {
             self.statements.remove(name);
             return Err(unknown_statement(name).into());
         };
-        if let Some(known) = known.filter(|known| known.number == kept.number) {
+        if let Some(known) = known.filter(|known| known.number == stored.number) {
             return Ok(known);
         }
-        let text = kept.text.clone();
-        let types = kept.types.clone();
-        let number = kept.number;
+        let text = stored.text.clone();
+        let types = stored.types.clone();
+        let number = stored.number;
         let statement = Arc::new(Statement { number, ..self.prepare(&text, &types).await? });
         self.statements.insert(name.to_owned(), Arc::clone(&statement));
         Ok(statement)
@@ -222,8 +222,8 @@ where
     async fn bind(&mut self, bind: Bind) -> Result<(), WireError> {
         let name = bind.statement_name.clone().unwrap_or_default();
         let statement = self.find_statement(&name).await?;
-        if let Some(kept) = self.session.stored_statement(&name) {
-            kept.info.count_execution();
+        if let Some(stored) = self.session.stored_statement(&name) {
+            stored.info.count_execution();
         }
         Ok(self.bind_to(statement, &name, bind)?)
     }
@@ -424,8 +424,8 @@ where
         };
         match outcome {
             Outcome::Rows(rows) => {
-                if let Some(told) = &statement.description.columns {
-                    check_result_types(told, &rows.columns)?;
+                if let Some(described) = &statement.description.columns {
+                    check_result_types(described, &rows.columns)?;
                 }
                 let formats = &portal.formats;
                 check_formats(formats, rows.columns.len(), "result", || {

@@ -79,9 +79,9 @@ impl<R: AsyncRead + Unpin> Input<R> {
 
     /// Drops the buffered part of a message that was rejected for lack of memory. The rest is dropped as it arrives.
     fn discard_rejected(&mut self) {
-        let here = self.discard_bytes.min(self.buffer.len());
-        self.buffer.advance(here);
-        self.discard_bytes -= here;
+        let buffered_bytes = self.discard_bytes.min(self.buffer.len());
+        self.buffer.advance(buffered_bytes);
+        self.discard_bytes -= buffered_bytes;
     }
 
     /// Reads more bytes. It is cancel-safe: dropping the future loses no data.
@@ -176,9 +176,9 @@ impl<R: AsyncRead + Unpin> Input<R> {
             self.reservation = None;
             // Reserve twice the length, for the message and for what is built from it. COPY data is processed
             // incrementally and needs no extra memory.
-            let wanted = if kind == b'd' { length } else { 2 * length };
+            let needed_bytes = if kind == b'd' { length } else { 2 * length };
             if let Some(reserve) = self.reserve.as_ref().filter(|_| length > LARGE_MESSAGE_BYTES) {
-                match reserve(wanted) {
+                match reserve(needed_bytes) {
                     Ok(room) => self.reservation = Some(room),
                     Err(error) => {
                         (self.announced, self.discard_bytes) = (false, length + 1);

@@ -120,9 +120,9 @@ impl StatementGuard {
         if !self.is_uninterrupted() {
             return None;
         }
-        let done = std::panic::catch_unwind(AssertUnwindSafe(work));
-        let done = done.unwrap_or_else(|panic| Some(Err(panic_to_error(&*panic))))?;
-        Some(done.map_err(WireError::Statement))
+        let result = std::panic::catch_unwind(AssertUnwindSafe(work));
+        let result = result.unwrap_or_else(|panic| Some(Err(panic_to_error(&*panic))))?;
+        Some(result.map_err(WireError::Statement))
     }
 
     /// Runs `work` until it finishes or is interrupted. Meanwhile the client's input is read ahead, so that a
@@ -154,9 +154,9 @@ impl StatementGuard {
 
         // Most work completes at the first poll, and needs no timer or watchers.
         if self.is_uninterrupted()
-            && let Poll::Ready(done) = futures::poll!(&mut work)
+            && let Poll::Ready(result) = futures::poll!(&mut work)
         {
-            return flatten_panic(done);
+            return flatten_panic(result);
         }
         let mut interruption = tokio::select! {
             biased;
@@ -226,8 +226,8 @@ fn outcome_unknown(cause: &Error, written_rows: u64) -> Error {
         .with_hint("Check what the statement has changed before you retry it.")
 }
 
-fn flatten_panic<T>(done: std::thread::Result<Result<T, WireError>>) -> Result<T, WireError> {
-    done.unwrap_or_else(|panic| Err(WireError::Statement(panic_to_error(&*panic))))
+fn flatten_panic<T>(result: std::thread::Result<Result<T, WireError>>) -> Result<T, WireError> {
+    result.unwrap_or_else(|panic| Err(WireError::Statement(panic_to_error(&*panic))))
 }
 
 /// Logs a panic and converts it to an internal error for the client. The session continues.

@@ -172,12 +172,12 @@ async fn negotiate_and_serve<B: Backend>(
         return reject_client(&caller, &mut Output::new(stream), &error).await;
     }
     let mut waiting = phase.clone();
-    let asked = tokio::select! {
-        asked = caller.pending.await_client(encryption::negotiate_tls(&offered.tls, stream)) => asked,
+    let negotiation = tokio::select! {
+        negotiation = caller.pending.await_client(encryption::negotiate_tls(&offered.tls, stream)) => negotiation,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => return,
         _ = waiting.wait_for(|now| *now >= ServerPhase::Draining) => return,
     };
-    match asked {
+    match negotiation {
         Ok(Ok(NegotiatedStream::Plain(stream, first))) => {
             let (reader, writer) = stream.into_split();
             serve_connection(

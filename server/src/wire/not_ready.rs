@@ -22,19 +22,19 @@ const CONCURRENT_REJECTS_MAX: usize = 64;
 
 /// Refuses connections while startup waits for the cluster. Runs until the future is dropped.
 pub(crate) async fn reject_during_startup(listener: &TcpListener, waiting: &StartupStatus) -> ! {
-    let mut told = JoinSet::new();
+    let mut rejections = JoinSet::new();
     loop {
         let Some(why) = waiting.reason() else {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
         if let Ok(Ok((stream, _))) = tokio::time::timeout(POLL_INTERVAL, listener.accept()).await {
-            told.spawn(tokio::time::timeout(REJECT_TIMEOUT, reject_client(stream, why)));
+            rejections.spawn(tokio::time::timeout(REJECT_TIMEOUT, reject_client(stream, why)));
         }
-        if told.len() >= CONCURRENT_REJECTS_MAX {
-            told.join_next().await;
+        if rejections.len() >= CONCURRENT_REJECTS_MAX {
+            rejections.join_next().await;
         }
-        while told.try_join_next().is_some() {}
+        while rejections.try_join_next().is_some() {}
     }
 }
 

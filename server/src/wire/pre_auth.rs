@@ -107,9 +107,9 @@ impl PreAuthPool {
         if next.is_ok_and(|next| !self.is_reserved_fd(&next)) {
             return Ok(());
         }
-        let most = self.files_max;
+        let files_max = self.files_max;
         Err(format!(
-            "open file limit too low: none of the {most} file descriptors is left for client connections; \
+            "open file limit too low: none of the {files_max} file descriptors is left for client connections; \
              {FILE_LIMIT_HINT}"
         ))
     }
@@ -166,13 +166,13 @@ impl PoolState {
 }
 
 impl PendingConnection {
-    /// Awaits `said`, typically a read from a client that has not logged in yet. Returns a fatal error if the
+    /// Awaits `input`, typically a read from a client that has not logged in yet. Returns a fatal error if the
     /// connection is evicted meanwhile to make room for a new one.
-    pub(crate) async fn await_client<T>(&self, said: impl Future<Output = T>) -> std::result::Result<T, WireError> {
+    pub(crate) async fn await_client<T>(&self, input: impl Future<Output = T>) -> std::result::Result<T, WireError> {
         let _silence = self.mark_evictable();
         tokio::select! {
             biased;
-            said = said => Ok(said),
+            input = input => Ok(input),
             () = self.slot.eviction.notified() => Err(WireError::Fatal(
                 error!(TooManyConnections, "too many connections are waiting to log in")
                     .with_hint("This connection was closed because it was idle the longest. Reconnect and log in \
@@ -234,8 +234,8 @@ mod tests {
         let silent = tokio::spawn(async move { first.await_client(pending::<()>()).await });
         let third = lobby.acquire(&file).await;
         assert!(began.elapsed() >= EVICTION_GRACE, "its first words might have come");
-        let told = silent.await.unwrap();
-        assert!(matches!(&told, Err(WireError::Fatal(error)) if error.state().code() == "53300"), "{told:?}");
+        let result = silent.await.unwrap();
+        assert!(matches!(&result, Err(WireError::Fatal(error)) if error.state().code() == "53300"), "{result:?}");
         // No connection is waiting for its client, so the next one waits until a slot is released.
         assert!(second.await_client(ready(())).await.is_ok());
         assert!(lobby.acquire(&file).now_or_never().is_none());

@@ -291,11 +291,11 @@ impl SessionObserver for SessionRegistry {}
 impl Connections for SessionRegistry {
     fn connections(&self) -> Vec<Connection> {
         let entries = self.entries.lock();
-        let mut all: Vec<Connection> = entries.values().map(|entry| entry.activity.0.lock().clone()).collect();
+        let mut connections: Vec<Connection> = entries.values().map(|entry| entry.activity.0.lock().clone()).collect();
         // A connection that has not finished its login has no user yet.
-        all.retain(|of| !of.user.is_empty());
-        all.sort_by_key(|of| (of.login_ms, of.backend));
-        all
+        connections.retain(|connection| !connection.user.is_empty());
+        connections.sort_by_key(|connection| (connection.login_ms, connection.backend));
+        connections
     }
 
     fn statistics(&self, request: StatisticsRequest) -> StatementStatistics {

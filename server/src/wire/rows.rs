@@ -116,9 +116,9 @@ pub(crate) fn command_tag(word: &str, rows: u64) -> String {
 }
 
 /// Checks that the result columns still have the types that were described to the client.
-pub(crate) fn check_result_types(told: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
+pub(crate) fn check_result_types(described: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
     let types = |columns: &[OutputColumn]| columns.iter().map(|column| column.pg_type.oid).collect::<Vec<_>>();
-    if types(told) == types(now) {
+    if types(described) == types(now) {
         return Ok(());
     }
     // pgjdbc recognizes this error by its routine, and prepares the statement again automatically.

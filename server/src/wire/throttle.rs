@@ -65,18 +65,18 @@ impl LoginThrottle {
     /// Records a wrong password, and returns the failure count and the time at which to respond.
     pub(super) fn record_failure(&self, address: IpAddr, user: &str, now: Instant) -> Failures {
         let key = self.hasher.hash_one((address, user));
-        let mut all = self.failures.lock();
-        let earlier = all.remove(&key).filter(|earlier| now < earlier.answer_at + FORGET_AFTER);
+        let mut failures_by_key = self.failures.lock();
+        let earlier = failures_by_key.remove(&key).filter(|earlier| now < earlier.answer_at + FORGET_AFTER);
         let earlier = earlier.unwrap_or(Failures { count: 0, answer_at: now });
         let delay = DELAY_MIN.saturating_mul(2_u32.saturating_pow(earlier.count)).min(DELAY_MAX);
         let answer_at = (earlier.answer_at.max(now) + delay).min(now + WAIT_MAX);
-        if all.len() >= CLIENTS_MAX
-            && let Some((&oldest, _)) = all.iter().min_by_key(|(_, failures)| failures.answer_at)
+        if failures_by_key.len() >= CLIENTS_MAX
+            && let Some((&oldest, _)) = failures_by_key.iter().min_by_key(|(_, failures)| failures.answer_at)
         {
-            all.remove(&oldest);
+            failures_by_key.remove(&oldest);
         }
         let failures = Failures { count: earlier.count.saturating_add(1), answer_at };
-        all.insert(key, failures);
+        failures_by_key.insert(key, failures);
         failures
     }
 
@@ -86,10 +86,10 @@ impl LoginThrottle {
     /// reveal which guess was right.
     pub(super) fn record_success(&self, address: IpAddr, user: &str, now: Instant) -> Option<Instant> {
         let key = self.hasher.hash_one((address, user));
-        let mut all = self.failures.lock();
-        let pending = all.get(&key).map(|failures| failures.answer_at).filter(|answer_at| *answer_at > now);
+        let mut failures_by_key = self.failures.lock();
+        let pending = failures_by_key.get(&key).map(|failures| failures.answer_at).filter(|answer_at| *answer_at > now);
         if pending.is_none() {
-            all.remove(&key);
+            failures_by_key.remove(&key);
         }
         pending
     }

@@ -55,8 +55,8 @@ fn out_of_memory(message: &str) -> Error {
 
 /// Converts an I/O error on a temporary file.
 fn from_io(io: &std::io::Error) -> Error {
-    if let Some(own) = io.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        return own.clone();
+    if let Some(inner) = io.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        return inner.clone();
     }
     let text = io.to_string();
     if text.contains("used disk space during the spilling process") {
@@ -156,8 +156,8 @@ pub fn unsupported_subquery() -> Error {
 }
 
 fn from_boxed(error: &(dyn std::error::Error + Send + Sync + 'static)) -> Error {
-    if let Some(own) = error.downcast_ref::<Error>() {
-        return own.clone();
+    if let Some(inner) = error.downcast_ref::<Error>() {
+        return inner.clone();
     }
     if let Some(spotted) = error.downcast_ref::<LocatedError>() {
         return spotted.error().clone();
@@ -268,9 +268,10 @@ fn from_schema_error(error: &SchemaError) -> Error {
 fn from_plan_message(message: &str) -> Error {
     let has = |words: &str| message.contains(words);
     // DataFusion wraps the argument type errors of our own functions in more text.
-    if let Some((_, own)) = message.split_once("External error: ") {
-        let own = own.split_once(". No function matches").map_or(own, |(own, _)| own);
-        return from_engine_message(SqlState::UndefinedFunction, own);
+    if let Some((_, inner_message)) = message.split_once("External error: ") {
+        let inner_message =
+            inner_message.split_once(". No function matches").map_or(inner_message, |(inner_message, _)| inner_message);
+        return from_engine_message(SqlState::UndefinedFunction, inner_message);
     }
     if has("must be part of GROUP BY") || has("must appear in the GROUP BY") || has("GROUP BY clause or") {
         return Error::new(SqlState::GroupingError, translate_grouping_message(message));

@@ -158,7 +158,7 @@ impl SessionLocks {
         loop {
             let vgroups = table.locate_shards(&*self.plane);
             let mut clocks = Vec::new();
-            for shards in vgroups.chunk_by(|one, next| one == next).map(<[_]>::len).collect::<Vec<_>>() {
+            for shards in vgroups.chunk_by(|vgroup, next| vgroup == next).map(<[_]>::len).collect::<Vec<_>>() {
                 let address = LockAddress { hash: table.relation.shard_hash(clocks.len() as u8), ..table.address() };
                 let clock = holder.read_clock(address).await?;
                 clocks.resize(clocks.len() + shards, clock);

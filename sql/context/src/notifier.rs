@@ -101,13 +101,13 @@ impl Notifier {
     /// Forgets a savepoint and all later ones.
     pub fn release_savepoint(&self, name: &str) {
         let savepoints = &mut self.pending.lock().savepoints;
-        savepoints.truncate(savepoints.iter().rposition(|(own, _)| own == name).unwrap_or(usize::MAX));
+        savepoints.truncate(savepoints.iter().rposition(|(savepoint, _)| savepoint == name).unwrap_or(usize::MAX));
     }
 
     /// Discards the commands since a savepoint.
     pub fn roll_back_to(&self, name: &str) {
         let pending = &mut *self.pending.lock();
-        let Some(index) = pending.savepoints.iter().rposition(|(own, _)| own == name) else { return };
+        let Some(index) = pending.savepoints.iter().rposition(|(savepoint, _)| savepoint == name) else { return };
         pending.savepoints.truncate(index + 1);
         for command in pending.commands.drain(pending.savepoints[index].1..) {
             pending.bytes -= command.bytes();

@@ -41,7 +41,8 @@ pub(super) fn translate_metric(name: &str, unit: &str, suffix: Option<&str>) -> 
     let mut words: Vec<&str> = split(name).filter(|word| Some(*word) != suffix).collect();
     let (main, divisor) = unit.split_once('/').unwrap_or((unit, ""));
     for (prefix, symbol, known) in [(None, main.trim(), &UNITS[..]), (Some("per"), divisor.trim(), &DIVISORS[..])] {
-        let spelled = known.iter().find(|(own, _)| *own == symbol).map_or(symbol, |(_, spelled)| spelled);
+        let spelled =
+            known.iter().find(|(known_symbol, _)| *known_symbol == symbol).map_or(symbol, |(_, spelled)| spelled);
         // Braces enclose an annotation, which is no unit.
         if !spelled.is_empty() && !spelled.contains('{') && !words.contains(&spelled) {
             words.extend(prefix.into_iter().chain(split(spelled)));

@@ -56,7 +56,9 @@ impl<'a> Message<'a> {
     }
 
     fn select(self, number: u64) -> impl Iterator<Item = Result<Field<'a>>> + Send {
-        self.filter_map(move |field| field.map(|(own, value)| (own == number).then_some(value)).transpose())
+        self.filter_map(move |field| {
+            field.map(|(field_number, value)| (field_number == number).then_some(value)).transpose()
+        })
     }
 
     /// Returns the items of a repeated field of messages or strings.

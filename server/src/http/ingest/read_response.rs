@@ -46,7 +46,7 @@ impl ReadResponse {
     pub(super) async fn add_series(&mut self, labels: &Labels, mut samples: Vec<Sample>) -> Result<()> {
         samples.sort_unstable();
         samples.iter_mut().for_each(|(time, _)| *time = time.div_euclid(1_000_000));
-        samples.dedup_by(|next, kept| (next.0 == kept.0).then(|| *kept = *next).is_some());
+        samples.dedup_by(|next, previous| (next.0 == previous.0).then(|| *previous = *next).is_some());
         let labels: Vec<u8> = labels.iter().flat_map(encode_label).collect();
         let sample_bytes: usize = samples.iter().map(|(time, _)| 2 + measure_sample(*time)).sum();
         push_field_start(&mut self.block, SERIES, labels.len() + sample_bytes);

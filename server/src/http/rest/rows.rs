@@ -27,8 +27,10 @@ impl RowFormat {
     /// Writes a whole result, and returns the number of its rows.
     pub(super) async fn send_rows(self, mut result: TextRows, output: &mut ResponseWriter) -> Result<u64> {
         let columns = result.rows.columns.clone();
-        let described =
-            columns.iter().zip(result.rows.schema.fields()).map(|(own, field)| describe_column(own, field.data_type()));
+        let described = columns
+            .iter()
+            .zip(result.rows.schema.fields())
+            .map(|(column, field)| describe_column(column, field.data_type()));
         output.put(r#"{"code":0,"column_meta":"#);
         output.put_json(&described.collect::<Vec<_>>());
         output.put(r#","data":["#);

@@ -63,7 +63,8 @@ impl WireSession for MockSession {
         if text.contains("syntax error") {
             return Err(error!(SyntaxError, "syntax error at or near \"error\"").at(8).with_hint("Write it well."));
         }
-        let statements = text.split(';').map(str::trim).filter(|of| !of.is_empty() && !of.starts_with("--"));
+        let statements =
+            text.split(';').map(str::trim).filter(|statement| !statement.is_empty() && !statement.starts_with("--"));
         Ok(statements.map(str::to_owned).collect())
     }
 
@@ -276,10 +277,10 @@ impl Client {
         let (stream, server) = tokio::io::duplex(1 << 20);
         let (phase, watching) = watch::channel(ServerPhase::Serving);
         let caller = caller(&shared, address).await;
-        let of = Arc::clone(&shared);
+        let server_shared = Arc::clone(&shared);
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(server);
-            serve_connection(&of, caller, Input::new(Box::new(reader)), Box::new(writer), watching).await;
+            serve_connection(&server_shared, caller, Input::new(Box::new(reader)), Box::new(writer), watching).await;
         });
         let mut client = Self { stream, shared, phase, pid: 0, secret: 0 };
         let answer = client.ask(hello).await;
@@ -293,15 +294,15 @@ impl Client {
     /// Sends `bytes`, and reads messages until ReadyForQuery, a password request or the end of the stream.
     async fn ask(&mut self, bytes: &[u8]) -> Vec<String> {
         let _ = self.stream.write_all(bytes).await;
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         while let Some(message) = self.message().await {
             let last = message.starts_with("Ready") || message.starts_with("Auth SASL");
-            told.push(message);
+            replies.push(message);
             if last {
                 break;
             }
         }
-        told
+        replies
     }
 
     async fn message(&mut self) -> Option<String> {
@@ -364,10 +365,10 @@ impl Client {
 
 #[tokio::test]
 async fn startup_and_rejections() {
-    let (_, told) = Client::open(None, &startup(&["user", "root", "database", "d"]), "127.0.0.1").await;
-    assert_eq!(told, ["Auth Ok", "Status server_version|15.0|", "Key", "Ready I"]);
-    let (_, told) = Client::open(None, &startup(&["user", "root", "_pq_.x", "1"]), "127.0.0.1").await;
-    assert_eq!(told[..2], ["Negotiate [0, 3, 0, 0] _pq_.x|", "Auth Ok"]);
+    let (_, replies) = Client::open(None, &startup(&["user", "root", "database", "d"]), "127.0.0.1").await;
+    assert_eq!(replies, ["Auth Ok", "Status server_version|15.0|", "Key", "Ready I"]);
+    let (_, replies) = Client::open(None, &startup(&["user", "root", "_pq_.x", "1"]), "127.0.0.1").await;
+    assert_eq!(replies[..2], ["Negotiate [0, 3, 0, 0] _pq_.x|", "Auth Ok"]);
     for (hello, address, state) in [
         (startup(&["user", "root"]), "10.1.2.3", "C28000"),
         (startup(&["user", "root", "database", "absent"]), "127.0.0.1", "C3D000"),
@@ -377,8 +378,8 @@ async fn startup_and_rejections() {
         (packet(None, &[0, 2, 0, 0, 0]), "127.0.0.1", "C0A000"),
         (vec![0x7f, 0xff, 0xff, 0xff, 0, 3, 0, 0], "127.0.0.1", "C08P01"),
     ] {
-        let (_, told) = Client::open(None, &hello, address).await;
-        assert!(told.len() == 1 && told[0].starts_with(&format!("Error SFATAL {state}")), "{told:?}");
+        let (_, replies) = Client::open(None, &hello, address).await;
+        assert!(replies.len() == 1 && replies[0].starts_with(&format!("Error SFATAL {state}")), "{replies:?}");
     }
 }
 
@@ -412,18 +413,21 @@ async fn session_starts_after_declined_encryption() {
 async fn wrong_passwords_and_unknown_users_fail_alike() {
     let mut answers = Vec::new();
     for name in ["secret", "nobody"] {
-        let (mut client, told) = Client::open(None, &startup(&["user", name]), "127.0.0.1").await;
-        assert_eq!(told, ["Auth SASL 10 SCRAM-SHA-256||"]);
+        let (mut client, replies) = Client::open(None, &startup(&["user", name]), "127.0.0.1").await;
+        assert_eq!(replies, ["Auth SASL 10 SCRAM-SHA-256||"]);
         let first = b"n,,n=,r=abcdefghijklmnop";
         let mut body = strings(&["SCRAM-SHA-256"]);
         body.put_u32(first.len() as u32);
         body.extend_from_slice(first);
-        let told = client.ask(&packet(Some(b'p'), &body)).await;
-        assert!(told[0].starts_with("Auth SASL 11 r=abcdefghijklmnop") && told[0].ends_with(",i=4096"), "{told:?}");
-        let nonce = told[0]["Auth SASL 11 ".len()..].split(',').next().unwrap().to_owned();
+        let replies = client.ask(&packet(Some(b'p'), &body)).await;
+        assert!(
+            replies[0].starts_with("Auth SASL 11 r=abcdefghijklmnop") && replies[0].ends_with(",i=4096"),
+            "{replies:?}"
+        );
+        let nonce = replies[0]["Auth SASL 11 ".len()..].split(',').next().unwrap().to_owned();
         let proof = "A".repeat(43) + "=";
-        let told = client.ask(&packet(Some(b'p'), format!("c=biws,{nonce},p={proof}").as_bytes())).await;
-        answers.push(told[0].replace(name, "X"));
+        let replies = client.ask(&packet(Some(b'p'), format!("c=biws,{nonce},p={proof}").as_bytes())).await;
+        answers.push(replies[0].replace(name, "X"));
     }
     assert_eq!(answers[0], "Error SFATAL C28P01 Mpassword authentication failed for user \"X\"");
     assert_eq!(answers[0], answers[1]);
@@ -432,8 +436,8 @@ async fn wrong_passwords_and_unknown_users_fail_alike() {
 #[tokio::test]
 async fn large_messages_are_rejected_before_login() {
     let (mut client, _) = Client::open(None, &startup(&["user", "secret"]), "127.0.0.1").await;
-    let told = client.ask(&query(&"x".repeat(SMALL_MESSAGE_BYTES_MAX))[..100]).await;
-    assert!(told[0].starts_with("Error SFATAL C08P01 Minvalid message length"), "{told:?}");
+    let replies = client.ask(&query(&"x".repeat(SMALL_MESSAGE_BYTES_MAX))[..100]).await;
+    assert!(replies[0].starts_with("Error SFATAL C08P01 Minvalid message length"), "{replies:?}");
 }
 
 #[tokio::test]
@@ -469,8 +473,8 @@ async fn simple_protocol() {
         client.ask(&query("notice")).await,
         ["Notice SNOTICE C00000 Mhear", "Complete SET|", "Status TimeZone|UTC|", "Ready I"]
     );
-    let told = client.ask(&query("panic")).await;
-    assert!(told[0].starts_with("Error SERROR CXX000 Minternal error: a defect"), "{told:?}");
+    let replies = client.ask(&query("panic")).await;
+    assert!(replies[0].starts_with("Error SERROR CXX000 Minternal error: a defect"), "{replies:?}");
     assert_eq!(client.ask(&query("begin")).await, ["Complete BEGIN|", "Ready T"]);
     assert_eq!(client.ask(&query("fail")).await, ["Error SERROR C42P01 Mno such table", "Ready E"]);
     assert_eq!(client.ask(&query("x")).await, ["Error SERROR C25P02 Mcurrent transaction is aborted", "Ready E"]);
@@ -484,18 +488,18 @@ async fn copy_out_framing_matches_postgresql() {
         client.ask(&query("copy 2")).await,
         ["CopyOut 0", "Copy 0\tt0\n", "Copy 1\tt1\n", "CopyDone", "Complete COPY 2|", "Ready I"]
     );
-    let told = client.ask(&query("binary 1")).await;
-    assert_eq!(told.len(), 6, "{told:?}");
-    assert!(told[1].starts_with("Copy PGCOPY\n") && told[1].ends_with("t0"));
+    let replies = client.ask(&query("binary 1")).await;
+    assert_eq!(replies.len(), 6, "{replies:?}");
+    assert!(replies[1].starts_with("Copy PGCOPY\n") && replies[1].ends_with("t0"));
     // The signature comes even without rows.
-    let told = client.ask(&query("binary 0")).await;
-    assert!(told.len() == 5 && told[1].starts_with("Copy PGCOPY\n"), "{told:?}");
+    let replies = client.ask(&query("binary 0")).await;
+    assert!(replies.len() == 5 && replies[1].starts_with("Copy PGCOPY\n"), "{replies:?}");
 }
 
 #[tokio::test]
 async fn extended_protocol() {
     let mut client = Client::root().await;
-    let all = [
+    let messages = [
         parse("", "rows 2"),
         describe(b'S', ""),
         bind("", "", &[], &[1, 0]),
@@ -504,7 +508,7 @@ async fn extended_protocol() {
         sync(),
     ];
     assert_eq!(
-        client.ask(&all.concat()).await,
+        client.ask(&messages.concat()).await,
         [
             "Parsed",
             "Parameters 0",
@@ -533,8 +537,8 @@ async fn extended_protocol() {
         (packet(Some(b'P'), b"\0\xff\0\0\0"), "C22021"),
     ] {
         // The messages after the error are skipped until Sync.
-        let told = client.ask(&[wrong, execute("also-nosuch", 0), sync()].concat()).await;
-        assert!(told.len() == 2 && told[0].starts_with(&format!("Error SERROR {state}")), "{state} {told:?}");
+        let replies = client.ask(&[wrong, execute("also-nosuch", 0), sync()].concat()).await;
+        assert!(replies.len() == 2 && replies[0].starts_with(&format!("Error SERROR {state}")), "{state} {replies:?}");
     }
 }
 
@@ -542,14 +546,14 @@ async fn extended_protocol() {
 async fn a_pipeline_is_one_transaction() {
     let mut client = Client::root().await;
     let run = |word: &str| [parse("", word), bind("", "", &[], &[]), execute("", 0)].concat();
-    let told = client.ask(&[run("a"), run("b"), sync()].concat()).await;
+    let replies = client.ask(&[run("a"), run("b"), sync()].concat()).await;
     assert_eq!(
-        told[2..],
+        replies[2..],
         ["Complete A|", "Parsed", "Bound", "Complete B|", "Status implicit|begin commit|", "Ready I"]
     );
-    let told = client.ask(&[run("a"), run("fail"), run("b"), sync()].concat()).await;
+    let replies = client.ask(&[run("a"), run("fail"), run("b"), sync()].concat()).await;
     assert_eq!(
-        told[2..],
+        replies[2..],
         [
             "Complete A|",
             "Parsed",
@@ -573,8 +577,8 @@ async fn suspended_portals_survive_sync_in_transaction() {
     assert_eq!(client.ask(&[execute("c", 2), sync()].concat()).await, ["Row 3 t3", "Row 4 t4", "Suspended", "Ready T"]);
     assert_eq!(client.ask(&[execute("c", 2), sync()].concat()).await, ["Complete SELECT 0|", "Ready T"]);
     client.ask(&query("commit")).await;
-    let told = client.ask(&[execute("c", 2), sync()].concat()).await;
-    assert!(told[0].starts_with("Error SERROR C34000"), "{told:?}");
+    let replies = client.ask(&[execute("c", 2), sync()].concat()).await;
+    assert!(replies[0].starts_with("Error SERROR C34000"), "{replies:?}");
 }
 
 #[tokio::test]
@@ -587,7 +591,7 @@ async fn cancel_timeout_and_shutdown() {
     shared.registry.cancel(pid, secret);
     assert_eq!(client.ask(&query("rows 0")).await.last().unwrap(), "Ready I");
     client.stream.write_all(&query("forever")).await.unwrap();
-    let told = tokio::join!(client.ask(&[]), async {
+    let replies = tokio::join!(client.ask(&[]), async {
         shared.registry.cancel(pid, secret.wrapping_add(1));
         tokio::task::yield_now().await;
         let mut body = 80_877_102u32.to_be_bytes().to_vec();
@@ -598,22 +602,22 @@ async fn cancel_timeout_and_shutdown() {
         }
         Client::join(Arc::clone(&shared), &packet(None, &body), "127.0.0.1").await
     });
-    assert_eq!(told.0, ["Error SERROR C57014 Mcanceling statement due to user request", "Ready I"]);
-    assert!(told.1.1.is_empty());
+    assert_eq!(replies.0, ["Error SERROR C57014 Mcanceling statement due to user request", "Ready I"]);
+    assert!(replies.1.1.is_empty());
     client.phase.send_replace(ServerPhase::Draining);
-    let told = client.ask(&[]).await;
-    assert_eq!(told, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
+    let replies = client.ask(&[]).await;
+    assert_eq!(replies, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
 
     let (mut client, _) = Client::open(Some(Duration::from_millis(5)), &startup(&["user", "root"]), "127.0.0.1").await;
-    let told = client.ask(&query("forever")).await;
-    assert_eq!(told, ["Error SERROR C57014 Mcanceling statement due to statement timeout", "Ready I"]);
+    let replies = client.ask(&query("forever")).await;
+    assert_eq!(replies, ["Error SERROR C57014 Mcanceling statement due to statement timeout", "Ready I"]);
 
     let mut client = Client::root().await;
     client.stream.write_all(&query("forever")).await.unwrap();
     client.phase.send_replace(ServerPhase::Draining);
     client.phase.send_replace(ServerPhase::Stopping);
-    let told = client.ask(&[]).await;
-    assert_eq!(told, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
+    let replies = client.ask(&[]).await;
+    assert_eq!(replies, ["Error SFATAL C57P01 Mterminating connection due to administrator command"]);
 }
 
 #[tokio::test]
@@ -630,8 +634,8 @@ async fn disconnect_frees_connection_slot() {
     for _ in 0..3 {
         clients.push(Client::join(Arc::clone(&shared), &startup(&["user", "root"]), "127.0.0.1").await);
     }
-    let (_, told) = Client::join(shared, &startup(&["user", "root"]), "127.0.0.1").await;
-    assert!(told[0].starts_with("Error SFATAL C53300 Msorry, too many clients already"), "{told:?}");
+    let (_, replies) = Client::join(shared, &startup(&["user", "root"]), "127.0.0.1").await;
+    assert!(replies[0].starts_with("Error SFATAL C53300 Msorry, too many clients already"), "{replies:?}");
 }
 
 #[tokio::test]
@@ -641,15 +645,15 @@ async fn invalid_lengths_close_connection() {
         let mut bytes = BytesMut::new();
         bytes.put_u8(kind);
         bytes.put_u32(length);
-        let told = client.ask(&bytes).await;
-        assert!(told.len() == 1 && told[0].starts_with("Error SFATAL C08P01"), "{kind} {length} {told:?}");
+        let replies = client.ask(&bytes).await;
+        assert!(replies.len() == 1 && replies[0].starts_with("Error SFATAL C08P01"), "{kind} {length} {replies:?}");
     }
 }
 
 #[tokio::test]
 async fn large_result_is_complete_under_backpressure() {
     let mut client = Client::root().await;
-    let told = client.ask(&query("rows 100000")).await;
-    assert_eq!(told.len(), 100_003);
-    assert_eq!(told[100_000], "Row 99999 t99999");
+    let replies = client.ask(&query("rows 100000")).await;
+    assert_eq!(replies.len(), 100_003);
+    assert_eq!(replies[100_000], "Row 99999 t99999");
 }

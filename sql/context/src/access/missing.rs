@@ -18,10 +18,10 @@ const ENTRIES_MAX: usize = 100_000;
 pub struct MissingPrivileges(Mutex<BTreeMap<(String, DatabaseId, Object), Privileges>>);
 
 impl MissingPrivileges {
-    /// Records that a user needed one of the `wanted` privileges.
-    pub(super) fn record(&self, user: &str, database: DatabaseId, object: &Object, wanted: Privileges) {
-        let weakest = match wanted.iter().next() {
-            _ if matches!(object, Object::Sequence(..)) && wanted.overlaps(Privileges::USAGE) => Privileges::USAGE,
+    /// Records that a user needed one of `privileges`.
+    pub(super) fn record(&self, user: &str, database: DatabaseId, object: &Object, privileges: Privileges) {
+        let weakest = match privileges.iter().next() {
+            _ if matches!(object, Object::Sequence(..)) && privileges.overlaps(Privileges::USAGE) => Privileges::USAGE,
             first => first.map_or(Privileges::NONE, |(privilege, _)| privilege),
         };
         let mut entries = self.0.lock();
@@ -36,8 +36,9 @@ impl MissingPrivileges {
         let (entries, mut rows) = (self.0.lock().clone(), BTreeSet::new());
         for ((user, id, object), needed) in entries.iter().filter(|((user, ..), _)| catalog.users.contains_key(user)) {
             let principal = catalog.principal(user);
-            let lacking =
-                needed.iter().filter(|(one, _)| principal.granted_permission(*one, *id, object) != Permission::Full);
+            let lacking = needed
+                .iter()
+                .filter(|(privilege, _)| principal.granted_permission(*privilege, *id, object) != Permission::Full);
             let keywords: Vec<_> = lacking.map(|(_, keyword)| keyword).collect();
             let database = catalog.database_by_id(*id).filter(|_| !keywords.is_empty());
             if let Some(target) = database.and_then(|database| format_target(database, object)) {
@@ -53,10 +54,10 @@ impl MissingPrivileges {
 
 /// Returns the ON clause for an object, in a form that works from any database. Returns `None` if it was dropped.
 fn format_target(database: &Database, object: &Object) -> Option<String> {
-    let own = quote_if_needed(&database.name);
+    let database_name = quote_if_needed(&database.name);
     let qualify = |stored: &str| match split_name(stored) {
-        (PUBLIC, name) => format!("{own}.{}", quote_if_needed(name)),
-        (schema, name) => format!("{own}.{}.{}", quote_if_needed(schema), quote_if_needed(name)),
+        (PUBLIC, name) => format!("{database_name}.{}", quote_if_needed(name)),
+        (schema, name) => format!("{database_name}.{}.{}", quote_if_needed(schema), quote_if_needed(name)),
     };
     Some(match object {
         Object::Relation(suid) => match database.relations.get_by_suid(*suid) {
@@ -64,10 +65,11 @@ fn format_target(database: &Database, object: &Object) -> Option<String> {
             None => qualify(&database.views.values().find(|view| view.suid == *suid)?.name),
         },
         Object::Sequence(suid, column) => {
-            let sequence = database.relations.get_by_suid(*suid)?.sequences().find(|own| own.column == *column)?;
+            let sequence =
+                database.relations.get_by_suid(*suid)?.sequences().find(|sequence| sequence.column == *column)?;
             format!("SEQUENCE {}", qualify(&sequence.name))
         }
-        Object::Database => format!("DATABASE {own}"),
-        Object::Contents | Object::Schema(_) | Object::Defaults { .. } => format!("{own}.*"),
+        Object::Database => format!("DATABASE {database_name}"),
+        Object::Contents | Object::Schema(_) | Object::Defaults { .. } => format!("{database_name}.*"),
     })
 }

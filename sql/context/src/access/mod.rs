@@ -41,14 +41,14 @@ pub struct AccessCheck<'a> {
 
 /// Checks that a user may connect to a database, or name it from another one. An unknown database passes.
 pub fn check_connect(catalog: &Catalog, user: &str, database: &str) -> Result<()> {
-    let (Some(own), false) = (catalog.database(database), catalog.is_superuser(user)) else { return Ok(()) };
-    if catalog.database_attribute(own.id, Attribute::RefuseConnections).is_some() {
+    let (Some(record), false) = (catalog.database(database), catalog.is_superuser(user)) else { return Ok(()) };
+    if catalog.database_attribute(record.id, Attribute::RefuseConnections).is_some() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
             "database \"{database}\" is not currently accepting connections"
         ));
     }
-    if !catalog.principal(user).may_enter(Privileges::CONNECT, own.id, &Object::Database) {
+    if !catalog.principal(user).may_enter(Privileges::CONNECT, record.id, &Object::Database) {
         return Err(error!(InsufficientPrivilege, "permission denied for database \"{database}\"")
             .with_detail("User does not have CONNECT privilege."));
     }
@@ -67,7 +67,7 @@ impl AccessCheck<'_> {
         };
         // A dot in the name of a child table does not stand for a schema.
         let (schema, _) = split_name(database.relations.get_by_suid(*suid).map_or(name, |record| &record.name));
-        let is_closed = |own| !self.catalog.principal(self.user).may_enter(Privileges::USAGE, database.id, &own);
+        let is_closed = |object| !self.catalog.principal(self.user).may_enter(Privileges::USAGE, database.id, &object);
         if !is_temporary_schema(schema) && Object::schema(database, schema).is_some_and(is_closed) {
             return Err(error!(InsufficientPrivilege, "permission denied for schema {schema}"));
         }
@@ -90,11 +90,11 @@ impl AccessCheck<'_> {
         let (schema, local) = split_name(name);
         let owns_schema =
             || Object::schema(database, schema).is_some_and(|schema| principal.owns(database.id, &schema));
-        let wanted = match need {
+        let privileges = match need {
             Need::Nothing => return Ok(None),
             Need::Drop if owns_schema() => return Ok(None),
             Need::Alter | Need::Drop => Privileges::MANAGE,
-            Need::Any(wanted) => wanted,
+            Need::Any(privileges) => privileges,
         };
         let noun = || match object {
             Object::Relation(_) if database.views.contains_key(name) => "view",
@@ -109,10 +109,10 @@ impl AccessCheck<'_> {
             Object::Schema(_) => "schema",
             Object::Database | Object::Contents | Object::Defaults { .. } => "database",
         };
-        match (principal.granted_permission(wanted, database.id, object), need) {
+        match (principal.granted_permission(privileges, database.id, object), need) {
             (Permission::Full, _) => Ok(None),
             _ if principal.has_default_access() => {
-                self.missing.record(self.user, database.id, object, wanted);
+                self.missing.record(self.user, database.id, object, privileges);
                 Ok(None)
             }
             (Permission::Conditional(condition), Need::Any(_)) => Ok(Some(condition)),
@@ -121,12 +121,12 @@ impl AccessCheck<'_> {
         }
     }
 
-    /// Checks that the user has one of the `wanted` privileges on a sequence.
-    pub fn require_on_sequence(&self, wanted: Privileges, sequence: &Sequence) -> Result<()> {
+    /// Checks that the user has one of `privileges` on a sequence.
+    pub fn require_on_sequence(&self, privileges: Privileges, sequence: &Sequence) -> Result<()> {
         let (suid, column) = sequence.key();
         let dropped = || error!(UndefinedTable, "relation \"{}\" does not exist", sequence.name);
         let (database, _) = self.catalog.relation(suid).ok_or_else(dropped)?;
-        self.require(Need::Any(wanted), database, &Object::Sequence(suid, column), &sequence.name).map(drop)
+        self.require(Need::Any(privileges), database, &Object::Sequence(suid, column), &sequence.name).map(drop)
     }
 
     /// Returns whether a child table is outside all conditions of the user. It must then appear not to exist.

@@ -65,7 +65,7 @@ pub(super) fn format_segments(table: &Relation) -> Option<String> {
 pub(super) async fn add_rows(
     context: &CatalogContext,
     view: &str,
-    wanted: &EqualityFilters,
+    filters: &EqualityFilters,
     rows: &mut RowsBuilder,
 ) -> Result<()> {
     let Some(database) = context.current_database() else { return Ok(()) };
@@ -82,7 +82,7 @@ pub(super) async fn add_rows(
             ("continuous_aggregates", Some(query)) => add_aggregate(context, &table, &query, rows),
             ("dimensions", None) => add_dimensions(relation, time, rows),
             (_, None) if view.ends_with("_settings") => add_settings(relation, view, rows),
-            ("hypertables" | "chunks", None) if wanted.allows("hypertable_name", relation.local_name()) => {
+            ("hypertables" | "chunks", None) if filters.allows("hypertable_name", relation.local_name()) => {
                 add_hypertable(context, &table, time, rows).await?
             }
             _ => {}

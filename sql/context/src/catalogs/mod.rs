@@ -180,15 +180,15 @@ impl CatalogContext {
     /// `1000`.
     #[must_use]
     pub fn setting(&self, name: &str) -> Option<String> {
-        let own = self.settings.snapshot().get(name).map(str::to_owned);
-        own.or_else(|| static_rows::default_setting(name).map(str::to_owned))
+        let value = self.settings.snapshot().get(name).map(str::to_owned);
+        value.or_else(|| static_rows::default_setting(name).map(str::to_owned))
     }
 
     /// Returns the value of a setting as SHOW prints it.
     #[must_use]
     pub fn display_setting(&self, name: &str) -> Option<String> {
-        let own = self.settings.snapshot().display_value(name);
-        own.or_else(|| static_rows::default_setting(name).map(str::to_owned))
+        let value = self.settings.snapshot().display_value(name);
+        value.or_else(|| static_rows::default_setting(name).map(str::to_owned))
     }
 
     /// Wraps the context as an extension of DataFusion's `ConfigOptions`, where the functions of

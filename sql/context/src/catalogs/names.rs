@@ -98,8 +98,8 @@ pub fn column_number(relation: &Relation, id: ColumnId) -> i64 {
 
 /// Returns the PostgreSQL type and type modifier for a column type.
 #[must_use]
-pub fn column_type(of: DataType) -> (PgType, i32) {
-    PgType::from_column_type(of)
+pub fn column_type(data_type: DataType) -> (PgType, i32) {
+    PgType::from_column_type(data_type)
 }
 
 /// Returns the type that a column or an expression with this OID has.
@@ -111,19 +111,19 @@ fn find_type(oid: u32) -> Option<PgType> {
 /// precision. It is -1 if the type has none, and `None` if the SQL caller passed NULL.
 #[must_use]
 pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
-    let Some(of) = find_type(oid) else {
-        let pseudo = PSEUDO_TYPES.iter().find(|(_, of)| *of == oid).map(|(name, _)| quote_ident(name));
+    let Some(pg_type) = find_type(oid) else {
+        let pseudo = PSEUDO_TYPES.iter().find(|(_, pseudo_oid)| *pseudo_oid == oid).map(|(name, _)| quote_ident(name));
         return pseudo.unwrap_or_else(|| if oid == 0 { "-".into() } else { "???".into() });
     };
-    if of.element != 0 {
-        return format!("{}[]", format_type(of.element, typmod));
+    if pg_type.element != 0 {
+        return format!("{}[]", format_type(pg_type.element, typmod));
     }
     let modifier = typmod.filter(|typmod| *typmod >= 0);
     let with = |base: &str, rest: &str, modifier: Option<String>| match modifier {
         Some(modifier) => format!("{base}({modifier}){rest}"),
         None => format!("{base}{rest}"),
     };
-    match of {
+    match pg_type {
         PgType::BOOL => "boolean".into(),
         PgType::CHAR => "\"char\"".into(),
         PgType::INT2 => "smallint".into(),
@@ -215,8 +215,10 @@ const PSEUDO_TYPES: [(&str, u32); 12] = [
 /// Returns the oid of the type with this name, including pseudo-types.
 #[must_use]
 pub fn type_oid(name: &str) -> Option<u32> {
-    let other = || PSEUDO_TYPES.iter().find(|(of, _)| *of == name.trim().trim_matches('"')).map(|(_, oid)| *oid);
-    type_by_sql_name(name).map(|of| of.oid).or_else(other)
+    let other = || {
+        PSEUDO_TYPES.iter().find(|(pseudo_name, _)| *pseudo_name == name.trim().trim_matches('"')).map(|(_, oid)| *oid)
+    };
+    type_by_sql_name(name).map(|pg_type| pg_type.oid).or_else(other)
 }
 
 /// Formats an identifier as PostgreSQL does, quoting it only if necessary.
@@ -303,7 +305,11 @@ pub fn resolve_relation_oid(context: &CatalogContext, text: &str) -> Option<u32>
         return Some(system.oid);
     }
     namespaces::find_named(context, text, |database, stored| {
-        let table = database.relations.get(stored).filter(|of| of.is_table() && !of.is_hidden()).map(|of| of.suid);
+        let table = database
+            .relations
+            .get(stored)
+            .filter(|relation| relation.is_table() && !relation.is_hidden())
+            .map(|relation| relation.suid);
         let suid = table.or_else(|| database.views.get(stored).map(|view| view.suid));
         let member = || context.database_objects().class_named(stored).map(|class| class.oid);
         suid.map(relation_oid).or_else(|| (database.name == context.database).then(member)?)
@@ -313,7 +319,7 @@ pub fn resolve_relation_oid(context: &CatalogContext, text: &str) -> Option<u32>
 /// Returns the name of the relation with this oid, qualified by its schema if the search path would not find it.
 #[must_use]
 pub fn relation_name_by_oid(context: &CatalogContext, oid: u32) -> Option<String> {
-    if let Some(system) = relations::all().iter().find(|of| of.oid == oid) {
+    if let Some(system) = relations::all().iter().find(|relation| relation.oid == oid) {
         let hidden = system.schema != "pg_catalog";
         return Some(if hidden { format!("{}.{}", system.schema, system.name) } else { system.name.to_owned() });
     }
@@ -326,7 +332,11 @@ const BUILTIN_SCHEMAS: [(&str, u32); 3] =
 
 /// Returns the names and oids of the current database's schemas.
 pub fn list_schemas(context: &CatalogContext) -> impl Iterator<Item = (&str, u32)> {
-    let created = context.current_database().into_iter().flat_map(|of| of.schemas()).filter(|of| !of.is_hidden());
+    let created = context
+        .current_database()
+        .into_iter()
+        .flat_map(|database| database.schemas())
+        .filter(|schema| !schema.is_hidden());
     created.map(|schema| (schema.schema_name(), relation_oid(schema.suid))).chain(BUILTIN_SCHEMAS)
 }
 
@@ -339,8 +349,8 @@ pub fn relation_by_oid(context: &CatalogContext, oid: u32) -> Option<&Relation> 
 /// Returns the name of the schema with this oid.
 #[must_use]
 pub fn schema_name(context: &CatalogContext, oid: u32) -> Option<&str> {
-    let created = relation_by_oid(context, oid).filter(|of| of.is_schema()).map(Relation::schema_name);
-    created.or_else(|| Some(BUILTIN_SCHEMAS.iter().find(|(_, own)| *own == oid)?.0))
+    let created = relation_by_oid(context, oid).filter(|record| record.is_schema()).map(Relation::schema_name);
+    created.or_else(|| Some(BUILTIN_SCHEMAS.iter().find(|(_, builtin_oid)| *builtin_oid == oid)?.0))
 }
 
 /// Returns the comment of the schema with this oid.
@@ -349,13 +359,13 @@ pub fn schema_comment(context: &CatalogContext, oid: u32) -> Option<String> {
     if oid == PUBLIC {
         return Some("standard public schema".to_owned());
     }
-    relation_by_oid(context, oid).filter(|of| of.is_schema())?.comment.clone()
+    relation_by_oid(context, oid).filter(|record| record.is_schema())?.comment.clone()
 }
 
 /// Returns the oid of a schema that every database has.
 #[must_use]
 pub fn builtin_schema_oid(name: &str) -> Option<u32> {
-    Some(BUILTIN_SCHEMAS.iter().find(|(own, _)| *own == name)?.1)
+    Some(BUILTIN_SCHEMAS.iter().find(|(builtin_name, _)| *builtin_name == name)?.1)
 }
 
 /// Returns the oid of the schema with this name.
@@ -374,7 +384,7 @@ impl OidNames for CatalogContext {
             PgType::REGTYPE => find_type(oid)
                 .map(|known| format_type(known.oid, None))
                 .or_else(|| super::pg::user_objects::format_type(self, oid)),
-            PgType::REGPROC => static_rows::function(oid).map(|of| of.name.to_owned()),
+            PgType::REGPROC => static_rows::function(oid).map(|function| function.name.to_owned()),
             PgType::REGNAMESPACE => schema_name(self, oid).map(quote_ident),
             _ => None,
         }

@@ -64,12 +64,16 @@ pub fn find_sequence<'a>(context: &'a CatalogContext, text: &str) -> Result<&'a 
 pub fn current_schemas(context: &CatalogContext, implied: bool) -> Vec<String> {
     let path = &context.search_path;
     let listed: Vec<&str> = path.listed.iter().map(|schema| path.expand_alias(schema)).collect();
-    let first =
-        path.temporary.as_deref().into_iter().chain(["pg_catalog"]).filter(|of| implied && !listed.contains(of));
+    let first = path
+        .temporary
+        .as_deref()
+        .into_iter()
+        .chain(["pg_catalog"])
+        .filter(|schema| implied && !listed.contains(schema));
     let exists = |schema: &&str| {
         *schema == PUBLIC
             || is_system_schema(schema)
-            || context.current_database().is_some_and(|of| of.has_schema(schema))
+            || context.current_database().is_some_and(|database| database.has_schema(schema))
     };
     let mut seen = std::collections::HashSet::new();
     first
@@ -83,12 +87,15 @@ pub fn current_schemas(context: &CatalogContext, implied: bool) -> Vec<String> {
 /// Returns whether the search path finds the object with this stored name by its unqualified name.
 #[must_use]
 pub fn is_visible(context: &CatalogContext, stored: &str) -> bool {
-    let (own, name) = split_name(stored);
+    let (object_schema, name) = split_name(stored);
     let has_name = |schema: &str| {
         let other = model::schema::namespace::stored_name(schema, name);
-        context.current_database().is_some_and(|of| of.has_object(&other) || of.sequence(&other).is_some())
+        context
+            .current_database()
+            .is_some_and(|database| database.has_object(&other) || database.sequence(&other).is_some())
     };
-    context.search_path.visible_schemas().find(|schema| *schema == own || has_name(schema)) == Some(own)
+    context.search_path.visible_schemas().find(|schema| *schema == object_schema || has_name(schema))
+        == Some(object_schema)
 }
 
 /// Formats a stored name for SQL, with its schema.
@@ -110,8 +117,8 @@ pub fn display_default(context: &CatalogContext, relation: &Relation, column: &C
     let default = column.default.as_ref().filter(|_| relation.identity(column.id).is_none())?;
     if column.serial_name().is_some() {
         let mut owned = context.current_database()?.sequences_owned_by(relation);
-        let own = owned.find(|sequence| sequence.key() == (relation.suid, column.id))?;
-        return Some(serial_default(&display_name(context, &own.name)));
+        let sequence = owned.find(|sequence| sequence.key() == (relation.suid, column.id))?;
+        return Some(serial_default(&display_name(context, &sequence.name)));
     }
     let shown = |name: &str| Ok(find_sequence(context, name).ok().map(|found| display_name(context, &found.name)));
     Some(map_sequence_names(default, shown).unwrap_or_else(|_| default.clone()))
@@ -122,7 +129,7 @@ pub fn display_default(context: &CatalogContext, relation: &Relation, column: &C
 pub fn display_view(context: &CatalogContext, view: &View) -> String {
     let is_system = |name: &str| {
         relations::find("pg_catalog", name).is_some()
-            && !context.current_database().is_some_and(|of| of.has_object(name))
+            && !context.current_database().is_some_and(|database| database.has_object(name))
     };
     let qualifier = |parts: &[String]| match parts {
         [name] if !is_visible(context, name) && !is_system(name) => Some(vec![PUBLIC.to_owned()]),

@@ -30,7 +30,7 @@ pub(crate) struct EqualityFilters(Vec<(String, String)>);
 impl EqualityFilters {
     /// Returns whether a row whose `column` is `value` can satisfy the conditions.
     pub(super) fn allows(&self, column: &str, value: &str) -> bool {
-        self.0.iter().all(|(name, wanted)| name != column || wanted == value)
+        self.0.iter().all(|(name, required)| name != column || required == value)
     }
 
     /// Returns the value that `column` must have, if a condition specifies one.
@@ -80,8 +80,12 @@ impl SystemTable {
         super::visibility::check_access(&self.context.catalog, &self.context.user, self.relation, projection)
             .map_err(to_datafusion)?;
         let mut context = Arc::clone(&self.context);
-        let mut read =
-            self.relation.columns.iter().enumerate().filter(|(at, _)| projection.is_none_or(|of| of.contains(at)));
+        let mut read = self
+            .relation
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| projection.is_none_or(|indexes| indexes.contains(at)));
         let reads_sizes = read.any(|(_, column)| matches!(column.name, "reltuples" | "relpages" | "n_live_tup"));
         if reads_sizes {
             Arc::make_mut(&mut context).fetched.tables = super::sizes::fetch_table_sizes(&self.context, |_| true).await;
@@ -108,11 +112,11 @@ impl TableProvider for SystemTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        let of = |filter: &&Expr| match extract_equality(filter) {
+        let pushdown = |filter: &&Expr| match extract_equality(filter) {
             Some(_) => TableProviderFilterPushDown::Inexact,
             None => TableProviderFilterPushDown::Unsupported,
         };
-        Ok(filters.iter().map(of).collect())
+        Ok(filters.iter().map(pushdown).collect())
     }
 
     asynchronous!(scan);
@@ -147,16 +151,16 @@ impl PartitionStream for SystemScan {
 fn stream_batches(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
-    wanted: EqualityFilters,
+    filters: EqualityFilters,
 ) -> BoxStream<'static, model::Result<RecordBatch>> {
     match relation.name {
-        "ins_tables" | "ins_tags" => super::tdengine::children::list_children(relation, context, wanted),
+        "ins_tables" | "ins_tags" => super::tdengine::children::list_children(relation, context, filters),
         _ => futures::stream::once(async move {
             let mut rows = RowsBuilder::new(relation);
             if relation.name == "pg_stat_statements" {
                 super::statements::add_totals(&context, &mut rows).await?;
             } else if relation.schema == super::hypertables::SCHEMA {
-                super::hypertables::add_rows(&context, relation.name, &wanted, &mut rows).await?;
+                super::hypertables::add_rows(&context, relation.name, &filters, &mut rows).await?;
             } else if relation.schema == "pg_catalog" {
                 static_rows::add_rows(&context, &mut rows)?;
                 pg::add_rows(&context, &mut rows);

@@ -66,28 +66,30 @@ pub fn all() -> &'static [SystemRelation] {
 /// Looks up a system relation by schema and name.
 pub fn find(schema: &str, name: &str) -> Option<&'static SystemRelation> {
     static BY_NAME: OnceLock<HashMap<(&str, &str), &SystemRelation>> = OnceLock::new();
-    let by_name = BY_NAME.get_or_init(|| all().iter().map(|of| ((of.schema, of.name), of)).collect());
+    let by_name =
+        BY_NAME.get_or_init(|| all().iter().map(|relation| ((relation.schema, relation.name), relation)).collect());
     by_name.get(&(schema, name)).copied()
 }
 
 fn parse_relation(oid: u32, name: &'static str, kind: &'static str, columns: &'static str) -> SystemRelation {
     let (schema, name) = name.split_once('.').expect("names have a schema");
     let columns: Vec<_> = columns.split(' ').map(parse_column).collect();
-    let fields: Vec<_> = columns.iter().map(|of| field(of.name, of.pg_type, !of.not_null)).collect();
+    let fields: Vec<_> = columns.iter().map(|column| field(column.name, column.pg_type, !column.not_null)).collect();
     SystemRelation { oid, schema, name, kind, columns, arrow: Arc::new(Schema::new(fields)) }
 }
 
 fn parse_column(text: &'static str) -> SystemColumn {
-    let (name, of) = text.split_once(':').expect("a column has a type");
-    let (of, required) = of.strip_suffix('!').map_or((of, false), |of| (of, true));
-    let pg_type = type_by_typname(of).unwrap_or_else(|| panic!("unknown type {of} for system column {name}"));
+    let (name, type_name) = text.split_once(':').expect("a column has a type");
+    let (type_name, required) = type_name.strip_suffix('!').map_or((type_name, false), |type_name| (type_name, true));
+    let pg_type =
+        type_by_typname(type_name).unwrap_or_else(|| panic!("unknown type {type_name} for system column {name}"));
     SystemColumn { name, pg_type, not_null: required }
 }
 
 /// Looks up a type by its `typname`. An array type has the name of its element with a leading `_`.
 #[must_use]
 pub fn type_by_typname(name: &str) -> Option<PgType> {
-    let scalar = |name: &str| PgType::SCALARS.iter().find(|of| of.name == name).copied();
+    let scalar = |name: &str| PgType::SCALARS.iter().find(|pg_type| pg_type.name == name).copied();
     scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
 }
 

@@ -116,15 +116,15 @@ impl RowsBuilder {
     /// If a name is not a column of the relation, which is a bug in the caller.
     pub fn add<'a>(&mut self, cells: impl IntoIterator<Item = (&'a str, Cell)>) {
         for (name, cell) in cells {
-            let at = self.relation.columns.iter().position(|of| of.name == name);
+            let at = self.relation.columns.iter().position(|column| column.name == name);
             let at = at.unwrap_or_else(|| panic!("{} has no column {name}", self.relation.name));
             self.columns[at].truncate(self.count);
             self.columns[at].push(cell);
         }
         self.count += 1;
-        for (column, of) in self.columns.iter_mut().zip(&self.relation.columns) {
+        for (column, definition) in self.columns.iter_mut().zip(&self.relation.columns) {
             if column.len() < self.count {
-                column.push(if of.not_null { zero_value(&of.pg_type.arrow()) } else { Cell::Null });
+                column.push(if definition.not_null { zero_value(&definition.pg_type.arrow()) } else { Cell::Null });
             }
         }
     }
@@ -146,15 +146,15 @@ impl RowsBuilder {
     pub fn finish(self) -> Result<RecordBatch> {
         let fields = self.relation.arrow.fields();
         let arrays: Result<Vec<_>> =
-            fields.iter().zip(&self.columns).map(|(of, cells)| build_array(of, cells)).collect();
+            fields.iter().zip(&self.columns).map(|(field, cells)| build_array(field, cells)).collect();
         let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(self.count));
         RecordBatch::try_new_with_options(self.relation.arrow.clone(), arrays?, &options)
             .map_err(|error| Error::internal(format!("{}: {error}", self.relation.name)))
     }
 }
 
-fn zero_value(of: &DataType) -> Cell {
-    match of {
+fn zero_value(data_type: &DataType) -> Cell {
+    match data_type {
         DataType::Boolean => Cell::Bool(false),
         DataType::Utf8 => Cell::Text(String::new()),
         DataType::Float32 | DataType::Float64 => Cell::Float(0.0),

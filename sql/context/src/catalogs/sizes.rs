@@ -76,5 +76,7 @@ pub async fn fetch_database_sizes(context: &CatalogContext) -> Result<HashMap<Da
     }
     let databases =
         context.catalog.databases.values().filter(|database| visibility::can_measure_database(context, database));
-    Ok(databases.map(|of| (of.id, of.vgroups.iter().filter_map(|vgroup| largest.get(vgroup)).sum())).collect())
+    Ok(databases
+        .map(|database| (database.id, database.vgroups.iter().filter_map(|vgroup| largest.get(vgroup)).sum()))
+        .collect())
 }

@@ -14,7 +14,7 @@ async fn fetch_statistics(
     request: StatisticsRequest,
 ) -> Result<Vec<(DnodeId, StatementStatistics)>> {
     Ok(match context.plane.admin(Command::Statistics(request)).await? {
-        Reply::Statistics(all) => all,
+        Reply::Statistics(statistics) => statistics,
         _ => Vec::new(),
     })
 }
@@ -41,7 +41,10 @@ pub(super) async fn add_totals(context: &CatalogContext, rows: &mut RowsBuilder)
             };
             rows.add([
                 ("userid", names::user_oid(&totals.user).into()),
-                ("dbid", context.catalog.database(&totals.database).map(|own| names::database_oid(own.id)).into()),
+                (
+                    "dbid",
+                    context.catalog.database(&totals.database).map(|database| names::database_oid(database.id)).into(),
+                ),
                 ("toplevel", true.into()),
                 ("queryid", id),
                 ("query", query),

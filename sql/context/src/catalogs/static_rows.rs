@@ -52,8 +52,8 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -> Resu
     let mut lines = list.lines();
     let header: Vec<&str> = lines.next().unwrap_or_default().split('\t').collect();
     for line in lines {
-        let own = schema_and_owner(relation.name).iter().map(|(name, oid)| (*name, Cell::from(*oid)));
-        let mut cells: Vec<_> = own.collect();
+        let common_cells = schema_and_owner(relation.name).iter().map(|(name, oid)| (*name, Cell::from(*oid)));
+        let mut cells: Vec<_> = common_cells.collect();
         for (name, text) in header.iter().zip(line.split('\t')) {
             cells.push((name, parse_cell(relation, name, text)?));
         }
@@ -74,7 +74,7 @@ fn parse_cell(relation: &SystemRelation, name: &str, text: &str) -> Result<Cell>
     if text == "\\N" {
         return Ok(Cell::Null);
     }
-    let column = relation.columns.iter().find(|of| of.name == name);
+    let column = relation.columns.iter().find(|column| column.name == name);
     let column = column.ok_or_else(|| Error::internal(format!("{} has no column {name}", relation.name)))?;
     let bad = |_| Error::internal(format!("invalid value {text} in the static rows of {}", relation.name));
     Ok(match column.pg_type.arrow() {
@@ -86,7 +86,7 @@ fn parse_cell(relation: &SystemRelation, name: &str, text: &str) -> Result<Cell>
         }
         DataType::List(_) => {
             let numbers: std::result::Result<_, _> =
-                text.split(' ').filter(|of| !of.is_empty()).map(str::parse).collect();
+                text.split(' ').filter(|word| !word.is_empty()).map(str::parse).collect();
             Cell::Ints(numbers.map_err(bad)?)
         }
         _ => Cell::Text(text.to_owned()),
@@ -121,9 +121,9 @@ fn add_settings(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> 
             cells.push((*name, parse_cell(rows.relation(), name, text)?));
         }
         if let Some(value) = line.split('\t').next().and_then(|name| context.setting(name)) {
-            let own = default_setting(line.split('\t').next().unwrap_or_default()) != Some(value.as_str());
+            let is_changed = default_setting(line.split('\t').next().unwrap_or_default()) != Some(value.as_str());
             cells.push(("setting", value.into()));
-            cells.push(("source", if own { "session" } else { "default" }.into()));
+            cells.push(("source", if is_changed { "session" } else { "default" }.into()));
         }
         cells.push(("pending_restart", Cell::Bool(false)));
         rows.add(cells);
@@ -154,10 +154,10 @@ impl Function {
     #[must_use]
     pub fn format_arguments(&self) -> String {
         let last = self.argument_types.len();
-        let one = |(of, at): (&u32, usize)| {
-            format!("{}{}", if self.variadic && at == last { "VARIADIC " } else { "" }, format_type(*of, None))
+        let format_argument = |(type_oid, at): (&u32, usize)| {
+            format!("{}{}", if self.variadic && at == last { "VARIADIC " } else { "" }, format_type(*type_oid, None))
         };
-        self.argument_types.iter().zip(1..).map(one).collect::<Vec<_>>().join(", ")
+        self.argument_types.iter().zip(1..).map(format_argument).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -170,14 +170,14 @@ fn functions() -> &'static [Function] {
         let header: Vec<&str> = lines.next().unwrap_or_default().split('\t').collect();
         let function = |line: &'static str| {
             let parts: Vec<&str> = line.split('\t').collect();
-            let of = |name: &str| parts.get(header.iter().position(|of| *of == name)?).copied();
+            let field = |name: &str| parts.get(header.iter().position(|heading| *heading == name)?).copied();
             Some(Function {
-                oid: of("oid")?.parse().ok()?,
-                name: of("proname")?,
-                returns: of("prorettype")?.parse().ok()?,
-                returns_set: of("proretset")? == "t",
-                variadic: of("provariadic")? != "0",
-                argument_types: of("proargtypes")?.split(' ').filter_map(|of| of.parse().ok()).collect(),
+                oid: field("oid")?.parse().ok()?,
+                name: field("proname")?,
+                returns: field("prorettype")?.parse().ok()?,
+                returns_set: field("proretset")? == "t",
+                variadic: field("provariadic")? != "0",
+                argument_types: field("proargtypes")?.split(' ').filter_map(|word| word.parse().ok()).collect(),
             })
         };
         lines.filter_map(function).collect()
@@ -187,13 +187,13 @@ fn functions() -> &'static [Function] {
 /// Looks up a function by oid.
 #[must_use]
 pub fn function(oid: u32) -> Option<&'static Function> {
-    functions().iter().find(|of| of.oid == oid)
+    functions().iter().find(|function| function.oid == oid)
 }
 
 /// Returns the oid of the function with this name.
 #[must_use]
 pub fn function_oid(name: &str) -> Option<u32> {
-    functions().iter().find(|of| of.name == name).map(|of| of.oid)
+    functions().iter().find(|function| function.name == name).map(|function| function.oid)
 }
 
 /// Returns the oid in the first row of a list in `data/` whose fields satisfy `matches`.

@@ -78,9 +78,9 @@ pub(super) fn is_listed(context: &CatalogContext, object: &Object) -> bool {
     has_privilege(context, Privileges::ALL, object)
 }
 
-/// Returns whether the user has one of the `wanted` privileges on an object of the current database.
-pub(super) fn has_privilege(context: &CatalogContext, wanted: Privileges, object: &Object) -> bool {
-    context.current_database().is_some_and(|database| context.principal().has_any(wanted, database.id, object))
+/// Returns whether the user has one of `privileges` on an object of the current database.
+pub(super) fn has_privilege(context: &CatalogContext, privileges: Privileges, object: &Object) -> bool {
+    context.current_database().is_some_and(|database| context.principal().has_any(privileges, database.id, object))
 }
 
 /// Returns whether the user monitors the cluster, or has any right on a database or on something in it.

@@ -163,7 +163,7 @@ impl Admission {
 
     /// Reserves `bytes` from the memory of all queries. Returns false if there is not enough.
     fn try_reserve(&self, bytes: usize) -> bool {
-        let more = |held: usize| held.checked_add(bytes).filter(|all| *all <= self.size);
+        let more = |held: usize| held.checked_add(bytes).filter(|total_bytes| *total_bytes <= self.size);
         self.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 }
@@ -230,27 +230,27 @@ fn is_merge(consumer: &MemoryConsumer) -> bool {
 impl QueryPool {
     /// Creates the memory pool for one attempt to run a query. If `slot` already holds a permit for large queries, the
     /// full per-query limit applies from the start.
-    pub fn new(all: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
+    pub fn new(admission: &Arc<Admission>, slot: &Arc<QuerySlot>) -> Self {
         let standing = match *slot.permit.lock() {
             Some(_) => AdmissionState::Large,
             None if slot.non_blocking => AdmissionState::Streaming,
             None => AdmissionState::Small,
         };
-        Self::with_state(all, slot, standing)
+        Self::with_state(admission, slot, standing)
     }
 
     /// Creates a pool for work that cannot wait or restart, such as planning. It may reserve free memory up to the
     /// per-query limit, without a permit for large queries.
-    pub(crate) fn without_slot(all: &Arc<Admission>) -> Self {
-        Self::with_state(all, &Arc::default(), AdmissionState::Large)
+    pub(crate) fn without_slot(admission: &Arc<Admission>) -> Self {
+        Self::with_state(admission, &Arc::default(), AdmissionState::Large)
     }
 
-    fn with_state(all: &Arc<Admission>, slot: &Arc<QuerySlot>, standing: AdmissionState) -> Self {
-        let begun = standing == AdmissionState::Streaming || slot.non_blocking;
+    fn with_state(admission: &Arc<Admission>, slot: &Arc<QuerySlot>, standing: AdmissionState) -> Self {
+        let has_output = standing == AdmissionState::Streaming || slot.non_blocking;
         let waits = false;
         let held = PoolState {
             status: standing,
-            has_output: begun,
+            has_output,
             needs_slot: waits,
             bytes: 0,
             spillable: 0,
@@ -258,7 +258,12 @@ impl QueryPool {
             merges: 0,
             channel_bytes: 0,
         };
-        Self { admission: Arc::clone(all), slot: Arc::clone(slot), state: Mutex::new(held), stopped: Notify::new() }
+        Self {
+            admission: Arc::clone(admission),
+            slot: Arc::clone(slot),
+            state: Mutex::new(held),
+            stopped: Notify::new(),
+        }
     }
 
     /// Waits until the query has to restart, either to queue for more memory or to use smaller batches. The caller
@@ -320,9 +325,9 @@ impl QueryPool {
     /// Returns whether reserving `more` bytes stays within both memory limits for small queries: that of one query, and
     /// that of all together.
     fn stays_small(&self, held: &PoolState, more: usize) -> bool {
-        let all = self.admission.small_reserved.load(Ordering::Relaxed);
+        let small_bytes = self.admission.small_reserved.load(Ordering::Relaxed);
         held.bytes.saturating_add(more) <= self.admission.small_quota()
-            && all.saturating_add(more) <= self.admission.size / SMALL_TOTAL_DIVISOR
+            && small_bytes.saturating_add(more) <= self.admission.size / SMALL_TOTAL_DIVISOR
     }
 
     /// Turns a small query into a large one, which needs a permit. If no permit is free, stops the query so that it
@@ -364,21 +369,21 @@ impl PoolState {
     ///
     /// Those merges get equal shares of 50% of `quota`. A merge may exceed its share as long as 50% stays free.
     fn fits(&self, consumer: &MemoryConsumer, size: usize, more: usize, quota: usize) -> bool {
-        let all = self.bytes.saturating_add(more);
-        let wanted = size.saturating_add(more);
+        let total_bytes = self.bytes.saturating_add(more);
+        let consumer_bytes = size.saturating_add(more);
         if is_channel(consumer) {
             return self.channel_bytes.saturating_add(more) <= quota / CHANNEL_DIVISOR;
         }
-        if is_merge(consumer) && wanted > quota / 2 / self.merges.max(1) {
-            return all <= quota / 2;
+        if is_merge(consumer) && consumer_bytes > quota / 2 / self.merges.max(1) {
+            return total_bytes <= quota / 2;
         }
         if !consumer.can_spill() {
-            return all <= quota;
+            return total_bytes <= quota;
         }
         let fixed = self.bytes - self.spillable;
         let share = (quota / 5 * 2).min(quota.saturating_sub(fixed)) / self.spillers.max(1);
         let least = (quota / (2 * self.spillers).max(12)).max(GRANT_BYTES_MIN).min(quota / 3);
-        wanted <= share || (wanted <= least && all <= quota / 4 * 3)
+        consumer_bytes <= share || (consumer_bytes <= least && total_bytes <= quota / 4 * 3)
     }
 
     fn update_consumers(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut usize)) {
@@ -480,8 +485,8 @@ mod tests {
     use super::*;
 
     /// Returns a query's pool and a function that registers consumers with it.
-    fn query(all: &Arc<Admission>) -> (Arc<QueryPool>, impl Fn(&str, bool) -> MemoryReservation) {
-        let pool = Arc::new(QueryPool::new(all, &Arc::default()));
+    fn query(admission: &Arc<Admission>) -> (Arc<QueryPool>, impl Fn(&str, bool) -> MemoryReservation) {
+        let pool = Arc::new(QueryPool::new(admission, &Arc::default()));
         let registered = Arc::clone(&pool) as Arc<dyn MemoryPool>;
         (pool, move |name: &str, spills| MemoryConsumer::new(name).with_can_spill(spills).register(&registered))
     }
@@ -489,8 +494,8 @@ mod tests {
     #[test]
     fn spillable_operators_leave_memory_for_unspillable_ones() {
         // One slot, with 1,200 bytes.
-        let all = Admission::new(1600);
-        let (_, register) = query(&all);
+        let admission = Admission::new(1600);
+        let (_, register) = query(&admission);
         let channel = register("RepartitionExec[0]", true);
         channel.try_grow(300).expect("what channels may have");
         channel.try_grow(1).expect_err("and no more");
@@ -511,8 +516,8 @@ mod tests {
 
     #[test]
     fn merges_leave_memory_for_running_sorts() {
-        let all = Admission::new(1600);
-        let (_, register) = query(&all);
+        let admission = Admission::new(1600);
+        let (_, register) = query(&admission);
         let merges: Vec<_> = (0..4).map(|n| register(&format!("ExternalSorterMerge[{n}]"), false)).collect();
         merges[0].try_grow(600).expect("half of it is free");
         merges[0].try_grow(1).expect_err("and no more");
@@ -523,12 +528,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_query_waits_for_a_slot_and_small_ones_do_not() {
-        let all = Admission::new(1600);
-        let (first, register) = query(&all);
+        let admission = Admission::new(1600);
+        let (first, register) = query(&admission);
         let sort = register("a sort", false);
         sort.try_grow(1000).expect("the slot is free");
-        assert!(first.begin_output() && all.large_query_counts() == (1, 0));
-        let (second, register) = query(&all);
+        assert!(first.begin_output() && admission.large_query_counts() == (1, 0));
+        let (second, register) = query(&admission);
         let join = register("a join", false);
         join.try_grow(100).expect("a small query needs no slot");
         join.try_grow(1).expect_err("a large one does");
@@ -537,7 +542,7 @@ mod tests {
         join.shrink(50);
         join.try_grow(1).expect_err("it has to start over");
         let slot = Arc::new(QuerySlot::default());
-        let waiting = all.acquire_slot(&slot);
+        let waiting = admission.acquire_slot(&slot);
         tokio::select! {
             biased;
             () = waiting => panic!("there is a slot"),
@@ -545,16 +550,16 @@ mod tests {
         }
         drop((join, second));
         let waits = async {
-            all.acquire_slot(&slot).await;
-            all.large_query_counts()
+            admission.acquire_slot(&slot).await;
+            admission.large_query_counts()
         };
         let ends = async {
-            assert_eq!(all.large_query_counts(), (1, 1));
+            assert_eq!(admission.large_query_counts(), (1, 1));
             sort.free();
             first.slot.release();
         };
         assert_eq!(tokio::join!(waits, ends).0, (1, 0));
-        let again = Arc::new(QueryPool::new(&all, &slot));
+        let again = Arc::new(QueryPool::new(&admission, &slot));
         let join = MemoryConsumer::new("a join").register(&(Arc::clone(&again) as _));
         join.try_grow(1200).expect("all that a slot has");
         assert!(again.begin_output());
@@ -562,34 +567,34 @@ mod tests {
 
     #[test]
     fn non_waiting_consumer_uses_free_memory() {
-        let all = Admission::new(1600);
-        let (_first, register) = query(&all);
+        let admission = Admission::new(1600);
+        let (_first, register) = query(&admission);
         let sort = register("a sort", false);
         sort.try_grow(1200).expect("the slot is free");
-        let (begun, register) = query(&all);
-        assert!(begun.begin_output());
+        let (streaming, register) = query(&admission);
+        assert!(streaming.begin_output());
         let rows = register("a union", false);
         rows.try_grow(400).expect("what is left");
         rows.try_grow(1).expect_err("and no more");
         drop((sort, rows));
-        assert_eq!(all.reserved(), 0);
+        assert_eq!(admission.reserved(), 0);
     }
 
     #[test]
     fn small_queries_share_a_total_limit() {
-        let all = Admission::new(1600);
+        let admission = Admission::new(1600);
         let small = |bytes: usize| {
-            let rows = (query(&all).1)("rows", false);
+            let rows = (query(&admission).1)("rows", false);
             rows.try_grow(bytes).expect("there is room");
             rows
         };
         let few: Vec<_> = (0..4).map(|_| small(100)).collect();
-        assert_eq!((all.reserved(), all.large_query_counts()), (400, (0, 0)));
+        assert_eq!((admission.reserved(), admission.large_query_counts()), (400, (0, 0)));
         let more = small(1);
-        assert_eq!((all.reserved(), all.large_query_counts()), (401, (1, 0)));
+        assert_eq!((admission.reserved(), admission.large_query_counts()), (401, (1, 0)));
         drop((few, more));
         assert_eq!(
-            (all.reserved(), all.small_reserved.load(Ordering::Relaxed), all.large_query_counts()),
+            (admission.reserved(), admission.small_reserved.load(Ordering::Relaxed), admission.large_query_counts()),
             (0, 0, (0, 0))
         );
     }

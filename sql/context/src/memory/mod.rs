@@ -144,8 +144,8 @@ fn merge_fan_in(partitions: usize, quota: usize) -> usize {
 }
 
 fn total_spilled_bytes(plan: &Arc<dyn ExecutionPlan>) -> u64 {
-    let own = plan.metrics().and_then(|metrics| metrics.spilled_bytes()).unwrap_or(0) as u64;
-    own + plan.children().into_iter().map(total_spilled_bytes).sum::<u64>()
+    let spilled_bytes = plan.metrics().and_then(|metrics| metrics.spilled_bytes()).unwrap_or(0) as u64;
+    spilled_bytes + plan.children().into_iter().map(total_spilled_bytes).sum::<u64>()
 }
 
 impl SqlMemory {
@@ -174,15 +174,16 @@ impl SqlMemory {
     #[must_use]
     pub fn for_user(&self, catalog: &model::Catalog, user: &str) -> Self {
         let account = self.pool.open_account(user, catalog.is_superuser(user));
-        let mut own = Self { staging: account.clone(), ..self.clone() };
+        let mut memory = Self { staging: account.clone(), ..self.clone() };
         if let Some(megabytes_max) = catalog.user_limit(user, model::catalog::attributes::Attribute::MaxTempMb) {
             let disk = Arc::clone(&self.runtime.disk_manager);
             let limited = DiskManager::builder()
                 .with_max_spill_merge_fan_in(disk.max_spill_merge_fan_in())
                 .with_temp_file_factory(Arc::new(users::LimitedFiles { disk, account, megabytes_max }));
-            Arc::make_mut(&mut own.runtime).disk_manager = Arc::new(limited.build().expect("no directory is created"));
+            Arc::make_mut(&mut memory.runtime).disk_manager =
+                Arc::new(limited.build().expect("no directory is created"));
         }
-        own
+        memory
     }
 
     /// Returns the message of an alert if the memory for staged rows is nearly full.
@@ -277,7 +278,7 @@ mod tests {
         assert_eq!(files(48 << 20, 4), 16);
         let settings = PlannerSettings::default();
         let memory = SqlMemory::new(&settings).expect("a pool");
-        let most = memory.runtime().disk_manager.max_spill_merge_fan_in();
-        assert_eq!(most, merge_fan_in(memory.partitions(), memory.admission().quota()));
+        let fan_in = memory.runtime().disk_manager.max_spill_merge_fan_in();
+        assert_eq!(fan_in, merge_fan_in(memory.partitions(), memory.admission().quota()));
     }
 }

@@ -90,13 +90,13 @@ pub fn check_row_width(bytes: usize, rows: usize, batch_rows: usize) -> Result<(
 impl QueryPool {
     /// Restarts the query with fewer rows per batch if `rows` rows, taking `bytes` bytes, are too large for one batch.
     fn fit_batches(&self, bytes: usize, rows: usize) -> Result<()> {
-        let most = BATCH_BYTES_MAX.min(self.quota() / 2);
+        let bytes_max = BATCH_BYTES_MAX.min(self.quota() / 2);
         // An operator that ignored the reduced batch size would ignore it again after another restart.
-        let told = self.batch_rows().unwrap_or(usize::MAX);
-        if rows <= 1 || bytes <= most || rows > told {
+        let rows_max = self.batch_rows().unwrap_or(usize::MAX);
+        if rows <= 1 || bytes <= bytes_max || rows > rows_max {
             return Ok(());
         }
-        let fewer = (rows as u128 * BATCH_BYTES.min(most / 2) as u128 / bytes as u128).max(1) as usize;
+        let fewer = (rows as u128 * BATCH_BYTES.min(bytes_max / 2) as u128 / bytes as u128).max(1) as usize;
         if self.request_restart(fewer) {
             resources_err!("the query is restarting with smaller batches")
         } else {
@@ -186,9 +186,9 @@ mod tests {
 
     #[test]
     fn wide_rows_restart_query_with_smaller_batches() {
-        let all = Admission::new(1 << 30);
+        let admission = Admission::new(1 << 30);
         let slot = Arc::new(QuerySlot::default());
-        let query = || Arc::new(QueryPool::new(&all, &slot));
+        let query = || Arc::new(QueryPool::new(&admission, &slot));
         let first = query();
         QUERY.sync_scope(Arc::clone(&first), || reserve_batch("repeat", 1 << 30, 8192).expect_err("it starts over"));
         assert!(!first.begin_output());

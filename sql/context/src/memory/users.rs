@@ -59,7 +59,8 @@ impl StagingPool {
     /// Names the user who holds the most, if the pool is nine tenths full.
     pub(super) fn describe_pressure(&self) -> Option<String> {
         let accounts = (self.used() > self.bytes_max / 10 * 9).then(|| self.accounts.lock())?;
-        let (bytes, user) = accounts.iter().filter_map(|(user, own)| Some((own.upgrade()?.reserved(), user))).max()?;
+        let (bytes, user) =
+            accounts.iter().filter_map(|(user, account)| Some((account.upgrade()?.reserved(), user))).max()?;
         let held = bytes >> 20;
         let total = self.bytes_max >> 20;
         Some(format!("uncommitted rows fill their memory: user \"{user}\" holds {held} of {total} MiB"))
@@ -88,10 +89,10 @@ impl MemoryPool for UserAccount {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
-        let own = self.reserved().saturating_add(bytes);
+        let user_bytes = self.reserved().saturating_add(bytes);
         let size = self.pool.bytes_max;
         let reserve = size / RESERVE_DIVISOR;
-        let has_reserve = own <= if self.is_superuser.load(Relaxed) { size } else { reserve };
+        let has_reserve = user_bytes <= if self.is_superuser.load(Relaxed) { size } else { reserve };
         let limit = if has_reserve { size.saturating_add(reserve) } else { size };
         let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit || bytes == 0);
         if self.pool.used.fetch_update(Relaxed, Relaxed, add).is_err() {

@@ -75,15 +75,18 @@ impl DerivedSettings {
 
 fn value_settings(settings: &Settings) -> ValueSettings {
     let time_zone = TimeZone::parse(settings.value("TimeZone")).unwrap_or(TimeZone::UTC);
-    let mut of = ValueSettings { time_zone, ..ValueSettings::default() };
-    if let Ok((style, order)) = parse_date_style(settings.value("DateStyle"), (of.date_style, of.date_order)) {
-        (of.date_style, of.date_order) = (style, order);
+    let mut value_settings = ValueSettings { time_zone, ..ValueSettings::default() };
+    if let Ok((style, order)) =
+        parse_date_style(settings.value("DateStyle"), (value_settings.date_style, value_settings.date_order))
+    {
+        (value_settings.date_style, value_settings.date_order) = (style, order);
     }
-    of.interval_style = IntervalStyle::parse(settings.value("IntervalStyle")).unwrap_or(of.interval_style);
-    of.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
-    of.bytea_escape = settings.value("bytea_output") == "escape";
-    of.postgres_values = settings.value("postgres_values") == "on";
-    of
+    value_settings.interval_style =
+        IntervalStyle::parse(settings.value("IntervalStyle")).unwrap_or(value_settings.interval_style);
+    value_settings.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
+    value_settings.bytea_escape = settings.value("bytea_output") == "escape";
+    value_settings.postgres_values = settings.value("postgres_values") == "on";
+    value_settings
 }
 
 /// Splits `search_path` at the commas outside quotes, and replaces `$user`.
@@ -93,10 +96,11 @@ fn listed_schemas(settings: &Settings) -> Vec<String> {
         is_quoted ^= letter == '"';
         letter == ',' && !is_quoted
     });
-    let names = entries.map(str::trim).map(|entry| match entry.strip_prefix('"').and_then(|of| of.strip_suffix('"')) {
-        Some(quoted) => quoted.replace("\"\"", "\""),
-        None => entry.to_ascii_lowercase(),
-    });
+    let names =
+        entries.map(str::trim).map(|entry| match entry.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(quoted) => quoted.replace("\"\"", "\""),
+            None => entry.to_ascii_lowercase(),
+        });
     let names = names.map(|name| if name == "$user" { settings.current_user().to_owned() } else { name });
     names.filter(|name| !name.is_empty()).collect()
 }

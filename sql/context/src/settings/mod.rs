@@ -131,7 +131,7 @@ impl Settings {
         if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, &key)) {
             return Some(value);
         }
-        match CHARACTERISTICS.iter().find(|(own, _)| *own == &*key) {
+        match CHARACTERISTICS.iter().find(|(characteristic, _)| *characteristic == &*key) {
             Some((_, default)) => self.get(default),
             None if key == DEFAULTS => Some(format_defaults(self.database.1)),
             None if SAFE_SETTINGS.contains(&&*key) && self.has_safe_defaults() && !self.is_tdengine_dialect() => {
@@ -163,12 +163,12 @@ impl Settings {
                 setting.description.to_owned(),
             )
         });
-        let mut all: Vec<_> = known.collect();
+        let mut settings: Vec<_> = known.collect();
         let custom = self.session.keys().chain(self.local.keys()).filter(|name| name.contains('.'));
-        all.extend(custom.map(|name| (name.clone(), self.value(name).to_owned(), String::new())));
-        all.sort_by_key(|(name, ..)| name.to_ascii_lowercase());
-        all.dedup_by(|next, one| next.0 == one.0);
-        all
+        settings.extend(custom.map(|name| (name.clone(), self.value(name).to_owned(), String::new())));
+        settings.sort_by_key(|(name, ..)| name.to_ascii_lowercase());
+        settings.dedup_by(|next, previous| next.0 == previous.0);
+        settings
     }
 
     /// Returns the parsed `search_path`, without the temporary schema.
@@ -337,13 +337,13 @@ impl Settings {
             self.check_membership(&value)?;
         }
         self.check_characteristic(&key, &value)?;
-        if let Some((own, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
+        if let Some((characteristic, _)) = CHARACTERISTICS.iter().find(|(_, default)| *default == key) {
             // The current transaction keeps the value that it started with.
-            let now = self.value(own).to_owned();
-            self.local.entry((*own).to_owned()).or_insert(now);
+            let now = self.value(characteristic).to_owned();
+            self.local.entry((*characteristic).to_owned()).or_insert(now);
         }
         dialect::remove_setting(&mut self.local, &key);
-        if local || CHARACTERISTICS.iter().any(|(own, _)| *own == key) {
+        if local || CHARACTERISTICS.iter().any(|(characteristic, _)| *characteristic == key) {
             self.local.insert(key, value);
         } else {
             dialect::remove_setting(&mut self.session, &key);
@@ -414,7 +414,7 @@ impl Settings {
     ///
     /// As [`Settings::set`].
     pub fn validate_default(name: &str, values: &[String]) -> Result<String> {
-        if let Some((_, default)) = CHARACTERISTICS.iter().find(|(own, _)| *own == name) {
+        if let Some((_, default)) = CHARACTERISTICS.iter().find(|(characteristic, _)| *characteristic == name) {
             return Err(error!(CantChangeRuntimeParam, "parameter \"{name}\" applies only to a single transaction")
                 .with_hint(format!("Set {default} instead.")));
         }
@@ -465,7 +465,9 @@ impl Settings {
             name.contains('.')
         });
         self.session.extend(role);
-        self.local.retain(|name, _| name == "role" || CHARACTERISTICS.iter().any(|(own, _)| own == name));
+        self.local.retain(|name, _| {
+            name == "role" || CHARACTERISTICS.iter().any(|(characteristic, _)| characteristic == name)
+        });
         self.refresh_derived();
     }
 
@@ -569,9 +571,9 @@ impl SharedSettings {
     pub fn update<T>(&self, change: impl FnOnce(&mut Settings) -> Result<T>) -> Result<T> {
         let mut now = self.0.lock();
         let mut next = Settings::clone(&now);
-        let done = change(&mut next)?;
+        let result = change(&mut next)?;
         *now = Arc::new(next);
-        Ok(done)
+        Ok(result)
     }
 
     /// Returns the reason why the session is forced to be read-only, if it is.

@@ -152,7 +152,7 @@ impl WriteCheck<'_> {
         let mut count = new.len();
         let Some((database, name)) = catalog.database_by_id(self.database).zip(new.first()) else { return Ok(()) };
         for vgroup in &database.vgroups {
-            let own = super::select_series(
+            let existing = super::select_series(
                 self.plane,
                 *vgroup,
                 self.stable,
@@ -160,7 +160,7 @@ impl WriteCheck<'_> {
                 Series::All,
                 &self.condition,
             );
-            if let Series::Sids(sids) = own.await? {
+            if let Series::Sids(sids) = existing.await? {
                 count += sids.len();
             }
         }

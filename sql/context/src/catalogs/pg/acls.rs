@@ -42,7 +42,7 @@ pub const DATABASE: PrivilegeLetters =
 
 /// Returns all privileges of a kind of object.
 pub fn all_privileges(letters: PrivilegeLetters) -> Privileges {
-    letters.iter().fold(Privileges::NONE, |all, (privilege, _)| all.with(*privilege))
+    letters.iter().fold(Privileges::NONE, |union, (privilege, _)| union.with(*privilege))
 }
 
 /// The owner of an object and the unconditional privileges of other roles on it.
@@ -77,10 +77,11 @@ impl<'a> ListedAcl<'a> {
             }
             ClassKind::Table(_) | ClassKind::View(_) => {}
         }
-        let own = access.acl(database.id, &object);
-        list.add_grants(own, Privileges::ALL);
+        let object_acl = access.acl(database.id, &object);
+        list.add_grants(object_acl, Privileges::ALL);
         // A condition narrows a grant on the database, but would not narrow the same grant on the table.
-        let conditional = own.into_iter().flat_map(|acl| acl.grants.values()).flat_map(|grant| &grant.conditional);
+        let conditional =
+            object_acl.into_iter().flat_map(|acl| acl.grants.values()).flat_map(|grant| &grant.conditional);
         let never_narrowed = conditional.fold(Privileges::ALL, |rest, (_, held)| rest.without(*held));
         list.add_grants(access.acl(database.id, &Object::Contents), never_narrowed);
         list
@@ -93,11 +94,11 @@ impl<'a> ListedAcl<'a> {
         let Some((database, object)) = found else { return Self::new(ROOT, SCHEMA) };
         let access = &context.catalog.access;
         let is_public = object == Object::Schema(None);
-        let own = access.acl(database, &object);
-        let follows_database = is_public && own.is_none_or(|acl| acl.owner.is_none());
+        let object_acl = access.acl(database, &object);
+        let follows_database = is_public && object_acl.is_none_or(|acl| acl.owner.is_none());
         let mut list =
             Self::new(if follows_database { roles::DATABASE_OWNER } else { access.owner(database, &object) }, SCHEMA);
-        list.add_grants(own, Privileges::ALL);
+        list.add_grants(object_acl, Privileges::ALL);
         list.add_grants(access.acl(database, &Object::Contents), Privileges::ALL);
         // pg_dump writes a REVOKE unless `public` has this initial privilege.
         list.add_initial(access, database, &object, dump::is_dumping(context));

@@ -45,8 +45,9 @@ impl Attribute {
     fn from_column(context: &CatalogContext, table: &Relation, column: &Column) -> Self {
         let bare = Self::new(&column.name, names::column_type(column.data_type), !column.nullable);
         let generated = table.generated_columns().find(|generated| generated.column == column.id);
-        let enum_record =
-            table.enum_of(column.id).and_then(|own| context.current_database()?.relations.get_by_series(&own.series));
+        let enum_record = table
+            .enum_of(column.id)
+            .and_then(|enum_column| context.current_database()?.relations.get_by_series(&enum_column.series));
         let format = |text: String| if enum_record.is_some() { text } else { format_default(&text, bare.pg_type) };
         Self {
             enum_record: enum_record.cloned(),
@@ -76,7 +77,8 @@ impl Attribute {
 pub(crate) fn list_attributes(context: &CatalogContext, class: &Class) -> Vec<Attribute> {
     match &class.kind {
         ClassKind::Table(table) => {
-            let columns = names::numbered_columns(table).map(|(_, of)| Attribute::from_column(context, table, of));
+            let columns =
+                names::numbered_columns(table).map(|(_, column)| Attribute::from_column(context, table, column));
             let lists_name = table.kind == RelationKind::Super && dump::is_dumping(context);
             columns.chain(lists_name.then(|| Attribute::new("tbname", (PgType::TEXT, -1), true))).collect()
         }
@@ -104,7 +106,9 @@ pub(crate) fn list_system_attributes(relation: &SystemRelation) -> Vec<Attribute
 pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
     let system = system_relations().map(|(relation, _)| (relation.oid, list_system_attributes(relation)));
-    for (oid, attributes) in system.chain(objects.classes.iter().map(|of| (of.oid, list_attributes(context, of)))) {
+    for (oid, attributes) in
+        system.chain(objects.classes.iter().map(|class| (class.oid, list_attributes(context, class))))
+    {
         for (attribute, number) in attributes.into_iter().zip(1..) {
             let layout = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
             let pg_type = layout;
@@ -160,31 +164,31 @@ pub(crate) fn add_defaults(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 /// Returns PostgreSQL's alignment and storage codes for a type, as shown in `pg_attribute.attalign` and `attstorage`.
-fn storage_layout(of: PgType) -> (&'static str, &'static str) {
-    let align = match of.len {
+fn storage_layout(pg_type: PgType) -> (&'static str, &'static str) {
+    let align = match pg_type.len {
         1 => "c",
         2 => "s",
-        8 | 16 if of != PgType::UUID => "d",
+        8 | 16 if pg_type != PgType::UUID => "d",
         64 => "c",
-        _ if of == PgType::UUID => "c",
+        _ if pg_type == PgType::UUID => "c",
         _ => "i",
     };
-    let storage = match of {
+    let storage = match pg_type {
         PgType::NUMERIC => "m",
-        _ if of.len == -1 => "x",
+        _ if pg_type.len == -1 => "x",
         _ => "p",
     };
     (align, storage)
 }
 
 /// Returns whether PostgreSQL passes this type by value, as shown in `pg_attribute.attbyval`.
-fn is_passed_by_value(of: PgType) -> bool {
-    matches!(of.len, 1 | 2 | 4 | 8)
+fn is_passed_by_value(pg_type: PgType) -> bool {
+    matches!(pg_type.len, 1 | 2 | 4 | 8)
 }
 
 /// Returns the oid of a type's collation: the default collation for text, and `C` for `name`.
-pub(crate) fn collation(of: PgType) -> u32 {
-    let element = PgType::from_oid(of.element).unwrap_or(of);
+pub(crate) fn collation(pg_type: PgType) -> u32 {
+    let element = PgType::from_oid(pg_type.element).unwrap_or(pg_type);
     match element {
         PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR => 100,
         PgType::NAME => 950,

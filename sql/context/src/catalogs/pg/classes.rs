@@ -42,14 +42,15 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
     let objects = context.database_objects();
     for class in &objects.classes {
-        let (kind, mut own): (_, Vec<(_, Cell)>) = match &class.kind {
+        let (kind, mut cells): (_, Vec<(_, Cell)>) = match &class.kind {
             ClassKind::Table(table) => {
-                let is_referenced = context.current_database().is_some_and(|of| !of.references_to(table).is_empty());
+                let is_referenced =
+                    context.current_database().is_some_and(|database| !database.references_to(table).is_empty());
                 let checks = table.checks().count() as i64
                     + i64::from(objects.is_dump && (table.is_time_series() || table.hypertable().is_some()));
                 let policies = Some(crate::catalogs::jobs::describe_policies(table))
                     .filter(|list| !list.is_empty() && !objects.is_dump);
-                let own = vec![
+                let cells = vec![
                     ("relreplident", "d".into()),
                     ("reloptions", policies.map_or(Cell::Null, Cell::Texts)),
                     ("relhasindex", (!listed_indexes(table).is_empty()).into()),
@@ -59,7 +60,7 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                     // psql and pg_dump look for foreign keys only in tables that have triggers.
                     ("relhastriggers", (is_referenced || table.foreign_keys().next().is_some()).into()),
                 ];
-                (if table.is_materialized_view() { "m" } else { "r" }, own)
+                (if table.is_materialized_view() { "m" } else { "r" }, cells)
             }
             ClassKind::View(_) => ("v", vec![("relhasrules", true.into())]),
             ClassKind::Sequence(_) => ("S", Vec::new()),
@@ -69,17 +70,17 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
             ),
         };
         let acl = ListedAcl::of_class(context, class);
-        own.extend([("relowner", acl.owner_cell()), ("relacl", acl.items_cell())]);
+        cells.extend([("relowner", acl.owner_cell()), ("relacl", acl.items_cell())]);
         if let Some(Some(size)) = context.fetched.tables.get(&class.oid) {
             let pages = ((size.bytes + PAGE_BYTES - 1) / PAGE_BYTES).min(i32::MAX.into());
-            own.extend([("reltuples", Cell::Float(size.rows as f64)), ("relpages", pages.into())]);
+            cells.extend([("reltuples", Cell::Float(size.rows as f64)), ("relpages", pages.into())]);
         }
         if is_temporary_schema(&class.schema) {
-            own.push(("relpersistence", "t".into()));
+            cells.push(("relpersistence", "t".into()));
         }
         let schema = names::schema_oid(context, &class.schema).unwrap_or(0);
         let common = class_cells(class.oid, &class.name, schema, kind, list_attributes(context, class).len());
-        rows.add(common.into_iter().chain(own));
+        rows.add(common.into_iter().chain(cells));
     }
 }
 
@@ -111,7 +112,8 @@ pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder)
     for class in &objects.classes {
         add(PG_CLASS, class.oid, 0, class.comment());
         let ClassKind::Table(table) = &class.kind else { continue };
-        names::numbered_columns(table).for_each(|(number, of)| add(PG_CLASS, class.oid, number, of.comment.as_ref()));
+        names::numbered_columns(table)
+            .for_each(|(number, column)| add(PG_CLASS, class.oid, number, column.comment.as_ref()));
     }
     objects.constraints.iter().for_each(|constraint| add(PG_CONSTRAINT, constraint.oid, 0, constraint.comment()));
     for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
@@ -136,7 +138,9 @@ pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("rowsecurity", has_policies.into()),
         ]);
     };
-    system_relations().filter(|(of, _)| of.kind == "r").for_each(|(of, _)| add(of.schema, of.name, ROOT, false, false));
+    system_relations()
+        .filter(|(relation, _)| relation.kind == "r")
+        .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, false, false));
     for class in &context.database_objects().classes {
         if let ClassKind::Table(table) = &class.kind
             && !table.is_materialized_view()
@@ -163,7 +167,9 @@ pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("definition", query),
         ]);
     };
-    system_relations().filter(|(of, _)| of.kind == "v").for_each(|(of, _)| add(of.schema, of.name, ROOT, Cell::Null));
+    system_relations()
+        .filter(|(relation, _)| relation.kind == "v")
+        .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, Cell::Null));
     for class in &context.database_objects().classes {
         if let ClassKind::View(view) = &class.kind {
             add(

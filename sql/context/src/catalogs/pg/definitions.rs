@@ -74,7 +74,11 @@ pub fn format_index(context: &CatalogContext, table: &Relation, index: &Index, p
         quote_ident(index.method.as_deref().unwrap_or("btree")),
         keys.join(", "),
         format_included(table, index),
-        index.predicate.as_ref().map(|of| format!(" WHERE {}", format_expression(of, pretty))).unwrap_or_default(),
+        index
+            .predicate
+            .as_ref()
+            .map(|predicate| format!(" WHERE {}", format_expression(predicate, pretty)))
+            .unwrap_or_default(),
     )
 }
 

@@ -109,7 +109,9 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
             if let Some(view) = table.as_view().filter(|_| table.is_materialized_view()) {
                 add_rule_dependencies(context, objects, &view, rows);
             }
-            for column in table.columns.iter().filter(|of| of.default.is_some() && table.identity(of.id).is_none()) {
+            for column in
+                table.columns.iter().filter(|column| column.default.is_some() && table.identity(column.id).is_none())
+            {
                 let default = [PG_ATTRDEF, objects.member_oid(table, Member::Default(column.id))];
                 depend_on_table(rows, default, table, &[column.id], "a");
                 for sequence in find_default_sequences(context, table, column) {
@@ -118,7 +120,9 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
             }
         }
         ClassKind::Sequence(sequence) => {
-            if let Some((table, column)) = context.current_database().and_then(|of| of.sequence_owner(sequence)) {
+            if let Some((table, column)) =
+                context.current_database().and_then(|database| database.sequence_owner(sequence))
+            {
                 depend_on_table(rows, object, table, &[column.id], if sequence.identity.is_some() { "i" } else { "a" });
             }
         }
@@ -154,7 +158,8 @@ fn find_view_sources(context: &CatalogContext, objects: &DatabaseObjects, view: 
     });
     // The catalog does not know the super table of a child table, so a dump creates all of them before the view.
     if may_read_child && objects.is_dump {
-        let is_super = |class: &&Class| matches!(&class.kind, ClassKind::Table(of) if of.kind == RelationKind::Super);
+        let is_super =
+            |class: &&Class| matches!(&class.kind, ClassKind::Table(table) if table.kind == RelationKind::Super);
         sources.extend(objects.classes.iter().filter(is_super).map(|class| class.oid));
     }
     sources

@@ -36,14 +36,14 @@ pub(crate) fn format_index_key(stored: &str, pretty: bool) -> String {
     if matches!(parse_expression(&text), Ok(Expr::Function(_))) { text } else { format!("({text})") }
 }
 
-/// Formats the default of a column of type `of`. A string gets the cast that PostgreSQL shows.
-pub(crate) fn format_default(stored: &str, of: PgType) -> String {
+/// Formats the default of a column of type `pg_type`. A string gets the cast that PostgreSQL shows.
+pub(crate) fn format_default(stored: &str, pg_type: PgType) -> String {
     let parsed = parse_expression(stored);
     let Some(text) = parsed.as_ref().ok().and_then(as_string_literal) else { return format_expression(stored, false) };
-    match of {
+    match pg_type {
         PgType::INT4 if text.parse::<u32>().is_ok() => text.to_owned(),
         PgType::BOOL if matches!(text, "true" | "false") => text.to_owned(),
-        _ => format!("{}::{}", quote_standard_literal(text), format_type(of.oid, Some(-1))),
+        _ => format!("{}::{}", quote_standard_literal(text), format_type(pg_type.oid, Some(-1))),
     }
 }
 
@@ -85,7 +85,7 @@ fn format_operand(expr: &Expr, needed: Precedence, pretty: bool) -> Option<Strin
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => (format!("NOT {}", operand(expr, Not)?), Not),
         Expr::BinaryOp { left, op, right } => {
             use BinaryOperator as Op;
-            let (own, left_needs, right_needs) = match op {
+            let (precedence, left_needs, right_needs) = match op {
                 Op::Or => (Or, Or, Or),
                 Op::And => (And, And, And),
                 Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq => (Comparison, Sum, Sum),
@@ -96,10 +96,10 @@ fn format_operand(expr: &Expr, needed: Precedence, pretty: bool) -> Option<Strin
             };
             let mut first = operand(left, left_needs)?;
             // A chain of AND or OR is one operation.
-            if !pretty && own <= And && matches!(&**left, Expr::BinaryOp { op: inner, .. } if inner == op) {
+            if !pretty && precedence <= And && matches!(&**left, Expr::BinaryOp { op: inner, .. } if inner == op) {
                 first = first[1..first.len() - 1].to_owned();
             }
-            (format!("{first} {op} {}", operand(right, right_needs)?), own)
+            (format!("{first} {op} {}", operand(right, right_needs)?), precedence)
         }
         _ => return None,
     };

@@ -117,13 +117,13 @@ fn add_column(
     rows: &mut RowsBuilder,
     table: (&str, &str),
     number: i16,
-    of: Attribute,
+    attribute: Attribute,
     is_writable: bool,
 ) {
-    let typmod = (of.typmod >= 0).then_some(of.typmod);
-    let text = matches!(of.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
+    let typmod = (attribute.typmod >= 0).then_some(attribute.typmod);
+    let text = matches!(attribute.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
     let length = typmod.filter(|_| text).map(|n| n - 4);
-    let bits = match of.pg_type {
+    let bits = match attribute.pg_type {
         PgType::INT2 => Some((16, 2, Some(0))),
         PgType::INT4 => Some((32, 2, Some(0))),
         PgType::INT8 => Some((64, 2, Some(0))),
@@ -131,26 +131,29 @@ fn add_column(
         PgType::FLOAT8 => Some((53, 2, None)),
         _ => None,
     };
-    let decimal = typmod.filter(|_| of.pg_type == PgType::NUMERIC).map(names::decode_numeric_typmod);
+    let decimal = typmod.filter(|_| attribute.pg_type == PgType::NUMERIC).map(names::decode_numeric_typmod);
     let numeric = bits.or(decimal.map(|(precision, scale)| (precision, 10, Some(scale))));
-    let radix = numeric.map(|(_, radix, _)| radix).or((of.pg_type == PgType::NUMERIC).then_some(10));
-    let data_type = match of.enum_record {
+    let radix = numeric.map(|(_, radix, _)| radix).or((attribute.pg_type == PgType::NUMERIC).then_some(10));
+    let data_type = match attribute.enum_record {
         Some(_) => "USER-DEFINED".to_owned(),
-        None if of.pg_type.element != 0 => "ARRAY".to_owned(),
-        None => names::format_type(of.pg_type.oid, None),
+        None if attribute.pg_type.element != 0 => "ARRAY".to_owned(),
+        None => names::format_type(attribute.pg_type.oid, None),
     };
-    let moment = matches!(of.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
-    let precision = if of.pg_type == PgType::DATE { Some(0) } else { moment.then_some((of.typmod & 0xffff).min(6)) };
-    let generation = of.identity.map(|(kind, _)| if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" });
-    let identity = |option: fn(SequenceOptions) -> i64| Cell::from(of.identity.map(|(_, all)| option(all).to_string()));
+    let moment = matches!(attribute.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
+    let precision =
+        if attribute.pg_type == PgType::DATE { Some(0) } else { moment.then_some((attribute.typmod & 0xffff).min(6)) };
+    let generation = attribute.identity.map(|(kind, _)| if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" });
+    let identity = |option: fn(SequenceOptions) -> i64| {
+        Cell::from(attribute.identity.map(|(_, options)| option(options).to_string()))
+    };
     rows.add([
         ("table_catalog", (&context.database).into()),
         ("table_schema", table.0.into()),
         ("table_name", table.1.into()),
-        ("column_name", of.name.into()),
+        ("column_name", attribute.name.into()),
         ("ordinal_position", number.into()),
-        ("column_default", of.default.into()),
-        ("is_nullable", yes_or_no(!of.not_null)),
+        ("column_default", attribute.default.into()),
+        ("is_nullable", yes_or_no(!attribute.not_null)),
         ("data_type", data_type.into()),
         ("character_maximum_length", length.into()),
         (
@@ -162,8 +165,11 @@ fn add_column(
         ("numeric_scale", numeric.and_then(|(_, _, scale)| scale).into()),
         ("datetime_precision", precision.into()),
         ("udt_catalog", (&context.database).into()),
-        ("udt_schema", of.enum_record.as_ref().map_or("pg_catalog", |record| record.schema_name()).into()),
-        ("udt_name", of.enum_record.as_ref().map_or(of.pg_type.name, |record| record.local_name()).into()),
+        ("udt_schema", attribute.enum_record.as_ref().map_or("pg_catalog", |record| record.schema_name()).into()),
+        (
+            "udt_name",
+            attribute.enum_record.as_ref().map_or(attribute.pg_type.name, |record| record.local_name()).into(),
+        ),
         ("dtd_identifier", number.to_string().into()),
         ("is_self_referencing", "NO".into()),
         ("is_identity", yes_or_no(generation.is_some())),
@@ -172,9 +178,9 @@ fn add_column(
         ("identity_increment", identity(|options| options.increment)),
         ("identity_maximum", identity(|options| options.max)),
         ("identity_minimum", identity(|options| options.min)),
-        ("identity_cycle", yes_or_no(of.identity.is_some_and(|(_, options)| options.cycle))),
-        ("is_generated", if of.generated.is_some() { "ALWAYS" } else { "NEVER" }.into()),
-        ("generation_expression", of.generated.into()),
+        ("identity_cycle", yes_or_no(attribute.identity.is_some_and(|(_, options)| options.cycle))),
+        ("is_generated", if attribute.generated.is_some() { "ALWAYS" } else { "NEVER" }.into()),
+        ("generation_expression", attribute.generated.into()),
         ("is_updatable", yes_or_no(is_writable)),
     ]);
 }

@@ -83,7 +83,7 @@ fn background_writer(rows: &mut RowsBuilder) {
 /// Returns the system relations that the catalogs list, each with the oid of its schema. `performance_schema` is left
 /// out because PostgreSQL has no such schema.
 pub(super) fn system_relations() -> impl Iterator<Item = (&'static SystemRelation, u32)> {
-    relations::all().iter().filter_map(|of| Some((of, names::builtin_schema_oid(of.schema)?)))
+    relations::all().iter().filter_map(|relation| Some((relation, names::builtin_schema_oid(relation.schema)?)))
 }
 
 fn databases(context: &CatalogContext, rows: &mut RowsBuilder) {
@@ -189,36 +189,42 @@ pub(super) fn connections(context: &CatalogContext) -> Vec<Connection> {
 }
 
 fn activity(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for of in connections(context) {
-        let database = context.catalog.database(&of.database).map(|of| names::database_oid(of.id));
+    for connection in connections(context) {
+        let database = context.catalog.database(&connection.database).map(|database| names::database_oid(database.id));
         let identity = [
             ("datid", Cell::from(database)),
-            ("datname", (&of.database).into()),
-            ("pid", of.backend.into()),
-            ("usesysid", names::user_oid(&of.user).into()),
-            ("usename", (&of.user).into()),
-            ("application_name", (&of.application).into()),
-            ("query", kill::visible_query(&context.catalog, &context.user, &of).into()),
+            ("datname", (&connection.database).into()),
+            ("pid", connection.backend.into()),
+            ("usesysid", names::user_oid(&connection.user).into()),
+            ("usename", (&connection.user).into()),
+            ("application_name", (&connection.application).into()),
+            ("query", kill::visible_query(&context.catalog, &context.user, &connection).into()),
         ];
         let details = [
-            ("client_addr", (!of.address.is_empty()).then_some(&of.address).map(Cell::from).unwrap_or(Cell::Null)),
-            ("backend_start", timestamp_cell(of.login_ms)),
-            ("query_start", timestamp_cell(of.query_ms)),
-            ("state_change", timestamp_cell(of.query_ms)),
-            ("state", of.state.name().into()),
+            (
+                "client_addr",
+                (!connection.address.is_empty()).then_some(&connection.address).map(Cell::from).unwrap_or(Cell::Null),
+            ),
+            ("backend_start", timestamp_cell(connection.login_ms)),
+            ("query_start", timestamp_cell(connection.query_ms)),
+            ("state_change", timestamp_cell(connection.query_ms)),
+            ("state", connection.state.name().into()),
             ("backend_type", "client backend".into()),
         ];
-        let shows_details = super::visibility::can_monitor(context) || context.principal().is_member_of(&of.user);
+        let shows_details =
+            super::visibility::can_monitor(context) || context.principal().is_member_of(&connection.user);
         rows.add(identity.into_iter().chain(details.into_iter().filter(|_| shows_details)));
     }
 }
 
 fn encryption(context: &CatalogContext, rows: &mut RowsBuilder) {
     let gss = rows.relation().name == "pg_stat_gssapi";
-    for of in connections(context) {
+    for connection in connections(context) {
         let flags: &[_] =
-            if gss { &[("gss_authenticated", false), ("encrypted", false)] } else { &[("ssl", of.encrypted)] };
-        rows.add(flags.iter().map(|(name, holds)| (*name, (*holds).into())).chain([("pid", of.backend.into())]));
+            if gss { &[("gss_authenticated", false), ("encrypted", false)] } else { &[("ssl", connection.encrypted)] };
+        rows.add(
+            flags.iter().map(|(name, holds)| (*name, (*holds).into())).chain([("pid", connection.backend.into())]),
+        );
     }
 }
 

@@ -11,7 +11,7 @@ use crate::catalogs::{CatalogContext, names};
 pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let presets = &context.catalog.presets;
     let users = presets.users.iter().map(|(name, values)| (0, names::user_oid(name), values));
-    let databases = presets.databases.iter().map(|(id, own)| (names::database_oid(*id), 0, &own.settings));
+    let databases = presets.databases.iter().map(|(id, preset)| (names::database_oid(*id), 0, &preset.settings));
     for (database, user, values) in users.chain(databases).filter(|(.., values)| has_settings(values)) {
         rows.add([("setdatabase", database.into()), ("setrole", user.into()), ("setconfig", config_cell(values))]);
     }

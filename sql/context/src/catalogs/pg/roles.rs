@@ -13,8 +13,8 @@ const DEFAULT_ACCESS: &str = "pg_default_access";
 
 /// Returns the roles that have no user record.
 pub(crate) fn list_built_in(context: &CatalogContext) -> impl Iterator<Item = &str> {
-    let all: [&str; 2] = [DATABASE_OWNER, DEFAULT_ACCESS];
-    all.into_iter().chain(BUILT_IN_ROLES).filter(|name| !context.catalog.users.contains_key(*name))
+    let implicit_roles: [&str; 2] = [DATABASE_OWNER, DEFAULT_ACCESS];
+    implicit_roles.into_iter().chain(BUILT_IN_ROLES).filter(|name| !context.catalog.users.contains_key(*name))
 }
 
 /// Returns the names of all users and roles.
@@ -38,7 +38,7 @@ pub fn has_role(context: &CatalogContext, user: &str, role: &str) -> bool {
 /// Returns each direct membership as a role and its member.
 pub(crate) fn list_memberships(context: &CatalogContext) -> impl Iterator<Item = (&str, &str)> {
     let members = context.catalog.access.roles.iter();
-    members.flat_map(|(member, own)| own.member_of.iter().map(move |role| (role.as_str(), member.as_str())))
+    members.flat_map(|(member, roles)| roles.member_of.iter().map(move |role| (role.as_str(), member.as_str())))
 }
 
 /// Generates `pg_auth_members`.

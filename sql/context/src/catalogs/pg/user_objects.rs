@@ -183,9 +183,9 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
             }
             ("pg_enum", Some(Definition::Enum(labels))) => {
                 for (label, position) in labels.iter().zip(1_u32..) {
-                    let own = names::FIRST_OID + rows.count() as u32;
+                    let label_oid = names::FIRST_OID + rows.count() as u32;
                     rows.add([
-                        ("oid", own.into()),
+                        ("oid", label_oid.into()),
                         ("enumtypid", oid.into()),
                         ("enumsortorder", Cell::Float(position.into())),
                         ("enumlabel", label.into()),

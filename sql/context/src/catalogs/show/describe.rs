@@ -21,12 +21,12 @@ pub fn describe(table: &Table) -> Result<RecordBatch> {
         Table::Child(child) => &child.parent,
     };
     let columns = relation.columns.iter().map(|column| (column, column_note(relation, column)));
-    let all: Vec<_> = columns.chain(relation.tags.iter().map(|tag| (tag, "TAG"))).collect();
-    let text = |of: &dyn Fn(&Column) -> Option<String>| {
-        Arc::new(all.iter().map(|(column, _)| of(column)).collect::<StringArray>()) as ArrayRef
+    let columns_and_tags: Vec<_> = columns.chain(relation.tags.iter().map(|tag| (tag, "TAG"))).collect();
+    let text = |value_of: &dyn Fn(&Column) -> Option<String>| {
+        Arc::new(columns_and_tags.iter().map(|(column, _)| value_of(column)).collect::<StringArray>()) as ArrayRef
     };
-    let lengths = all.iter().map(|(column, _)| i32::try_from(column.data_type.length()).ok());
-    let notes: StringArray = all.iter().map(|(_, note)| Some(*note)).collect();
+    let lengths = columns_and_tags.iter().map(|(column, _)| i32::try_from(column.data_type.length()).ok());
+    let notes: StringArray = columns_and_tags.iter().map(|(_, note)| Some(*note)).collect();
     let series = relation.is_time_series();
     let or = |given: &Option<String>, column: &Column, default: fn(DataType) -> &'static str| {
         let is_tag = relation.tags.iter().any(|tag| tag.id == column.id);
@@ -73,12 +73,12 @@ fn column_note(relation: &Relation, column: &Column) -> &'static str {
 }
 
 /// Returns the encoding that TDengine shows for a column without an ENCODE clause.
-fn default_encode(of: DataType) -> &'static str {
-    match of {
+fn default_encode(data_type: DataType) -> &'static str {
+    match data_type {
         DataType::Timestamp | DataType::BigInt | DataType::UBigInt => "delta-i",
         DataType::Bool => "bit-packing",
         DataType::Float | DataType::Double => "delta-d",
-        of if of.is_text() => "disabled",
+        data_type if data_type.is_text() => "disabled",
         DataType::Varbinary(_) | DataType::Geometry(_) | DataType::Decimal(..) => "disabled",
         _ => "simple8b",
     }

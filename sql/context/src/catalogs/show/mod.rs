@@ -98,8 +98,8 @@ fn tables_query(context: &CatalogContext, kind: &str, database: &str, like: Opti
         _ => "",
     };
     let source = if super::is_system_schema(database) {
-        let own = super::relations::all().iter().filter(|relation| relation.schema == database);
-        let rows: Vec<_> = own.map(|relation| format!("('{}', {db}, 'SYSTEM_TABLE')", relation.name)).collect();
+        let relations = super::relations::all().iter().filter(|relation| relation.schema == database);
+        let rows: Vec<_> = relations.map(|relation| format!("('{}', {db}, 'SYSTEM_TABLE')", relation.name)).collect();
         format!("(VALUES {}) AS own (table_name, db_name, type)", rows.join(", "))
     } else {
         require_database(context, database)?;
@@ -162,8 +162,8 @@ fn table_tags_query(context: &CatalogContext, tags: &[String], table: &TableName
     let Some(relation) = context.catalog.database(&db).and_then(|database| database.relations.get(&name)) else {
         fail!(UndefinedTable, "super table \"{name}\" does not exist");
     };
-    let all = || relation.tags.iter().map(|tag| tag.name.clone()).collect();
-    let tags: Vec<String> = if tags.is_empty() { all() } else { tags.to_vec() };
+    let tag_names = || relation.tags.iter().map(|tag| tag.name.clone()).collect();
+    let tags: Vec<String> = if tags.is_empty() { tag_names() } else { tags.to_vec() };
     let list: Vec<_> = tags.iter().map(|tag| ident(tag)).collect();
     let list = list.join(", ");
     Ok(format!("SELECT DISTINCT tbname, {list} FROM {}.{} ORDER BY tbname", ident(&db), ident(&name)))

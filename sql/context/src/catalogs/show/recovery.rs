@@ -20,17 +20,17 @@ pub async fn show_archived_ddl(plane: &dyn DataPlane, filter: DdlFilter) -> Resu
 /// Builds a batch with one row for each archived DDL statement.
 pub fn ddl_batch(rows: &[ArchivedDdl]) -> Result<RecordBatch> {
     build_batch([
-        ("time", timestamp_column(rows, |of| Some(of.time_ms))),
-        ("restore_to", timestamp_column(rows, |of| of.restore_to_ms)),
-        ("db_name", text_column(rows, |of| of.database.clone())),
-        ("statement", text_column(rows, |of| of.statement.clone())),
-        ("cluster", text_column(rows, |of| format!("{:016x}", of.cluster))),
+        ("time", timestamp_column(rows, |ddl| Some(ddl.time_ms))),
+        ("restore_to", timestamp_column(rows, |ddl| ddl.restore_to_ms)),
+        ("db_name", text_column(rows, |ddl| ddl.database.clone())),
+        ("statement", text_column(rows, |ddl| ddl.statement.clone())),
+        ("cluster", text_column(rows, |ddl| format!("{:016x}", ddl.cluster))),
     ])
 }
 
 /// Returns the result of SHOW BACKUP SCHEDULES: one row for each schedule.
 pub fn show_schedules(catalog: &Catalog, now_ms: i64) -> Result<RecordBatch> {
-    let (names, all): (Vec<&String>, Vec<&Schedule>) = catalog.backup_schedules.iter().unzip();
+    let (names, schedules): (Vec<&String>, Vec<&Schedule>) = catalog.backup_schedules.iter().unzip();
     let state = |schedule: &Schedule| match (&schedule.status.failure, schedule.status.transaction) {
         (Some(_), _) => "failing",
         (None, Some(_)) => "running",
@@ -38,14 +38,14 @@ pub fn show_schedules(catalog: &Catalog, now_ms: i64) -> Result<RecordBatch> {
     };
     build_batch([
         ("name", text_column(&names, |name| (*name).clone())),
-        ("databases", text_column(&all, |of| of.databases.join(", "))),
-        ("url", text_column(&all, |of| of.options.url.clone())),
-        ("every_seconds", bigint_column(&all, |of| Some(of.every_s.into()))),
-        ("keep_backups", bigint_column(&all, |of| Some(of.retention?.backups.into()))),
-        ("keep_days", bigint_column(&all, |of| Some(of.retention?.days.into()))),
-        ("state", text_column(&all, |of| state(of).to_owned())),
-        ("last_backup", timestamp_column(&all, |of| of.status.succeeded_ms)),
-        ("next_run", timestamp_column(&all, |of| Some(of.next_run_ms(now_ms)))),
-        ("reason", text_column(&all, |of| of.status.failure.clone().unwrap_or_default())),
+        ("databases", text_column(&schedules, |schedule| schedule.databases.join(", "))),
+        ("url", text_column(&schedules, |schedule| schedule.options.url.clone())),
+        ("every_seconds", bigint_column(&schedules, |schedule| Some(schedule.every_s.into()))),
+        ("keep_backups", bigint_column(&schedules, |schedule| Some(schedule.retention?.backups.into()))),
+        ("keep_days", bigint_column(&schedules, |schedule| Some(schedule.retention?.days.into()))),
+        ("state", text_column(&schedules, |schedule| state(schedule).to_owned())),
+        ("last_backup", timestamp_column(&schedules, |schedule| schedule.status.succeeded_ms)),
+        ("next_run", timestamp_column(&schedules, |schedule| Some(schedule.next_run_ms(now_ms)))),
+        ("reason", text_column(&schedules, |schedule| schedule.status.failure.clone().unwrap_or_default())),
     ])
 }

@@ -61,13 +61,13 @@ pub(super) async fn add_cardinality(context: &CatalogContext, rows: &mut RowsBui
 pub(crate) fn list_children(
     relation: &'static SystemRelation,
     context: Arc<CatalogContext>,
-    wanted: EqualityFilters,
+    filters: EqualityFilters,
 ) -> BoxStream<'static, Result<RecordBatch>> {
     let tables = relation.name == "ins_tables";
-    let mut own = RowsBuilder::new(relation);
+    let mut rows = RowsBuilder::new(relation);
     if tables && context.settings.snapshot().tdengine_results() {
         for table in system_tables() {
-            own.add([
+            rows.add([
                 ("table_name", table.name.into()),
                 ("db_name", table.schema.into()),
                 ("columns", (table.columns.len() as i64).into()),
@@ -75,48 +75,49 @@ pub(crate) fn list_children(
             ]);
         }
     }
-    let mut asked = Vec::new();
-    for (database, of) in all_relations(&context) {
-        if !wanted.allows("db_name", &database.name) {
+    let mut targets = Vec::new();
+    for (database, table) in all_relations(&context) {
+        if !filters.allows("db_name", &database.name) {
             continue;
         }
-        if of.kind == RelationKind::Super {
-            if wanted.allows("stable_name", &of.name)
-                && visibility::read_permission(&context, database, of) != Permission::Denied
+        if table.kind == RelationKind::Super {
+            if filters.allows("stable_name", &table.name)
+                && visibility::read_permission(&context, database, table) != Permission::Denied
             {
-                asked
-                    .extend(matching_vgroups(&context, database, &wanted).map(|id| (database.clone(), of.clone(), id)));
+                targets.extend(
+                    matching_vgroups(&context, database, &filters).map(|id| (database.clone(), table.clone(), id)),
+                );
             }
-        } else if tables && wanted.allows("table_name", &of.name) {
-            let vgroup = context.catalog.vgroup_of(database, &of.name).id;
-            let ttl = match context.catalog.presets.lifetime(database.id, of.suid) {
+        } else if tables && filters.allows("table_name", &table.name) {
+            let vgroup = context.catalog.vgroup_of(database, &table.name).id;
+            let ttl = match context.catalog.presets.lifetime(database.id, table.suid) {
                 Some(Lifetime::Ttl(ttl)) => Some(ttl),
                 _ => None,
             };
-            own.push(table_cells(database, of, None, Some(i64::from(of.suid.0)), of.created_ms, vgroup, ttl));
+            rows.push(table_cells(database, table, None, Some(i64::from(table.suid.0)), table.created_ms, vgroup, ttl));
         }
     }
-    let named = wanted.value("table_name").map(str::to_owned);
-    let scans = futures::stream::iter(asked).then(move |(database, of, vgroup)| {
+    let named = filters.value("table_name").map(str::to_owned);
+    let scans = futures::stream::iter(targets).then(move |(database, table, vgroup)| {
         let context = context.clone();
         let named = named.clone();
-        async move { scan_children(relation, context, database, of, vgroup, named).await }
+        async move { scan_children(relation, context, database, table, vgroup, named).await }
     });
     let scans = scans.flat_map(|result| match result {
         Ok(stream) => stream,
         Err(error) => futures::stream::once(async { Err(error) }).boxed(),
     });
-    futures::stream::once(async { own.finish() }).chain(scans).boxed()
+    futures::stream::once(async { rows.finish() }).chain(scans).boxed()
 }
 
 /// Returns the vgroups that may hold the requested child tables: one if the table name is given, otherwise all.
 fn matching_vgroups(
     context: &CatalogContext,
     database: &Arc<Database>,
-    wanted: &EqualityFilters,
+    filters: &EqualityFilters,
 ) -> std::vec::IntoIter<VgroupId> {
     let (catalog, database) = latest_catalog(context.plane.as_ref(), &context.catalog, database);
-    let vgroups = match wanted.value("table_name") {
+    let vgroups = match filters.value("table_name") {
         Some(name) => vec![catalog.vgroup_of(&database, name).id],
         None => database.vgroups.clone(),
     };

@@ -70,8 +70,10 @@ pub(crate) fn add_user_privileges(context: &CatalogContext, rows: &mut RowsBuild
         add(&user.name, if user.superuser { "all" } else { "default access" }, None);
     }
     roles::list_memberships(context).for_each(|(role, member)| add(member, "member", Some(role)));
-    for (user, own) in catalog.access.roles.iter() {
-        name_privileges(own.everywhere, &Object::Contents).iter().for_each(|privilege| add(user, privilege, None));
+    for (user, user_roles) in catalog.access.roles.iter() {
+        name_privileges(user_roles.everywhere, &Object::Contents)
+            .iter()
+            .for_each(|privilege| add(user, privilege, None));
     }
     catalog.databases.values().for_each(|database| add_database_grants(context, database, rows));
 }
@@ -140,10 +142,10 @@ pub(crate) fn add_policies(context: &CatalogContext, rows: &mut RowsBuilder) {
     for table in database.tables() {
         let grants = list_grants(context, database, &Object::Relation(table.suid));
         let conditional =
-            grants.iter().flat_map(|(grantee, grant)| grant.conditional.iter().map(move |own| (grantee, own)));
+            grants.iter().flat_map(|(grantee, grant)| grant.conditional.iter().map(move |entry| (grantee, entry)));
         for (number, (grantee, (condition, held))) in (1..).zip(conditional) {
             let text = Cell::from(tags::format(condition, table, database.options.precision));
-            for (privilege, code, keyword) in POLICY_COMMANDS.into_iter().filter(|own| held.overlaps(own.0)) {
+            for (privilege, code, keyword) in POLICY_COMMANDS.into_iter().filter(|command| held.overlaps(command.0)) {
                 let name = format!("{}{number}_{}", GrantStatement::POLICY_PREFIX, keyword.to_lowercase()).into();
                 let mut cells = if rows.relation().name == "pg_policy" {
                     let oid = i64::from(names::FIRST_OID) + rows.count() as i64;

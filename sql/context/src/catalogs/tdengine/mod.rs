@@ -107,36 +107,36 @@ async fn databases(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
     for database in
         context.catalog.databases.values().filter(|database| visibility::is_database_listed(context, database))
     {
-        let of = &database.options;
+        let options = &database.options;
         let tables: u64 = database.vgroups.iter().map(|id| count_tables(&status, *id)).sum();
         rows.add([
             ("name", (&database.name).into()),
             ("create_time", timestamp_cell(database.created_ms)),
-            ("vgroups", of.vgroups.into()),
+            ("vgroups", options.vgroups.into()),
             ("ntables", visibility::can_measure_database(context, database).then(|| count_cell(tables)).into()),
-            ("replica", of.replica.into()),
+            ("replica", options.replica.into()),
             ("strict", "on".into()),
-            ("duration", minutes(of.duration_minutes).into()),
-            ("keep", of.keep_minutes.map(minutes).join(",").into()),
-            ("buffer", of.buffer_mb.into()),
-            ("pagesize", of.pagesize_kb.into()),
-            ("pages", of.pages.into()),
-            ("minrows", of.minrows.into()),
-            ("maxrows", of.maxrows.into()),
-            ("comp", of.comp.into()),
-            ("precision", of.precision.name().into()),
+            ("duration", minutes(options.duration_minutes).into()),
+            ("keep", options.keep_minutes.map(minutes).join(",").into()),
+            ("buffer", options.buffer_mb.into()),
+            ("pagesize", options.pagesize_kb.into()),
+            ("pages", options.pages.into()),
+            ("minrows", options.minrows.into()),
+            ("maxrows", options.maxrows.into()),
+            ("comp", options.comp.into()),
+            ("precision", options.precision.name().into()),
             ("status", "ready".into()),
-            ("single_stable", of.single_stable.into()),
-            ("cachemodel", of.cachemodel.name().into()),
-            ("cachesize", of.cachesize_mb.into()),
-            ("wal_level", of.wal_level.into()),
-            ("wal_fsync_period", of.wal_fsync_period_ms.into()),
-            ("wal_retention_period", of.wal_retention_period_s.into()),
-            ("wal_retention_size", of.wal_retention_size_kb.into()),
-            ("stt_trigger", of.stt_trigger.into()),
+            ("single_stable", options.single_stable.into()),
+            ("cachemodel", options.cachemodel.name().into()),
+            ("cachesize", options.cachesize_mb.into()),
+            ("wal_level", options.wal_level.into()),
+            ("wal_fsync_period", options.wal_fsync_period_ms.into()),
+            ("wal_retention_period", options.wal_retention_period_s.into()),
+            ("wal_retention_size", options.wal_retention_size_kb.into()),
+            ("stt_trigger", options.stt_trigger.into()),
             ("table_prefix", 0.into()),
             ("table_suffix", 0.into()),
-            ("with_arbitrator", i64::from(of.replica.is_multiple_of(2)).into()),
+            ("with_arbitrator", i64::from(options.replica.is_multiple_of(2)).into()),
             ("encrypt_algorithm", "none".into()),
         ]);
     }
@@ -149,25 +149,26 @@ pub(super) fn count_cell(n: u64) -> Cell {
 
 /// Returns the number of tables in a vgroup, as reported by its leader, or else by the replica that has the most.
 fn count_tables(status: &Status, vgroup: VgroupId) -> u64 {
-    let of = status.vnodes.iter().filter(|of| of.vgroup == vgroup);
-    of.max_by_key(|of| (of.role == "leader", of.tables)).map_or(0, |of| of.tables)
+    let vnodes = status.vnodes.iter().filter(|vnode| vnode.vgroup == vgroup);
+    vnodes.max_by_key(|vnode| (vnode.role == "leader", vnode.tables)).map_or(0, |vnode| vnode.tables)
 }
 
 /// Returns the relations of all databases on which the user has a right, each with its database.
 pub(super) fn all_relations(context: &CatalogContext) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
     let databases = context.catalog.databases.values();
     let principal = context.principal();
-    let all = databases.flat_map(|database| {
+    let relations = databases.flat_map(|database| {
         database
             .tables()
-            .filter(|of| !context.search_path.is_foreign_temporary(of.schema_name()))
+            .filter(|relation| !context.search_path.is_foreign_temporary(relation.schema_name()))
             .map(move |relation| (database, relation))
     });
-    all.filter(move |(database, table)| principal.has_any(Privileges::ALL, database.id, &Object::Relation(table.suid)))
+    relations
+        .filter(move |(database, table)| principal.has_any(Privileges::ALL, database.id, &Object::Relation(table.suid)))
 }
 
 fn stables(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for (database, relation) in all_relations(context).filter(|(_, of)| of.kind == RelationKind::Super) {
+    for (database, relation) in all_relations(context).filter(|(_, relation)| relation.kind == RelationKind::Super) {
         rows.add([
             ("stable_name", (&relation.name).into()),
             ("db_name", (&database.name).into()),
@@ -182,24 +183,24 @@ fn stables(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 /// Formats the type of a column or tag as TDengine's system tables print it, such as `VARCHAR(16)`.
-pub(super) fn type_name(of: DataType) -> String {
-    match of {
+pub(super) fn type_name(data_type: DataType) -> String {
+    match data_type {
         DataType::Varchar(_)
         | DataType::NChar(_)
         | DataType::Varbinary(_)
         | DataType::Decimal(..)
         | DataType::CharacterVarying(_)
         | DataType::Array(_)
-        | DataType::Char(_) => of.to_string(),
-        _ => of.name().to_owned(),
+        | DataType::Char(_) => data_type.to_string(),
+        _ => data_type.name().to_owned(),
     }
 }
 
 fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (database, relation) in all_relations(context) {
         let kind = if relation.kind == RelationKind::Super { "SUPER_TABLE" } else { "NORMAL_TABLE" };
-        for of in &relation.columns {
-            let decimal = match of.data_type {
+        for column in &relation.columns {
+            let decimal = match column.data_type {
                 DataType::Decimal(precision, scale) => Some((precision, scale)),
                 _ => None,
             };
@@ -207,12 +208,12 @@ fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
                 ("table_name", (&relation.name).into()),
                 ("db_name", (&database.name).into()),
                 ("table_type", kind.into()),
-                ("col_name", (&of.name).into()),
-                ("col_type", type_name(of.data_type).into()),
-                ("col_length", of.data_type.length().into()),
+                ("col_name", (&column.name).into()),
+                ("col_type", type_name(column.data_type).into()),
+                ("col_length", column.data_type.length().into()),
                 ("col_precision", decimal.map(|(precision, _)| precision).into()),
                 ("col_scale", decimal.map(|(_, scale)| scale).into()),
-                ("col_nullable", i64::from(of.nullable).into()),
+                ("col_nullable", i64::from(column.nullable).into()),
             ]);
         }
     }
@@ -253,7 +254,7 @@ fn users(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn database_name(context: &CatalogContext, vgroup: &Vgroup) -> Cell {
-    context.catalog.database_by_id(vgroup.database).map(|of| of.name.clone()).into()
+    context.catalog.database_by_id(vgroup.database).map(|database| database.name.clone()).into()
 }
 
 async fn vgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
@@ -271,10 +272,10 @@ async fn vgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()>
         ];
         for (replica, (dnode, role)) in vgroup.replicas.iter().zip(REPLICAS) {
             // While replicas are moving, a dnode may host both a vnode and the witness.
-            let here = status.vnodes.iter().filter(|of| of.vgroup == vgroup.id && of.dnode == replica.dnode);
-            let of = here.max_by_key(|of| (of.role == "arb") == replica.is_witness());
+            let hosted = status.vnodes.iter().filter(|vnode| vnode.vgroup == vgroup.id && vnode.dnode == replica.dnode);
+            let vnode = hosted.max_by_key(|vnode| (vnode.role == "arb") == replica.is_witness());
             cells.push((dnode, replica.dnode.0.into()));
-            cells.push((role, of.map_or("offline".into(), |of| (&of.role).into())));
+            cells.push((role, vnode.map_or("offline".into(), |vnode| (&vnode.role).into())));
         }
         rows.add(cells);
     }
@@ -282,16 +283,16 @@ async fn vgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()>
 }
 
 async fn vnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    for of in fetch_status(context.plane.as_ref()).await?.vnodes {
-        let vgroup = context.catalog.vgroups.get(&of.vgroup);
+    for vnode in fetch_status(context.plane.as_ref()).await?.vnodes {
+        let vgroup = context.catalog.vgroups.get(&vnode.vgroup);
         rows.add([
-            ("dnode_id", of.dnode.0.into()),
-            ("vgroup_id", of.vgroup.0.into()),
+            ("dnode_id", vnode.dnode.0.into()),
+            ("vgroup_id", vnode.vgroup.0.into()),
             ("db_name", vgroup.map_or(Cell::Null, |vgroup| database_name(context, vgroup))),
-            ("status", of.role.into()),
-            ("role_time", timestamp_cell(of.role_ms)),
-            ("start_time", timestamp_cell(of.start_ms)),
-            ("restored", of.restored.into()),
+            ("status", vnode.role.into()),
+            ("role_time", timestamp_cell(vnode.role_ms)),
+            ("start_time", timestamp_cell(vnode.start_ms)),
+            ("restored", vnode.restored.into()),
         ]);
     }
     Ok(())
@@ -300,18 +301,23 @@ async fn vnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> 
 async fn dnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let status = fetch_status(context.plane.as_ref()).await?;
     for dnode in context.catalog.dnodes.values() {
-        let of = status.dnodes.iter().find(|of| of.dnode == dnode.id);
+        let report = status.dnodes.iter().find(|report| report.dnode == dnode.id);
         let carried = context.catalog.vgroups.values();
-        let carried = carried.filter(|vgroup| vgroup.vnodes().any(|of| of.dnode == dnode.id)).count();
+        let carried = carried.filter(|vgroup| vgroup.vnodes().any(|vnode| vnode.dnode == dnode.id)).count();
         rows.add([
             ("id", dnode.id.0.into()),
             ("endpoint", (&dnode.endpoint).into()),
             ("vnodes", (carried as i64).into()),
             ("support_vnodes", dnode.support_vnodes.into()),
-            ("status", of.map_or("offline".into(), |of| (&of.status).into())),
+            ("status", report.map_or("offline".into(), |report| (&report.status).into())),
             ("create_time", timestamp_cell(dnode.created_ms)),
-            ("reboot_time", of.filter(|of| of.reboot_ms > 0).map_or(Cell::Null, |of| timestamp_cell(of.reboot_ms))),
-            ("note", of.map_or("".into(), |of| (&of.note).into())),
+            (
+                "reboot_time",
+                report
+                    .filter(|report| report.reboot_ms > 0)
+                    .map_or(Cell::Null, |report| timestamp_cell(report.reboot_ms)),
+            ),
+            ("note", report.map_or("".into(), |report| (&report.note).into())),
             ("role", if dnode.is_arbitrator() { "arb" } else { "any" }.into()),
             ("zone", context.catalog.work.zones.get(&dnode.id).map_or("", String::as_str).into()),
         ]);
@@ -322,14 +328,14 @@ async fn dnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> 
 async fn mnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let status = fetch_status(context.plane.as_ref()).await?;
     for (dnode, mnode) in &context.catalog.mnodes {
-        let of = status.mnodes.iter().find(|of| of.dnode == *dnode);
+        let report = status.mnodes.iter().find(|report| report.dnode == *dnode);
         rows.add([
             ("id", dnode.0.into()),
-            ("endpoint", context.catalog.dnodes.get(dnode).map(|of| of.endpoint.clone()).into()),
-            ("role", of.map_or("offline".into(), |of| (&of.role).into())),
-            ("status", of.map_or("offline".into(), |of| (&of.status).into())),
+            ("endpoint", context.catalog.dnodes.get(dnode).map(|record| record.endpoint.clone()).into()),
+            ("role", report.map_or("offline".into(), |report| (&report.role).into())),
+            ("status", report.map_or("offline".into(), |report| (&report.status).into())),
             ("create_time", timestamp_cell(mnode.created_ms)),
-            ("role_time", of.map_or(Cell::Null, |of| timestamp_cell(of.role_ms))),
+            ("role_time", report.map_or(Cell::Null, |report| timestamp_cell(report.role_ms))),
         ]);
     }
     if context.catalog.mnodes.len() < MNODES_MAX {
@@ -343,16 +349,16 @@ async fn mnodes(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> 
 /// mnodes than the maximum.
 fn add_learners(context: &CatalogContext, status: &Status, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
-    for of in status.mnodes.iter().filter(|of| !catalog.mnodes.contains_key(&of.dnode)) {
-        let Some(dnode) = catalog.dnodes.get(&of.dnode) else { continue };
-        let exempt = catalog.work.without_mnode.contains(&of.dnode);
+    for report in status.mnodes.iter().filter(|report| !catalog.mnodes.contains_key(&report.dnode)) {
+        let Some(dnode) = catalog.dnodes.get(&report.dnode) else { continue };
+        let exempt = catalog.work.without_mnode.contains(&report.dnode);
         rows.add([
-            ("id", of.dnode.0.into()),
+            ("id", report.dnode.0.into()),
             ("endpoint", (&dnode.endpoint).into()),
-            ("role", (&of.role).into()),
-            ("status", if exempt { "exempt".into() } else { (&of.status).into() }),
+            ("role", (&report.role).into()),
+            ("status", if exempt { "exempt".into() } else { (&report.status).into() }),
             ("create_time", timestamp_cell(dnode.created_ms)),
-            ("role_time", timestamp_cell(of.role_ms)),
+            ("role_time", timestamp_cell(report.role_ms)),
         ]);
     }
 }
@@ -371,12 +377,12 @@ fn cluster(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 async fn disk_usage(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    for of in fetch_status(context.plane.as_ref()).await?.vnodes {
-        let vgroup = context.catalog.vgroups.get(&of.vgroup);
+    for vnode in fetch_status(context.plane.as_ref()).await?.vnodes {
+        let vgroup = context.catalog.vgroups.get(&vnode.vgroup);
         rows.add([
             ("db_name", vgroup.map_or(Cell::Null, |vgroup| database_name(context, vgroup))),
-            ("vgroup_id", of.vgroup.0.into()),
-            ("data1", count_cell(of.disk_bytes)),
+            ("vgroup_id", vnode.vgroup.0.into()),
+            ("data1", count_cell(vnode.disk_bytes)),
         ]);
     }
     Ok(())
@@ -384,18 +390,18 @@ async fn disk_usage(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<
 
 /// Adds one row for each running COMPACT DATABASE.
 async fn compacts(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    let mut all = fetch_status(context.plane.as_ref()).await?.compacts;
-    all.sort_by_key(|of| of.id);
-    all.dedup_by_key(|of| of.id);
-    for of in all {
-        let database = context.catalog.database_by_id(of.database);
+    let mut compactions = fetch_status(context.plane.as_ref()).await?.compacts;
+    compactions.sort_by_key(|compaction| compaction.id);
+    compactions.dedup_by_key(|compaction| compaction.id);
+    for compaction in compactions {
+        let database = context.catalog.database_by_id(compaction.database);
         if database.is_some_and(|database| !visibility::is_database_listed(context, database)) {
             continue;
         }
         rows.add([
-            ("compact_id", count_cell(of.id)),
+            ("compact_id", count_cell(compaction.id)),
             ("db_name", database.map(|database| &database.name).into()),
-            ("start_time", timestamp_cell(of.start_ms)),
+            ("start_time", timestamp_cell(compaction.start_ms)),
         ]);
     }
     Ok(())
@@ -404,22 +410,26 @@ async fn compacts(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()
 /// Adds one row to `ins_compact_details` for each vnode of each running COMPACT DATABASE. The column `number_fileset`,
 /// named as in TDengine, counts the time buckets to compact.
 async fn compact_details(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    for of in fetch_status(context.plane.as_ref()).await?.compacts {
-        let percent = of.done.saturating_mul(100).checked_div(of.bytes).unwrap_or(if of.started { 100 } else { 0 });
-        let elapsed_s = (context.now_us / 1000 - of.start_ms).max(0) as u64 / 1000;
-        let left = of.bytes.saturating_sub(of.done);
-        let remaining = (u128::from(elapsed_s) * u128::from(left)).checked_div(u128::from(of.done));
+    for compaction in fetch_status(context.plane.as_ref()).await?.compacts {
+        let percent = compaction
+            .done
+            .saturating_mul(100)
+            .checked_div(compaction.bytes)
+            .unwrap_or(if compaction.started { 100 } else { 0 });
+        let elapsed_s = (context.now_us / 1000 - compaction.start_ms).max(0) as u64 / 1000;
+        let left = compaction.bytes.saturating_sub(compaction.done);
+        let remaining = (u128::from(elapsed_s) * u128::from(left)).checked_div(u128::from(compaction.done));
         rows.add([
-            ("compact_id", count_cell(of.id)),
-            ("vgroup_id", of.vgroup.0.into()),
-            ("dnode_id", of.dnode.0.into()),
-            ("number_fileset", count_cell(of.buckets)),
-            ("finished", count_cell(of.finished)),
-            ("start_time", timestamp_cell(of.start_ms)),
+            ("compact_id", count_cell(compaction.id)),
+            ("vgroup_id", compaction.vgroup.0.into()),
+            ("dnode_id", compaction.dnode.0.into()),
+            ("number_fileset", count_cell(compaction.buckets)),
+            ("finished", count_cell(compaction.finished)),
+            ("start_time", timestamp_cell(compaction.start_ms)),
             ("progress(%)", count_cell(percent.min(100))),
             ("remain_time(s)", remaining.map_or(Cell::Null, |seconds| Cell::Int(seconds.min(1 << 40) as i64))),
-            ("bytes", count_cell(of.bytes)),
-            ("bytes_done", count_cell(of.done.min(of.bytes))),
+            ("bytes", count_cell(compaction.bytes)),
+            ("bytes_done", count_cell(compaction.done.min(compaction.bytes))),
         ]);
     }
     Ok(())
@@ -457,7 +467,7 @@ async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
     let status = fetch_status(context.plane.as_ref()).await?;
     for vgroup in context.catalog.vgroups.values() {
         let [first, second] = vgroup.vnodes().collect::<Vec<_>>()[..] else { continue };
-        let who = |role: &str| status.vnodes.iter().find(|of| of.vgroup == vgroup.id && of.role == role);
+        let who = |role: &str| status.vnodes.iter().find(|vnode| vnode.vgroup == vgroup.id && vnode.role == role);
         let synced = who("leader").and(who("follower")).is_some();
         rows.add([
             ("db_name", database_name(context, vgroup)),
@@ -465,7 +475,7 @@ async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
             ("v1_dnode", first.dnode.0.into()),
             ("v2_dnode", second.dnode.0.into()),
             ("is_sync", i64::from(synced).into()),
-            ("assigned_dnode", who("leader").filter(|_| !synced).map(|of| of.dnode.0).into()),
+            ("assigned_dnode", who("leader").filter(|_| !synced).map(|vnode| vnode.dnode.0).into()),
         ]);
     }
     Ok(())
@@ -475,7 +485,7 @@ async fn arbgroups(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<(
 /// include the current one.
 async fn fetch_sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
     let mut sessions = match context.plane.admin(Command::Connections).await? {
-        Reply::Connections(all) if !all.is_empty() => all,
+        Reply::Connections(connections) if !connections.is_empty() => connections,
         _ => pg::connections(context),
     };
     let principal = context.principal();
@@ -486,15 +496,15 @@ async fn fetch_sessions(context: &CatalogContext) -> Result<Vec<Connection>> {
 }
 
 async fn connections(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    for of in fetch_sessions(context).await? {
+    for connection in fetch_sessions(context).await? {
         rows.add([
-            ("conn_id", kill::connection_id(&of).into()),
-            ("user", (&of.user).into()),
-            ("app", (&of.application).into()),
-            ("pid", of.backend.into()),
-            ("end_point", (&of.address).into()),
-            ("login_time", timestamp_cell(of.login_ms)),
-            ("last_access", timestamp_cell(of.query_ms)),
+            ("conn_id", kill::connection_id(&connection).into()),
+            ("user", (&connection.user).into()),
+            ("app", (&connection.application).into()),
+            ("pid", connection.backend.into()),
+            ("end_point", (&connection.address).into()),
+            ("login_time", timestamp_cell(connection.login_ms)),
+            ("last_access", timestamp_cell(connection.query_ms)),
         ]);
     }
     Ok(())
@@ -508,18 +518,19 @@ fn keywords(rows: &mut RowsBuilder) {
 }
 
 async fn queries(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
-    for of in fetch_sessions(context).await?.into_iter().filter(|of| of.state == State::Active) {
+    for connection in fetch_sessions(context).await?.into_iter().filter(|connection| connection.state == State::Active)
+    {
         rows.add([
-            ("kill_id", kill::query_id(&of).into()),
-            ("query_id", count_cell(of.statement)),
-            ("conn_id", kill::connection_id(&of).into()),
-            ("app", (&of.application).into()),
-            ("pid", of.backend.into()),
-            ("user", (&of.user).into()),
-            ("end_point", (&of.address).into()),
-            ("create_time", timestamp_cell(of.query_ms)),
-            ("exec_usec", (context.now_us - of.query_ms.saturating_mul(1000)).max(0).into()),
-            ("sql", kill::visible_query(&context.catalog, &context.user, &of).into()),
+            ("kill_id", kill::query_id(&connection).into()),
+            ("query_id", count_cell(connection.statement)),
+            ("conn_id", kill::connection_id(&connection).into()),
+            ("app", (&connection.application).into()),
+            ("pid", connection.backend.into()),
+            ("user", (&connection.user).into()),
+            ("end_point", (&connection.address).into()),
+            ("create_time", timestamp_cell(connection.query_ms)),
+            ("exec_usec", (context.now_us - connection.query_ms.saturating_mul(1000)).max(0).into()),
+            ("sql", kill::visible_query(&context.catalog, &context.user, &connection).into()),
         ]);
     }
     Ok(())

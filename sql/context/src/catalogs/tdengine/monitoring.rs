@@ -14,45 +14,56 @@ use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilder, status: &Status) -> Result<()> {
     let work = &context.catalog.work;
     let transfers = fetch_backup_progress(context).await?;
-    for (id, own) in &work.transactions {
-        let open: Vec<_> = work.moves.iter().filter(|(_, of)| of.transaction == *id).map(|(of, _)| *of).collect();
-        let finished = u64::from(own.moves).saturating_sub(open.len() as u64);
+    for (id, transaction) in &work.transactions {
+        let open: Vec<_> = work
+            .moves
+            .iter()
+            .filter(|(_, vgroup_move)| vgroup_move.transaction == *id)
+            .map(|(vgroup, _)| *vgroup)
+            .collect();
+        let finished = u64::from(transaction.moves).saturating_sub(open.len() as u64);
         let mut share = finished * 100;
         let mut bytes = 0;
-        let mut done = 0;
+        let mut done_bytes = 0;
         let mut stages = Vec::new();
         for vgroup in &open {
-            let Some(of) = status.moves.iter().find(|of| of.vgroup == *vgroup) else { continue };
-            let part = of.done.min(of.bytes).saturating_mul(100).checked_div(of.bytes);
+            let Some(progress) = status.moves.iter().find(|progress| progress.vgroup == *vgroup) else { continue };
+            let part = progress.done.min(progress.bytes).saturating_mul(100).checked_div(progress.bytes);
             // Changing the voters is the last step, and it is short.
-            share += part.unwrap_or(0).min(99).max(if of.stage == "vote" || of.stage == "remove" { 99 } else { 0 });
-            bytes += of.bytes;
-            done += of.done.min(of.bytes);
-            stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, of.stage, of.lag));
+            share += part.unwrap_or(0).min(99).max(if progress.stage == "vote" || progress.stage == "remove" {
+                99
+            } else {
+                0
+            });
+            bytes += progress.bytes;
+            done_bytes += progress.done.min(progress.bytes);
+            stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, progress.stage, progress.lag));
         }
         let mut failures = 0;
-        for of in transfers.iter().filter(|of| of.transaction == *id) {
-            (bytes, done, failures) = (bytes + of.bytes, done + of.done, failures + of.failures);
-            stages.extend(of.failure.iter().map(|why| format!("retried after: {why}")));
+        for transfer in transfers.iter().filter(|transfer| transfer.transaction == *id) {
+            (bytes, done_bytes, failures) =
+                (bytes + transfer.bytes, done_bytes + transfer.done, failures + transfer.failures);
+            stages.extend(transfer.failure.iter().map(|why| format!("retried after: {why}")));
         }
-        if let TransactionKind::Restore(restore) = &own.purpose {
+        if let TransactionKind::Restore(restore) = &transaction.purpose {
             stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
         }
-        let percent = share.checked_div(u64::from(own.moves)).or((done * 99).checked_div(bytes)).unwrap_or(0);
+        let percent =
+            share.checked_div(u64::from(transaction.moves)).or((done_bytes * 99).checked_div(bytes)).unwrap_or(0);
         let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
         rows.add([
             ("id", number(*id)),
-            ("create_time", timestamp_cell(own.created_ms)),
-            ("stage", if own.killed { "undo" } else { "execute" }.into()),
-            ("oper", operation_name(&own.purpose).into()),
-            ("db", database_name(context, own).into()),
+            ("create_time", timestamp_cell(transaction.created_ms)),
+            ("stage", if transaction.killed { "undo" } else { "execute" }.into()),
+            ("oper", operation_name(&transaction.purpose).into()),
+            ("db", database_name(context, transaction).into()),
             ("failed_times", failures.into()),
-            ("last_action_info", describe_transaction(own, &stages).into()),
-            ("vgroups", own.moves.into()),
+            ("last_action_info", describe_transaction(transaction, &stages).into()),
+            ("vgroups", transaction.moves.into()),
             ("finished", number(finished)),
             ("progress(%)", number(percent.min(100))),
             ("bytes", number(bytes)),
-            ("bytes_done", number(done)),
+            ("bytes_done", number(done_bytes)),
         ]);
     }
     Ok(())
@@ -61,8 +72,9 @@ pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilde
 /// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
 /// do not support the request.
 async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<BackupProgress>> {
-    let mut all = context.catalog.work.transactions.values();
-    if all.any(|own| matches!(own.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)))
+    let mut transactions = context.catalog.work.transactions.values();
+    if transactions
+        .any(|transaction| matches!(transaction.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)))
         && let Reply::Progress(progress) = context.plane.admin(Command::Recovery(BackupCommand::Progress)).await?
     {
         return Ok(progress);
@@ -82,8 +94,8 @@ fn operation_name(purpose: &TransactionKind) -> &'static str {
     }
 }
 
-fn database_name(context: &CatalogContext, own: &Transaction) -> Option<String> {
-    let id = match &own.purpose {
+fn database_name(context: &CatalogContext, transaction: &Transaction) -> Option<String> {
+    let id = match &transaction.purpose {
         TransactionKind::Replica { database, .. } => *database,
         TransactionKind::Redistribute(vgroup) | TransactionKind::Split(Split { vgroup, .. }) => {
             context.catalog.vgroups.get(vgroup)?.database
@@ -92,11 +104,11 @@ fn database_name(context: &CatalogContext, own: &Transaction) -> Option<String> 
         TransactionKind::Restore(restore) => return Some(restore.slice.database.name.clone()),
         TransactionKind::Backup(_) | TransactionKind::Balance | TransactionKind::DropDnode { .. } => return None,
     };
-    context.catalog.database_by_id(id).map(|of| of.name.clone())
+    context.catalog.database_by_id(id).map(|database| database.name.clone())
 }
 
-fn describe_transaction(own: &Transaction, stages: &[String]) -> String {
-    let mut parts = match &own.purpose {
+fn describe_transaction(transaction: &Transaction, stages: &[String]) -> String {
+    let mut parts = match &transaction.purpose {
         TransactionKind::DropDnode { dnode, force, .. } => {
             vec![format!("dnode {}{}", dnode.0, if *force { ", by force" } else { "" })]
         }
@@ -143,12 +155,12 @@ pub(crate) fn alerts(context: &CatalogContext, rows: &mut RowsBuilder, status: &
 pub(crate) async fn versions(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let Reply::Versions(known) = context.plane.admin(Command::Versions).await? else { return Ok(()) };
     for dnode in context.catalog.dnodes.values() {
-        let of = known.iter().find(|of| of.dnode == dnode.id);
+        let report = known.iter().find(|report| report.dnode == dnode.id);
         rows.add([
             ("dnode_id", dnode.id.0.into()),
             ("endpoint", (&dnode.endpoint).into()),
-            ("version", of.map_or(Cell::Null, |of| (&of.version).into())),
-            ("level", of.map_or(Cell::Null, |of| of.level.into())),
+            ("version", report.map_or(Cell::Null, |report| (&report.version).into())),
+            ("level", report.map_or(Cell::Null, |report| report.level.into())),
             ("cluster_level", context.catalog.level.into()),
         ]);
     }

@@ -16,9 +16,10 @@ const ABANDONED: &str = "abandoned: the link had more than replica_deletes_max p
 pub(crate) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let catalog = &context.catalog;
     for (name, replica) in &catalog.replication.replicas {
-        let all = catalog.databases.values().filter_map(|database| Some((database, catalog.inbound(database.id)?)));
-        let own: Vec<_> = all.filter(|(_, inbound)| inbound.replica == *name).collect();
-        for (database, inbound) in &own {
+        let inbounds =
+            catalog.databases.values().filter_map(|database| Some((database, catalog.inbound(database.id)?)));
+        let databases: Vec<_> = inbounds.filter(|(_, inbound)| inbound.replica == *name).collect();
+        for (database, inbound) in &databases {
             let note = match inbound.stopped {
                 true => replica.note.clone().filter(|_| replica.stopped),
                 false => catalog.divergence_reason(database.id),
@@ -26,7 +27,7 @@ pub(crate) fn add_link_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
             let task = [("task", database.id.0.into()), ("db_name", (&database.name).into())];
             rows.add(inbound_link_cells(name, replica, inbound.stopped, note.as_ref()).into_iter().chain(task));
         }
-        if own.is_empty() || (replica.note.is_some() && !replica.stopped) {
+        if databases.is_empty() || (replica.note.is_some() && !replica.stopped) {
             rows.add(inbound_link_cells(name, replica, replica.stopped, replica.note.as_ref()));
         }
     }
@@ -75,12 +76,14 @@ pub(crate) async fn add_vgroup_rows(context: &CatalogContext, rows: &mut RowsBui
     if catalog.replication.replicas.is_empty() {
         return Ok(());
     }
-    let Reply::ReplicationProgress(all) = context.plane.admin(Command::ReplicationProgress).await? else {
+    let Reply::ReplicationProgress(reports) = context.plane.admin(Command::ReplicationProgress).await? else {
         return Ok(());
     };
     let number = |value: Option<u64>| Cell::from(value.and_then(|value| i64::try_from(value).ok()));
-    for own in all {
-        let Some((database, inbound)) = catalog.database_by_id(own.database).zip(catalog.inbound(own.database)) else {
+    for progress in reports {
+        let Some((database, inbound)) =
+            catalog.database_by_id(progress.database).zip(catalog.inbound(progress.database))
+        else {
             continue;
         };
         let replica = catalog.replication.replicas.get(&inbound.replica);
@@ -89,13 +92,16 @@ pub(crate) async fn add_vgroup_rows(context: &CatalogContext, rows: &mut RowsBui
             ("db_name", (&database.name).into()),
             ("source", replica.map(|replica| &replica.source).into()),
             ("sink", replica.map(|replica| &replica.sink).into()),
-            ("vgroup_id", own.source_vgroup.map(|vgroup| vgroup.0).into()),
-            ("current", number(own.current)),
-            ("latest", number(own.latest)),
-            ("diff", number(own.latest.zip(own.current).map(|(latest, current)| latest.saturating_sub(current)))),
-            ("lag_seconds", own.lag_ms.map_or(Cell::Null, |ms| Cell::Float(ms as f64 / 1e3))),
-            ("sink_vgroup_id", own.vgroup.0.into()),
-            ("rows_taken", number(Some(own.rows))),
+            ("vgroup_id", progress.source_vgroup.map(|vgroup| vgroup.0).into()),
+            ("current", number(progress.current)),
+            ("latest", number(progress.latest)),
+            (
+                "diff",
+                number(progress.latest.zip(progress.current).map(|(latest, current)| latest.saturating_sub(current))),
+            ),
+            ("lag_seconds", progress.lag_ms.map_or(Cell::Null, |ms| Cell::Float(ms as f64 / 1e3))),
+            ("sink_vgroup_id", progress.vgroup.0.into()),
+            ("rows_taken", number(Some(progress.rows))),
         ]);
     }
     Ok(())

@@ -122,8 +122,8 @@ impl StreamStatus {
         let upstream: Vec<Stream> = stream.chain(&plane.catalog()).skip(1).collect();
         for source in upstream {
             let is_stuck = source.check_source(&plane.catalog()).is_err()
-                || source.last_failure(plane).await?.is_some_and(|own| !own.is_resolved);
-            if is_stuck && failure.as_ref().is_none_or(|own| own.is_resolved) {
+                || source.last_failure(plane).await?.is_some_and(|failure| !failure.is_resolved);
+            if is_stuck && failure.as_ref().is_none_or(|failure| failure.is_resolved) {
                 let error = error!(
                     ObjectNotInPrerequisiteState,
                     "it reads the results of {}, which is failing or suspended",
@@ -132,14 +132,14 @@ impl StreamStatus {
                 failure = Some(RunnerFailure { error: error.into(), time_ms: now_ms, is_resolved: false });
             }
         }
-        let begun: Vec<_> = vgroups
+        let started_states: Vec<_> = vgroups
             .iter()
             .filter_map(|(_, state)| state.as_ref())
             .filter(|state| state.epoch >= definition.epoch)
             .collect();
         // An epoch is the time at which it began.
-        let start_lag_ms = (begun.len() < vgroups.len()).then_some((now_ms - definition.epoch).max(0));
-        let lag_ms = begun.iter().map(|state| lag_ms(state, now_ms - allowed_ms)).chain(start_lag_ms).max();
+        let start_lag_ms = (started_states.len() < vgroups.len()).then_some((now_ms - definition.epoch).max(0));
+        let lag_ms = started_states.iter().map(|state| lag_ms(state, now_ms - allowed_ms)).chain(start_lag_ms).max();
         let state = match definition.trigger {
             _ if definition.is_paused => StreamState::Paused,
             _ if failure.as_ref().is_some_and(|failure| !failure.is_resolved) => StreamState::Failing,
@@ -148,7 +148,12 @@ impl StreamStatus {
             _ if start_lag_ms.is_some() => StreamState::Starting,
             _ => StreamState::Running,
         };
-        Ok(Self { state, lag_ms, oldest_pending: begun.iter().filter_map(|state| state.oldest).min(), failure })
+        Ok(Self {
+            state,
+            lag_ms,
+            oldest_pending: started_states.iter().filter_map(|state| state.oldest).min(),
+            failure,
+        })
     }
 }
 
@@ -161,10 +166,10 @@ pub fn lag_ms(watcher: &WatcherSummary, now_ms: i64) -> i64 {
 pub async fn list_groups(plane: &Arc<dyn DataPlane>, topic: &Topic) -> Result<Vec<(VgroupId, WatcherSummary)>> {
     // The groups have ended with the source.
     let Ok(client) = topic.group_client(plane, "") else { return Ok(Vec::new()) };
-    let all = client
+    let groups = client
         .list()
         .await?
         .into_iter()
         .flat_map(|(vgroup, watchers)| watchers.into_iter().map(move |watcher| (vgroup.id, watcher)));
-    Ok(all.filter(|(_, watcher)| watcher.id.owner == topic.record.suid).collect())
+    Ok(groups.filter(|(_, watcher)| watcher.id.owner == topic.record.suid).collect())
 }

@@ -77,10 +77,10 @@ impl DefinitionWriter {
 
     fn format_foreign_key(self, database: &Database, table: &Relation, key: &ForeignKey) -> Option<String> {
         let (parent, referenced) = database.parent_of(key)?;
-        let own = self.format_columns(table, &key.columns);
+        let columns = self.format_columns(table, &key.columns);
         let referenced = self.format_columns(&parent, &referenced);
         let mut text =
-            format!("FOREIGN KEY ({own}) REFERENCES {} ({referenced})", self.quote_stored_name(&parent.name));
+            format!("FOREIGN KEY ({columns}) REFERENCES {} ({referenced})", self.quote_stored_name(&parent.name));
         text.extend(key.match_full.then_some(" MATCH FULL"));
         for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
             let action = match action {

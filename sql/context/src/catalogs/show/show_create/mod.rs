@@ -67,34 +67,34 @@ impl DefinitionWriter {
 
     /// Returns the result of SHOW CREATE DATABASE: one row with the columns `Database` and `Create Database`.
     pub fn show_database(self, database: &Database, catalog: &model::Catalog, shows_urls: bool) -> Result<RecordBatch> {
-        let of = &database.options;
-        let keep = of.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
+        let options = &database.options;
+        let keep = options.keep_minutes.map(|minutes| format_minutes(minutes, self.tdengine_results)).join(",");
         let mut text = format!(
             "CREATE DATABASE {} BUFFER {} CACHESIZE {} CACHEMODEL '{}' COMP {} DURATION {} WAL_FSYNC_PERIOD {} MAXROWS \
              {} MINROWS {} STT_TRIGGER {} KEEP {keep} PAGES {} PAGESIZE {} PRECISION '{}' REPLICA {} WAL_LEVEL {} \
              VGROUPS {} SINGLE_STABLE {} WAL_RETENTION_PERIOD {} WAL_RETENTION_SIZE {}",
             self.quote_name(&database.name),
-            of.buffer_mb,
-            of.cachesize_mb,
-            of.cachemodel.name(),
-            of.comp,
+            options.buffer_mb,
+            options.cachesize_mb,
+            options.cachemodel.name(),
+            options.comp,
             // ALTER DATABASE may have made KEEP shorter than CREATE DATABASE accepts with this DURATION.
-            format_minutes(of.duration_minutes.min(of.keep_minutes[0] / 3), self.tdengine_results),
-            of.wal_fsync_period_ms,
-            of.maxrows,
-            of.minrows,
-            of.stt_trigger,
-            of.pages,
-            of.pagesize_kb,
-            of.precision.name(),
-            of.replica,
-            of.wal_level,
-            of.vgroups,
-            u8::from(of.single_stable),
-            of.wal_retention_period_s,
-            of.wal_retention_size_kb,
+            format_minutes(options.duration_minutes.min(options.keep_minutes[0] / 3), self.tdengine_results),
+            options.wal_fsync_period_ms,
+            options.maxrows,
+            options.minrows,
+            options.stt_trigger,
+            options.pages,
+            options.pagesize_kb,
+            options.precision.name(),
+            options.replica,
+            options.wal_level,
+            options.vgroups,
+            u8::from(options.single_stable),
+            options.wal_retention_period_s,
+            options.wal_retention_size_kb,
         );
-        if let Some(comment) = &of.comment {
+        if let Some(comment) = &options.comment {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));
         }
         for option in model::catalog::attributes::Attribute::CARDINALITY {
@@ -105,12 +105,14 @@ impl DefinitionWriter {
         if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
             let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
         }
-        if let Some(own) = catalog.recovery.archives.get(&database.id).filter(|_| shows_urls) {
+        if let Some(archive) = catalog.recovery.archives.get(&database.id).filter(|_| shows_urls) {
             let _ = match catalog.remote_wals.get(&database.id) {
-                Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&own.url)),
-                None => write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&own.url), own.interval_s),
+                Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&archive.url)),
+                None => {
+                    write!(text, " WAL_ARCHIVE {} ARCHIVE_INTERVAL {}", quote_literal(&archive.url), archive.interval_s)
+                }
             };
-            if let Some(topic) = catalog.remote_wals.get(&database.id).and(catalog.wal_topics.get(&own.url)) {
+            if let Some(topic) = catalog.remote_wals.get(&database.id).and(catalog.wal_topics.get(&archive.url)) {
                 let _ = write!(text, " VIA {}", quote_literal(topic));
             }
         }
@@ -153,7 +155,7 @@ impl DefinitionWriter {
                 relation.tags.iter().map(|tag| self.create_column(database, relation, tag)).collect::<Result<_>>()?;
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
-        let first_is_time = relation.columns.first().is_some_and(|of| of.data_type.is_timestamp());
+        let first_is_time = relation.columns.first().is_some_and(|column| column.data_type.is_timestamp());
         let mut options = Vec::new();
         if relation.series().starts_with('.') {
             options.push("kind = 'plain', placement = 'spread'".to_owned());
@@ -164,7 +166,7 @@ impl DefinitionWriter {
         }
         if let Some(hypertable) = relation
             .hypertable()
-            .filter(|of| (self.postgres_tables || relation.is_sharded()) && of.bucket_width.is_none())
+            .filter(|hypertable| (self.postgres_tables || relation.is_sharded()) && hypertable.bucket_width.is_none())
             && let Some(time) = relation.columns.iter().find(|column| column.id == hypertable.time)
         {
             options.push(format!("tsdb.hypertable, tsdb.partition_column = {}", quote_literal(&time.name)));
@@ -195,8 +197,10 @@ impl DefinitionWriter {
             other => other.to_string(),
         };
         let mut text = format!("{} {data_type}", self.quote_name(&column.name));
-        let of = &column.compression;
-        for (word, given) in [("ENCODE", &of.encode), ("COMPRESS", &of.compress), ("LEVEL", &of.level)] {
+        let compression = &column.compression;
+        for (word, given) in
+            [("ENCODE", &compression.encode), ("COMPRESS", &compression.compress), ("LEVEL", &compression.level)]
+        {
             if let Some(given) = given {
                 let _ = write!(text, " {word} {}", quote_literal(given));
             }
@@ -215,7 +219,9 @@ impl DefinitionWriter {
                 from_stored_text(&generated.expression, self.parser_options)?
             );
         }
-        if let Some((kind, options)) = relation.sequence_of(column).and_then(|own| Some((own.identity?, own.options))) {
+        if let Some((kind, options)) =
+            relation.sequence_of(column).and_then(|sequence| Some((sequence.identity?, sequence.options)))
+        {
             let _ = write!(
                 text,
                 " GENERATED {} AS IDENTITY",
@@ -283,11 +289,11 @@ fn definition_batch(first: &str, second: &str, name: &str, text: String) -> Resu
 }
 
 /// Formats a tag value as a literal for a TAGS clause.
-fn format_literal(of: DataType, value: &Value) -> String {
+fn format_literal(data_type: DataType, value: &Value) -> String {
     match value {
         Value::Null => "NULL".into(),
         Value::Bool(value) => value.to_string(),
-        Value::Int(days) if of == DataType::Date => {
+        Value::Int(days) if data_type == DataType::Date => {
             let midnight = chrono::DateTime::from_timestamp(days * 86_400, 0);
             midnight.map_or_else(|| days.to_string(), |midnight| format!("'{}'", midnight.date_naive()))
         }
@@ -295,7 +301,7 @@ fn format_literal(of: DataType, value: &Value) -> String {
         Value::Int(value) => value.to_string(),
         Value::UInt(value) => value.to_string(),
         Value::Float(value) => value.to_string(),
-        Value::Decimal(digits) => match of {
+        Value::Decimal(digits) => match data_type {
             DataType::Decimal(_, scale) if scale > 0 => format_decimal(*digits, scale),
             _ => digits.to_string(),
         },
