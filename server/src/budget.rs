@@ -91,13 +91,15 @@ impl MemoryBudget {
                 Size::Bytes(_) => message,
                 // An operator who uses the default may not know that it is a percentage.
                 _ => format!(
-                    "{message}: the budget is a percentage of the {} available here, so increase the setting \"memory\"",
+                    "{message}: the budget is a percentage of the {} available here, \
+                     so increase the setting \"memory\"",
                     format_bytes(machine)
                 ),
             });
         }
-        let divided = total - BASELINE_BYTES.min(total / 2);
-        let part = |percent| percent_of(divided, percent);
+
+        let divisible_bytes = total - BASELINE_BYTES.min(total / 2);
+        let part = |percent| percent_of(divisible_bytes, percent);
         let series = config.series_bytes.to_bytes(total, part(SERIES_PERCENT));
         let budget = Self {
             total,
@@ -110,12 +112,14 @@ impl MemoryBudget {
             queries: config.query_memory_bytes.to_bytes(total, part(SHARES.queries)),
             staging: part(SHARES.staging),
         };
-        let given = budget.components().iter().map(|(_, bytes)| *bytes).fold(0_u64, u64::saturating_add);
-        if given > total {
+
+        // The default shares always fit, but limits that the operator has set may not.
+        let assigned_bytes = budget.components().iter().map(|(_, bytes)| *bytes).fold(0_u64, u64::saturating_add);
+        if assigned_bytes > total {
             return Err(format!(
                 "memtable_bytes, cache_bytes, query_memory_bytes and the other memory limits add up to {}, \
                      which exceeds the total memory budget of {} (the setting \"memory\")",
-                format_bytes(given),
+                format_bytes(assigned_bytes),
                 format_bytes(total)
             ));
         }

@@ -141,43 +141,49 @@ pub(crate) async fn run_with_task(
     mut signals: Signals,
     task: ReadyTask,
 ) -> Result<(), StartError> {
-    let other = |fault: String| StartError::Other(fault);
+    let start_error = |fault: String| StartError::Other(fault);
     ensure_writable(&config.data_dir)?;
     let ports = Listeners::bind(&config)?;
-    let metrics = prometheus::install_recorder().map_err(|fault| other(fault.to_string()))?;
-    let budget = MemoryBudget::for_this_machine(&config).map_err(other)?;
+    let metrics = prometheus::install_recorder().map_err(|fault| start_error(fault.to_string()))?;
+    let budget = MemoryBudget::for_this_machine(&config).map_err(start_error)?;
     let settings = dnode_settings(&config, &budget, &ports.rpc);
     let endpoint = settings.endpoint.clone();
     let certificates = load_peer_tls(&config, &endpoint)?;
     let encryption = load_client_tls(&config)?;
+
     // Listen for other dnodes before this one has started, because a new dnode learns about its cluster from them.
     let network = WireNetwork::new(&endpoint, certificates);
     let peers = tokio::spawn(serve_peers(Arc::clone(&network), ports.rpc, required_peer_uid(&config)));
     let pg_address = ports.pg.local_addr().unwrap_or(config.pg_listen);
     let http_address = ports.http.local_addr().unwrap_or(config.http_listen);
-    let (site, answering) = http::spawn(ports.http, &config).map_err(other)?;
+    let (site, http_task) = http::spawn(ports.http, &config).map_err(start_error)?;
     let environment = production_environment(&config, Arc::clone(&network))?;
+
     let node = tokio::select! {
         node = Node::start_with_status(environment, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
         () = signals.receive() => return Ok(()),
     };
+
     let plane = node.plane();
-    let planning = planner_settings(&config, &budget, queries)?;
-    let mut planner = Planner::new(Arc::clone(&plane), &planning).map_err(|error| other(error.to_string()))?;
+    let planner_config = planner_settings(&config, &budget, queries)?;
+    let mut planner =
+        Planner::new(Arc::clone(&plane), &planner_config).map_err(|error| start_error(error.to_string()))?;
     workers::connect(&mut planner, &node, &network);
     let registry =
         Arc::new(SessionRegistry::new(config.pg_connections_max, config.pg_connections_reserve, config.slow_ms));
     let engine = Engine::new(plane, planner, wire::derive_verifier, engine_settings(&config, data_mode, &registry));
-    let (phase, watching) = watch::channel(ServerPhase::Serving);
-    let audit = AuditLog::start(&config, &node).map_err(|fault| other(format!("audit log: {fault}")))?;
+    let (phase, phase_receiver) = watch::channel(ServerPhase::Serving);
+    let audit = AuditLog::start(&config, &node).map_err(|fault| start_error(format!("audit log: {fault}")))?;
     let backend = EngineBackend { engine: Arc::clone(&engine), node: Arc::clone(&node), audit: audit.clone() };
     let shared = WireState::new(backend, registry, encryption);
+
     let reset = crate::password::apply_reset(&config.data_dir, &*node.plane(), audit.as_deref()).await;
     if let Err(why) = reset.and_then(|()| shared.check_file_limit()) {
         let _ = node.shutdown(SHUTDOWN_TIMEOUT).await;
-        return Err(other(why));
+        return Err(start_error(why));
     }
+
     node.register_sessions(Arc::clone(&shared.registry) as Arc<dyn model::connection::Connections>);
     let mut tasks = background::spawn_tasks(&engine, &shared.registry, &node, &budget);
     tasks.spawn(restart_check::watch_files(Arc::clone(&node), config.clone(), endpoint));
@@ -187,26 +193,28 @@ pub(crate) async fn run_with_task(
         budget: Arc::new(budget),
         metrics,
         wire: Arc::clone(&shared),
-        phase: watching.clone(),
+        phase: phase_receiver.clone(),
     });
-    let serving = tokio::spawn(run_critical("PostgreSQL listener", wire::serve(ports.pg, shared, watching)));
-    let dismissed = tokio::select! {
-        ended = task(&config, &node, pg_address, http_address) => ended.map_err(other),
-        why = node.wait_until_removed() => Err(other(why)),
+    let serving = tokio::spawn(run_critical("PostgreSQL listener", wire::serve(ports.pg, shared, phase_receiver)));
+
+    let outcome = tokio::select! {
+        ended = task(&config, &node, pg_address, http_address) => ended.map_err(start_error),
+        why = node.wait_until_removed() => Err(start_error(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
-        why = node.wait_until_failed() => Err(other(why)),
+        why = node.wait_until_failed() => Err(start_error(why)),
         () = signals.receive() => Ok(()),
     };
+
     drop(tasks);
     // A second signal skips the clean shutdown. No acknowledged write is lost, because the log is replayed at the next
     // start.
     let stopped = tokio::select! {
         stopped = shut_down(&config, &node, &phase, serving, audit, Instant::now()) => stopped,
-        () = signals.receive() => Err(other("clean shutdown aborted by a second signal".to_owned())),
+        () = signals.receive() => Err(start_error("clean shutdown aborted by a second signal".to_owned())),
     };
-    answering.abort();
+    http_task.abort();
     peers.abort();
-    dismissed.and(stopped)
+    outcome.and(stopped)
 }
 
 /// Returns the settings of the dnode. Its endpoint defaults to the address of `rpc`.

@@ -410,60 +410,65 @@ impl Config {
     /// Validates the ranges of settings and their consistency with each other, and appends each violation to
     /// `problems`.
     fn validate(&self, problems: &mut Vec<String>) {
-        let mut wrong = |holds: bool, text: &str| {
+        let mut require = |holds: bool, text: &str| {
             if !holds {
                 problems.push(text.to_owned());
             }
         };
-        let guarded = !self.rpc_tls_dir.is_empty() && !self.join_token.is_empty();
-        wrong(
-            self.rpc_listen.ip().is_loopback() || guarded,
+
+        let is_rpc_secured = !self.rpc_tls_dir.is_empty() && !self.join_token.is_empty();
+        require(
+            self.rpc_listen.ip().is_loopback() || is_rpc_secured,
             "rpc_listen must be a loopback address unless rpc_tls_dir (`marigraph cert --help`) and join_token are set",
         );
-        wrong(
+        require(
             !self.rpc_listen.ip().is_unspecified() || !self.endpoint.is_empty(),
             "endpoint must be set to the address at which other dnodes reach this one, because rpc_listen is \
                  a wildcard address",
         );
-        wrong(
+        require(
             self.pg_tls_cert.is_empty() == self.pg_tls_key.is_empty(),
             "pg_tls_cert and pg_tls_key must be set together",
         );
-        wrong(matches!(self.pg_tls.as_str(), "offered" | "required"), "pg_tls must be offered or required");
-        wrong(
+        require(matches!(self.pg_tls.as_str(), "offered" | "required"), "pg_tls must be offered or required");
+        require(
             self.pg_tls != "required" || !self.pg_tls_cert.is_empty(),
             "pg_tls_cert must be set when pg_tls = \"required\"",
         );
-        wrong(
+
+        require(
             matches!(self.privileges.as_str(), "open" | "enforced" | "strict"),
             "privileges must be open, enforced or strict",
         );
-        wrong(matches!(self.defaults, 1 | 2), "defaults must be 1 or 2");
-        wrong(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
-        wrong(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
-        wrong(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
+        require(matches!(self.defaults, 1 | 2), "defaults must be 1 or 2");
+        require(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
+        require(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
+        require(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
         for switch in DEFINITIONS.iter().filter(|definition| SWITCHES.contains(&definition.key)) {
-            wrong(!matches!((switch.show)(self).parse(), Ok(2_u32..)), &format!("{} must be 0 or 1", switch.key));
+            require(!matches!((switch.show)(self).parse(), Ok(2_u32..)), &format!("{} must be 0 or 1", switch.key));
         }
-        wrong(
+
+        require(
             self.http_tls_cert.is_empty() == self.http_tls_key.is_empty(),
             "http_tls_cert and http_tls_key must be set together",
         );
-        wrong(self.http_requests_max > 0, "http_requests_max must be at least 1");
-        wrong(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
-        wrong(self.stop_delay_ms <= 4_000, "stop_delay_ms must be at most 4000");
-        wrong(crate::logging::FORMATS.contains(&self.log_format.as_str()), "log_format must be text or json");
-        wrong(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");
-        wrong(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");
-        wrong(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");
-        wrong(self.pg_connections_max > 0, "pg_connections_max must be at least 1");
+        require(self.http_requests_max > 0, "http_requests_max must be at least 1");
+
+        require(self.offline_threshold >= 5, "offline_threshold must be at least 5 seconds");
+        require(self.stop_delay_ms <= 4_000, "stop_delay_ms must be at most 4000");
+        require(crate::logging::FORMATS.contains(&self.log_format.as_str()), "log_format must be text or json");
+        require(self.heartbeat_ms > 0, "heartbeat_ms must be at least 1");
+        require(self.election_min_ms > self.heartbeat_ms, "election_min_ms must be greater than heartbeat_ms");
+        require(self.election_max_ms > self.election_min_ms, "election_max_ms must be greater than election_min_ms");
+        require(self.pg_connections_max > 0, "pg_connections_max must be at least 1");
         let backups = Path::new(&self.backup_dir);
-        wrong(self.backup_dir.is_empty() || backups.is_absolute(), "backup_dir must be an absolute path");
-        wrong(self.worker_threads > 0, "worker_threads must be at least 1");
-        wrong(self.merge_threads > 0, "merge_threads must be at least 1");
-        wrong(self.query_partitions > 0, "query_partitions must be at least 1");
-        wrong(self.query_batch_rows <= 8192, "query_batch_rows must be at most 8192");
-        wrong(self.flush_rows > 0, "flush_rows must be at least 1");
+        require(self.backup_dir.is_empty() || backups.is_absolute(), "backup_dir must be an absolute path");
+        require(self.worker_threads > 0, "worker_threads must be at least 1");
+        require(self.merge_threads > 0, "merge_threads must be at least 1");
+        require(self.query_partitions > 0, "query_partitions must be at least 1");
+        require(self.query_batch_rows <= 8192, "query_batch_rows must be at most 8192");
+        require(self.flush_rows > 0, "flush_rows must be at least 1");
+
         self.check_budget(problems);
         if let Err(fault) = self.log.parse::<tracing_subscriber::EnvFilter>() {
             problems.push(format!("log: {fault}"));
@@ -500,7 +505,8 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
     let mut has_privileges = false;
-    let mut set = |from: &str, key: &str, text: &str, problems: &mut Vec<String>| {
+
+    let mut set = |origin: &str, key: &str, text: &str, problems: &mut Vec<String>| {
         let key = canonical_key(key);
         has_privileges |= key == "privileges";
         let switch =
@@ -509,17 +515,20 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
         match find_definition(&key) {
             Some(definition) => {
                 if let Err(fault) = (definition.set)(&mut config, text) {
-                    problems.push(format!("{from}: {key}: {fault}"));
+                    problems.push(format!("{origin}: {key}: {fault}"));
                 }
             }
-            None => problems.push(format!("{from}: unknown setting {key:?}{}", suggest_setting(&key))),
+            None => problems.push(format!("{origin}: unknown setting {key:?}{}", suggest_setting(&key))),
         }
     };
+
+    // Each layer overrides the earlier ones: the file, the environment, and then the flags.
     if let Some(path) = layers.find_file() {
         for (key, text) in read_file(&path, &mut problems, &mut warnings) {
             set(&path.display().to_string(), &key, &text, &mut problems);
         }
     }
+
     let mut links = Vec::new();
     for (name, text) in &layers.environment {
         let Some(key) = name.strip_prefix(ENV_PREFIX).filter(|_| name != CONFIG_VARIABLE && name != URL_VARIABLE)
@@ -539,12 +548,16 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
             links.join(", ")
         ));
     }
-    for (from, key, text) in &layers.flags {
-        set(from, key, text, &mut problems);
+
+    for (origin, key, text) in &layers.flags {
+        set(origin, key, text, &mut problems);
     }
+
+    // `defaults = 2` implies strict privileges, unless one of the layers has chosen a mode.
     if config.defaults == 2 && !has_privileges {
         "strict".clone_into(&mut config.privileges);
     }
+
     config.validate(&mut problems);
     if problems.is_empty() { Ok((config, warnings)) } else { Err(problems) }
 }

@@ -105,6 +105,7 @@ impl ExportArgs {
         }
         let series = table.as_ref().and_then(|table| Some((table.path.clone(), quote_ident(&table.key()?.name))));
         let is_piped = self.out == Path::new("-");
+
         if series.is_none() && self.format == FileFormat::Lines {
             fail!(WrongObjectType, "only a time series can be exported as line protocol");
         }
@@ -122,12 +123,14 @@ impl ExportArgs {
         if self.per.is_some() && (series.is_none() || is_piped) {
             fail!(InvalidParameterValue, "--per applies only to a time series that is written to a directory");
         }
+
         let bar = progress_bar().with_style(ProgressStyle::default_spinner());
         let mut export = Export { args: &self, session, table, bar, rows: 0, written_files: 0, file_names: Vec::new() };
         if is_piped {
             export.copy_rows("", OutputFile::for_stdout(self.gzip)).await?;
             return Ok(CommandOutput { lines: Vec::new(), damaged: false });
         }
+
         export.write_manifest().await?;
         let list_path = self.out.join(FILE_LIST);
         let mut earlier_files = Vec::new();
@@ -136,13 +139,17 @@ impl ExportArgs {
             earlier_files.extend(check_file_sizes(&self.out)?.into_keys().filter(|path| path.exists()));
             std::fs::remove_file(&list_path).map_err(|fault| file_error("remove", &list_path, &fault))?;
         }
+
         match series {
             Some((path, key)) => export.write_slices(&path, &key).await?,
             None => export.write_file("rows", "").await?,
         }
         export.keep_emptied_slices(&earlier_files);
+
+        // The list is written last, so only a complete export has one.
         let list = format_file_list(&self.out, &export.file_names)?;
         OutputFile::create(list_path, false)?.write(list.into_bytes()).await?.finish()?;
+
         let kept_files = export.file_names.len() as u64 - export.written_files;
         let rows = format_count(export.rows, "row");
         let files = format_count(export.written_files, "file");
@@ -201,6 +208,7 @@ impl Export<'_> {
             }
             None => (QUERY_FILE, format!("{MANIFEST_PREFIX} to a {extension} file\n{query}\n")),
         };
+
         let path = directory.join(name);
         let entries = std::fs::create_dir_all(directory).and_then(|()| directory.read_dir());
         let mut entries = entries.map_err(|fault| file_error("create", directory, &fault))?.flatten();
@@ -299,6 +307,7 @@ impl Export<'_> {
         let texts: Vec<String> = texts.map(|column| quote_ident(&column.name)).collect();
         let quoting = if texts.is_empty() { String::new() } else { format!(", FORCE_QUOTE ({})", texts.join(", ")) };
         let statement = format!("COPY ({}{condition}\n) TO STDOUT (FORMAT csv, HEADER{quoting})", self.format_query());
+
         let mut formatter = match (self.args.format, self.table.as_ref()) {
             (FileFormat::Lines, Some(table)) => RowFormatter::Lines(Box::new(LineFormatter::new(table))),
             (FileFormat::Parquet, table) => {
@@ -307,6 +316,7 @@ impl Export<'_> {
             }
             _ => RowFormatter::Csv,
         };
+
         let mut messages = std::pin::pin!(self.session.copy_out(&statement).await?);
         // The protocol sends the header and each row in a message of its own.
         let mut block = messages
@@ -317,6 +327,7 @@ impl Export<'_> {
         if self.args.spreadsheet {
             spreadsheet::append_record(&std::mem::take(&mut block), &mut block)?;
         }
+
         while let Some(row) = messages.try_next().await? {
             self.rows += 1;
             match &mut formatter {
@@ -333,6 +344,7 @@ impl Export<'_> {
                 }
             }
         }
+
         if let RowFormatter::Parquet(parquet) = formatter {
             block.extend(parquet.finish()?);
         }

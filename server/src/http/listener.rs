@@ -135,6 +135,8 @@ impl HttpConnection {
                 Ok::<_, JoinError>(response)
             }
         });
+
+        // Every request holds a receiver of `busy`, so the idle time counts only while none is running.
         let until_idle = async {
             let mut limit = FIRST_REQUEST_TIMEOUT;
             while self.await_client(limit, started.notified()).await.is_some() {
@@ -142,6 +144,7 @@ impl HttpConnection {
                 limit = IDLE_TIMEOUT;
             }
         };
+
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.max_buf_size(BUFFER_BYTES_MAX).max_header_size(HEADER_BYTES_MAX);
         tokio::select! {
@@ -149,6 +152,8 @@ impl HttpConnection {
             _ = builder.serve_connection(TokioIo::new(&mut stream), service) => {}
             () = until_idle => return,
         }
+
+        // Dropping the sender tells the requests that are still running that the connection has ended.
         drop(busy);
         let linger = async {
             let _ = stream.shutdown().await;

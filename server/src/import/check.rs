@@ -76,6 +76,7 @@ impl CheckReport {
     ) -> Result<Self> {
         let mut report = Self::default();
         let mut finder = DuplicateFinder::new(KEYS_MAX);
+
         for file in files {
             report.plan_file(file, table, options, evidence).map_err(|error| prefix_error(&file.name, &error))?;
             if let Some(question) = &mut report.question {
@@ -83,11 +84,15 @@ impl CheckReport {
                 return Ok(report);
             }
         }
+
+        // The first plan has the limits of the database. If that is new, they have been extended to fit all files.
         for (index, file) in files.iter().enumerate() {
             report.plans[index].limits = report.plans[0].limits;
             report.plans[index].orders_repeated_hours = orders_repeated_hours;
             report.check_rows(index, file, &mut finder).map_err(|error| prefix_error(&file.name, &error))?;
         }
+
+        // If the keys do not fit in memory, each further pass compares one share of them.
         while finder.finish_pass() {
             finder.begin_pass();
             for (index, (file, plan)) in files.iter().zip(&report.plans).enumerate() {
@@ -100,11 +105,14 @@ impl CheckReport {
                 })?;
             }
         }
+
         (report.replaced, report.times) = (finder.replaced, finder.times);
         report.duplicates = finder.ask(table.columns.is_empty(), |position| match files {
             [_] => format!("line {position}"),
             _ => format!("line {} of {}", position % (1 << LINE_BITS), files[(position >> LINE_BITS) as usize].name),
         });
+
+        // Duplicates may mean that the wrong time was chosen, so the question mentions the alternatives.
         if let Some((question, other)) = report.duplicates.as_mut().zip(report.plans[0].other_time_column.as_ref()) {
             question.message += &format!("; if \"{other}\" is the time of the rows, name it with --time-column");
         }

@@ -110,9 +110,10 @@ impl ImportArgs {
         if self.format == FileFormat::Parquet {
             self.adapt_to_parquet(&mut files)?;
         }
+
         let report = self.check_and_ask(&files, &table)?;
         print_report(&files, &report, self.dry_run || table.columns.is_empty());
-        let first = &report.plans[0];
+        let first_plan = &report.plans[0];
         let mut outcome = format!("into {}", table.path);
         outcome.extend((report.replaced > 0).then(|| format!(", of which {} replaced earlier ones", report.replaced)));
         outcome.extend(
@@ -122,19 +123,23 @@ impl ImportArgs {
         if self.dry_run {
             return Ok(format!("Would import {} {outcome}.", format_count(report.rows, "row")));
         }
-        if !first.create.is_empty() {
+
+        if !first_plan.create.is_empty() {
             self.confirm_creation(&format!("table {}", table.path))?;
         }
+
         // The check and the questions may have taken longer than the server keeps an idle connection.
         let mut session = self.server.connect(zone).await?;
-        for statement in &first.create {
+        for statement in &first_plan.create {
             session.query_row(statement).await?;
         }
+
         let stored =
             StoredRows::count(&mut session, table.key().map(|_| table.path.clone()).as_slice(), report.times).await;
         session.take_notices();
+
         // Repeating a chunk would duplicate the rows of a plain table, so each of its files is one COPY.
-        let chunk_bytes = if first.table.key().is_some() { usize::from(self.chunk_mib) << 20 } else { usize::MAX };
+        let chunk_bytes = if first_plan.table.key().is_some() { usize::from(self.chunk_mib) << 20 } else { usize::MAX };
         let mut loader = CsvLoader { session, chunk_bytes, invalid_lines: report.invalid_lines };
         let mut rows = 0;
         for (file, plan) in files.iter().zip(&report.plans) {
@@ -147,6 +152,7 @@ impl ImportArgs {
                 print_status(format_args!("{}: imported {}", file.name, format_count(loaded, "row")));
             }
         }
+
         if let Some(warning) = stored.describe_replaced(&mut loader.session, rows.saturating_sub(report.replaced)).await
         {
             print_error(format_args!("warning: {warning}"));

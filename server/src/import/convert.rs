@@ -161,12 +161,14 @@ impl<'a> RowConverter<'a> {
         let (source, column) = &plan.mapping[at];
         let value = self.read_field(record, source.index, column.data_type);
         self.examine_field(at, record, value)?;
+
         let cell = &mut self.cells[at];
         cell.text.clear();
         cell.is_null = value.is_none();
         let Some(value) = value else {
             return if column.nullable { Ok(()) } else { Err(error!(NotNullViolation, "the value is missing")) };
         };
+
         match &plan.notations[at] {
             Notation::Standard => cell.text.push_str(value),
             Notation::EncodedText => cell.text = decode_text(value)?,
@@ -195,6 +197,8 @@ impl<'a> RowConverter<'a> {
                 self.write_time(at, &time)?;
             }
         }
+
+        // Parse the text as the server will, so that an invalid value is found before anything is written.
         let cell = &mut self.cells[at];
         cell.validator.clear();
         cell.validator.append(Literal::Text(&cell.text), &self.context)?;

@@ -21,6 +21,7 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
             && !is_forced_text(*index)
             && (is_new_table || key.is_some() && mapping.iter().all(|(source, _)| source.index != *index))
     };
+
     for index in (0..names.len()).filter(is_open) {
         let name = &names[index];
         let column = &profile.columns[index];
@@ -37,6 +38,7 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
             warnings
                 .push(format!("all times are midnight; if \"{name}\" is the time of day, add --time-of-day {name}"));
         }
+
         let is_text =
             mapping.iter().any(|(source, target)| source.index == index && target.data_type == DataType::Text);
         if is_text && profile.layout.dialect.json.is_some() && column.is_mostly(column.numbers) {
@@ -50,6 +52,7 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
                 .push(format!("column \"{name}\" is text, because of a unit; to store numbers, add --unit '{unit}'"));
         }
     }
+
     if let Some(name) =
         options.time_of_day.as_ref().filter(|_| mapping.iter().all(|(source, _)| source.time_of_day.is_none()))
     {

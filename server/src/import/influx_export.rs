@@ -8,7 +8,7 @@ const HEADING_BYTES_MAX: usize = 1024;
 /// Empties the lines of the DDL and of unwanted contexts. The other lines keep their numbers.
 #[derive(Default)]
 pub(super) struct ExportFilter {
-    wanted: Option<String>,
+    chosen_context: Option<String>,
     database: String,
     /// The present context as `database/policy`.
     context: Option<String>,
@@ -22,7 +22,7 @@ pub(super) struct ExportFilter {
 
 impl ExportFilter {
     pub(super) fn new(context: Option<&String>) -> Self {
-        Self { wanted: context.filter(|context| *context != "all").cloned(), ..Self::default() }
+        Self { chosen_context: context.filter(|context| *context != "all").cloned(), ..Self::default() }
     }
 
     /// Appends what remains of the next block to `out`.
@@ -36,7 +36,7 @@ impl ExportFilter {
             }
             let is_statement = self.is_in_ddl && self.line.iter().zip(b"CREATE ").all(|(a, b)| a == b);
             let is_complete = part.ends_with(b"\n");
-            match is_statement || (self.wanted.is_some() && self.wanted != self.context) {
+            match is_statement || (self.chosen_context.is_some() && self.chosen_context != self.context) {
                 true => out.extend(is_complete.then_some(b'\n')),
                 false => out.extend_from_slice(part),
             }

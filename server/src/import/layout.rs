@@ -94,9 +94,11 @@ impl Layout {
             None => b",|;\t",
             _ if is_aligned => b" ",
             Some(b"tab" | b"\\t") => b"\t",
-            Some(given @ [byte]) if !b"\"\r\n".contains(byte) => given,
+            Some(delimiter @ [byte]) if !b"\"\r\n".contains(byte) => delimiter,
             Some(_) => fail!(InvalidParameterValue, "the delimiter must be one ASCII character other than a quote"),
         };
+
+        // Split the sample with each possible delimiter, and keep the best result. A comma wins a tie.
         let notations = TimeNotation::list_candidates(options.time_format.as_deref())?;
         let start = options.skip.unwrap_or(0).saturating_add(1);
         let read = |delimiter: u8, quote| {
@@ -117,6 +119,8 @@ impl Layout {
             .max_by_key(|(delimiter, records)| (score_split(records, &notations), *delimiter == b','))
             .expect("there is a candidate");
         let Some((width, _)) = find_usual_width(&records) else { return Err(explain_no_records(sample, &records)) };
+
+        // Learn what a row looks like, to tell the header and the titles above it from the rows.
         let pattern = RowPattern::learn(&records, width, &notations);
         let header = pattern.find_header(&records, options);
         let mut edits = RowEdits::default();
@@ -124,9 +128,11 @@ impl Layout {
             header.filter(|header| !options.exact && has_other_kinds(header, &records, &notations)).cloned();
         let width = header.map_or(width, Record::width);
         let first_line = header.map_or(start, |header| header.line + 1);
+
         let mut table = records.iter().filter(|record| record.line >= first_line).chain(header);
         let quotes_everything =
             !options.exact && table.all(|record| (0..record.width()).all(|index| record.is_quoted(index)));
+
         let names = name_columns(header, width);
         let titles = &records[..records.partition_point(|record| record.line + 1 < first_line)];
         let warnings = examine_titles(titles, &notations, options);

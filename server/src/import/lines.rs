@@ -42,10 +42,14 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     {
         fail!(InvalidParameterValue, "--dry-run and the options for CSV do not apply to --format lines");
     }
+
+    // `marigraph export` writes its times in nanoseconds.
     let time_format = options.time_format.clone().or_else(|| args.find_manifest().map(|_| "epoch ns".to_owned()));
     let options = &ImportOptions { time_format, ..options.clone() };
     let unit = options.time_format.as_deref().unwrap_or("ns").trim_start_matches("epoch ");
     let unit_ns = parse_precision(unit)?;
+
+    // Read all files once before anything is written.
     let files = args.open_files()?;
     let mut check = SyntaxCheck { keys: DuplicateFinder::new(super::check::KEYS_MAX), ..SyntaxCheck::default() };
     for file in &files {
@@ -55,6 +59,7 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     }
     check.keys.finish_pass();
     check.check_context(args.context.as_ref())?;
+
     let mut session = args.server.connect(TimeZone::UTC).await?;
     let limits = look_up_database(&mut session, &database.name).await?;
     let is_new = limits.is_none();
@@ -70,6 +75,7 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
         args.confirm_creation(&format!("database {name}"))?;
         session.query_row(&create).await?;
     }
+
     let time_format = quote_literal(&format!("epoch {unit}"));
     let statement = format!(
         "COPY DATABASE {name} FROM STDIN (FORMAT lines, ON_ERROR ignore, LOG_VERBOSITY verbose, TIME_FORMAT \
@@ -83,6 +89,7 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
         loaded.map_err(|error| checkpoint.explain(prefix_error(&file.name, &error)))?;
         checkpoint.finish();
     }
+
     if let Some(warning) =
         stored.describe_replaced(&mut loader.session, loader.written.saturating_sub(check.keys.replaced)).await
     {

@@ -38,6 +38,7 @@ impl CsvLoader {
         let mut rows = 0;
         let mut chunk_bytes = 0;
         let mut last_line = checkpoint.confirmed_line;
+
         let mut copy = self.session.begin_copy(&statement).await?;
         while let Some((block, is_last)) = blocks.next_block()? {
             let mut data = Vec::with_capacity(block.len());
@@ -56,6 +57,7 @@ impl CsvLoader {
                 }
                 Ok(())
             })?;
+
             copy.send(data).await?;
             chunk_bytes += block.len();
             if chunk_bytes >= self.chunk_bytes && !is_last && last_line > checkpoint.confirmed_line {

@@ -17,6 +17,8 @@ pub(super) fn match_columns(profile: &Profile, table: &Destination) -> Result<Co
     if let (Some(key), Some(name)) = (key, &profile.options.time_column) {
         indices[key] = Some(layout.find_column(name)?);
     }
+
+    // Exact names are matched first, so that a similar name cannot take the column of an exact one.
     for is_exact in [true, false] {
         for (at, column) in table.columns.iter().enumerate() {
             let name = normalize_name(&column.name);
@@ -32,6 +34,7 @@ pub(super) fn match_columns(profile: &Profile, table: &Destination) -> Result<Co
     if let Some(key) = key.filter(|key| indices[*key].is_none()) {
         indices[key] = find_time_column(profile, |index| !indices.contains(&Some(index)))?;
     }
+
     // With columns `date` and `time`, a key named `time` needs both.
     let is_date = |index: &usize| profile.columns[*index].is_mostly(profile.columns[*index].times);
     if let Some(key) = key.filter(|key| indices[*key].is_some())
@@ -42,6 +45,7 @@ pub(super) fn match_columns(profile: &Profile, table: &Destination) -> Result<Co
     {
         indices[key] = Some(date);
     }
+
     let mapping = table.columns.iter().zip(&indices).filter_map(|(column, index)| {
         let index = (*index)?;
         let time_of_day = profile

@@ -48,6 +48,7 @@ impl ParquetText {
             return Err(error!(FeatureNotSupported, "Parquet files with Brotli or LZO compression cannot be imported")
                 .with_hint("Write the file with Snappy, zstd, LZ4 or gzip."));
         }
+
         let mut columns = Vec::new();
         let mut names = Vec::new();
         let mut line_end = String::new();
@@ -61,6 +62,8 @@ impl ParquetText {
             names.push(double_quote(field.name()));
         }
         let readable: Vec<usize> = (0..columns.len()).filter(|at| columns[*at].data_type.is_ok()).collect();
+
+        // A partition that is not a column of the file becomes one, with the same value at the end of every line.
         for Partition { name, value, data_type } in partitions {
             if let Some(at) = footer.schema().fields().iter().position(|field| field.name() == name) {
                 columns[at].is_partition = true;
@@ -70,6 +73,7 @@ impl ParquetText {
                 line_end += &format!(",{}", value.as_deref().map(double_quote).unwrap_or_default());
             }
         }
+
         Ok(Self {
             columns,
             is_empty: footer.metadata().file_metadata().num_rows() == 0,

@@ -96,8 +96,11 @@ impl ImportPlan {
         if used.iter().any(|index| *index >= profile.columns.len()) {
             fail!(InvalidParameterValue, "the file has only {} columns", profile.columns.len());
         }
+
+        // Unused columns that seem to be empty are padding. The others are reported at the end.
         let unused = (0..profile.columns.len()).filter(|index| !used.contains(index));
         let (padding, unknown): (Vec<_>, Vec<_>) = unused.partition(|index| is_padding(profile, *index));
+
         let limits = table.limits.unwrap_or_else(|| propose_limits(profile, &mapping, table.has_safe_defaults));
         let mut plan = Self {
             layout: profile.layout.clone(),
@@ -119,6 +122,7 @@ impl ImportPlan {
             warnings: profile.layout.warnings.clone(),
         };
         plan.warnings.extend(list_doubts(profile, &mapping, table.columns.is_empty()));
+
         for (source, column) in mapping {
             if let Some(Err(name)) = profile.options.stated.get(source.index).map(|stated| &stated.data_type) {
                 let error = error!(
@@ -129,11 +133,14 @@ impl ImportPlan {
             }
             plan.add_column(profile, source, column);
         }
+
         plan.report_unmatched_columns(&unknown);
         Ok(plan)
     }
 
     fn add_column(&mut self, profile: &Profile, source: FieldSource, column: TableColumn) {
+        // With `exact`, values are in the notation of SQL. Times still need another one if they are numbers, have a
+        // given format, or are spread over two fields.
         let stated = self.options.stated_type(source.index);
         let is_number = stated.is_some_and(|stated| stated.is_integer() || stated.is_float());
         let has_format = self.options.time_format.is_some() && stated == Some(DataType::Text);
@@ -154,6 +161,7 @@ impl ImportPlan {
             }
             _ => Ok(Notation::Standard),
         };
+
         if let (Ok(Notation::Number(Some(mark))), Some((_, example))) =
             (&notation, &profile.columns[source.index].number_example)
             && !example.contains(mark.symbol())
@@ -167,6 +175,7 @@ impl ImportPlan {
         if matches!(notation, Ok(Notation::Number(_))) {
             self.placeholder_words.extend_from_slice(profile.columns[source.index].list_placeholder_words());
         }
+
         let clock = source.time_of_day.unwrap_or(source.index);
         let name = &column.name;
         if matches!(notation, Ok(Notation::Time(_))) && profile.columns[clock].has_slots() {
@@ -181,6 +190,7 @@ impl ImportPlan {
             self.warnings
                 .push(format!("\"{other}\" is the time of day of \"{name}\"; if it is a duration, add --text {other}"));
         }
+
         if column.data_type.is_text() && self.table.columns.is_empty() && profile.has_joined_values(source.index) {
             self.warnings
                 .push(format!("column \"{name}\" is text, because it has commas where others have decimal points"));
@@ -192,6 +202,8 @@ impl ImportPlan {
             ));
         }
         self.warn_about_label(source, &column);
+
+        // Columns that depend on the same option share one question.
         self.notations.push(notation.unwrap_or_else(|question| {
             if self.questions.iter().all(|earlier| earlier.option != question.option) {
                 self.questions.push(question);

@@ -24,6 +24,7 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
     let find_all = |names: &[String]| -> Result<Vec<usize>> {
         names.iter().filter(|name| !name.is_empty()).map(|name| layout.find_column(name)).collect()
     };
+
     let texts = find_all(&options.text)?;
     let tags = options.tags.as_deref().map(find_all).transpose()?;
     let time = find_time_column(profile, |index| !texts.contains(&index))?;
@@ -38,6 +39,7 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
         );
     }
     let timestamp = if is_series { DataType::Timestamp } else { DataType::TimestampTz(None) };
+
     // A time series needs a column besides its key.
     let tags_max = indices.len().saturating_sub(2).min(TAGS_MAX);
     let partitions: Vec<usize> =
@@ -54,6 +56,7 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
             DataType::Uuid | DataType::Time(_) if is_series => DataType::Text,
             inferred => inferred,
         };
+
         let is_tag = layout.edits.is_constant(index)
             || tags.as_ref().map_or(
                 partitions.contains(&index) || tags_left > 0 && is_like_tag(profile, index, data_type),
@@ -65,12 +68,14 @@ pub(super) fn propose_columns(profile: &Profile) -> Result<ColumnMapping> {
             true if is_tag => ColumnRole::Tag,
             _ => ColumnRole::Column,
         };
+
         let name = if layout.names[index] == "tbname" { "tbname_" } else { &layout.names[index] };
         mapping.push((
             FieldSource { index, time_of_day: time_of_day.filter(|_| is_time) },
             TableColumn::new(name, data_type, role),
         ));
     }
+
     mapping.sort_by_key(|(_, column)| column.role);
     if is_series {
         limit_binary_columns(&mut mapping);

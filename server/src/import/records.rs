@@ -109,6 +109,7 @@ impl Record {
                 dialect.json.as_ref().filter(|_| !is_comment).and_then(|json| json.read_line(&data[..end], self).err());
             return Some(end);
         }
+
         let mut values = std::mem::take(&mut self.values).into_bytes();
         let mut at = if dialect.is_aligned { dialect.skip_spaces(data, 0) } else { 0 };
         self.fault = loop {
@@ -126,6 +127,7 @@ impl Record {
                 values.extend_from_slice(&data[at..end]);
                 at = end;
             }
+
             at = dialect.skip_spaces(data, at);
             self.fields.push((start..values.len(), is_quoted));
             // Keeps the invalid ends of two fields from forming a valid character.
@@ -141,6 +143,7 @@ impl Record {
                 Some(_) => at += usize::from(!dialect.is_aligned),
             }
         };
+
         if self.fault.is_some() {
             return Some(memchr::memchr2(b'\n', b'\r', data).unwrap_or(data.len()));
         }

@@ -131,6 +131,7 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
             Action::Read if hold => Action::HoldCursor(name),
             action => read_without_rows(action),
         },
+
         Statement::Copy(copy) if copy.is_from => Action::CopyIn,
         Statement::Copy(copy) => copy
             .query
@@ -154,12 +155,14 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         | Statement::Modify(_)
         | Statement::Truncate { .. } => Action::WriteRows,
         Statement::Do(block) => classify_block(&block, escapes),
+
         Statement::Begin { .. } => Action::Begin,
         Statement::Commit { chain } => Action::Commit { chain },
         Statement::Rollback { chain } => Action::Rollback { chain },
         Statement::Savepoint(name) => Action::Savepoint(name),
         Statement::Release(name) => Action::Release(name),
         Statement::RollbackTo(name) => Action::RollbackTo(name),
+
         Statement::Set { name, values, .. } => Action::Set(vec![setting(name, values)]),
         Statement::SetTransaction { modes, .. } => {
             let default =
@@ -170,10 +173,12 @@ fn classify_statement(statement: Statement, escapes: bool) -> Action {
         Statement::Reset(name) => Action::Set(vec![setting(name, None)]),
         Statement::Discard(what) if what.eq_ignore_ascii_case("all") => Action::DiscardAll,
         Statement::Discard(_) => Action::Read,
+
         Statement::Channel(ChannelCommand::Listen(name)) => Action::Listen(name),
         Statement::Channel(ChannelCommand::Unlisten(name)) => Action::Unlisten(name),
         Statement::Channel(ChannelCommand::Notify(..)) => Action::WriteRows,
         Statement::Use(database) => Action::Use(database),
+
         Statement::Prepare { name, types, text } => {
             let oid = |name: &String| {
                 PgType::from_name(name).filter(|pg_type| *pg_type != PgType::UNKNOWN).map_or(0, |pg_type| pg_type.oid)

@@ -156,10 +156,12 @@ impl Session {
         if self.server.is_none() && self.state.is_listening() {
             return Err(notifications_lost(&self.failure).into());
         }
+
         // All at once: the server treats an Execute differently if its Sync has not arrived yet.
         while let Some(message) = self.next_request()? {
             self.handle_request(message).await?;
         }
+
         if self.batch.is_awaited() {
             self.release_replies();
             // A reply may have allowed the next request.
@@ -167,26 +169,29 @@ impl Session {
                 return Ok(());
             }
         }
-        let unsent = self.output.buffer().len();
-        let read_server = unsent < UNSENT_BYTES_MAX;
-        let read_client = read_server
+
+        // Stop reading while too much is waiting to be sent, so that the slower side holds back the faster one.
+        let unsent_bytes = self.output.buffer().len();
+        let can_read_server = unsent_bytes < UNSENT_BYTES_MAX;
+        let can_read_client = can_read_server
             && self.server.as_mut().is_none_or(|server| server.channel.unsent_bytes() < UNSENT_BYTES_MAX)
             && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
-        let is_idle = unsent == 0 && !self.batch.started && !self.state.in_block();
+        let is_idle = unsent_bytes == 0 && !self.batch.started && !self.state.in_block();
         let server = &mut self.server;
         let mut stopping = self.proxy.stopping.subscribe();
         let exchange = async move {
             match server {
-                Some(server) => server.exchange(read_server).await,
+                Some(server) => server.exchange(can_read_server).await,
                 None => std::future::pending().await,
             }
         };
+
         let exchanged = tokio::select! {
             biased;
-            sent = self.output.flush(), if unsent > 0 => return sent.map_err(|_| SessionEnd::Closed),
+            sent = self.output.flush(), if unsent_bytes > 0 => return sent.map_err(|_| SessionEnd::Closed),
             exchanged = exchange => exchanged,
             _ = stopping.wait_for(|stopping| *stopping), if is_idle => return Err(shutting_down().into()),
-            read = self.input.fill(), if read_client => return read.map_err(|_| SessionEnd::Closed),
+            read = self.input.fill(), if can_read_client => return read.map_err(|_| SessionEnd::Closed),
         };
         if let Err(reason) = exchanged {
             self.handle_server_loss(&reason);
@@ -320,6 +325,7 @@ impl Session {
         let is_single = !matches!(&request.kind, RequestKind::Query(actions) if actions.len() > 1);
         let is_rollback = action == Some(&Action::Rollback { chain: false });
         let is_allowed = is_rollback || matches!(action, Some(Action::Empty | Action::Commit { .. }));
+
         let replies: &[(u8, &str)] = match &request.kind {
             RequestKind::Sync => &[],
             RequestKind::Close(_) => &[(reply::CLOSE_COMPLETE, "")],
@@ -347,6 +353,7 @@ impl Session {
                 return true;
             }
         };
+
         for (kind, body) in replies {
             self.deliver(&Message::new(*kind, body.as_bytes()));
         }

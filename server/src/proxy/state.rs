@@ -94,6 +94,7 @@ impl SessionState {
     pub(super) fn record_success(&mut self, action: Action) {
         match action {
             Action::Begin => self.status = TransactionStatus::InBlock,
+            // COMMIT rolls back a transaction that has failed.
             Action::Commit { chain } => self.end_transaction(self.status != TransactionStatus::Failed, chain),
             Action::Rollback { chain } => self.end_transaction(false, chain),
             Action::Savepoint(name) => self.savepoints.push((name, self.settings.clone())),
@@ -105,6 +106,7 @@ impl SessionState {
                 }
                 self.status = TransactionStatus::InBlock;
             }
+
             Action::Set(settings) => settings.into_iter().for_each(|setting| self.settings.set(setting)),
             Action::SetConfig(calls) => {
                 for call in calls.iter().filter(|call| is_untracked(call)) {
@@ -118,9 +120,11 @@ impl SessionState {
             Action::Unlisten(Some(name)) => _ = Arc::make_mut(&mut self.settings.channels).remove(&name),
             Action::Unlisten(None) => self.settings.channels = Arc::default(),
             Action::ResetAll => {
+                // RESET ALL keeps the role.
                 Arc::make_mut(&mut self.settings.changes).retain(|setting| setting.name == "role");
                 (self.settings.incomplete, self.database) = Default::default();
             }
+
             Action::CreateTemporary => self.has_temporary_objects = true,
             Action::DiscardAll => {
                 self.settings.changes = Arc::default();
@@ -133,9 +137,11 @@ impl SessionState {
                     self.record_success(action);
                 }
             }
+
             Action::Use(database) => self.database = Some(database),
             Action::Prepare(name, statement) => _ = self.statements.insert(name, statement),
             Action::Deallocate(Some(name)) => _ = self.statements.remove(&name),
+            // DEALLOCATE ALL keeps the unnamed statement.
             Action::Deallocate(None) => self.statements.retain(|name, _| name.is_empty()),
             Action::HoldCursor(name) => _ = self.held_cursors.insert(name),
             Action::CloseCursor(Some(name)) => _ = self.held_cursors.remove(&name),

@@ -54,6 +54,7 @@ impl Splitter {
             if self.is_idle() {
                 self.statement.line = self.line_number;
             }
+
             let is_blank = match (self.open.take(), &self.line.as_bytes()[start..]) {
                 (Some(OpenElement::Quote(delimiter)), _) => {
                     self.continue_quote(delimiter, options);
@@ -75,11 +76,13 @@ impl Splitter {
                     self.at += 1;
                     return Some(std::mem::take(&mut self.statement));
                 }
+                // A backslash command takes the rest of the line, and leaves an unfinished statement as it is.
                 (None, [b'\\', ..]) => {
                     self.at = self.line.trim_end().len();
                     return Some(Entry { text: self.line[start..self.at].to_owned(), line: self.line_number });
                 }
                 (None, rest) => {
+                    // An element that does not end on this line is a string or a quoted name.
                     self.at += skip_element(rest, 0, options).unwrap_or_else(|| {
                         self.open = Some(OpenElement::Quote(opening_delimiter(&self.line[start..]).to_owned()));
                         rest.len()
@@ -87,6 +90,7 @@ impl Splitter {
                     is_space(rest[0]) || rest.starts_with(b"--")
                 }
             };
+
             if !(is_blank && self.statement.text.is_empty()) {
                 self.statement.text.push_str(&self.line[start..self.at]);
             }

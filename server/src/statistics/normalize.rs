@@ -75,6 +75,7 @@ fn normalize(mut text: &str, options: ParserOptions, is_child: &dyn Fn(&[String]
     let mut list_end = None;
     let mut opens_list = false;
     let precedes_sign = |token: &str| token.ends_with(['(', '[', ',', '=', '<', '>']);
+
     while let Some((kind, token)) = take_fragment(&mut text, options, precedes_sign(previous)) {
         let is_value = matches!(kind, Fragment::String | Fragment::Number | Fragment::Parameter);
         let follows = |words: &[&str]| words.iter().any(|word| previous.eq_ignore_ascii_case(word));
@@ -100,11 +101,13 @@ fn normalize(mut text: &str, options: ParserOptions, is_child: &dyn Fn(&[String]
             }
             _ => output.push_str(token),
         }
+
         list_end = list_end.filter(|_| is_value || token == ",");
         opens_list = matches!(token, "(" | "[") && follows(&["IN", "ARRAY"]);
         is_insert |= previous.is_empty() && token.eq_ignore_ascii_case("INSERT");
         previous = token;
     }
+
     output.truncate(output.trim_end().len());
     output
 }

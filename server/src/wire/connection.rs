@@ -79,12 +79,12 @@ where
         input: Input<R>,
         output: Output<W>,
         guard: StatementGuard,
-        seat: &ConnectionSlot,
+        slot: &ConnectionSlot,
         auditor: Option<SessionAuditor>,
     ) -> Self {
         let mut connection = Self {
-            activity: Arc::clone(&seat.activity),
-            registry: Arc::clone(&seat.registry),
+            activity: Arc::clone(&slot.activity),
+            registry: Arc::clone(&slot.registry),
             timer: None,
             paused_timers: HashMap::new(),
             auditor,
@@ -122,6 +122,7 @@ where
                 Err(WireError::Statement(error) | WireError::Fatal(error)) => break Some(error),
             }
         };
+
         let state = error.as_ref().map_or(SqlState::ConnectionFailure, model::Error::state);
         self.stop_timer(Err(state));
         self.audit(|auditor, session| auditor.disconnect(session, state));
@@ -167,10 +168,10 @@ where
         }
     }
 
-    /// Ends the implicit transaction, and commits it if `ok`.
-    async fn end_implicit(&mut self, ok: bool) -> Result<(), WireError> {
+    /// Ends the implicit transaction, and commits it if `should_commit`.
+    async fn end_implicit(&mut self, should_commit: bool) -> Result<(), WireError> {
         self.audit(|auditor, _| auditor.watch(Some("COMMIT"), ""));
-        self.guard.run(&mut self.input, self.session.end_implicit(ok)).await?;
+        self.guard.run(&mut self.input, self.session.end_implicit(should_commit)).await?;
         self.audit(SessionAuditor::succeed);
         Ok(())
     }
@@ -205,7 +206,8 @@ where
     }
 
     async fn dispatch_message(&mut self, kind: u8, message: Result<Message>) -> Result<bool, WireError> {
-        let simple = matches!(kind, b'Q' | b'F');
+        let is_simple = matches!(kind, b'Q' | b'F');
+
         let result = match message {
             Err(error) => Err(WireError::Statement(error)),
             Ok(Message::Terminate(_)) => return Ok(false),
@@ -219,15 +221,18 @@ where
             Ok(_) if self.skipping => return Ok(true),
             Ok(message) => self.handle_extended(message).await,
         };
+
         match result {
             Ok(()) => self.audit(SessionAuditor::succeed),
             Err(WireError::Statement(error)) if error.state() != SqlState::ConnectionFailure => {
                 self.report_error(&error);
-                self.skipping = !simple;
+                self.skipping = !is_simple;
             }
             Err(stop) => return Err(stop),
         }
-        if simple {
+
+        // A simple query or a function call is not followed by Sync, so it ends with its own ReadyForQuery.
+        if is_simple {
             self.skipping = false;
             self.send_ready().await?;
         }
@@ -241,6 +246,7 @@ where
                 self.idle_deadline = None;
                 return Ok(message);
             }
+
             self.queue_notifications().await?;
             self.flush().await?;
             let inbox = self.idle_inbox();
@@ -250,21 +256,24 @@ where
                     None => std::future::pending().await,
                 }
             };
+            // A shutdown ends an idle session at once, but lets an open transaction continue until statements are
+            // cancelled.
             let last_phase = if self.is_between_transactions() { ServerPhase::Draining } else { ServerPhase::Stopping };
             let idle_until = self.idle_deadline;
-            let too_long = async move {
+            let idle_timeout = async move {
                 match idle_until {
                     Some(until) => tokio::time::sleep_until(until).await,
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
                 // Discard a cancel request that arrived while nothing was running.
                 read = self.input.fill() => { read?; self.idle_deadline = None; self.guard.cancel.clear(); },
                 () = self.guard.until_phase_or_terminated(last_phase) =>
                     return Err(WireError::Fatal(self.guard.cancel.termination_error())),
-                () = too_long => return Err(WireError::Fatal(self.idle_timeout_error())),
+                () = idle_timeout => return Err(WireError::Fatal(self.idle_timeout_error())),
                 () = notified => {}
             }
         }
@@ -326,6 +335,7 @@ where
             state @ SqlState::SyntaxError => tracing::debug!(sqlstate = state.code(), "statement failed"),
             state => tracing::debug!(sqlstate = state.code(), %error, "statement failed"),
         }
+
         self.stop_timer(Err(error.state()));
         self.audit(|auditor, session| auditor.fail(session, error.state()));
         self.session.fail();
@@ -363,16 +373,19 @@ where
             std::mem::take(&mut self.paused_timers).into_values().for_each(|timer| self.record_time(timer, Ok(0)));
             self.audit(|auditor, _| auditor.end_transaction());
         }
+
         // Waiting here keeps the order of notifications from consecutive commits on different dnodes.
         if let Some(delivery) = self.session.notifier().and_then(Notifier::take_delivery) {
             let warnings =
                 delivery.await.into_iter().map(|message| Notice { severity: "WARNING", code: "01000", message });
             self.output.put_notices(warnings.collect());
         }
+
         self.queue_notifications().await?;
         self.output.put_ready(status);
         self.activity.set_idle(status, self.session.database());
         self.flush().await?;
+
         // From here on, a cancel request applies to the client's next statement, or to nothing.
         self.guard.cancel.clear();
         self.guard.begin_statement(None);
@@ -395,24 +408,28 @@ where
 
     /// Handles a Query message. Its statements run in order, and the rows of each are sent before the next one runs.
     async fn handle_query(&mut self, mut text: String) -> Result<(), WireError> {
+        // A Query message replaces the unnamed portal and statement, and ends a pipeline that has had no Sync.
         self.portals.remove("");
         self.statements.remove("");
         if std::mem::take(&mut self.implicit) {
             self.end_implicit(!self.skipping).await?;
         }
+
         self.begin_statement(&text);
         let session = &mut self.session;
-        let read = async {
+        let parsing = async {
             match session.find_cached(&text) {
-                Some(known) => Ok(vec![known]),
+                Some(cached) => Ok(vec![cached]),
                 None => session.parse_to_run(&mut text).await,
             }
         };
-        let parsed = self.guard.run(&mut self.input, read).await?;
+        let parsed = self.guard.run(&mut self.input, parsing).await?;
+
         if parsed.is_empty() {
             self.output.put(&EmptyQueryResponse::new());
             return Ok(());
         }
+        // A single statement commits by itself, and needs no implicit transaction.
         if parsed.len() == 1 {
             for statement in parsed {
                 let tag = self.run_statement(statement).await?;
@@ -420,6 +437,7 @@ where
             }
             return Ok(());
         }
+
         match self.run_statements(&text, parsed).await {
             // Roll back, and report the original error rather than one from the rollback.
             Err(WireError::Statement(error)) => {
@@ -449,6 +467,7 @@ where
             tag = Some(self.run_statement(statement).await?);
             self.audit(SessionAuditor::succeed);
         }
+
         self.end_implicit(true).await?;
         if let Some(tag) = tag {
             self.queue_completion(tag);
@@ -480,6 +499,7 @@ where
         self.timer = self.normalize_text(S::parsed_syntax(&statement)).map(StatementTimer::start);
         self.audit_statement(S::parsed_syntax(&statement)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
+
         let rows = match outcome {
             Outcome::Rows(rows) => rows,
             other => return self.handle_non_row_outcome(other).await,
@@ -521,8 +541,10 @@ where
                 .with_hint("SET client_encoding = 'UTF8', or send text or CSV.")
                 .into());
         }
+
         self.output.put_copy_in(copy.columns(), copy.is_binary());
         self.flush().await?;
+
         loop {
             let message = self.next_copy_message().await?;
             match message {
@@ -541,6 +563,7 @@ where
                 _ => return Err(unexpected_message().into()),
             }
         }
+
         self.guard.run(&mut self.input, self.session.finish_copy(copy)).await
     }
 
@@ -556,9 +579,9 @@ where
 
     /// Handles Sync, which ends the pipeline and its implicit transaction.
     async fn handle_sync(&mut self) -> Result<(), WireError> {
-        let ok = !std::mem::take(&mut self.skipping);
+        let should_commit = !std::mem::take(&mut self.skipping);
         if std::mem::take(&mut self.implicit) {
-            match self.end_implicit(ok).await {
+            match self.end_implicit(should_commit).await {
                 Err(WireError::Statement(error)) => self.report_error(&error),
                 result => result?,
             }

@@ -45,14 +45,14 @@ pub(crate) struct Statement<S: WireSession> {
 impl<S: WireSession> Statement<S> {
     /// Checks a Bind message for this statement, which is called `name`, and takes its parameters.
     fn read_parameters(&self, name: &str, bind: &mut Bind, charset: Charset) -> Result<Vec<Parameter>> {
-        let given = bind.parameters.len();
+        let supplied = bind.parameters.len();
         let expected = self.description.parameters.len();
         let formats = &bind.parameter_format_codes;
-        check_formats(formats, given, "parameter", || format!("{given} parameters"))?;
-        if given != expected {
+        check_formats(formats, supplied, "parameter", || format!("{supplied} parameters"))?;
+        if supplied != expected {
             fail!(
                 ProtocolViolation,
-                "bind message supplies {given} parameters, but prepared statement \"{name}\" requires {expected}"
+                "bind message supplies {supplied} parameters, but prepared statement \"{name}\" requires {expected}"
             );
         }
         if let Some(columns) = &self.description.columns {
@@ -158,6 +158,7 @@ where
         } else if self.session.stored_statement(&name).is_some() {
             return Err(error!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists").into());
         }
+
         let mut statement = self.prepare(&parse.query, &parse.type_oids).await?;
         if !name.is_empty() {
             statement.number = self.session.store_statement(
@@ -174,24 +175,27 @@ where
 
     async fn prepare(&mut self, text: &str, types: &[u32]) -> Result<Statement<S>, WireError> {
         self.start_statement_timeout();
+        // FETCH, MOVE or CLOSE may name a portal. It becomes a cursor of the session before the statement is prepared.
         if self.portals.keys().any(|name| !name.is_empty()) {
             let parsed = self.session.parse(text)?;
-            let named = parsed.first().and_then(S::referenced_cursor).map(str::to_owned);
+            let cursor_name = parsed.first().and_then(S::referenced_cursor).map(str::to_owned);
             drop(parsed);
-            self.convert_portal_to_cursor(named).await?;
+            self.convert_portal_to_cursor(cursor_name).await?;
         }
+
         self.audit(|auditor, _| auditor.watch(None, text));
         let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await;
         // The time until the client binds does not count towards the statement timeout.
         self.guard.deadline = None;
         let prepared = prepared?;
-        let nothing = || StatementDescription { parameters: Vec::new(), columns: None };
-        let shape = prepared.as_ref().map_or_else(nothing, |prepared| self.session.describe(prepared));
+
+        let empty_description = || StatementDescription { parameters: Vec::new(), columns: None };
+        let description = prepared.as_ref().map_or_else(empty_description, |prepared| self.session.describe(prepared));
         let normalized = self.normalize_text(prepared.as_ref().and_then(S::prepared_syntax));
         Ok(Statement {
             prepared,
             normalized,
-            description: shape,
+            description,
             number: 0,
             text: text.chars().take(TRACKED_TEXT_MAX).collect(),
         })
@@ -200,17 +204,20 @@ where
     /// Returns the prepared statement `name`, whether a Parse message or SQL PREPARE created it. The connection's
     /// cached copy is checked against the session, because SQL may have deallocated or replaced the statement.
     async fn find_statement(&mut self, name: &str) -> Result<Arc<Statement<S>>, WireError> {
-        let known = self.statements.get(name).cloned();
+        let cached = self.statements.get(name).cloned();
         if name.is_empty() {
-            return Ok(known.ok_or_else(|| unknown_statement(name))?);
+            return Ok(cached.ok_or_else(|| unknown_statement(name))?);
         }
+
         let Some(stored) = self.session.stored_statement(name) else {
             self.statements.remove(name);
             return Err(unknown_statement(name).into());
         };
-        if let Some(known) = known.filter(|known| known.number == stored.number) {
-            return Ok(known);
+        if let Some(cached) = cached.filter(|cached| cached.number == stored.number) {
+            return Ok(cached);
         }
+
+        // SQL PREPARE has created or replaced the statement, so it is prepared again from the session's text.
         let text = stored.text.clone();
         let types = stored.types.clone();
         let number = stored.number;
@@ -235,6 +242,7 @@ where
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
         }
         check_name_limit(self.portals.len(), "portals")?;
+
         let info = if name.is_empty() { None } else { self.session.register_portal(&name, &statement.text) };
         let portal =
             Portal { statement, parameters, formats: bind.result_column_format_codes, state: PortalState::Bound, info };
@@ -256,6 +264,7 @@ where
             }
             return Ok(());
         }
+
         if describe.target_type != b'P' {
             let kind = describe.target_type;
             return Err(error!(ProtocolViolation, "invalid DESCRIBE message subtype {kind}").into());
@@ -297,11 +306,14 @@ where
         let name = execute.name.clone().unwrap_or_default();
         // Zero or a negative number means no limit.
         let limit = u64::try_from(execute.max_rows).ok().filter(|limit| *limit > 0);
-        let shared = self.portals.get(&name).filter(|portal| matches!(portal.state, PortalState::SqlCursor));
-        if let Some(formats) = shared.map(|portal| portal.formats.clone()) {
+
+        // Execute may also name an SQL cursor: a portal that has become one, or a cursor of DECLARE.
+        let converted = self.portals.get(&name).filter(|portal| matches!(portal.state, PortalState::SqlCursor));
+        if let Some(formats) = converted.map(|portal| portal.formats.clone()) {
             return self.execute_cursor(&name, limit, Some(&formats)).await;
         }
         let Some(mut portal) = self.portals.remove(&name) else { return self.execute_cursor(&name, limit, None).await };
+
         self.begin_statement(&portal.statement.text);
         if matches!(portal.state, PortalState::Bound) {
             self.timer = portal.statement.normalized.clone().map(StatementTimer::start);
@@ -312,12 +324,13 @@ where
             self.timer = self.paused_timers.remove(&name).map(StatementTimer::resume);
             self.audit(|auditor, _| auditor.watch(Some("FETCH"), &parsed.text));
         }
+
         match &mut portal.state {
             PortalState::Running(cursor) => {
                 match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
                     FetchOutcome::Suspended => {
-                        self.paused_timers
-                            .extend(self.timer.take().map(|timer| (name.clone(), timer.pause(limit.unwrap_or(0)))));
+                        let paused_timer = self.timer.take().map(|timer| timer.pause(limit.unwrap_or(0)));
+                        self.paused_timers.extend(paused_timer.map(|timer| (name.clone(), timer)));
                         self.queue_notices();
                         self.output.put(&PortalSuspended::new());
                     }
@@ -330,6 +343,7 @@ where
             PortalState::Exhausted => self.queue_completion(Some("SELECT 0".to_owned())),
             PortalState::Bound | PortalState::SqlCursor | PortalState::Done => {}
         }
+
         self.portals.insert(name, portal);
         self.output.flush_if_full().await?;
         Ok(())
@@ -349,6 +363,7 @@ where
     pub(super) async fn convert_portal_to_cursor(&mut self, name: Option<String>) -> Result<(), WireError> {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(()) };
         let Some(portal) = self.portals.get_mut(&name) else { return Ok(()) };
+
         let rows = match std::mem::replace(&mut portal.state, PortalState::SqlCursor) {
             PortalState::Running(cursor) => cursor.into_remaining(),
             PortalState::Bound if portal.statement.description.columns.is_some() => {
@@ -368,6 +383,7 @@ where
                 return Ok(());
             }
         };
+
         let info = self.portals.get_mut(&name).and_then(|portal| portal.info.take());
         self.session.open_cursor(&name, rows, info);
         Ok(())
@@ -385,6 +401,7 @@ where
         let binary = |at| formats.map_or(binary, |formats| is_binary(formats, at));
         self.begin_statement(&format!("FETCH FROM {name}"));
         self.audit(|auditor, _| auditor.watch(Some("FETCH"), ""));
+
         let rows = self.guard.run(&mut self.input, self.session.fetch_portal(name, limit)).await?;
         let mut cursor = ResultCursor::new(rows, binary, self.session.settings());
         match self.guard.run(&mut self.input, cursor.fetch(&mut self.output, limit)).await? {
@@ -406,15 +423,20 @@ where
             return Ok(());
         };
         self.audit_statement(S::prepared_syntax(prepared)).await?;
+
+        // A single Execute that is immediately followed by Sync commits by itself. Any other joins the implicit
+        // transaction of its pipeline.
         if self.implicit || !self.input.sync_is_next() {
             self.session.begin_implicit();
             self.implicit = true;
         }
+
         // A portal runs only once, so its parameters can be moved out.
         let parameters = std::mem::take(&mut portal.parameters);
         if self.batch_outcomes.is_empty() && S::batch_limit(prepared) > 1 {
             self.start_batch(prepared, &parameters).await?;
         }
+        // Use the outcome from a batch if there is one. Otherwise try the synchronous path before the general one.
         let outcome = match self.batch_outcomes.pop_front().flatten() {
             Some(outcome) => outcome,
             None => match self.guard.run_sync(|| self.session.try_execute_sync(prepared, &parameters)) {
@@ -422,6 +444,7 @@ where
                 None => self.guard.run(&mut self.input, self.session.execute(prepared, parameters)).await?,
             },
         };
+
         match outcome {
             Outcome::Rows(rows) => {
                 if let Some(described) = &statement.description.columns {
@@ -471,6 +494,7 @@ where
             S::shares_batches(prepared, statement.prepared.as_ref()?).then_some(statement)
         };
         let mut messages = self.input.peek_executions().filter(|message| !matches!(message, Message::Describe(_)));
+
         let read_execution = || {
             let (Message::Bind(mut bind), Message::Execute(execute)) = (messages.next()?, messages.next()?) else {
                 return None;

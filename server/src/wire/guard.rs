@@ -158,10 +158,11 @@ impl StatementGuard {
         {
             return flatten_panic(result);
         }
+
         let mut interruption = tokio::select! {
             biased;
             interruption = self.until_interrupted() => interruption,
-            done = &mut work => return flatten_panic(done),
+            result = &mut work => return flatten_panic(result),
             _ = disconnect => Interruption::Disconnect,
         };
 
@@ -170,8 +171,8 @@ impl StatementGuard {
             biased;
             () = self.until_phase(ServerPhase::Stopping) => interruption = Interruption::Termination,
             finished = changes.finish(&mut work) => {
-                if let Some(done) = finished {
-                    return flatten_panic(done);
+                if let Some(result) = finished {
+                    return flatten_panic(result);
                 }
             }
         }
@@ -206,6 +207,7 @@ impl StatementGuard {
             Interruption::Termination => self.cancel.termination_error(),
             Interruption::Disconnect => return WireError::Disconnected,
         };
+
         let error = match remains {
             Remains::Nothing => error,
             Remains::EarlierSteps(rows) => {

@@ -109,6 +109,7 @@ pub(crate) async fn serve<B: Backend>(
     let mut connections = JoinSet::new();
     let mut user_checks = tokio::time::interval(SESSION_CHECK_INTERVAL);
     user_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -129,11 +130,14 @@ pub(crate) async fn serve<B: Backend>(
                 continue;
             }
         };
-        let guest = tokio::select! {
+
+        // Wait for a slot in the pre-authentication pool. No further connection is accepted meanwhile.
+        let slot = tokio::select! {
             biased;
             _ = phase.wait_for(|now| *now >= ServerPhase::Draining) => break,
-            guest = shared.pre_auth.acquire(&stream) => guest,
+            slot = shared.pre_auth.acquire(&stream) => slot,
         };
+
         let _ = stream.set_nodelay(true);
         let shared = Arc::clone(&shared);
         let phase = phase.clone();
@@ -142,10 +146,11 @@ pub(crate) async fn serve<B: Backend>(
             server_address: stream.local_addr().ok(),
             server_chain: None,
             keep_alive: keepalive::KeepAlive::new(&stream),
-            pending: guest,
+            pending: slot,
         };
         connections.spawn(async move { negotiate_and_serve(&shared, stream, caller, phase).await });
     }
+
     drop(listener);
     while connections.join_next().await.is_some() {}
     // The remaining sessions belong to HTTP requests.
@@ -162,36 +167,39 @@ async fn negotiate_and_serve<B: Backend>(
     mut caller: PendingClient,
     phase: watch::Receiver<ServerPhase>,
 ) {
-    let Some(offered) = &shared.encryption else {
+    let Some(client_tls) = &shared.encryption else {
         let (reader, writer) = stream.into_split();
         return serve_connection(shared, caller, Input::new(Box::new(reader)), Box::new(writer), phase).await;
     };
+
     // Until the client has sent something, it can still be sent an unencrypted error.
-    let begins = tokio::time::timeout(FIRST_PACKET_TIMEOUT, caller.pending.await_client(stream.readable())).await;
-    if let Err(WireError::Fatal(error)) = begins.unwrap_or_else(|_| Err(login_timeout_error())) {
+    let first_input = tokio::time::timeout(FIRST_PACKET_TIMEOUT, caller.pending.await_client(stream.readable())).await;
+    if let Err(WireError::Fatal(error)) = first_input.unwrap_or_else(|_| Err(login_timeout_error())) {
         return reject_client(&caller, &mut Output::new(stream), &error).await;
     }
-    let mut waiting = phase.clone();
+
+    let mut shutdown = phase.clone();
     let negotiation = tokio::select! {
-        negotiation = caller.pending.await_client(encryption::negotiate_tls(&offered.tls, stream)) => negotiation,
+        negotiation = caller.pending.await_client(encryption::negotiate_tls(&client_tls.tls, stream)) => negotiation,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => return,
-        _ = waiting.wait_for(|now| *now >= ServerPhase::Draining) => return,
+        _ = shutdown.wait_for(|now| *now >= ServerPhase::Draining) => return,
     };
+
     match negotiation {
-        Ok(Ok(NegotiatedStream::Plain(stream, first))) => {
+        Ok(Ok(NegotiatedStream::Plain(stream, prefix))) => {
             let (reader, writer) = stream.into_split();
             serve_connection(
                 shared,
                 caller,
-                Input::new(Box::new(reader) as _).with_prefix(&first),
+                Input::new(Box::new(reader) as _).with_prefix(&prefix),
                 Box::new(writer),
                 phase,
             )
             .await;
         }
-        Ok(Ok(NegotiatedStream::Tls(stream, shown))) => {
+        Ok(Ok(NegotiatedStream::Tls(stream, server_chain))) => {
             let (reader, writer) = tokio::io::split(stream);
-            caller.server_chain = Some(shown);
+            caller.server_chain = Some(server_chain);
             serve_connection(shared, caller, Input::new(Box::new(reader)), Box::new(writer), phase).await;
         }
         Ok(Err(fault)) => tracing::info!(peer = %caller.address, %fault, "could not negotiate TLS with a client"),
@@ -223,32 +231,37 @@ async fn serve_connection<B: Backend>(
 ) {
     let mut output = Output::new(writer);
     let peer = caller.address;
-    let mut waiting = phase.clone();
+    let mut shutdown = phase.clone();
     let auditor = shared.backend.audit_log().map(|log| SessionAuditor::new(log, peer, "postgres"));
     let mut claimed_user = None;
+
     let opened = tokio::select! {
         opened = startup::open_session(shared, &caller, &mut claimed_user, &mut input, &mut output) => opened,
         () = tokio::time::sleep(STARTUP_TIMEOUT) => Err(login_timeout_error()),
-        _ = waiting.wait_for(|now| *now >= ServerPhase::Draining) => Err(WireError::Fatal(guard::shutting_down())),
+        _ = shutdown.wait_for(|now| *now >= ServerPhase::Draining) => Err(WireError::Fatal(guard::shutting_down())),
     };
+
     match opened {
-        Ok(StartupOutcome::Session(session, seat)) => {
+        Ok(StartupOutcome::Session(session, slot)) => {
             let keep_alive = std::mem::take(&mut caller.keep_alive);
+            // The client has logged in, so its slot in the pre-authentication pool is free again.
             drop(caller);
-            tracing::debug!(%peer, pid = seat.pid, "connected");
+            tracing::debug!(%peer, pid = slot.pid, "connected");
+
             if let Some(memory) = session.sql_session().map(|session| session.context.planner.memory().clone()) {
                 input = input.with_reserve(Arc::new(move |bytes| memory.reserve_message(bytes)));
             }
-            let guard = StatementGuard::new(Arc::clone(&seat.cancel), phase);
-            let span = seat.activity.connection_span();
+            let guard = StatementGuard::new(Arc::clone(&slot.cancel), phase);
+            let span = slot.activity.connection_span();
             let locks = session.sql_session().map(|session| Arc::downgrade(&session.context.locks)).unwrap_or_default();
             let holds_locks = move || locks.upgrade().is_some_and(|locks| locks.holds_any());
+
             tokio::select! {
                 biased;
-                () = Connection::new(*session, input, output, guard, &seat, auditor).run().instrument(span) => {}
+                () = Connection::new(*session, input, output, guard, &slot, auditor).run().instrument(span) => {}
                 never = keep_alive.watch(holds_locks) => match never {},
             }
-            tracing::debug!(%peer, pid = seat.pid, "disconnected");
+            tracing::debug!(%peer, pid = slot.pid, "disconnected");
         }
         // Without the closing alert of TLS, libpq reports that the cancel request has failed.
         Ok(StartupOutcome::Cancel) => _ = tokio::time::timeout(CLOSE_TIMEOUT, output.close()).await,

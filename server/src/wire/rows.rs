@@ -48,15 +48,15 @@ impl ResultCursor {
         let rows = rows.with_padding(&settings);
         let columns: Vec<_> =
             rows.columns.iter().enumerate().map(|(at, column)| (column.pg_type, binary(at))).collect();
-        let values = columns.iter().map(|(pg_type, binary)| ValueKind::classify(*pg_type, *binary)).collect();
+        let value_kinds = columns.iter().map(|(pg_type, binary)| ValueKind::classify(*pg_type, *binary)).collect();
         let encoder = RowEncoder::new(columns, settings);
-        Self { rows, encoder, value_kinds: values, batch: None, done: false }
+        Self { rows, encoder, value_kinds, batch: None, done: false }
     }
 
     /// Returns the rows that have not been sent yet.
     pub(crate) fn into_remaining(self) -> Rows {
-        let left = self.batch.map(|batch| Ok(batch.source.slice(batch.next, batch.rows - batch.next)));
-        Rows { stream: futures::stream::iter(left).chain(self.rows.stream).boxed(), ..self.rows }
+        let unsent = self.batch.map(|batch| Ok(batch.source.slice(batch.next, batch.rows - batch.next)));
+        Rows { stream: futures::stream::iter(unsent).chain(self.rows.stream).boxed(), ..self.rows }
     }
 
     /// Sends at most `limit` rows. The future may be dropped at any await, but the cursor is unusable afterwards.
@@ -74,19 +74,21 @@ impl ResultCursor {
                 }
                 continue;
             };
+
             while batch.next < batch.rows && limit != Some(sent) {
-                let left = limit.and_then(|limit| usize::try_from(limit - sent).ok()).unwrap_or(usize::MAX);
-                let rows = batch.next..batch.rows.min(batch.next.saturating_add(left));
+                let rows_left = limit.and_then(|limit| usize::try_from(limit - sent).ok()).unwrap_or(usize::MAX);
+                let rows = batch.next..batch.rows.min(batch.next.saturating_add(rows_left));
                 let charset = output.charset;
                 let at = output.buffer().len();
-                let many = batch.encoder.put_data_rows(rows, FLUSH_BYTES, output.buffer())?;
+                let row_count = batch.encoder.put_data_rows(rows, FLUSH_BYTES, output.buffer())?;
                 charset.convert_data_rows(output.buffer(), at, &self.value_kinds)?;
-                batch.next += many;
-                sent += many as u64;
+                batch.next += row_count;
+                sent += row_count as u64;
                 if output.buffer().len() >= FLUSH_BYTES {
                     output.flush().await?;
                 }
             }
+
             if batch.next == batch.rows {
                 self.batch = None;
             }
@@ -116,9 +118,9 @@ pub(crate) fn command_tag(word: &str, rows: u64) -> String {
 }
 
 /// Checks that the result columns still have the types that were described to the client.
-pub(crate) fn check_result_types(described: &[OutputColumn], now: &[OutputColumn]) -> Result<()> {
+pub(crate) fn check_result_types(described: &[OutputColumn], actual: &[OutputColumn]) -> Result<()> {
     let types = |columns: &[OutputColumn]| columns.iter().map(|column| column.pg_type.oid).collect::<Vec<_>>();
-    if types(described) == types(now) {
+    if types(described) == types(actual) {
         return Ok(());
     }
     // pgjdbc recognizes this error by its routine, and prepares the statement again automatically.
@@ -139,9 +141,11 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     let columns: Vec<_> = rows.columns.iter().map(|column| (column.name.clone(), column.pg_type)).collect();
     let mut encoder = CopyEncoder::new(&columns, format, settings);
     let is_binary = encoder.is_binary();
-    let values: Vec<ValueKind> = columns.iter().map(|(_, pg_type)| ValueKind::classify(*pg_type, is_binary)).collect();
+    let value_kinds: Vec<ValueKind> =
+        columns.iter().map(|(_, pg_type)| ValueKind::classify(*pg_type, is_binary)).collect();
     output.put_copy_out(columns.len(), is_binary);
-    let nothing = |result: Result<(), Error>| result.map_err(WireError::from);
+    let to_wire_result = |result: Result<(), Error>| result.map_err(WireError::from);
+
     // Use PostgreSQL's framing: the header line is a separate message, but the binary signature shares a message with
     // the data after it.
     let mut pending = bytes::BytesMut::new();
@@ -149,30 +153,32 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     if !is_binary && !pending.is_empty() {
         charset.convert_text(&mut pending, 0)?;
         let header = pending.split();
-        nothing(output.put_frame(b'd', |body| {
+        to_wire_result(output.put_frame(b'd', |body| {
             body.extend_from_slice(&header);
             Ok(())
         }))?;
     }
+
     let mut sent = 0u64;
     while let Some(batch) = rows.stream.next().await.transpose()? {
         tokio::task::consume_budget().await;
         let prepared = encoder.prepare_batch(&batch)?;
         for row in 0..batch.num_rows() {
-            nothing(output.put_frame(b'd', |body| {
+            to_wire_result(output.put_frame(b'd', |body| {
                 body.extend_from_slice(&pending);
                 let at = body.len();
                 encoder.put_row(&prepared, row, body)?;
-                if is_binary { charset.convert_fields(body, at, &values) } else { charset.convert_text(body, at) }
+                if is_binary { charset.convert_fields(body, at, &value_kinds) } else { charset.convert_text(body, at) }
             }))?;
             pending.clear();
             sent += 1;
             output.flush_if_full().await?;
         }
     }
+
     encoder.put_trailer(&mut pending);
     if !pending.is_empty() {
-        nothing(output.put_frame(b'd', |body| {
+        to_wire_result(output.put_frame(b'd', |body| {
             body.extend_from_slice(&pending);
             Ok(())
         }))?;

@@ -70,37 +70,43 @@ where
         return Ok(StartupOutcome::Cancel);
     };
     *claimed_user = startup.parameters.iter().rfind(|(name, _)| name == "user").map(|(_, user)| user.clone());
+
     let fatal = WireError::Fatal;
-    if caller.server_chain.is_none() && shared.encryption.as_ref().is_some_and(|offered| offered.required) {
+    if caller.server_chain.is_none() && shared.encryption.as_ref().is_some_and(|encryption| encryption.required) {
         let error = error!(InvalidAuthorizationSpecification, "this server accepts only encrypted (TLS) connections");
         return Err(fatal(error.with_hint("Connect with sslmode=require.")));
     }
     startup.negotiate(output);
+
     let mut login = build_login(startup.parameters, caller).map_err(fatal)?;
     let user =
         authenticate(|name| shared.backend.user(name), &shared.throttle, caller, &login.user, input, output).await?;
     let catalog = shared.backend.catalog();
     catalog.check_password_expiry(&user.name, chrono::Utc::now().timestamp_millis()).map_err(fatal)?;
     let proxied = LocalAccount::take_proxied(&mut login.parameters);
+    // With safe defaults, a login without a password depends on the client's account on this machine. Behind a proxy,
+    // both the client's and the proxy's account must be allowed.
     if user.password.is_none() && catalog.has_safe_defaults() {
         let direct = LocalAccount::find(caller.address, caller.server_address).await;
         proxied.into_iter().chain([direct]).try_for_each(|account| account.check_login(&user.name)).map_err(fatal)?;
     }
+
     let applicant = super::connection_limits::Applicant::new(&catalog, &user, &login.database);
     // Take a slot only after authentication, so that unauthenticated clients cannot use up the connection limit.
-    let seat = shared.registry.register(applicant, caller.pending.check_file_limit()).map_err(fatal)?;
-    login.backend = seat.pid;
-    let activity = Arc::clone(&seat.activity);
+    let slot = shared.registry.register(applicant, caller.pending.check_file_limit()).map_err(fatal)?;
+    login.backend = slot.pid;
+    let activity = Arc::clone(&slot.activity);
     let mut session = shared.backend.open_session(login.clone()).await.map_err(fatal)?;
     activity.record_login(&login);
     activity.set_idle(TransactionStatus::Idle, session.database());
+
     output.put(&Authentication::Ok);
     output.put_parameters(session.reported_parameters());
-    output.put(&BackendKeyData::new(seat.pid, SecretKey::I32(seat.secret)));
+    output.put(&BackendKeyData::new(slot.pid, SecretKey::I32(slot.secret)));
     output.put_notices(session.take_notices());
     output.put_ready(TransactionStatus::Idle);
     output.flush().await?;
-    Ok(StartupOutcome::Session(Box::new(session), seat))
+    Ok(StartupOutcome::Session(Box::new(session), slot))
 }
 
 /// Reads the startup packet, and declines any requests for encryption before it. For a cancel request, passes its key
@@ -115,8 +121,9 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut ssl = false;
-    let mut gss = false;
+    let mut has_requested_ssl = false;
+    let mut has_requested_gss = false;
+
     loop {
         let mut packet = loop {
             match input.startup_packet().map_err(WireError::Fatal)? {
@@ -124,9 +131,11 @@ where
                 None => caller.pending.await_client(input.fill()).await??,
             }
         };
+
+        // Each kind of encryption may be requested once. A second request is taken for an unsupported protocol version.
         match packet.get_u32() {
-            SSL_REQUEST if !ssl => ssl = true,
-            GSS_REQUEST if !gss => gss = true,
+            SSL_REQUEST if !has_requested_ssl => has_requested_ssl = true,
+            GSS_REQUEST if !has_requested_gss => has_requested_gss = true,
             CANCEL_REQUEST if packet.len() == 8 => {
                 cancel(packet.get_i32(), packet.get_i32());
                 return Ok(None);
@@ -135,6 +144,7 @@ where
             CANCEL_REQUEST => return Ok(None),
             version => return parse_startup_packet(version, packet).map(Some).map_err(WireError::Fatal),
         }
+
         // Data sent before the response to an encryption request could be mistaken for encrypted data.
         if !input.is_empty() {
             return Err(WireError::Fatal(error!(
@@ -153,8 +163,10 @@ fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
     if major != 3 {
         fail!(FeatureNotSupported, "unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
     }
-    let bad = || error!(ProtocolViolation, "invalid startup packet layout: expected terminator as last byte");
-    let body = packet.strip_suffix(&[0]).ok_or_else(bad)?;
+
+    let invalid_layout =
+        || error!(ProtocolViolation, "invalid startup packet layout: expected terminator as last byte");
+    let body = packet.strip_suffix(&[0]).ok_or_else(invalid_layout)?;
     let mut texts = Vec::new();
     for text in body.split(|byte| *byte == 0) {
         let text = std::str::from_utf8(text).map_err(|_| {
@@ -167,8 +179,9 @@ fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
         texts.pop();
     }
     if texts.len() % 2 != 0 {
-        return Err(bad());
+        return Err(invalid_layout());
     }
+
     let mut parameters = Vec::with_capacity(texts.len() / 2);
     let mut texts = texts.into_iter();
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
@@ -193,6 +206,7 @@ pub(crate) fn build_login(parameters: Vec<(String, String)>, caller: &PendingCli
             _ => login.parameters.push((name, value)),
         }
     }
+
     if login.user.is_empty() {
         fail!(InvalidAuthorizationSpecification, "no PostgreSQL user name specified in startup packet");
     }
@@ -244,8 +258,9 @@ where
     W: AsyncWrite + Unpin,
 {
     let user = find_user(name);
-    let login = auth::AuthMethod::choose(name, user.as_ref(), caller).map_err(WireError::Fatal)?;
-    if let auth::AuthMethod::Scram(mut exchange) = login {
+    let method = auth::AuthMethod::choose(name, user.as_ref(), caller).map_err(WireError::Fatal)?;
+
+    if let auth::AuthMethod::Scram(mut exchange) = method {
         let mut challenge = exchange.offer_mechanisms();
         let verdict = loop {
             output.put(&challenge);
@@ -263,6 +278,7 @@ where
         throttle_login(throttle, caller, name, verdict.is_ok()).await?;
         output.put(&verdict.map_err(WireError::Fatal)?);
     }
+
     // The client controls how long the exchange takes, so the user may have changed meanwhile.
     let user = find_user(name)
         .filter(|current| user.is_some_and(|user| convert_user(&user).password == convert_user(current).password));

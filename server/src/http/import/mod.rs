@@ -211,7 +211,9 @@ async fn copy_rows(
     let mut reader = checker.plan.layout.read_rows();
     let mut reservations = Vec::new();
     reader.record_bytes_max = RECORD_BYTES_MAX;
+
     loop {
+        // Only the last block is shorter than the sample.
         let is_last = block.len() < SAMPLE_BYTES;
         let mut data = Vec::new();
         let convert = |record: &Record| {
@@ -225,11 +227,13 @@ async fn copy_rows(
         if is_last {
             break;
         }
+
         if reservations.len() < RESERVED_BLOCKS_MAX {
             reservations.push(client.memory().reserve_message(SAMPLE_BYTES)?);
         }
         block = session.guard.run(upload.read_block()).await?;
     }
+
     if let Some(question) = block_in_place(|| checker.finish(false)) {
         return Err(error!(CardinalityViolation, "{}", question.message).with_hint("Nothing was written.").into());
     }

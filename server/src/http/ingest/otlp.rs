@@ -248,12 +248,14 @@ fn read_components(point: Message<'_>, kind: MetricKind, is_stale: bool) -> Resu
         };
         return Ok(vec![plain("", value.ok_or_else(|| error!(NullValueNotAllowed, "the data point has no value"))?)]);
     }
+
     let count = point.number(field::COUNT)?.unwrap_or(0) as f64;
     // Only a histogram's sum is optional. That of a summary is left out if it is 0.
     let sum = point.number(field::SUM)?.or((kind == MetricKind::Summary).then_some(0));
     let bucket = |(bound, value)| Component { suffix: "_bucket", label: Some(("le", bound)), value };
     let mut components = vec![plain("_count", count)];
     components.extend(sum.map(|bits| plain("_sum", f64::from_bits(bits))));
+
     match kind {
         MetricKind::Histogram => {
             let bounds = point.fixed_numbers(field::BOUNDS, BUCKETS_MAX)?;

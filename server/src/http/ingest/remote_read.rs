@@ -186,13 +186,15 @@ impl<'a> SeriesReader<'a> {
 
     /// Adds the matching child tables that have samples in the range.
     async fn find_series(&mut self, table: &'a Relation, metric: &str) -> Result<()> {
+        // The query groups by `tbname` and the tags, which follow `count(*)` and `tbname` from position 3 on. It
+        // applies only the matchers that allow a single value.
         let mut keys = "tbname".to_owned();
         let mut texts = String::new();
         let mut conditions = self.range.clone();
         for (at, tag) in table.tags.iter().enumerate() {
             let text = format!("{}::text", quote_ident(&tag.name));
-            let fixed = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(tag)));
-            conditions.extend(fixed.map(|matcher| format!(" AND {text} = {}", quote_literal(matcher.value))));
+            let equalities = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(tag)));
+            conditions.extend(equalities.map(|matcher| format!(" AND {text} = {}", quote_literal(matcher.value))));
             texts.extend([", ", &text]);
             keys += &format!(", {}", at + 3);
         }
@@ -200,9 +202,11 @@ impl<'a> SeriesReader<'a> {
             "SELECT count(*), tbname{texts} FROM public.{} WHERE {conditions} GROUP BY {keys}",
             quote_ident(&table.name)
         );
+
         let add_batch = |batch: &RecordBatch| {
             let columns = (1..batch.num_columns()).map(|at| read_texts(batch, at)).collect::<Result<Vec<_>>>()?;
-            let (mut values, mut bytes): (Vec<_>, usize) = (columns[1..].iter().map(StringArray::iter).collect(), 0);
+            let mut values: Vec<_> = columns[1..].iter().map(StringArray::iter).collect();
+            let mut bytes: usize = 0;
             for (child, count) in columns[0].iter().flatten().zip(batch.column(0).as_primitive::<Int64Type>().values())
             {
                 let tags = table
@@ -210,11 +214,14 @@ impl<'a> SeriesReader<'a> {
                     .iter()
                     .zip(&mut values)
                     .filter_map(|(tag, values)| Some((label_name(tag), values.next()??)));
+                // Prometheus treats an empty label like a missing one.
                 let labels: Labels = tags
                     .filter(|(_, value)| !value.is_empty())
                     .chain([(METRIC_LABEL, metric)])
                     .map(|(name, value)| (name.to_owned(), value.to_owned()))
                     .collect();
+
+                // Regular expressions and the other matchers are applied here.
                 if self
                     .matchers
                     .iter()
@@ -226,11 +233,13 @@ impl<'a> SeriesReader<'a> {
                     series.sample_count += *count as usize;
                 }
             }
+
             self.label_bytes += bytes;
             check_memory(&self.memory, self.label_bytes)?;
             self.reservations.push(self.memory.reserve_message(bytes)?);
             Ok(())
         };
+
         self.session.read_batches(sql, add_batch).await
     }
 

@@ -77,14 +77,17 @@ async fn write_request(
         |fault: snap::Error| error!(InvalidBinaryRepresentation, "the body is damaged or incomplete: {fault}");
     let bytes = snap::raw::decompress_len(packed).map_err(invalid)?;
     check_size(bytes as u64, MESSAGE_BYTES_MAX)?;
+
     // Symbols are distinct and each is referred to, so their table takes at most four times the size of the request.
     let symbols_max = version.symbols.map_or(0, |_| bytes / 4 + 256);
     let _memory =
         writer.reserve_input(bytes + choose_batch_bytes(bytes) + symbols_max * size_of::<Message<'_>>()).await?;
+
     let unpacked = snap::raw::Decoder::new().decompress_vec(packed).map_err(invalid)?;
     let request = Message(&unpacked);
     let symbols: Option<Vec<_>> =
         version.symbols.map(|field| request.list(field).take(symbols_max).collect()).transpose()?;
+
     let mut sink = SampleSink::new(session, writer, choose_batch_bytes(bytes));
     for series in request.list(version.series) {
         let series = series?;
@@ -94,6 +97,7 @@ async fn write_request(
             sink.push_encoded(labels, sample).await?;
             continue;
         }
+
         let key = match &symbols {
             Some(symbols) => build_key(resolve_labels(series.nested(SERIES_LABELS)?, symbols)),
             None => decode_labels(series.0),

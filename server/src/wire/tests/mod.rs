@@ -31,7 +31,7 @@ use super::{ServerPhase, WireState, serve_connection};
 struct MockSession {
     status: TransactionStatus,
     implicit: bool,
-    kept: HashMap<String, NamedStatement>,
+    statements: HashMap<String, NamedStatement>,
     log: Vec<&'static str>,
     timeout: Option<Duration>,
     notices: Vec<Notice>,
@@ -174,8 +174,8 @@ impl WireSession for MockSession {
     }
 
     fn store_statement(&mut self, name: &str, text: &str, types: &[u32], _: &[PgType]) -> Result<u64> {
-        let number = self.kept.len() as u64 + 1;
-        self.kept.insert(
+        let number = self.statements.len() as u64 + 1;
+        self.statements.insert(
             name.to_owned(),
             NamedStatement { text: text.to_owned(), types: types.to_vec(), number, info: Arc::default() },
         );
@@ -183,11 +183,11 @@ impl WireSession for MockSession {
     }
 
     fn stored_statement(&self, name: &str) -> Option<&NamedStatement> {
-        self.kept.get(name)
+        self.statements.get(name)
     }
 
     fn remove_statement(&mut self, name: &str) {
-        self.kept.remove(name);
+        self.statements.remove(name);
     }
 
     fn cursor(&self, name: &str) -> Option<(Arc<[OutputColumn]>, bool)> {
@@ -237,7 +237,7 @@ impl Backend for MockBackend {
             Ok(MockSession {
                 status: TransactionStatus::Idle,
                 implicit: false,
-                kept: HashMap::new(),
+                statements: HashMap::new(),
                 log: Vec::new(),
                 timeout: self.timeout,
                 notices: Vec::new(),
