@@ -279,8 +279,9 @@ fn from_plan_message(message: &str) -> Error {
     if let Some(error) = from_clause_message(message) {
         return error;
     }
-    let any = |words: &[&str]| words.iter().any(|words| message.contains(words));
-    let functions = [
+
+    let has_any = |words: &[&str]| words.iter().any(|words| message.contains(words));
+    let function_phrases = [
         "Invalid function",
         "No function matches",
         "not match any",
@@ -289,18 +290,18 @@ fn from_plan_message(message: &str) -> Error {
         "Cannot infer common",
         "Cannot get result type",
     ];
-    let types =
+    let type_phrases =
         ["more than one", "same number of columns", "Expected type", "type mismatch", "filter with non-boolean"];
-    let function = any(&functions) || (has("does not support") && has("function"));
-    let state = if function || (has("table function") && has("not found")) {
+    let is_about_function = has_any(&function_phrases) || (has("does not support") && has("function"));
+    let state = if is_about_function || (has("table function") && has("not found")) {
         SqlState::UndefinedFunction
     } else if has("not found") && has("table '") {
         SqlState::UndefinedTable
     } else if has("nvalid placeholder") {
         SqlState::UndefinedParameter
-    } else if any(&types) {
+    } else if has_any(&type_phrases) {
         SqlState::DatatypeMismatch
-    } else if any(&["nsupported", "not support", "not implemented", "only support"]) {
+    } else if has_any(&["nsupported", "not support", "not implemented", "only support"]) {
         return unsupported_form(message);
     } else {
         return error!(SyntaxError, "the statement is not valid").with_detail(clean_message(message));

@@ -96,6 +96,7 @@ impl AccessCheck<'_> {
             Need::Alter | Need::Drop => Privileges::MANAGE,
             Need::Any(privileges) => privileges,
         };
+
         let noun = || match object {
             Object::Relation(_) if database.views.contains_key(name) => "view",
             Object::Relation(suid) => match database.relations.get_by_suid(*suid) {
@@ -109,8 +110,10 @@ impl AccessCheck<'_> {
             Object::Schema(_) => "schema",
             Object::Database | Object::Contents | Object::Defaults { .. } => "database",
         };
+
         match (principal.granted_permission(privileges, database.id, object), need) {
             (Permission::Full, _) => Ok(None),
+            // Default access allows it, but the missing privilege is recorded for `ins_missing_privileges`.
             _ if principal.has_default_access() => {
                 self.missing.record(self.user, database.id, object, privileges);
                 Ok(None)

@@ -86,6 +86,7 @@ pub(super) async fn add_rows(
             let mut history = histories.iter().find(|history| history.id == job.id).cloned().unwrap_or_default();
             history.is_held |= catalog.is_standby() || catalog.check_writable(database.id, table.suid).is_err();
             let next_start = find_next_start(&job, &history).filter(|_| !job.options.is_paused && !history.is_held);
+
             let common = [
                 ("job_id", job.id.into()),
                 ("hypertable_schema", table.schema_name().into()),
@@ -93,6 +94,7 @@ pub(super) async fn add_rows(
                 ("next_start", to_micros(next_start)),
             ];
             let owner = catalog.access.owner(database.id, &Object::Relation(table.suid));
+
             match view {
                 "jobs" => rows.add(
                     describe_job(table, &job)

@@ -202,6 +202,7 @@ pub fn build_array(field: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
 }
 
 fn build_list_array(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result<ArrayRef> {
+    // `put` appends the items of one cell, and returns false if the cell has another type.
     fn fill<B: ArrayBuilder>(
         field: &FieldRef,
         item: &FieldRef,
@@ -221,6 +222,7 @@ fn build_list_array(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result
         }
         Ok(Arc::new(list.finish()))
     }
+
     macro_rules! ints {
         ($builder:ty) => {
             fill(field, item, cells, <$builder>::new(), |builder, cell| {
@@ -232,6 +234,7 @@ fn build_list_array(field: &FieldRef, item: &FieldRef, cells: &[Cell]) -> Result
             })
         };
     }
+
     match item.data_type() {
         DataType::Int16 => ints!(Int16Builder),
         DataType::Int32 => ints!(Int32Builder),

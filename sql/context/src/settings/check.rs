@@ -77,7 +77,7 @@ pub(super) fn invalid_value(name: &str, value: &str) -> Error {
 ///
 /// `InvalidParameterValue`, or `CantChangeRuntimeParam` for a read-only setting.
 pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Result<String> {
-    let bad = || invalid_value(setting.name, value);
+    let invalid = || invalid_value(setting.name, value);
     Ok(match setting.check {
         Check::Text | Check::Names => value.to_owned(),
         Check::Bool => parse_boolean(setting.name, value)?.to_owned(),
@@ -100,7 +100,7 @@ pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Resul
                 "{value} is outside the valid range for parameter \"{}\" ({min:?} .. {max:?})",
                 setting.name
             ),
-            _ => return Err(bad()),
+            _ => return Err(invalid()),
         },
         Check::BoolOr(words) => parse_enum(setting.name, words, parse_boolean(setting.name, value).unwrap_or(value))?,
         Check::OneOf(words) => parse_enum(setting.name, words, value)?,
@@ -115,7 +115,7 @@ pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Resul
             format!("{}, {}", style.name(), order.name())
         }
         Check::Encoding => canonical_encoding(value)
-            .ok_or_else(|| bad().with_hint("Available values: UTF8, SQL_ASCII, LATIN1, WIN1252."))?
+            .ok_or_else(|| invalid().with_hint("Available values: UTF8, SQL_ASCII, LATIN1, WIN1252."))?
             .to_owned(),
         Check::Role if value.eq_ignore_ascii_case("none") => "none".to_owned(),
         Check::Role => value.to_owned(),

@@ -31,7 +31,9 @@ impl DerivedSettings {
     /// Computes the derived values from the settings' texts.
     pub(super) fn from_settings(settings: &Settings) -> Self {
         let is = |name, value| settings.value(name) == value;
-        let length = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
+        let duration = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
+
+        // Turning `optimizer` or `distributed` off overrides the switches that depend on it.
         let optimizer = is("optimizer", "on");
         let distributed = optimizer && is("distributed", "on");
         Self {
@@ -64,11 +66,11 @@ impl DerivedSettings {
             tdengine_results: is("results", "tdengine"),
             caches_plans: optimizer && is("plan_cache", "on"),
             distributed_rows_min: settings.value("distributed_rows_min").parse().unwrap_or(usize::MAX),
-            statement_timeout: length("statement_timeout"),
-            max_staleness: length("max_staleness"),
-            transaction_timeout: length("transaction_timeout"),
-            idle_timeout: length("idle_session_timeout"),
-            idle_in_block_timeout: length("idle_in_transaction_session_timeout"),
+            statement_timeout: duration("statement_timeout"),
+            max_staleness: duration("max_staleness"),
+            transaction_timeout: duration("transaction_timeout"),
+            idle_timeout: duration("idle_session_timeout"),
+            idle_in_block_timeout: duration("idle_in_transaction_session_timeout"),
         }
     }
 }

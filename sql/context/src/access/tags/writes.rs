@@ -52,6 +52,7 @@ async fn check_tables(
     if !catalog.access.is_restricted(user) && catalog.users.contains_key(user) && tables_max.is_none() {
         return Ok(());
     }
+
     let principal = catalog.principal(user);
     let database = batch.database;
     let mut checks = Vec::new();
@@ -60,8 +61,10 @@ async fn check_tables(
     {
         by_relation.entry(change.suid()).or_default().push(change);
     }
+
     for (suid, changes) in by_relation {
-        let Some((_, stable)) = catalog.relation(suid).filter(|(_, found)| found.kind == RelationKind::Super) else {
+        let Some((_, stable)) = catalog.relation(suid).filter(|(_, relation)| relation.kind == RelationKind::Super)
+        else {
             continue;
         };
         let mut conditions = Vec::new();
@@ -75,6 +78,7 @@ async fn check_tables(
                 }
             }
         }
+
         if !conditions.is_empty() || tables_max.is_some() {
             checks.push(WriteCheck {
                 plane,
@@ -86,6 +90,7 @@ async fn check_tables(
             });
         }
     }
+
     if checks.is_empty() { Ok(()) } else { Box::pin(run_checks(&checks)).await }
 }
 

@@ -110,10 +110,11 @@ pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
         system.chain(objects.classes.iter().map(|class| (class.oid, list_attributes(context, class))))
     {
         for (attribute, number) in attributes.into_iter().zip(1..) {
-            let layout = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
-            let pg_type = layout;
-            let (align, storage) = storage_layout(layout);
+            // The values of an enum are described as oids, which is how PostgreSQL stores them.
+            let pg_type = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
+            let (align, storage) = storage_layout(pg_type);
             let identity = attribute.identity.map_or("", |(kind, _)| if kind == Identity::Always { "a" } else { "d" });
+
             rows.add([
                 ("attrelid", oid.into()),
                 ("attname", attribute.name.into()),

@@ -40,12 +40,14 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (system, schema) in system_relations() {
         rows.add(class_cells(system.oid, system.name, schema, system.kind, system.columns.len()));
     }
+
     let objects = context.database_objects();
     for class in &objects.classes {
         let (kind, mut cells): (_, Vec<(_, Cell)>) = match &class.kind {
             ClassKind::Table(table) => {
                 let is_referenced =
                     context.current_database().is_some_and(|database| !database.references_to(table).is_empty());
+                // For pg_dump, a time series or a hypertable has one more constraint, which carries its definition.
                 let checks = table.checks().count() as i64
                     + i64::from(objects.is_dump && (table.is_time_series() || table.hypertable().is_some()));
                 let policies = Some(crate::catalogs::jobs::describe_policies(table))
@@ -69,6 +71,7 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                 vec![("relam", static_rows::access_method_oid(index.method.as_deref().unwrap_or("btree")).into())],
             ),
         };
+
         let acl = ListedAcl::of_class(context, class);
         cells.extend([("relowner", acl.owner_cell()), ("relacl", acl.items_cell())]);
         if let Some(Some(size)) = context.fetched.tables.get(&class.oid) {
@@ -78,6 +81,7 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
         if is_temporary_schema(&class.schema) {
             cells.push(("relpersistence", "t".into()));
         }
+
         let schema = names::schema_oid(context, &class.schema).unwrap_or(0);
         let common = class_cells(class.oid, &class.name, schema, kind, list_attributes(context, class).len());
         rows.add(common.into_iter().chain(cells));

@@ -17,6 +17,7 @@ use crate::catalogs::{CatalogContext, static_rows};
 pub(crate) fn add_indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
     for class in &context.database_objects().classes {
         let ClassKind::Index(table, index) = &class.kind else { continue };
+        // As in PostgreSQL, an expression has the column number 0, and its text is listed in `indexprs`.
         let mut numbers = Vec::new();
         let mut expressions = Vec::new();
         for key in index_columns(index) {
@@ -25,18 +26,21 @@ pub(crate) fn add_indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
                 expressions.push(format_expression(&text, false));
             }
         }
+
         let mut collations = Vec::new();
         let mut operator_classes = Vec::new();
         let mut orders = Vec::new();
         for (at, key) in list_attributes(context, class).iter().take(index.keys.len()).enumerate() {
             let options = index.key_options.get(at).map(|text| text.to_lowercase()).unwrap_or_default();
             let words: Vec<&str> = options.split_whitespace().collect();
-            let descending = words.contains(&"desc");
-            let nulls_first = words.contains(&"first") || (descending && !words.contains(&"last"));
+            let is_descending = words.contains(&"desc");
+            let nulls_first = words.contains(&"first") || (is_descending && !words.contains(&"last"));
             collations.push(i64::from(collation(key.pg_type)));
             operator_classes.push(i64::from(static_rows::operator_class_oid(&words, key.pg_type)));
-            orders.push(i64::from(descending) + 2 * i64::from(nulls_first));
+            // In `indoption`, bit 0 stands for DESC, and bit 1 for NULLS FIRST.
+            orders.push(i64::from(is_descending) + 2 * i64::from(nulls_first));
         }
+
         rows.add([
             ("indexrelid", class.oid.into()),
             ("indrelid", relation_oid(table.suid).into()),
@@ -134,11 +138,14 @@ fn describe_in_view(context: &CatalogContext, view: &str, constraint: &Constrain
     let column_row = |table: &Relation, id: ColumnId| {
         table_row(table, vec![("column_name", names::find_column(table, id).map(|(_, column)| &column.name).into())])
     };
+
     let (code, keyword) = constraint.code_and_keyword();
+    // A foreign key uses the table and the columns that it references. Other constraints use their own.
     let (used_table, used_columns, positions) = match &constraint.kind {
         ConstraintKind::ForeignKey(key, parent, referenced) => (parent, referenced.clone(), &key.key_positions[..]),
         _ => (&constraint.table, constraint.columns(), &[][..]),
     };
+
     match (view, &constraint.kind) {
         ("table_constraints", _) => {
             let cells = vec![

@@ -61,11 +61,14 @@ async fn write_definition(context: &CatalogContext, database: &Arc<Database>, ta
     if table.kind != RelationKind::Super {
         return Ok(definition);
     }
-    let of_stream =
+
+    let stream_border =
         catalog.stream(table.suid).and_then(|stream| stream.lasting_border(&catalog, context.now_us / 1000));
-    if let Some(border) = of_stream.or(table.final_before()) {
+    if let Some(border) = stream_border.or(table.final_before()) {
         definition += &format!(";\nALTER STREAM {} SET (since = {border})", quote_with_backticks(&table.name));
     }
+
+    // The catalog does not know the child tables, so each vgroup is asked for those that the user may read.
     let tags: Vec<_> = ChildTable::hidden_tags().into_iter().chain(table.tags.iter().cloned()).collect();
     let request = TagsRequest {
         tags: tags.iter().map(|tag| tag.id).collect(),

@@ -65,6 +65,7 @@ pub(crate) fn referenced_columns(stored: &str) -> Vec<String> {
 fn format_operand(expr: &Expr, needed: Precedence, pretty: bool) -> Option<String> {
     use Precedence::{And, Comparison, Lowest, Not, Operand, Or, Product, Sum};
     let operand = |expr, needed| format_operand(expr, needed, pretty);
+
     let (text, precedence) = match expr {
         Expr::Nested(inner) => return operand(inner, needed),
         Expr::Identifier(name) if name.quote_style.is_some() => (quote_ident(&name.value), Operand),
@@ -103,5 +104,8 @@ fn format_operand(expr: &Expr, needed: Precedence, pretty: bool) -> Option<Strin
         }
         _ => return None,
     };
-    Some(if precedence < if pretty { needed } else { Operand } { format!("({text})") } else { text })
+
+    // Unless `pretty` is set, every operation gets parentheses.
+    let precedence_min = if pretty { needed } else { Operand };
+    Some(if precedence < precedence_min { format!("({text})") } else { text })
 }

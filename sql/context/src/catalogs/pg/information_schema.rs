@@ -121,9 +121,12 @@ fn add_column(
     is_writable: bool,
 ) {
     let typmod = (attribute.typmod >= 0).then_some(attribute.typmod);
-    let text = matches!(attribute.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
-    let length = typmod.filter(|_| text).map(|n| n - 4);
-    let bits = match attribute.pg_type {
+    let is_text = matches!(attribute.pg_type, PgType::TEXT | PgType::VARCHAR | PgType::BPCHAR);
+    // The type modifier of a text type is its length plus 4.
+    let length = typmod.filter(|_| is_text).map(|length| length - 4);
+
+    // The precision, the radix and the scale of a number.
+    let binary_precision = match attribute.pg_type {
         PgType::INT2 => Some((16, 2, Some(0))),
         PgType::INT4 => Some((32, 2, Some(0))),
         PgType::INT8 => Some((64, 2, Some(0))),
@@ -132,20 +135,24 @@ fn add_column(
         _ => None,
     };
     let decimal = typmod.filter(|_| attribute.pg_type == PgType::NUMERIC).map(names::decode_numeric_typmod);
-    let numeric = bits.or(decimal.map(|(precision, scale)| (precision, 10, Some(scale))));
+    let numeric = binary_precision.or(decimal.map(|(precision, scale)| (precision, 10, Some(scale))));
     let radix = numeric.map(|(_, radix, _)| radix).or((attribute.pg_type == PgType::NUMERIC).then_some(10));
+
     let data_type = match attribute.enum_record {
         Some(_) => "USER-DEFINED".to_owned(),
         None if attribute.pg_type.element != 0 => "ARRAY".to_owned(),
         None => names::format_type(attribute.pg_type.oid, None),
     };
-    let moment = matches!(attribute.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
+    let is_time =
+        matches!(attribute.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
     let precision =
-        if attribute.pg_type == PgType::DATE { Some(0) } else { moment.then_some((attribute.typmod & 0xffff).min(6)) };
+        if attribute.pg_type == PgType::DATE { Some(0) } else { is_time.then_some((attribute.typmod & 0xffff).min(6)) };
+
     let generation = attribute.identity.map(|(kind, _)| if kind == Identity::Always { "ALWAYS" } else { "BY DEFAULT" });
     let identity = |option: fn(SequenceOptions) -> i64| {
         Cell::from(attribute.identity.map(|(_, options)| option(options).to_string()))
     };
+
     rows.add([
         ("table_catalog", (&context.database).into()),
         ("table_schema", table.0.into()),
@@ -158,7 +165,7 @@ fn add_column(
         ("character_maximum_length", length.into()),
         (
             "character_octet_length",
-            if text { length.map_or(Some(1 << 30), |n| n.checked_mul(4)).into() } else { Cell::Null },
+            if is_text { length.map_or(Some(1 << 30), |length| length.checked_mul(4)).into() } else { Cell::Null },
         ),
         ("numeric_precision", numeric.map(|(precision, ..)| precision).into()),
         ("numeric_precision_radix", radix.into()),

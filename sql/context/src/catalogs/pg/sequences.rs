@@ -12,7 +12,9 @@ use crate::catalogs::{CatalogContext, names, visibility};
 pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     for class in &context.database_objects().classes {
         let ClassKind::Sequence(sequence) = &class.kind else { continue };
-        let (options, (pg_type, _)) = (sequence.options, names::column_type(sequence.options.data_type));
+        let options = sequence.options;
+        let (pg_type, _) = names::column_type(sequence.options.data_type);
+
         match rows.relation().name {
             "pg_sequence" => rows.add([
                 ("seqrelid", class.oid.into()),
@@ -43,6 +45,7 @@ pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
                     ("last_value", state.filter(|state| state.is_called).map(|state| state.last).into()),
                 ]);
             }
+            // The remaining arms are for `information_schema.sequences`, which leaves out those of identity columns.
             _ if sequence.identity.is_some() || !visibility::is_listed(context, &class.object()) => {}
             _ => {
                 let columns = ["sequence_catalog", "sequence_schema", "sequence_name"];

@@ -158,8 +158,10 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
         let oid = relation_oid(record.suid);
         let name = record.defined_name();
         let owner = names::user_oid(context.catalog.access.owner(database.id, &Object::Relation(record.suid)));
+        // All four catalogs have an oid, a name, a schema and an owner, under different column names.
         let identity: [Cell; 4] =
             [oid.into(), name.into(), names::schema_oid(context, record.schema_name()).into(), owner.into()];
+
         match (rows.relation().name, record.definition()) {
             ("pg_proc", Some(Definition::Function(function))) => {
                 rows.add(
@@ -206,6 +208,7 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 /// Fills `information_schema.routines` or `parameters`.
 pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
+    // Returns the data type, and the schema and the name of the underlying type.
     let describe_type = |name: &str| match names::type_by_sql_name(name) {
         Some(known) => [if name.ends_with("[]") { "ARRAY" } else { name }, "pg_catalog", known.name].map(Cell::from),
         None => {
@@ -213,6 +216,7 @@ pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
             ["USER-DEFINED".into(), parts.next().into(), parts.next().into()]
         }
     };
+
     for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
         let Some(function) = record.function() else { continue };
         let database = context.database.as_str();
@@ -223,6 +227,7 @@ pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("specific_schema", schema.into()),
             ("specific_name", format!("{name}_{}", relation_oid(record.suid)).into()),
         ];
+
         if rows.relation().name == "routines" {
             let body = format!("SELECT {}", function.body);
             let texts = [
@@ -241,6 +246,7 @@ pub(super) fn add_routines(context: &CatalogContext, rows: &mut RowsBuilder) {
             rows.add(specific.into_iter().chain(texts.map(|(column, text)| (column, text.into()))).chain(result));
             continue;
         }
+
         for (parameter, position) in function.parameters.iter().zip(1_i64..) {
             let cells = [
                 ("ordinal_position", position.into()),

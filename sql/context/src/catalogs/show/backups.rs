@@ -65,6 +65,7 @@ pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<Reco
     let deadline = Instant::now() + OBJECT_STORE_TIMEOUT;
     for (name, database) in &catalog.databases {
         let Some(archive) = catalog.recovery.archives.get(&database.id) else { continue };
+
         // Only the object store knows which base backups were deleted. If it is unreachable, only the newest is certain
         // to exist.
         if !stores.contains_key(&archive.url) && !matches!(archive.health, ArchiveHealth::Failing(_)) {
@@ -77,6 +78,7 @@ pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<Reco
         let oldest = |(first, newest)| {
             base_backups().filter_map(|backup| backup.time_ms).filter(|ms| *ms >= first).min().unwrap_or(newest)
         };
+
         rows.extend(archive_rows(name, archive, archive.bases_ms.map(oldest), now_ms));
         // The server also detects this within a minute, and makes a new base backup.
         let has_lost_base = listed.is_some() && base_backups().next().is_none();
@@ -84,6 +86,7 @@ pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<Reco
             *last =
                 ArchiveRow { state: "failing", since_ms: None, until_ms: None, reason: BASE_BACKUPS_MISSING, ..*last };
         }
+
         if let Some(last) = rows.last_mut().filter(|_| catalog.remote_wals.contains_key(&database.id)) {
             // With a remote WAL, every acknowledged write is already in the object store.
             last.lag_ms = Some(0);
@@ -92,6 +95,7 @@ pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<Reco
             }
         }
     }
+
     rows.extend(catalog.recovery.standby.iter().flat_map(|standby| standby_rows(standby, now_ms)));
     // The mnode group cannot record in the catalog that it has no leader.
     let leaderless = plane.no_leader_error().map(|why| why.to_string());
@@ -105,6 +109,7 @@ pub async fn show_wal_archive(plane: &dyn DataPlane, now_ms: i64) -> Result<Reco
         state: "cluster",
         ..ArchiveRow::default()
     }));
+
     let lags: Float64Array = rows.iter().map(|row| row.lag_ms.map(|ms| ms as f64 / 1e3)).collect();
     build_batch([
         ("db_name", text_column(&rows, |row| row.database.to_owned())),

@@ -19,27 +19,28 @@ use syntax::statement::{Show, TableName};
 ///
 /// `InvalidCatalogName` if there is no current database, `FeatureNotSupported` for an unsupported kind of SHOW.
 pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<String>> {
-    let database = |given: &Option<String>| match given.as_ref().unwrap_or(&context.database) {
+    let resolve_database = |database: &Option<String>| match database.as_ref().unwrap_or(&context.database) {
         name if super::is_system_schema(name) => Ok(name.clone()),
         name => require_database(context, name),
     };
+
     Ok(Some(match show {
         Show::Databases => "SELECT name FROM information_schema.ins_databases ORDER BY create_time, name".into(),
         Show::UserDatabases => "SELECT name FROM information_schema.ins_databases WHERE create_time IS NOT NULL \
             ORDER BY create_time, name"
             .into(),
-        Show::Tables(kind, given, like) => {
-            tables_query(context, kind, given.as_ref().unwrap_or(&context.database), like.as_deref())?
+        Show::Tables(kind, database, like) => {
+            tables_query(context, kind, database.as_ref().unwrap_or(&context.database), like.as_deref())?
         }
-        Show::Stables(given, like) => {
-            let db = quote_literal(&database(given)?);
+        Show::Stables(database, like) => {
+            let db = quote_literal(&resolve_database(database)?);
             let like = like_clause("stable_name", like.as_deref());
             format!(
                 "SELECT stable_name FROM information_schema.ins_stables WHERE db_name = {db}{like} ORDER BY stable_name"
             )
         }
-        Show::Vgroups(given) => {
-            let db = quote_literal(&database(given)?);
+        Show::Vgroups(database) => {
+            let db = quote_literal(&resolve_database(database)?);
             format!("SELECT * FROM information_schema.ins_vgroups WHERE db_name = {db} ORDER BY vgroup_id")
         }
         Show::Tags(table) => {
@@ -65,8 +66,8 @@ pub fn translate_show(show: &Show, context: &CatalogContext) -> Result<Option<St
                  FROM information_schema.ins_vgroups WHERE db_name = {db}) AS v"
             )
         }
-        Show::Views(given, like) => {
-            let db = quote_literal(&database(given)?);
+        Show::Views(database, like) => {
+            let db = quote_literal(&resolve_database(database)?);
             let like = like_clause("view_name", like.as_deref());
             format!("SELECT view_name FROM information_schema.ins_views WHERE db_name = {db}{like} ORDER BY view_name")
         }

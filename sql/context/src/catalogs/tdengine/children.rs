@@ -63,9 +63,9 @@ pub(crate) fn list_children(
     context: Arc<CatalogContext>,
     filters: EqualityFilters,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let tables = relation.name == "ins_tables";
+    let lists_tables = relation.name == "ins_tables";
     let mut rows = RowsBuilder::new(relation);
-    if tables && context.settings.snapshot().tdengine_results() {
+    if lists_tables && context.settings.snapshot().tdengine_results() {
         for table in system_tables() {
             rows.add([
                 ("table_name", table.name.into()),
@@ -75,6 +75,8 @@ pub(crate) fn list_children(
             ]);
         }
     }
+
+    // Other tables are listed from the catalog. For a super table, collect the vgroups to scan for its child tables.
     let mut targets = Vec::new();
     for (database, table) in all_relations(&context) {
         if !filters.allows("db_name", &database.name) {
@@ -88,7 +90,7 @@ pub(crate) fn list_children(
                     matching_vgroups(&context, database, &filters).map(|id| (database.clone(), table.clone(), id)),
                 );
             }
-        } else if tables && filters.allows("table_name", &table.name) {
+        } else if lists_tables && filters.allows("table_name", &table.name) {
             let vgroup = context.catalog.vgroup_of(database, &table.name).id;
             let ttl = match context.catalog.presets.lifetime(database.id, table.suid) {
                 Some(Lifetime::Ttl(ttl)) => Some(ttl),
@@ -97,11 +99,13 @@ pub(crate) fn list_children(
             rows.push(table_cells(database, table, None, Some(i64::from(table.suid.0)), table.created_ms, vgroup, ttl));
         }
     }
-    let named = filters.value("table_name").map(str::to_owned);
+
+    // The scans run one after another, as the stream is read.
+    let table_name = filters.value("table_name").map(str::to_owned);
     let scans = futures::stream::iter(targets).then(move |(database, table, vgroup)| {
         let context = context.clone();
-        let named = named.clone();
-        async move { scan_children(relation, context, database, table, vgroup, named).await }
+        let table_name = table_name.clone();
+        async move { scan_children(relation, context, database, table, vgroup, table_name).await }
     });
     let scans = scans.flat_map(|result| match result {
         Ok(stream) => stream,
@@ -130,17 +134,19 @@ async fn scan_children(
     database: Arc<Database>,
     relation: Arc<Relation>,
     vgroup: VgroupId,
-    named: Option<String>,
+    table_name: Option<String>,
 ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-    let tags = system.name == "ins_tags";
+    let lists_tags = system.name == "ins_tags";
     let tdengine_results = context.settings.snapshot().tdengine_results();
+
     // The hidden tags are read as those of a super table with no others.
     let hidden = || Arc::new(Relation { tags: ChildTable::hidden_tags().into(), ..Relation::clone(&relation) });
-    let scanned = if tags { relation.clone() } else { hidden() };
-    let series = named.map_or(Series::All, |name| Series::Named(Arc::from([name])));
+    let scanned = if lists_tags { relation.clone() } else { hidden() };
+    let series = table_name.map_or(Series::All, |name| Series::Named(Arc::from([name])));
     let series = visibility::select_readable(&context, &database, &relation, vgroup, series).await?;
     // The gaps between uids would count the hidden child tables.
     let shows_uids = visibility::can_measure_table(&context, &database, &relation);
+
     let request = TagsRequest {
         tags: scanned.tags.iter().map(|tag| tag.id).collect(),
         relation: scanned,
@@ -150,6 +156,7 @@ async fn scan_children(
     };
     let scan = context.plane.scan(vgroup, ScanRequest::Tags(request)).await;
     let stream = scan.unwrap_or_else(|error| futures::stream::iter([Err(error)]).boxed());
+
     // A database that is dropped meanwhile has no more tables to list, and must not fail the listing of the others.
     let id = database.id;
     Ok(stream
@@ -159,7 +166,7 @@ async fn scan_children(
         .map(move |batch| {
             let batch = batch?;
             let mut rows = RowsBuilder::new(system);
-            match tags {
+            match lists_tags {
                 true => add_tag_rows(&mut rows, &database, &relation, &batch, tdengine_results)?,
                 false => add_table_rows(&mut rows, &database, &relation, vgroup, &batch, shows_uids),
             }

@@ -82,6 +82,7 @@ fn add_database_grants(context: &CatalogContext, database: &Database, rows: &mut
     let Some(access) = context.catalog.access.databases.get(&database.id) else { return };
     let views: HashMap<_, _> = database.views.values().map(|view| (view.suid, view.name.as_str())).collect();
     let sequences: HashMap<_, _> = database.sequences().map(|sequence| (sequence.key(), sequence.name)).collect();
+
     for object in access.acls.keys() {
         let record = match object {
             Object::Relation(suid) | Object::Schema(Some(suid)) => database.relations.get_by_suid(*suid),
@@ -96,6 +97,8 @@ fn add_database_grants(context: &CatalogContext, database: &Database, rows: &mut
             Object::Sequence(suid, column) => (sequences.get(&(*suid, *column)).map(String::as_str), Some("sequence")),
             Object::Defaults { .. } => continue,
         };
+
+        // A grant gives one row for each privilege: first the unconditional ones, then those of each tag condition.
         for (grantee, grant) in list_grants(context, database, object) {
             let conditional = grant.conditional.iter().map(|(condition, held)| {
                 (

@@ -97,12 +97,14 @@ pub(super) fn system_tables() -> impl Iterator<Item = &'static SystemRelation> {
 async fn databases(context: &CatalogContext, rows: &mut RowsBuilder) -> Result<()> {
     let status = fetch_status(context.plane.as_ref()).await?;
     let tdengine_results = context.settings.snapshot().tdengine_results();
+    // TDengine lists its two system schemas as databases.
     if tdengine_results {
         for name in ["information_schema", "performance_schema"] {
             let tables = system_tables().filter(|table| table.schema == name).count();
             rows.add([("name", name.into()), ("ntables", count_cell(tables as u64)), ("status", "ready".into())]);
         }
     }
+
     let minutes = |minutes| format_minutes(minutes, tdengine_results);
     for database in
         context.catalog.databases.values().filter(|database| visibility::is_database_listed(context, database))

@@ -15,41 +15,43 @@ pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilde
     let work = &context.catalog.work;
     let transfers = fetch_backup_progress(context).await?;
     for (id, transaction) in &work.transactions {
-        let open: Vec<_> = work
+        let moving_vgroups: Vec<_> = work
             .moves
             .iter()
             .filter(|(_, vgroup_move)| vgroup_move.transaction == *id)
             .map(|(vgroup, _)| *vgroup)
             .collect();
-        let finished = u64::from(transaction.moves).saturating_sub(open.len() as u64);
-        let mut share = finished * 100;
+        let finished = u64::from(transaction.moves).saturating_sub(moving_vgroups.len() as u64);
+
+        let mut percent_sum = finished * 100;
         let mut bytes = 0;
         let mut done_bytes = 0;
         let mut stages = Vec::new();
-        for vgroup in &open {
+        for vgroup in &moving_vgroups {
             let Some(progress) = status.moves.iter().find(|progress| progress.vgroup == *vgroup) else { continue };
             let part = progress.done.min(progress.bytes).saturating_mul(100).checked_div(progress.bytes);
             // Changing the voters is the last step, and it is short.
-            share += part.unwrap_or(0).min(99).max(if progress.stage == "vote" || progress.stage == "remove" {
-                99
-            } else {
-                0
-            });
+            let is_last_step = progress.stage == "vote" || progress.stage == "remove";
+            percent_sum += part.unwrap_or(0).min(99).max(if is_last_step { 99 } else { 0 });
             bytes += progress.bytes;
             done_bytes += progress.done.min(progress.bytes);
             stages.push(format!("vgroup {}: {}, {} entries behind", vgroup.0, progress.stage, progress.lag));
         }
+
         let mut failures = 0;
         for transfer in transfers.iter().filter(|transfer| transfer.transaction == *id) {
-            (bytes, done_bytes, failures) =
-                (bytes + transfer.bytes, done_bytes + transfer.done, failures + transfer.failures);
+            bytes += transfer.bytes;
+            done_bytes += transfer.done;
+            failures += transfer.failures;
             stages.extend(transfer.failure.iter().map(|why| format!("retried after: {why}")));
         }
         if let TransactionKind::Restore(restore) = &transaction.purpose {
             stages.extend(context.catalog.restore_obstacle(&restore.slice).map(|why| format!("stalled: {why}")));
         }
+
+        // An operation without moves is measured by its bytes.
         let percent =
-            share.checked_div(u64::from(transaction.moves)).or((done_bytes * 99).checked_div(bytes)).unwrap_or(0);
+            percent_sum.checked_div(u64::from(transaction.moves)).or((done_bytes * 99).checked_div(bytes)).unwrap_or(0);
         let number = |value: u64| Cell::Int(i64::try_from(value).unwrap_or(i64::MAX));
         rows.add([
             ("id", number(*id)),

@@ -122,7 +122,9 @@ pub(super) async fn add_risks(context: &CatalogContext, rows: &mut RowsBuilder) 
             ("remedy", remedy.into()),
         ]);
     };
+
     for database in catalog.databases.values() {
+        // A database depends on the mnode group as well as on its own vgroups.
         let is_needed =
             |group: &&GroupRedundancy| group.id == model::VgroupId::MNODE || database.vgroups.contains(&group.id);
         let groups: Vec<_> = redundancy.groups.iter().filter(is_needed).collect();
@@ -130,6 +132,7 @@ pub(super) async fn add_risks(context: &CatalogContext, rows: &mut RowsBuilder) 
             add("database", &database.name, risk);
         }
     }
+
     for user in catalog.users.values().filter(|user| user.enabled) {
         let name = quote_ident(&user.name);
         if user.password.is_none() {
@@ -156,7 +159,8 @@ pub(super) async fn add_risks(context: &CatalogContext, rows: &mut RowsBuilder) 
     Ok(())
 }
 
-/// `groups` are the database's vgroups and the mnodes.
+/// Returns the failures that a database would not survive: of a dnode, a disk or the power. `groups` are the
+/// database's vgroups and the mnodes.
 fn list_database_risks(
     context: &CatalogContext,
     database: &Database,
@@ -166,6 +170,7 @@ fn list_database_risks(
     let alter = format!("ALTER DATABASE {}", quote_ident(&database.name));
     let has_remote_wal = context.catalog.remote_wals.contains_key(&database.id);
     let mut risks = Vec::new();
+
     if let Some(weakest) = groups.iter().rfind(|group| group.failures_tolerated() < 1) {
         let remedy = match context.catalog.replica_hosts().count() {
             _ if has_remote_wal => "Be ready to start another server with recover_from".to_owned(),
@@ -176,6 +181,7 @@ fn list_database_risks(
         };
         risks.push(("dnode", "The loss of one dnode makes it unavailable.".to_owned(), remedy));
     }
+
     let (loss, reason) = estimate_loss(context, database, local_stores);
     let lost = match loss {
         Loss::Nothing | Loss::ArchiveLag(_) | Loss::ReplicationLag => None,
@@ -190,6 +196,7 @@ fn list_database_risks(
             format!("{alter} {option} 's3://bucket/prefix'"),
         ));
     }
+
     if database.options.fsync_policy() != FsyncPolicy::Always && !has_remote_wal {
         risks.push((
             "power",

@@ -108,16 +108,18 @@ impl StreamStatus {
 
     async fn ask_vnodes(plane: &Arc<dyn DataPlane>, stream: &Stream, now_ms: i64) -> Result<Self> {
         let definition = &stream.definition;
-        let closing = definition
+        let closing_delay = definition
             .window
             .length
             .saturating_add(stream.database.options.precision.ms_to_ticks(definition.watermark_ms));
         let (delay, allowed_ms) = match definition.trigger {
-            Trigger::WindowClose => (Some(closing), 0),
+            Trigger::WindowClose => (Some(closing_delay), 0),
             Trigger::MaxDelay(delay_ms) => (None, delay_ms),
             Trigger::AtOnce | Trigger::Manual => (None, 0),
         };
         let vgroups = stream.source_client(plane)?.poll(HashRange::ALL, PollOptions { delay, slice: None }).await?;
+
+        // A stream also counts as failing if one of the streams whose results it reads is stuck.
         let mut failure = stream.last_failure(plane).await?;
         let upstream: Vec<Stream> = stream.chain(&plane.catalog()).skip(1).collect();
         for source in upstream {
@@ -132,6 +134,7 @@ impl StreamStatus {
                 failure = Some(RunnerFailure { error: error.into(), time_ms: now_ms, is_resolved: false });
             }
         }
+
         let started_states: Vec<_> = vgroups
             .iter()
             .filter_map(|(_, state)| state.as_ref())
@@ -140,6 +143,7 @@ impl StreamStatus {
         // An epoch is the time at which it began.
         let start_lag_ms = (started_states.len() < vgroups.len()).then_some((now_ms - definition.epoch).max(0));
         let lag_ms = started_states.iter().map(|state| lag_ms(state, now_ms - allowed_ms)).chain(start_lag_ms).max();
+
         let state = match definition.trigger {
             _ if definition.is_paused => StreamState::Paused,
             _ if failure.as_ref().is_some_and(|failure| !failure.is_resolved) => StreamState::Failing,

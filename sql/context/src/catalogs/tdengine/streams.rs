@@ -27,6 +27,7 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
     };
     let mut streams = context.catalog.streams();
     streams.retain(|stream| owns(stream) || visibility::can_monitor(context));
+
     for (stream, status) in
         streams.iter().zip(StreamStatus::fetch_all(&context.plane, &streams, context.now_us / 1000).await)
     {
@@ -46,6 +47,7 @@ pub(crate) async fn add_streams(context: &CatalogContext, rows: &mut RowsBuilder
                 true => format!("{}: {}", error.state().code(), error.fields().message),
                 false => error.state().code().to_owned(),
             });
+
         rows.add([
             ("stream_name", (&definition.name).into()),
             ("create_time", timestamp_cell(definition.created_ms)),

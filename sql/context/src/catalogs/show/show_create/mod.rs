@@ -94,6 +94,7 @@ impl DefinitionWriter {
             options.wal_retention_period_s,
             options.wal_retention_size_kb,
         );
+
         if let Some(comment) = &options.comment {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));
         }
@@ -105,6 +106,7 @@ impl DefinitionWriter {
         if let Some(zone) = catalog.work.leader_zones.get(&database.id) {
             let _ = write!(text, " LEADER_ZONE {}", quote_literal(zone));
         }
+
         if let Some(archive) = catalog.recovery.archives.get(&database.id).filter(|_| shows_urls) {
             let _ = match catalog.remote_wals.get(&database.id) {
                 Some(linger_ms) => write!(text, " WAL_REMOTE {} LINGER {linger_ms}", quote_literal(&archive.url)),
@@ -119,6 +121,7 @@ impl DefinitionWriter {
         if let Some(cold) = catalog.cold.databases.get(&database.id).filter(|_| shows_urls) {
             let _ = write!(text, " COLD_STORAGE {} COLD_AFTER {}m", quote_literal(&cold.url), cold.after_minutes);
         }
+
         definition_batch("Database", "Create Database", &database.name, text)
     }
 
@@ -155,7 +158,9 @@ impl DefinitionWriter {
                 relation.tags.iter().map(|tag| self.create_column(database, relation, tag)).collect::<Result<_>>()?;
             let _ = write!(text, " TAGS ({})", tags.join(", "));
         }
+
         let first_is_time = relation.columns.first().is_some_and(|column| column.data_type.is_timestamp());
+        // State the kind of table where the columns and the session's settings could imply another one.
         let mut options = Vec::new();
         if relation.series().starts_with('.') {
             options.push("kind = 'plain', placement = 'spread'".to_owned());
@@ -179,6 +184,7 @@ impl DefinitionWriter {
         if !options.is_empty() {
             let _ = write!(text, " WITH ({})", options.join(", "));
         }
+
         let policies = crate::catalogs::jobs::describe_policies(relation);
         if !policies.is_empty() {
             let _ = write!(text, " /* policies: {} */", policies.join(", "));
@@ -197,14 +203,16 @@ impl DefinitionWriter {
             other => other.to_string(),
         };
         let mut text = format!("{} {data_type}", self.quote_name(&column.name));
+
         let compression = &column.compression;
-        for (word, given) in
+        for (word, value) in
             [("ENCODE", &compression.encode), ("COMPRESS", &compression.compress), ("LEVEL", &compression.level)]
         {
-            if let Some(given) = given {
-                let _ = write!(text, " {word} {}", quote_literal(given));
+            if let Some(value) = value {
+                let _ = write!(text, " {word} {}", quote_literal(value));
             }
         }
+
         if relation.is_time_series() {
             if column.id == model::ColumnId::SECOND_KEY {
                 return Ok(text + " COMPOSITE KEY");
@@ -212,6 +220,7 @@ impl DefinitionWriter {
         } else if !column.nullable && !relation.primary_key.contains(&column.id) {
             text.push_str(" NOT NULL");
         }
+
         if let Some(generated) = relation.generated_columns().find(|generated| generated.column == column.id) {
             let _ = write!(
                 text,
@@ -245,6 +254,7 @@ impl DefinitionWriter {
         } else if let Some(default) = &column.default {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
         }
+
         // Collectors find a renamed column by its comment.
         if let Some(comment) = column.comment.as_ref().filter(|_| original_name(column) != column.name) {
             let _ = write!(text, " COMMENT {}", quote_literal(comment));
