@@ -44,12 +44,12 @@ impl ScalarUDFImpl for AsofMarker {
 
     /// Coerces timestamps of different precisions to the finer precision.
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
-        let mut wanted = given.to_vec();
-        if let [DataType::Timestamp(one, _), DataType::Timestamp(other, _), ..] = wanted.as_mut_slice() {
-            *one = (*one).max(*other);
-            *other = *one;
+        let mut coerced = given.to_vec();
+        if let [DataType::Timestamp(first_unit, _), DataType::Timestamp(second_unit, _), ..] = coerced.as_mut_slice() {
+            *first_unit = (*first_unit).max(*second_unit);
+            *second_unit = *first_unit;
         }
-        Ok(wanted)
+        Ok(coerced)
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {

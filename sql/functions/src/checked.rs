@@ -49,12 +49,15 @@ pub(crate) fn all() -> [&'static Arc<ScalarUDF>; 4] {
 /// Returns the function that applies `operator` to these types and fails on overflow or division by zero. Returns
 /// `None` if DataFusion's operator already fails in those cases, or if the types are not covered here.
 pub fn checked(operator: Operator, types: [&DataType; 2]) -> Option<&'static Arc<ScalarUDF>> {
-    let whole = types.iter().all(|of| of.is_signed_integer());
+    let whole = types.iter().all(|data_type| data_type.is_signed_integer());
     match operator {
         Operator::Plus if whole => Some(&PLUS),
         Operator::Minus if whole => Some(&MINUS),
         Operator::Multiply if whole => Some(&MULTIPLY),
-        Operator::Divide if types.iter().all(|of| of.is_numeric()) && types.iter().any(|of| of.is_floating()) => {
+        Operator::Divide
+            if types.iter().all(|data_type| data_type.is_numeric())
+                && types.iter().any(|data_type| data_type.is_floating()) =>
+        {
             Some(&DIVIDE)
         }
         _ => None,
@@ -69,7 +72,7 @@ pub fn operator_of(function: &ScalarUDF) -> Option<Operator> {
 
 /// Returns the wider of two signed integer types.
 fn wider_type(left: &DataType, right: &DataType) -> DataType {
-    let width = |of: &DataType| of.primitive_width().unwrap_or(8);
+    let width = |data_type: &DataType| data_type.primitive_width().unwrap_or(8);
     // PostgreSQL has nothing smaller than smallint.
     if *left == DataType::Int8 && *right == DataType::Int8 {
         return DataType::Int16;
@@ -93,7 +96,7 @@ impl ScalarUDFImpl for CheckedOperator {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         if self.operator == Operator::Divide {
-            let single = types.iter().all(|of| *of == DataType::Float32);
+            let single = types.iter().all(|data_type| *data_type == DataType::Float32);
             return Ok(if single { DataType::Float32 } else { DataType::Float64 });
         }
         Ok(wider_type(&types[0], &types[1]))

@@ -38,5 +38,5 @@ fn repeat_previous_text(texts: &StringArray, rows: Range<usize>) -> bool {
     let length = texts.value_length(rows.start - 1);
     let bytes = |shift: i32| &texts.value_data()[(offsets[0] - shift) as usize..(offsets[rows.len()] - shift) as usize];
     bytes(0) == bytes(length)
-        && offsets.iter().zip(&offsets[1..]).fold(true, |all, (start, end)| all & (end - start == length))
+        && offsets.iter().zip(&offsets[1..]).fold(true, |are_equal, (start, end)| are_equal & (end - start == length))
 }

@@ -270,22 +270,22 @@ impl IntervalWindows {
         Some(starts)
     }
 
-    /// Returns the sequence number of the earliest of the overlapping windows that contain the timestamp `tick`. `own`
-    /// is the number of the latest one, from `grid_index`. Returns `None` if a time is out of range.
-    fn earliest_index(&self, tick: i64, own: i64) -> Option<i64> {
+    /// Returns the sequence number of the earliest of the overlapping windows that contain the timestamp `tick`.
+    /// `latest` is the number of the latest one, from `grid_index`. Returns `None` if a time is out of range.
+    fn earliest_index(&self, tick: i64, latest: i64) -> Option<i64> {
         match self.grid {
             Grid::Ticks { width, sliding, .. } => {
-                let back = (width - (tick.checked_sub(self.grid_point(own, false)?)?) - 1).div_euclid(sliding);
-                own.checked_sub(back)
+                let back = (width - (tick.checked_sub(self.grid_point(latest, false)?)?) - 1).div_euclid(sliding);
+                latest.checked_sub(back)
             }
             Grid::SlidingMonths { months, sliding, .. } => {
-                let most = i64::try_from((i128::from(months) * 31 + 1) * DAY / sliding).ok()?;
-                (own.checked_sub(most)?..=own).find(|at| self.grid_point(*at, true) > Some(tick))
+                let max_back = i64::try_from((i128::from(months) * 31 + 1) * DAY / sliding).ok()?;
+                (latest.checked_sub(max_back)?..=latest).find(|at| self.grid_point(*at, true) > Some(tick))
             }
-            Grid::Wall { width, sliding, .. } if width == sliding => Some(own),
-            Grid::Months { width, sliding, .. } if width == sliding => Some(own),
+            Grid::Wall { width, sliding, .. } if width == sliding => Some(latest),
+            Grid::Months { width, sliding, .. } if width == sliding => Some(latest),
             _ => {
-                let mut at = own;
+                let mut at = latest;
                 for _ in 0..WINDOWS_PER_ROW_MAX {
                     let before = at.checked_sub(1)?;
                     if self.grid_point(before, true)? <= tick {
@@ -302,8 +302,8 @@ impl IntervalWindows {
     /// With SLIDING, several windows can contain it.
     #[must_use]
     pub fn earliest_start(&self, tick: i64) -> Option<i64> {
-        let own = self.grid_index(tick)?;
-        self.grid_point(self.earliest_index(tick, own)?, false)
+        let latest = self.grid_index(tick)?;
+        self.grid_point(self.earliest_index(tick, latest)?, false)
     }
 
     /// Appends to `starts` the start time of each window that contains the timestamp `tick`, in ascending order.
@@ -312,9 +312,9 @@ impl IntervalWindows {
     ///
     /// 53400 if there are more than [`WINDOWS_PER_ROW_MAX`] windows. 22008 if a window is outside the calendar's range.
     pub fn starts_containing(&self, tick: i64, starts: &mut Vec<i64>) -> Result<()> {
-        let own = self.grid_index(tick).ok_or_else(out_of_range)?;
-        let earliest = self.earliest_index(tick, own).ok_or_else(out_of_range)?;
-        if own - earliest >= WINDOWS_PER_ROW_MAX as i64 {
+        let latest = self.grid_index(tick).ok_or_else(out_of_range)?;
+        let earliest = self.earliest_index(tick, latest).ok_or_else(out_of_range)?;
+        if latest - earliest >= WINDOWS_PER_ROW_MAX as i64 {
             return Err(too_many_windows());
         }
         let before = starts.len();
@@ -322,7 +322,7 @@ impl IntervalWindows {
         // February 28.
         let has_ended =
             |at: &i64| matches!(self.grid, Grid::SlidingMonths { .. }) && self.grid_point(*at, true) <= Some(tick);
-        for at in (earliest..=own).filter(|at| !has_ended(at)) {
+        for at in (earliest..=latest).filter(|at| !has_ended(at)) {
             let start = self.grid_point(at, false).ok_or_else(out_of_range)?;
             if starts.len() == before || starts.last() != Some(&start) {
                 starts.push(start);
@@ -507,10 +507,11 @@ mod tests {
         let fixed = (1i64..100, 0i64..100, 1i64..100).prop_map(|(width, offset, sliding)| {
             (format!("{width}m"), format!("{}m", offset % width), format!("{}m", 1 + sliding % width))
         });
-        let months = (1i64..30, 0i64..27, 1i64..30, any::<bool>()).prop_map(|(width, days, sliding, own)| {
-            let offset = if own { format!("{}n", days % width) } else { format!("{days}d") };
-            (format!("{width}n"), offset, format!("{}n", 1 + sliding % width))
-        });
+        let months =
+            (1i64..30, 0i64..27, 1i64..30, any::<bool>()).prop_map(|(width, days, sliding, is_month_offset)| {
+                let offset = if is_month_offset { format!("{}n", days % width) } else { format!("{days}d") };
+                (format!("{width}n"), offset, format!("{}n", 1 + sliding % width))
+            });
         prop_oneof![4 => wall, 1 => fixed, 2 => months]
     }
 

@@ -129,18 +129,18 @@ impl ScalarUDFImpl for SizeLimitedFunction {
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if scalar { 1 } else { args.number_rows };
         let arguments = args.args.iter().map(Argument::new).collect::<Result<Vec<_>>>()?;
-        let made = (self.estimate)(&arguments, rows)?;
+        let size = (self.estimate)(&arguments, rows)?;
         drop(arguments);
-        if made.longest > VALUE_BYTES_MAX {
+        if size.longest > VALUE_BYTES_MAX {
             return Err(to_datafusion(error!(ProgramLimitExceeded, "requested length too large")));
         }
         // The longest value is counted twice, because it exists in two copies while it is appended to the result.
-        let bytes = made.total.saturating_add(made.longest);
+        let bytes = size.total.saturating_add(size.longest);
         let small = if scalar { query_context::CONSTANT_BYTES_MAX } else { SMALL_BYTES };
         let room = if bytes > small { query_context::reserve_batch(self.name(), bytes, rows)? } else { None };
         if scalar && room.is_some() {
             // A consumer that needs an array will copy the scalar once for each row.
-            query_context::check_row_width(made.longest, 1, args.number_rows)?;
+            query_context::check_row_width(size.longest, 1, args.number_rows)?;
         }
         let value = self.inner.invoke_with_args(args)?;
         Ok(match (value, room) {
@@ -162,11 +162,14 @@ fn attach_reservation(texts: ArrayRef, room: MemoryReservation) -> ArrayRef {
             &self.text
         }
     }
-    let Some(of) = texts.as_string_opt::<i32>().filter(|of| !of.values().is_empty()) else { return texts };
-    room.shrink(room.size().saturating_sub(of.values().len()));
-    let text = Buffer::from(bytes::Bytes::from_owner(Held { text: of.values().clone(), _room: room }));
+    let Some(strings) = texts.as_string_opt::<i32>().filter(|strings| !strings.values().is_empty()) else {
+        return texts;
+    };
+    room.shrink(room.size().saturating_sub(strings.values().len()));
+    let text = Buffer::from(bytes::Bytes::from_owner(Held { text: strings.values().clone(), _room: room }));
     // The bytes and offsets are unchanged, so the new array holds the same strings.
-    StringArray::try_new(of.offsets().clone(), text, of.nulls().cloned()).map_or(texts, |held| Arc::new(held) as _)
+    StringArray::try_new(strings.offsets().clone(), text, strings.nulls().cloned())
+        .map_or(texts, |held| Arc::new(held) as _)
 }
 
 /// A function argument as seen by the size estimators: either a constant or an array with one value per row.
@@ -241,19 +244,19 @@ impl<'a> Argument<'a> {
 
 /// Computes the maximum and the sum of `length` over all rows.
 fn measure_rows(rows: usize, mut length: impl FnMut(usize) -> usize) -> ResultSize {
-    let mut made = ResultSize::default();
+    let mut size = ResultSize::default();
     for row in 0..rows {
         let length = length(row);
-        made = ResultSize { longest: made.longest.max(length), total: made.total.saturating_add(length) };
+        size = ResultSize { longest: size.longest.max(length), total: size.total.saturating_add(length) };
     }
-    made
+    size
 }
 
 /// Estimates a result that is as long as all arguments together.
 fn estimate_concat(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
-    let all = args.iter().fold(0_usize, |all, arg| all.saturating_add(arg.total_bytes(rows)));
-    if all <= SMALL_BYTES {
-        return Ok(ResultSize { longest: 0, total: all });
+    let total = args.iter().fold(0_usize, |sum, arg| sum.saturating_add(arg.total_bytes(rows)));
+    if total <= SMALL_BYTES {
+        return Ok(ResultSize { longest: 0, total });
     }
     Ok(measure_rows(rows, |row| args.iter().map(|arg| arg.bytes(row).len()).sum()))
 }
@@ -263,15 +266,15 @@ fn estimate_concat_ws(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> 
     let [separator, values @ ..] = args else { return Ok(ResultSize::default()) };
     Ok(measure_rows(rows, |row| {
         let separators = separator.bytes(row).len().saturating_mul(values.len());
-        values.iter().fold(separators, |all, value| all.saturating_add(value.bytes(row).len()))
+        values.iter().fold(separators, |sum, value| sum.saturating_add(value.bytes(row).len()))
     }))
 }
 
 /// Estimates the result size of a function such as `quote_literal` as twice the size of its arguments, because every
 /// byte may need escaping.
 fn estimate_escape(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
-    let ResultSize { longest, total: all } = estimate_concat(args, rows)?;
-    Ok(ResultSize { longest: longest.saturating_mul(2), total: all.saturating_mul(2) })
+    let ResultSize { longest, total } = estimate_concat(args, rows)?;
+    Ok(ResultSize { longest: longest.saturating_mul(2), total: total.saturating_mul(2) })
 }
 
 /// Estimates the result size of `encode(bytes, encoding)`. An octal escape takes four characters per byte, and the
@@ -368,7 +371,7 @@ fn estimate_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
         let times = |times: usize| text.len().saturating_add(times.saturating_mul(more));
         // Counting the matches takes time, so it is done only if the result could be large.
         match times(text.len() / from.len().max(1) + 1) {
-            most if most <= SMALL_BYTES => most,
+            upper_bound if upper_bound <= SMALL_BYTES => upper_bound,
             _ => times(text.matches(from).count()),
         }
     }))
@@ -389,12 +392,12 @@ fn estimate_regexp_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultS
         let groups = to.matches(['\\', '$']).count().saturating_add(1).saturating_mul(text.len());
         let times = |times: usize| groups.saturating_add(times.saturating_mul(to.len()));
         match times(if everywhere { text.len() + 1 } else { 1 }) {
-            most if most <= SMALL_BYTES || !everywhere => most,
-            most => {
+            upper_bound if upper_bound <= SMALL_BYTES || !everywhere => upper_bound,
+            upper_bound => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).ok();
                 // If the pattern matches the empty string, each match may be followed by an empty one.
                 let found = |regex: Rc<Regex>| regex.find_iter(text).count() * if regex.is_match("") { 2 } else { 1 };
-                regex.map_or(most, |regex| times(found(regex)))
+                regex.map_or(upper_bound, |regex| times(found(regex)))
             }
         }
     }))
@@ -423,8 +426,8 @@ mod tests {
         let long = "ab".repeat(1 << 20);
         assert_eq!(estimate_one(estimate_replace, &[scalar(long.as_str()), scalar("b"), scalar("1234")]), 5 << 20);
         assert_eq!(estimate_one(estimate_replace, &[scalar(long.as_str()), scalar("ab"), scalar("")]), 2 << 20);
-        let all = [scalar(long.as_str()), scalar("b"), scalar("1234"), scalar("g")];
-        assert!(estimate_one(estimate_regexp_replace, &all) >= 5 << 20);
-        assert!(estimate_one(estimate_regexp_replace, &all) < 8 << 20);
+        let arguments = [scalar(long.as_str()), scalar("b"), scalar("1234"), scalar("g")];
+        assert!(estimate_one(estimate_regexp_replace, &arguments) >= 5 << 20);
+        assert!(estimate_one(estimate_regexp_replace, &arguments) < 8 << 20);
     }
 }

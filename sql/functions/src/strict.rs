@@ -36,7 +36,7 @@ impl ScalarUDFImpl for StrictFunction {
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         // The planner converts the values beside a timestamp later.
-        let time = given.iter().find(|of| matches!(of, DataType::Timestamp(..)));
+        let time = given.iter().find(|data_type| matches!(data_type, DataType::Timestamp(..)));
         self.0.coerce_types(given).or_else(|error| time.map(|time| vec![time.clone(); given.len()]).ok_or(error))
     }
 

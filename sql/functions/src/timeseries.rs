@@ -55,21 +55,21 @@ fn require_time_unit(data_type: &DataType) -> Result<arrow::datatypes::TimeUnit>
 /// start and end. It measures from the start if there are rows before the window, and up to the end if there are rows
 /// after it.
 fn compute_elapsed(_: &Call<'_>, arrays: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
-    let of = require_time_unit(arrays[0].data_type())?;
+    let time_unit = require_time_unit(arrays[0].data_type())?;
     let spans = match arrays {
         [min, max, _, first, last, start, end] => {
             // Use the window's boundary if the partition has rows beyond it.
             let low = zip(&lt(first, start)?, start, min)?;
             let high = zip(&gt_eq(last, end)?, end, max)?;
             let spans = subtract_to_doubles(&low, &high)?;
-            let own = min.nulls().cloned();
-            Float64Array::new(spans.values().clone(), own)
+            let nulls = min.nulls().cloned();
+            Float64Array::new(spans.values().clone(), nulls)
         }
         _ => subtract_to_doubles(&arrays[0], &arrays[1])?,
     };
     let unit = cast(&arrays[2], &DataType::Int64)?;
     let unit = unit.as_primitive::<Int64Type>().iter().next().flatten().unwrap_or(0);
-    let scale = if unit == 0 { 1.0 } else { unit_nanos(of) as f64 / unit as f64 };
+    let scale = if unit == 0 { 1.0 } else { unit_nanos(time_unit) as f64 / unit as f64 };
     Ok(Arc::new(spans.unary::<_, Float64Type>(|span| span * scale)))
 }
 
@@ -82,18 +82,18 @@ pub fn window_functions() -> Vec<WindowUDF> {
 /// Returns `high - low` as doubles. Integers and timestamps are subtracted exactly first, because converting large
 /// operands to doubles would lose digits.
 fn subtract_to_doubles(low: &ArrayRef, high: &ArrayRef) -> Result<Float64Array> {
-    let of = low.data_type();
-    if *of == DataType::UInt64 {
+    let data_type = low.data_type();
+    if *data_type == DataType::UInt64 {
         let pairs = low.as_primitive::<UInt64Type>().iter().zip(high.as_primitive::<UInt64Type>());
         return Ok(pairs.map(|(low, high)| Some(high?.abs_diff(low?) as f64)).collect());
     }
-    if matches!(of, DataType::Timestamp(..)) || of.is_integer() {
+    if matches!(data_type, DataType::Timestamp(..)) || data_type.is_integer() {
         let low = cast(low, &DataType::Int64)?;
         let high = cast(high, &DataType::Int64)?;
         let pairs = low.as_primitive::<Int64Type>().iter().zip(high.as_primitive::<Int64Type>());
         return Ok(pairs.map(|(low, high)| Some((i128::from(high?) - i128::from(low?)) as f64)).collect());
     }
-    if of.is_decimal()
+    if data_type.is_decimal()
         && let Ok(exact) = sub(high, low)
     {
         return to_numbers(&exact);

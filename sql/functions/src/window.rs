@@ -170,7 +170,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
             return args.args[1].cast_to(&DataType::Int64, None)?.cast_to(first.data_type(), None);
         }
         if self.kind == TimeWindowKind::QueryTicks {
-            let [first, last] = [first, args.args[1].to_array(args.number_rows)?].map(|of| cast(&of, &DataType::Int64));
+            let [first, last] =
+                [first, args.args[1].to_array(args.number_rows)?].map(|array| cast(&array, &DataType::Int64));
             let first = first?;
             let last = last?;
             let pairs = first.as_primitive::<Int64Type>().iter().zip(last.as_primitive::<Int64Type>());
@@ -203,7 +204,7 @@ impl TimeWindowFunction {
             || error!(DatetimeFieldOverflow, "cannot compute time window: its bounds are outside the timestamp range");
         // Adjacent rows are usually in the same window, so the last window's bounds are cached.
         let mut known = (i64::MAX, i64::MIN);
-        let mut one = |tick: i64| -> Option<i64> {
+        let mut evaluate_tick = |tick: i64| -> Option<i64> {
             match self.kind {
                 TimeWindowKind::Point if tick < points.min => Some(BEFORE_FIRST_POINT),
                 TimeWindowKind::Start | TimeWindowKind::Point => {
@@ -220,7 +221,7 @@ impl TimeWindowFunction {
         };
         let values: Vec<Option<i64>> = ticks
             .iter()
-            .map(|tick| tick.map(|tick| one(tick).ok_or_else(outside)).transpose())
+            .map(|tick| tick.map(|tick| evaluate_tick(tick).ok_or_else(outside)).transpose())
             .collect::<model::Result<_>>()?;
         Ok(Arc::new(PrimitiveArray::<Int64Type>::from(values)))
     }

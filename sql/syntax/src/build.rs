@@ -36,8 +36,8 @@ pub fn number(value: i64) -> Expr {
 }
 
 /// Builds a boolean literal.
-pub fn boolean(of: bool) -> Expr {
-    Expr::Value(Value::Boolean(of).with_empty_span())
+pub fn boolean(value: bool) -> Expr {
+    Expr::Value(Value::Boolean(value).with_empty_span())
 }
 
 /// Builds the function call `name(args)` as an expression.
@@ -254,9 +254,9 @@ pub fn take(expr: &mut Expr) -> Expr {
 /// Returns the text of a string literal, ignoring enclosing parentheses.
 pub fn as_string_literal(expr: &Expr) -> Option<&str> {
     match expr {
-        Expr::Value(of) => match &of.value {
+        Expr::Value(literal) => match &literal.value {
             Value::SingleQuotedString(text) | Value::EscapedStringLiteral(text) => Some(text),
-            Value::DollarQuotedString(of) => Some(&of.value),
+            Value::DollarQuotedString(quoted) => Some(&quoted.value),
             _ => None,
         },
         Expr::Nested(inner) => as_string_literal(inner),
@@ -276,7 +276,7 @@ pub fn as_quoted_word(expr: &Expr) -> Option<Ident> {
 /// Returns whether `expr` is a placeholder such as `$1`, ignoring enclosing parentheses.
 pub fn is_placeholder(expr: &Expr) -> bool {
     match expr {
-        Expr::Value(of) => matches!(of.value, Value::Placeholder(_)),
+        Expr::Value(literal) => matches!(literal.value, Value::Placeholder(_)),
         Expr::Nested(inner) => is_placeholder(inner),
         _ => false,
     }

@@ -186,8 +186,9 @@ mod tests {
     #[test]
     fn manual_lists_all_functions() {
         let page = include_str!("../../../docs/functions.md");
-        for kind in FUNCTIONS.chunk_by(|one, next| one.kind == next.kind) {
-            let row = |of: &Function| format!("| `{}({})` | {} |\n", of.name, of.arguments, of.about);
+        for kind in FUNCTIONS.chunk_by(|function, next| function.kind == next.kind) {
+            let row =
+                |function: &Function| format!("| `{}({})` | {} |\n", function.name, function.arguments, function.about);
             let table = format!("|---|---|\n{}\n", kind.iter().map(row).collect::<String>());
             assert!(page.contains(&table), "docs/functions.md should have\n{table}");
         }

@@ -50,21 +50,21 @@ impl Target {
 }
 
 /// Returns the `conn_id` of a session, which is unique in the cluster.
-pub fn connection_id(of: &Connection) -> i64 {
-    i64::from(of.dnode.0) << 32 | i64::from(of.backend)
+pub fn connection_id(connection: &Connection) -> i64 {
+    i64::from(connection.dnode.0) << 32 | i64::from(connection.backend)
 }
 
 /// Returns the `kill_id` of the statement that a session is running. Every statement has a different ID, so a late KILL
 /// QUERY cannot cancel the next one by mistake.
-pub fn query_id(of: &Connection) -> String {
-    format!("{}:{}:{}", of.dnode.0, of.backend, of.statement)
+pub fn query_id(connection: &Connection) -> String {
+    format!("{}:{}:{}", connection.dnode.0, connection.backend, connection.statement)
 }
 
 /// Returns the text of a session's current or last query, or a placeholder if `user` is not allowed to see it.
-pub fn visible_query<'a>(catalog: &Catalog, user: &str, of: &'a Connection) -> &'a str {
+pub fn visible_query<'a>(catalog: &Catalog, user: &str, connection: &'a Connection) -> &'a str {
     let principal = catalog.principal(user);
-    if user == of.user || principal.is_member_of(&of.user) || principal.is_member_of(MONITOR) {
-        &of.query
+    if user == connection.user || principal.is_member_of(&connection.user) || principal.is_member_of(MONITOR) {
+        &connection.query
     } else {
         "<insufficient privilege>"
     }
@@ -95,10 +95,10 @@ mod tests {
 
     #[test]
     fn displayed_ids_round_trip() {
-        let of = Connection { dnode: DnodeId(3), backend: i32::MAX, statement: 17, ..Connection::default() };
-        let target = |what| Target { dnode: of.dnode, backend: of.backend, what };
-        assert_eq!(Target::from_connection_id(connection_id(&of)), Ok(target(CancelScope::Session)));
-        assert_eq!(Target::from_query_id(&query_id(&of)), Ok(target(CancelScope::Statement(17))));
+        let connection = Connection { dnode: DnodeId(3), backend: i32::MAX, statement: 17, ..Connection::default() };
+        let target = |what| Target { dnode: connection.dnode, backend: connection.backend, what };
+        assert_eq!(Target::from_connection_id(connection_id(&connection)), Ok(target(CancelScope::Session)));
+        assert_eq!(Target::from_query_id(&query_id(&connection)), Ok(target(CancelScope::Statement(17))));
         for wrong in [0, 7, -1, 1 << 32, i64::MIN] {
             assert!(Target::from_connection_id(wrong).is_err(), "{wrong}");
         }

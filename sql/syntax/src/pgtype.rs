@@ -131,9 +131,9 @@ impl PgType {
     /// Returns the scalar or array type with this OID.
     #[must_use]
     pub fn from_oid(oid: u32) -> Option<Self> {
-        let scalar = Self::SCALARS.iter().find(|of| of.oid == oid).copied();
+        let scalar = Self::SCALARS.iter().find(|pg_type| pg_type.oid == oid).copied();
         scalar.or_else(|| {
-            let element = Self::SCALARS.iter().find(|of| of.array == oid && oid != 0)?;
+            let element = Self::SCALARS.iter().find(|pg_type| pg_type.array == oid && oid != 0)?;
             Some(Self { oid, name: array_name(element), len: -1, array: 0, element: element.oid })
         })
     }
@@ -150,11 +150,11 @@ impl PgType {
             None => (name.as_str(), ""),
         };
         let bare = if tail.is_empty() { head.to_owned() } else { format!("{head} {tail}") };
-        let of_schema = bare.strip_prefix("pg_catalog.").or_else(|| bare.strip_prefix("\"pg_catalog\"."));
-        let bare = of_schema.unwrap_or(&bare);
+        let unqualified = bare.strip_prefix("pg_catalog.").or_else(|| bare.strip_prefix("\"pg_catalog\"."));
+        let bare = unqualified.unwrap_or(&bare);
         // A quoted name is looked up as a `typname`, so "char" differs from char.
-        if let Some(own) = bare.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-            return Self::from_typname(own);
+        if let Some(typname) = bare.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            return Self::from_typname(typname);
         }
         Some(match bare {
             "int" | "integer" => Self::INT4,
@@ -177,7 +177,7 @@ impl PgType {
 
     /// Returns the type with this `typname`.
     fn from_typname(name: &str) -> Option<Self> {
-        let scalar = |name: &str| Self::SCALARS.iter().find(|of| of.name == name).copied();
+        let scalar = |name: &str| Self::SCALARS.iter().find(|pg_type| pg_type.name == name).copied();
         scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
     }
 
@@ -274,7 +274,7 @@ impl PgType {
             DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
                 // A multidimensional array has the same type as a one-dimensional one.
                 Some(Self::from_field(item))
-                    .filter(|of| of.element != 0)
+                    .filter(|pg_type| pg_type.element != 0)
                     .or_else(|| Self::from_field(item).array_type())
                     .unwrap_or(Self::TEXT)
             }

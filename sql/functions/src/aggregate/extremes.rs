@@ -91,7 +91,7 @@ impl GroupsAccumulator for FloatExtremes {
         total: usize,
     ) -> Result<()> {
         self.best.resize(total, None);
-        let is_less = |one: f64, other: f64| one < other || other.is_nan();
+        let is_less = |left: f64, right: f64| left < right || right.is_nan();
         for_each_run(&to_numbers(&values[0])?, groups, filter, |group, run| {
             let values = self.best[group].into_iter().chain(run.iter().copied());
             self.best[group] = match self.is_max {

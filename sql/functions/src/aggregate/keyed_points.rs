@@ -55,7 +55,7 @@ impl Accumulator for KeyedPoints {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         // Among equal keys, NULL comes last.
         let rank = |value: Option<f64>| value.unwrap_or(f64::NAN);
-        self.points.sort_by(|one, other| one.0.cmp(&other.0).then(rank(one.1).total_cmp(&rank(other.1))));
+        self.points.sort_by(|left, right| left.0.cmp(&right.0).then(rank(left.1).total_cmp(&rank(right.1))));
         let times = if self.function.uses_only_order() {
             self.points.retain(|(_, value)| value.is_some());
             Int64Array::from_iter_values(0..self.points.len() as i64)

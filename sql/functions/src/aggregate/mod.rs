@@ -26,13 +26,13 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumula
 /// variances replace DataFusion's.
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
-    let mut all = selection::all();
-    all.extend(sum::all());
-    all.extend(twa::all());
-    all.extend(extremes::all());
-    all.extend(moving::all());
-    all.extend([mode::function(), histogram::function(), bucket_counts::function(), series_points::function()]);
-    all
+    let mut functions = selection::all();
+    functions.extend(sum::all());
+    functions.extend(twa::all());
+    functions.extend(extremes::all());
+    functions.extend(moving::all());
+    functions.extend([mode::function(), histogram::function(), bucket_counts::function(), series_points::function()]);
+    functions
 }
 
 /// Adapts a [`GroupsAccumulator`] to DataFusion's [`Accumulator`] interface by using a single group.

@@ -36,8 +36,9 @@ impl AggregateUDFImpl for Mode {
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        let list =
-            |name, of| Arc::new(Field::new(format_state_name(args.name, name), DataType::new_list(of, true), true));
+        let list = |name, element_type| {
+            Arc::new(Field::new(format_state_name(args.name, name), DataType::new_list(element_type, true), true))
+        };
         Ok(vec![list("values", args.return_type().clone()), list("counts", DataType::Int64)])
     }
 
@@ -86,7 +87,9 @@ impl Accumulator for ModeAccumulator {
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let (values, counts): (Vec<_>, Vec<_>) =
             self.counts.drain().map(|(value, count)| (value, count.into())).unzip();
-        let list = |cells: &[ScalarValue], of| ScalarValue::List(ScalarValue::new_list_nullable(cells, of));
+        let list = |cells: &[ScalarValue], element_type| {
+            ScalarValue::List(ScalarValue::new_list_nullable(cells, element_type))
+        };
         Ok(vec![list(&values, &self.data_type), list(&counts, &DataType::Int64)])
     }
 
@@ -95,10 +98,10 @@ impl Accumulator for ModeAccumulator {
             Some(TypeLabel::Enum(enum_type)) => enum_type.position(value.try_as_str()??).ok(),
             _ => None,
         };
-        let best = self.counts.iter().max_by(|(one, times), (other, others)| {
-            times
-                .cmp(others)
-                .then_with(|| (position(other), other).partial_cmp(&(position(one), one)).unwrap_or(Ordering::Equal))
+        let best = self.counts.iter().max_by(|(value, times), (other, others)| {
+            times.cmp(others).then_with(|| {
+                (position(other), other).partial_cmp(&(position(value), value)).unwrap_or(Ordering::Equal)
+            })
         });
         best.map_or_else(|| ScalarValue::try_from(&self.data_type), |(value, _)| Ok(value.clone()))
     }

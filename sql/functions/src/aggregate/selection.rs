@@ -125,8 +125,8 @@ impl AggregateUDFImpl for SelectionFunction {
             return Err(to_datafusion(error));
         }
         // Keep the PostgreSQL type but drop the column's origin, because the result is not a table column.
-        let of_type = args[0].metadata().iter().filter(|(key, _)| matches!(key.as_str(), PG_OID | PG_TYPMOD));
-        let metadata = of_type.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let type_entries = args[0].metadata().iter().filter(|(key, _)| matches!(key.as_str(), PG_OID | PG_TYPMOD));
+        let metadata = type_entries.map(|(key, value)| (key.clone(), value.clone())).collect();
         Ok(Arc::new(Field::new(self.name(), args[0].data_type().clone(), true).with_metadata(metadata)))
     }
 
@@ -327,8 +327,9 @@ impl SelectionAccumulator {
         let mut arrays: Vec<&dyn Array> = self.arrays.iter().map(|array| &**array).collect();
         let nowhere = (arrays.len(), 0);
         arrays.push(&*null);
-        let of = |place: &(u32, u32)| if place.0 == NO_ROW { nowhere } else { (place.0 as usize, place.1 as usize) };
-        Ok(interleave(&arrays, &places.iter().map(of).collect::<Vec<_>>())?)
+        let source_index =
+            |place: &(u32, u32)| if place.0 == NO_ROW { nowhere } else { (place.0 as usize, place.1 as usize) };
+        Ok(interleave(&arrays, &places.iter().map(source_index).collect::<Vec<_>>())?)
     }
 
     /// Removes the groups selected by `emit`. Returns three columns that describe their chosen rows: the timestamp, the
@@ -448,32 +449,32 @@ mod tests {
             let mut rows: Vec<(usize, String, Option<i64>, i64)> = Vec::new();
             let groups = 7;
             for batch in 0..40 {
-                let of = |seed: &mut u64, n: u64| {
+                let random_row = |seed: &mut u64, n: u64| {
                     let value = (random(seed, 4) > 0).then(|| random(seed, 5) as i64);
                     (random(seed, groups) as usize, format!("{batch}.{n}"), value, random(seed, 30) as i64)
                 };
                 let count = random(&mut seed, 9);
-                let some: Vec<_> = (0..count).map(|n| of(&mut seed, n)).collect();
+                let batch_rows: Vec<_> = (0..count).map(|n| random_row(&mut seed, n)).collect();
                 let column = |value: bool| -> ArrayRef {
                     if value {
-                        Arc::new(some.iter().map(|row| row.2).collect::<Int64Array>())
+                        Arc::new(batch_rows.iter().map(|row| row.2).collect::<Int64Array>())
                     } else if kind.argument_count() == 2 {
-                        Arc::new(some.iter().map(|row| row.2.map(|_| row.1.clone())).collect::<StringArray>())
+                        Arc::new(batch_rows.iter().map(|row| row.2.map(|_| row.1.clone())).collect::<StringArray>())
                     } else {
-                        Arc::new(some.iter().map(|row| Some(row.1.clone())).collect::<StringArray>())
+                        Arc::new(batch_rows.iter().map(|row| Some(row.1.clone())).collect::<StringArray>())
                     }
                 };
-                let keys: ArrayRef = Arc::new(some.iter().map(|row| Some(row.3)).collect::<Int64Array>());
+                let keys: ArrayRef = Arc::new(batch_rows.iter().map(|row| Some(row.3)).collect::<Int64Array>());
                 let columns = match kind.argument_count() {
                     2 => vec![column(false), keys],
                     _ => vec![column(false), column(true), keys],
                 };
-                let of: Vec<usize> = some.iter().map(|row| row.0).collect();
-                picker.update_batch(&columns, &of, None, groups as usize).expect("rows");
+                let group_indices: Vec<usize> = batch_rows.iter().map(|row| row.0).collect();
+                picker.update_batch(&columns, &group_indices, None, groups as usize).expect("rows");
                 if batch % 9 == 8 {
                     picker.compact().expect("copied");
                 }
-                rows.extend(some);
+                rows.extend(batch_rows);
             }
             let expected = |group: usize| {
                 let mut best: Option<&(usize, String, Option<i64>, i64)> = None;

@@ -142,14 +142,15 @@ impl PointsBySeries {
         ));
         let mut point_lists =
             ListBuilder::new(Float64Builder::with_capacity(emitted.iter().map(|run| 2 * run.points.len() + 2).sum()));
-        let mut all = runs.chunk_by(|one, next| (one.group, one.series) == (next.group, next.series)).peekable();
+        let mut series_runs =
+            runs.chunk_by(|run, next| (run.group, run.series) == (next.group, next.series)).peekable();
         let mut sorted = Vec::<Point>::new();
         for group in 0..count as u32 {
-            while let Some(series) = all.next_if(|series| series[0].group == group) {
+            while let Some(series) = series_runs.next_if(|series| series[0].group == group) {
                 sorted.clear();
                 series.iter().for_each(|run| sorted.extend_from_slice(&points[run.points.clone()]));
-                if !sorted.is_sorted_by(|one, next| one[0] < next[0]) {
-                    sorted.sort_by(|one, other| one[0].total_cmp(&other[0]).then(one[1].total_cmp(&other[1])));
+                if !sorted.is_sorted_by(|point, next| point[0] < next[0]) {
+                    sorted.sort_by(|left, right| left[0].total_cmp(&right[0]).then(left[1].total_cmp(&right[1])));
                 }
                 point_lists.values().append_slice(&[sorted.len() as f64, 0.0]);
                 point_lists.values().append_slice(sorted.as_flattened());
@@ -161,7 +162,7 @@ impl PointsBySeries {
             point_lists.append(true);
         }
         self.groups = groups - count;
-        for run in all.flatten() {
+        for run in series_runs.flatten() {
             let series = self.number_series(&names[run.series as usize]);
             self.add(run.group as usize - count, series, points[run.points.clone()].iter().copied());
         }
@@ -193,7 +194,7 @@ impl GroupsAccumulator for PointsBySeries {
         {
             let series = self.number_series(names.as_string::<i32>().value(table.start));
             let mut start = table.start;
-            for run in groups[table].chunk_by(|one, next| one == next) {
+            for run in groups[table].chunk_by(|group, next| group == next) {
                 let rows = start..start + run.len();
                 let to_point = |row: usize| [times[row], values[row]];
                 start = rows.end;

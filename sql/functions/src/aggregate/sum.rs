@@ -232,11 +232,11 @@ impl GroupsAccumulator for CompensatedSums {
         let lost = take_emitted(&mut self.compensations, emit);
         let counts = take_emitted(&mut self.counts, emit);
         let average = self.average;
-        let one = |((sum, lost), count): ((f64, f64), u64)| {
+        let evaluate_group = |((sum, lost), count): ((f64, f64), u64)| {
             let sum = if sum.is_finite() { sum + lost } else { sum };
             (count > 0).then(|| if average { sum / count as f64 } else { sum })
         };
-        let values: Float64Array = sums.into_iter().zip(lost).zip(counts).map(one).collect();
+        let values: Float64Array = sums.into_iter().zip(lost).zip(counts).map(evaluate_group).collect();
         Ok(syntax::literal::normalize_nan(Arc::new(values)))
     }
 

@@ -86,7 +86,9 @@ impl AggregateUDFImpl for Twa {
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        let field = |name: &str, of| Arc::new(Field::new(format_state_name(args.name, name), list_type(of), true));
+        let field = |name: &str, element_type| {
+            Arc::new(Field::new(format_state_name(args.name, name), list_type(element_type), true))
+        };
         let key = if has_row_key(args.input_fields) { DataType::Binary } else { DataType::Int64 };
         Ok(vec![field("keys", key), field("values", DataType::Float64)])
     }
@@ -168,22 +170,22 @@ fn interpolate(from: Point, to: Point, key: i64) -> Point {
 /// The value at a window's boundary is interpolated from the nearest point outside the window. Windows may overlap, so
 /// that point is searched for in all earlier or all later windows, not only in the adjacent one.
 pub(crate) fn window_averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> Vec<Option<f64>> {
-    let one = |at: usize| {
+    let window_average = |at: usize| {
         let (start, last) = spans[at];
-        let own = &windows[at];
-        let first = *own.first()?;
-        let end = *own.last()?;
+        let window_points = &windows[at];
+        let first = *window_points.first()?;
+        let end = *window_points.last()?;
         let before = windows[..at].iter().rev().find(|points| points.first().is_some_and(|point| point.0 < start));
         let before = before.and_then(|points| points.iter().rev().find(|point| point.0 < start));
         let after = windows[at + 1..].iter().find(|points| points.last().is_some_and(|point| point.0 > last));
         let after = after.and_then(|points| points.iter().find(|point| point.0 > last));
-        let mut points = Vec::with_capacity(own.len() + 2);
+        let mut points = Vec::with_capacity(window_points.len() + 2);
         points.extend(before.filter(|_| first.0 > start).map(|before| interpolate(*before, first, start)));
-        points.extend(own);
+        points.extend(window_points);
         points.extend(after.filter(|_| end.0 < last).map(|after| interpolate(end, *after, last)));
         average(&points)
     };
-    (0..windows.len()).map(one).collect()
+    (0..windows.len()).map(window_average).collect()
 }
 
 /// Decodes the points in a result of `__twa_points`.
@@ -305,9 +307,9 @@ impl GroupsAccumulator for PointsAccumulator {
 mod tests {
     use super::*;
 
-    fn assert_close(got: &[Option<f64>], wanted: &[f64]) {
-        let near = |(got, wanted): (&Option<f64>, &f64)| got.is_some_and(|got| (got - wanted).abs() < 1e-9);
-        assert!(got.len() == wanted.len() && got.iter().zip(wanted).all(near), "{got:?} {wanted:?}");
+    fn assert_close(got: &[Option<f64>], expected: &[f64]) {
+        let near = |(got, expected): (&Option<f64>, &f64)| got.is_some_and(|got| (got - expected).abs() < 1e-9);
+        assert!(got.len() == expected.len() && got.iter().zip(expected).all(near), "{got:?} {expected:?}");
     }
 
     /// For the line y = t, the average of a window is the value at its middle, regardless of where the rows are.

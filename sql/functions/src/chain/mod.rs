@@ -73,7 +73,9 @@ pub fn flatten_chain(
     if !is_long(&expr, |expr| top(expr).is_some()) {
         return expr;
     }
-    let Some(returns) = type_of(&expr).filter(|of| of.is_numeric() || of.is_string()) else { return expr };
+    let Some(returns) = type_of(&expr).filter(|data_type| data_type.is_numeric() || data_type.is_string()) else {
+        return expr;
+    };
     let mut last_steps = Vec::new();
     let mut last_args = Vec::new();
     let mut first = expr;
@@ -137,11 +139,11 @@ impl ScalarUDFImpl for OperatorChain {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let [first, rest @ ..] = args.arg_fields else { return internal_err!("operator chain has no arguments") };
-        let mut done = Arc::clone(first);
+        let mut result = Arc::clone(first);
         for (step, field) in self.steps.iter().zip(rest) {
-            (_, done) = coerce_step_fields(step, [done, Arc::clone(field)])?;
+            (_, result) = coerce_step_fields(step, [result, Arc::clone(field)])?;
         }
-        Ok(Arc::new(Field::new(&self.name, done.data_type().clone(), true)))
+        Ok(Arc::new(Field::new(&self.name, result.data_type().clone(), true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

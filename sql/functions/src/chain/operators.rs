@@ -33,8 +33,8 @@ static OPERATOR_FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
 });
 
 /// Returns a scalar function equivalent to the operator `+`, `-` or `*`, or `None` for any other operator.
-pub fn function(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
-    OPERATOR_FUNCTIONS.iter().find(|function| operator_of(function) == Some(of))
+pub fn function(operator: Operator) -> Option<&'static Arc<ScalarUDF>> {
+    OPERATOR_FUNCTIONS.iter().find(|function| operator_of(function) == Some(operator))
 }
 
 /// Returns the operator that `function` wraps, or `None` if it is not such a wrapper.

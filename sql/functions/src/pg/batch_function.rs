@@ -56,7 +56,7 @@ impl BatchFunction {
     /// Creates a function that accepts any number of arguments. `returns` must reject unsupported argument types.
     pub(super) fn udf(name: &'static str, returns: ReturnFieldFn, body: Body) -> ScalarUDF {
         let any = [Signature::nullary(Volatility::Stable), Signature::variadic_any(Volatility::Stable)];
-        let one_of = any.into_iter().map(|of| of.type_signature).collect();
+        let one_of = any.into_iter().map(|signature| signature.type_signature).collect();
         ScalarUDF::from(Self { name, returns, body, signature: Signature::one_of(one_of, Volatility::Stable) })
     }
 }
@@ -110,7 +110,8 @@ impl ScalarUDFImpl for BatchFunction {
 
 /// Returns the error (42883) for a function that does not accept these argument types.
 pub(super) fn undefined_function(name: &str, fields: &[FieldRef]) -> DataFusionError {
-    let types: Vec<String> = fields.iter().map(|of| syntax::pgvalue::type_name(PgType::from_field(of))).collect();
+    let types: Vec<String> =
+        fields.iter().map(|argument| syntax::pgvalue::type_name(PgType::from_field(argument))).collect();
     let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
     to_datafusion(
         error.with_hint(

@@ -34,9 +34,9 @@ macro_rules! operators {
             Arc::new(ScalarUDF::from(NumericOperator { operator: Operator::$operator, signature }))
         });)+
 
-        /// Returns the function that implements the operator `of`, or `None` if it is not an arithmetic operator.
-        pub fn operator(of: Operator) -> Option<&'static Arc<ScalarUDF>> {
-            match of {
+        /// Returns the function that implements `operator`, or `None` if it is not an arithmetic operator.
+        pub fn operator(operator: Operator) -> Option<&'static Arc<ScalarUDF>> {
+            match operator {
                 $(Operator::$operator => Some(&$name),)+
                 _ => None,
             }
@@ -88,7 +88,8 @@ pub fn from_unscaled(values: Vec<Option<i256>>, to: &DataType) -> Result<ArrayRe
     match to {
         DataType::Decimal128(..) => {
             let narrow = |value: i256| value.to_i128().ok_or_else(overflow);
-            let values: Result<Vec<Option<i128>>> = values.into_iter().map(|of| of.map(narrow).transpose()).collect();
+            let values: Result<Vec<Option<i128>>> =
+                values.into_iter().map(|value| value.map(narrow).transpose()).collect();
             Ok(Arc::new(Decimal128Array::from(values?).with_data_type(to.clone())))
         }
         DataType::Decimal256(..) => {
@@ -201,13 +202,13 @@ impl ScalarUDFImpl for NumericOperator {
             let left = to_unscaled(&arrays[0])?;
             let right = to_unscaled(&arrays[1])?;
             let shape = shape(to)?;
-            let one = |row: usize| {
+            let apply_row = |row: usize| {
                 if left.is_null(row) || right.is_null(row) {
                     return Ok(None);
                 }
                 self.apply((left.value(row), shapes[0]), (right.value(row), shapes[1]), shape).map(Some)
             };
-            let values: Result<Vec<_>> = (0..rows).map(one).collect();
+            let values: Result<Vec<_>> = (0..rows).map(apply_row).collect();
             from_unscaled(values?, to)
         })
     }
@@ -217,10 +218,10 @@ impl ScalarUDFImpl for NumericOperator {
 /// nor round. Returns `None` in all other cases.
 fn apply_128_bit(operator: Operator, operands: &[ColumnarValue], to: &DataType) -> Result<Option<ArrayRef>> {
     let types = [operands[0].data_type(), operands[1].data_type()];
-    if types.iter().any(|own| matches!(own, DataType::Decimal256(..))) {
+    if types.iter().any(|data_type| matches!(data_type, DataType::Decimal256(..))) {
         return Ok(None);
     }
-    let scales = types.map(|own| if let DataType::Decimal128(_, scale) = own { scale } else { 0 });
+    let scales = types.map(|data_type| if let DataType::Decimal128(_, scale) = data_type { scale } else { 0 });
     match (operator, to) {
         (Operator::Plus, DataType::Decimal128(_, scale)) => {
             combine::<Decimal128Type>(operands, [*scale; 2], to, i128::wrapping_add)
@@ -368,34 +369,34 @@ impl ScalarUDFImpl for ToNumeric {
 /// Casts numbers or strings to the numeric type `to`. If `limited` is set, the cast specified a precision, and values
 /// that exceed it are rejected.
 pub fn to_numeric(array: &ArrayRef, to: &DataType, limited: bool) -> Result<ArrayRef> {
-    let wanted = shape(to)?;
+    let to_shape = shape(to)?;
     let values: Vec<Option<i256>> = match array.data_type() {
         DataType::Null => vec![None; array.len()],
-        of if of.is_floating() => {
-            let single = matches!(of, DataType::Float16 | DataType::Float32);
+        data_type if data_type.is_floating() => {
+            let single = matches!(data_type, DataType::Float16 | DataType::Float32);
             let wide = cast(array, &DataType::Float64)?;
-            let one = |value: f64| {
+            let convert = |value: f64| {
                 let unscaled = numeric::from_float(value, single).ok_or_else(|| conversion_error(value))?;
-                numeric::rescale_value(unscaled, NumericShape::VARIABLE.scale, wanted.scale).ok_or_else(overflow)
+                numeric::rescale_value(unscaled, NumericShape::VARIABLE.scale, to_shape.scale).ok_or_else(overflow)
             };
             let wide = wide.as_primitive::<arrow::datatypes::Float64Type>();
-            wide.iter().map(|value| value.map(one).transpose()).collect::<Result<_>>()?
+            wide.iter().map(|value| value.map(convert).transpose()).collect::<Result<_>>()?
         }
-        of if of.is_string() => {
+        data_type if data_type.is_string() => {
             let texts = cast(array, &DataType::Utf8)?;
-            let one = |text: &str| {
+            let parse = |text: &str| {
                 let refused = || syntax::pgvalue::decode(PgType::NUMERIC, false, text.as_bytes(), &Default::default());
                 let Some((value, scale)) = numeric::parse(text) else {
                     return Err(refused().err().map_or_else(overflow, to_datafusion));
                 };
-                numeric::rescale_value(value, scale, wanted.scale).ok_or_else(overflow)
+                numeric::rescale_value(value, scale, to_shape.scale).ok_or_else(overflow)
             };
-            texts.as_string::<i32>().iter().map(|text| text.map(one).transpose()).collect::<Result<_>>()?
+            texts.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect::<Result<_>>()?
         }
-        of => {
-            let from = shape(of)?;
-            let one = |value| numeric::rescale_value(value, from.scale, wanted.scale).ok_or_else(overflow);
-            to_unscaled(array)?.iter().map(|value| value.map(one).transpose()).collect::<Result<_>>()?
+        data_type => {
+            let from = shape(data_type)?;
+            let rescale = |value| numeric::rescale_value(value, from.scale, to_shape.scale).ok_or_else(overflow);
+            to_unscaled(array)?.iter().map(|value| value.map(rescale).transpose()).collect::<Result<_>>()?
         }
     };
     if limited && let DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) = to {
@@ -414,10 +415,10 @@ fn check_precision(values: &[Option<i256>], precision: u8, scale: i8) -> Result<
     if values.iter().flatten().all(|value| *value < bound && *value > bound.wrapping_neg()) {
         return Ok(());
     }
-    let most = i32::from(precision) - i32::from(scale);
-    let most = if most == 0 { "1".to_owned() } else { format!("10^{most}") };
+    let int_digits = i32::from(precision) - i32::from(scale);
+    let limit = if int_digits == 0 { "1".to_owned() } else { format!("10^{int_digits}") };
     let detail =
-        format!("A field with precision {precision}, scale {scale} must round to an absolute value less than {most}.");
+        format!("A field with precision {precision}, scale {scale} must round to an absolute value less than {limit}.");
     Err(to_datafusion(error!(NumericValueOutOfRange, "numeric field overflow").with_detail(detail)))
 }
 

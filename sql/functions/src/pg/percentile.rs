@@ -35,12 +35,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf(
             "pg_percentile_cont",
             |fields| result_type(fields, true),
-            |_, args, _, of| compute_percentiles(args, of, interpolate),
+            |_, args, _, result| compute_percentiles(args, result, interpolate),
         ),
         BatchFunction::udf(
             "pg_percentile_disc",
             |fields| result_type(fields, false),
-            |_, args, _, of| compute_percentiles(args, of, pick),
+            |_, args, _, result| compute_percentiles(args, result, pick),
         ),
     ]
 }
@@ -51,7 +51,7 @@ fn result_type(fields: &[FieldRef], is_continuous: bool) -> Result<FieldRef> {
     let item = match item.data_type() {
         _ if !is_continuous => item.as_ref().clone().with_nullable(true),
         DataType::Interval(_) | DataType::Duration(_) => field("item", PgType::INTERVAL, true),
-        of if of.is_numeric() || of.is_null() => field("item", PgType::FLOAT8, true),
+        data_type if data_type.is_numeric() || data_type.is_null() => field("item", PgType::FLOAT8, true),
         _ => return Err(undefined_function("percentile_cont", &[Arc::clone(fractions), Arc::clone(item)])),
     };
     Ok(Arc::new(match fractions.data_type() {
@@ -126,8 +126,8 @@ fn select_ranks<T: ArrowPrimitiveType>(values: &ArrayRef, fractions: &Float64Arr
     let mut placed = 0;
     for rank in BTreeSet::from_iter(fractions.iter().flatten().flat_map(near)) {
         match descending {
-            true => values[placed..].select_nth_unstable_by(rank - placed, |one, other| other.compare(*one)),
-            false => values[placed..].select_nth_unstable_by(rank - placed, |one, other| one.compare(*other)),
+            true => values[placed..].select_nth_unstable_by(rank - placed, |left, right| right.compare(*left)),
+            false => values[placed..].select_nth_unstable_by(rank - placed, |left, right| left.compare(*right)),
         };
         placed = rank + 1;
     }

@@ -91,7 +91,7 @@ fn add_histograms<'a>(histograms: impl Iterator<Item = &'a [Point]>) -> Result<V
     for points in histograms {
         let mut total = 0.0_f64;
         let mut largest_fall = 0.0_f64;
-        for equal in points.chunk_by(|one, other| one[0] == other[0]) {
+        for equal in points.chunk_by(|left, right| left[0] == right[0]) {
             let count: f64 = equal.iter().map(|[_, count]| count).sum();
             increments.push([equal[0][0], (count - total).max(0.0)]);
             largest_fall = largest_fall.max(total - count);
@@ -104,13 +104,13 @@ fn add_histograms<'a>(histograms: impl Iterator<Item = &'a [Point]>) -> Result<V
         }
     }
 
-    increments.sort_by(|one, other| one[0].total_cmp(&other[0]));
+    increments.sort_by(|left, right| left[0].total_cmp(&right[0]));
     let mut total = 0.0;
     let accumulate = |equal: &[Point]| {
         total += equal.iter().map(|[_, increment]| increment).sum::<f64>();
         [equal[0][0], total]
     };
-    Ok(increments.chunk_by(|one, other| one[0] == other[0]).map(accumulate).collect())
+    Ok(increments.chunk_by(|left, right| left[0] == right[0]).map(accumulate).collect())
 }
 
 /// `buckets` are ascending upper bounds with cumulative counts.

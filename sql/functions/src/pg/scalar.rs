@@ -169,11 +169,11 @@ impl ScalarUDFImpl for RowFunction {
         let Some(letters) = self.parameter_codes(given.len()) else {
             return plan_err!("function {}() does not take {} arguments", self.name, given.len());
         };
-        let one = |(letter, given): (char, &DataType)| match coerce_parameter(letter, given) {
-            Some(wanted) => Ok(wanted),
+        let coerce = |(letter, given): (char, &DataType)| match coerce_parameter(letter, given) {
+            Some(coerced) => Ok(coerced),
             None => plan_err!("function {}() does not take an argument of type {given}", self.name),
         };
-        letters.into_iter().zip(given).map(one).collect()
+        letters.into_iter().zip(given).map(coerce).collect()
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -32,7 +32,7 @@ pub(super) fn system_functions() -> Vec<ScalarUDF> {
 /// Returns whether the function of this name is one of [`system_functions`].
 pub fn is_system_function(name: &str) -> bool {
     static SYSTEM: LazyLock<HashSet<String>> =
-        LazyLock::new(|| system_functions().iter().map(|own| own.name().to_owned()).collect());
+        LazyLock::new(|| system_functions().iter().map(|function| function.name().to_owned()).collect());
     SYSTEM.contains(name)
 }
 
@@ -44,8 +44,11 @@ pub fn names_objects(field: &Field) -> bool {
 /// Returns whether a call depends on more than its arguments, the time zone, the dialect and the formats of input.
 pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef) -> bool {
     let name = function.name();
-    let has_one_format = |own: &DataType| {
-        own.is_string() || own.is_integer() || own.is_decimal() || matches!(own, DataType::Boolean | DataType::Null)
+    let has_one_format = |data_type: &DataType| {
+        data_type.is_string()
+            || data_type.is_integer()
+            || data_type.is_decimal()
+            || matches!(data_type, DataType::Boolean | DataType::Null)
     };
     let may_print = name != "to_char" && (result.data_type().is_string() || result.data_type().is_nested());
     function.signature().volatility != Volatility::Immutable

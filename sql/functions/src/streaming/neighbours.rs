@@ -22,10 +22,10 @@ fn repeat_default(arguments: &[ArrayRef]) -> Result<ArrayRef> {
 pub fn start_lag(arguments: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     let mut delayed = repeat_default(arguments)?;
     Ok(Box::new(move |arguments: &[ArrayRef]| {
-        let all = concat(&[&delayed, &arguments[0]])?;
+        let joined = concat(&[&delayed, &arguments[0]])?;
         let rows = arguments[0].len();
-        delayed = all.slice(rows, delayed.len());
-        Ok(all.slice(0, rows))
+        delayed = joined.slice(rows, delayed.len());
+        Ok(joined.slice(0, rows))
     }))
 }
 

@@ -29,8 +29,8 @@ proptest! {
                 "__count_window" | "__state_window" => vec![&time, &option, &value],
                 _ => vec![&time, &value, &option, &option],
             };
-            let part = |at: usize, most: usize|
-                arguments.iter().map(|of| of.slice(at, most.min(rows - at))).collect::<Vec<_>>();
+            let part = |at: usize, limit: usize|
+                arguments.iter().map(|array| array.slice(at, limit.min(rows - at))).collect::<Vec<_>>();
             let mut walk = (walker.new_evaluator)(&part(0, size))?;
             let mut pieces =
                 (0..rows).step_by(size).map(|at| walk.process_rows(&part(at, size))).collect::<Result<Vec<_>>>()?;

@@ -18,7 +18,7 @@ use syntax::pgvalue::unit_nanos;
 
 /// Returns the streaming window functions that compute a value from the preceding rows.
 pub(super) fn all() -> [StreamingFunction; 7] {
-    let double = |of: &DataType| widened_type(of).map(|_| DataType::Float64);
+    let double = |data_type: &DataType| widened_type(data_type).map(|_| DataType::Float64);
     let whole = |_: &DataType| Some(DataType::Int64);
     [
         StreamingFunction::new("__diff", 3, difference_type, diff_evaluator),
@@ -33,21 +33,21 @@ pub(super) fn all() -> [StreamingFunction; 7] {
         StreamingFunction::new("__mavg", 3, double, mavg_evaluator),
         StreamingFunction::new("__statecount", 2, whole, statecount_evaluator),
         StreamingFunction::new("__stateduration", 3, whole, stateduration_evaluator),
-        StreamingFunction::new("__fill_forward", 2, |of| Some(of.clone()), fill_forward_evaluator),
+        StreamingFunction::new("__fill_forward", 2, |data_type| Some(data_type.clone()), fill_forward_evaluator),
     ]
 }
 
-fn widened_type(of: &DataType) -> Option<DataType> {
-    match of {
-        _ if of.is_unsigned_integer() => Some(DataType::UInt64),
-        _ if of.is_integer() || of.is_null() => Some(DataType::Int64),
-        _ => of.is_numeric().then_some(DataType::Float64),
+fn widened_type(data_type: &DataType) -> Option<DataType> {
+    match data_type {
+        _ if data_type.is_unsigned_integer() => Some(DataType::UInt64),
+        _ if data_type.is_integer() || data_type.is_null() => Some(DataType::Int64),
+        _ => data_type.is_numeric().then_some(DataType::Float64),
     }
 }
 
-fn difference_type(of: &DataType) -> Option<DataType> {
-    let whole = of.is_integer() || matches!(of, DataType::Boolean | DataType::Timestamp(..));
-    if whole { Some(DataType::Int64) } else { widened_type(of) }
+fn difference_type(data_type: &DataType) -> Option<DataType> {
+    let whole = data_type.is_integer() || matches!(data_type, DataType::Boolean | DataType::Timestamp(..));
+    if whole { Some(DataType::Int64) } else { widened_type(data_type) }
 }
 
 /// Rejects consecutive rows with the same timestamp, because the result would depend on their order.
@@ -88,7 +88,7 @@ fn row_evaluator<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
 /// Creates the evaluator of DIFF. If its `ignore_option` argument is 1 or 3, negative differences become NULL. Integers
 /// wrap around, as in TDengine.
 fn diff_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    fn of<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
+    fn typed_evaluator<I: ArrowPrimitiveType, O: ArrowPrimitiveType>(
         falls: bool,
         signed: fn(I::Native) -> O::Native,
     ) -> Box<dyn StreamingEvaluator> {
@@ -100,9 +100,9 @@ fn diff_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
     }
     let falls = constant_argument(&first[2])? % 2 == 0;
     Ok(match widened_type(first[1].data_type()) {
-        Some(DataType::Float64) => of::<Float64Type, Float64Type>(falls, |same| same),
-        Some(DataType::UInt64) => of::<UInt64Type, Int64Type>(falls, u64::cast_signed),
-        _ => of::<Int64Type, Int64Type>(falls, |same| same),
+        Some(DataType::Float64) => typed_evaluator::<Float64Type, Float64Type>(falls, |same| same),
+        Some(DataType::UInt64) => typed_evaluator::<UInt64Type, Int64Type>(falls, u64::cast_signed),
+        _ => typed_evaluator::<Int64Type, Int64Type>(falls, |same| same),
     })
 }
 
@@ -116,7 +116,7 @@ fn tick_and_unit_nanos(first: &[ArrayRef]) -> Result<(i64, i64)> {
 /// Creates the evaluator of DERIVATIVE, the rate of change between consecutive rows. It subtracts integers exactly and
 /// converts only the difference to a double, so that small changes of a large counter are not rounded away.
 fn derivative_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator>> {
-    fn of<I: ArrowPrimitiveType>(
+    fn typed_evaluator<I: ArrowPrimitiveType>(
         ticks: f64,
         falls: bool,
         rise: fn(I::Native, I::Native) -> f64,
@@ -131,9 +131,13 @@ fn derivative_evaluator(first: &[ArrayRef]) -> Result<Box<dyn StreamingEvaluator
     let falls = constant_argument(&first[3])? == 0;
     let ticks = unit as f64 / tick as f64;
     Ok(match first[1].data_type() {
-        DataType::UInt64 => of::<UInt64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64),
-        DataType::Int64 => of::<Int64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64),
-        _ => of::<Float64Type>(ticks, falls, |from, to| to - from),
+        DataType::UInt64 => {
+            typed_evaluator::<UInt64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64)
+        }
+        DataType::Int64 => {
+            typed_evaluator::<Int64Type>(ticks, falls, |from, to| (i128::from(to) - i128::from(from)) as f64)
+        }
+        _ => typed_evaluator::<Float64Type>(ticks, falls, |from, to| to - from),
     })
 }
 

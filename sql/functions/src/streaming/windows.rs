@@ -97,7 +97,7 @@ impl StreamingEvaluator for StateWindowEvaluator {
             *state = concat(&[last, state])?;
         }
         let nulls =
-            states.iter().fold(None, |all, state| NullBuffer::union(all.as_ref(), state.logical_nulls().as_ref()));
+            states.iter().fold(None, |nulls, state| NullBuffer::union(nulls.as_ref(), state.logical_nulls().as_ref()));
         let comparators = states.iter().map(|state| make_comparator(state, state, SortOptions::default()));
         let comparators = comparators.collect::<Result<Vec<_>, _>>()?;
         let mut windows = Int64Builder::with_capacity(states[0].len());

@@ -508,16 +508,16 @@ impl<'a> InsertReader<'a> {
             Some(quote @ (b'\'' | b'"')) => self.string(quote)?,
             _ => {
                 let word = self.peek_word();
-                let of = |name: &str| word.eq_ignore_ascii_case(name);
-                if of("NULL") {
+                let is_word = |name: &str| word.eq_ignore_ascii_case(name);
+                if is_word("NULL") {
                     self.at += word.len();
                     RawLiteral::Null
-                } else if of("TRUE") || of("FALSE") {
+                } else if is_word("TRUE") || is_word("FALSE") {
                     self.at += word.len();
-                    RawLiteral::Bool(of("TRUE"))
-                } else if of("NOW") || of("TODAY") {
+                    RawLiteral::Bool(is_word("TRUE"))
+                } else if is_word("NOW") || is_word("TODAY") {
                     self.at += word.len();
-                    self.time(of("TODAY"))?
+                    self.time(is_word("TODAY"))?
                 } else {
                     return Err(FastPathError::Unrecognized);
                 }

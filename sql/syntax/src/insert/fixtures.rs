@@ -81,8 +81,8 @@ impl Tables {
         for name in ["d1", "d2"] {
             put(name, child(name));
         }
-        for of in [other, n, p, q] {
-            put(&of.name.clone(), Table::Relation(Arc::new(of)));
+        for relation in [other, n, p, q] {
+            put(&relation.name.clone(), Table::Relation(Arc::new(relation)));
         }
         put("st", Table::Relation(st.clone()));
         Self(tables)

@@ -23,7 +23,7 @@ pub fn from_ast(
         let target = resolve_target(part, resolver, &mut stage, evaluate)?;
         let mut rows = RowStager { stage: &mut stage, target: &target, evaluate };
         match &part.source {
-            InsertSource::Values(all) => all.iter().try_for_each(|row| rows.add_row(row))?,
+            InsertSource::Values(values) => values.iter().try_for_each(|row| rows.add_row(row))?,
             InsertSource::Default => rows.add_default_row(part.table.position)?,
             InsertSource::Query(_) | InsertSource::File(_) => {
                 return Err(error!(FeatureNotSupported, "only VALUES is supported as the source of this INSERT")
@@ -56,7 +56,7 @@ fn resolve_target(
 
 fn tag_values(
     using: &Using,
-    all: &[Column],
+    tags: &[Column],
     relation: &model::schema::Relation,
     reader: &ConstantReader,
     evaluate: &mut Evaluate<'_>,
@@ -64,7 +64,7 @@ fn tag_values(
     let slots = tags::tag_indices(relation, using.tags.as_deref())?;
     let mut values = using.hidden_tags.clone();
     for (count, (expr, position)) in using.values.iter().zip(&using.positions).enumerate() {
-        let Some(tag) = slots.get(count).map(|slot| &all[*slot]) else {
+        let Some(tag) = slots.get(count).map(|slot| &tags[*slot]) else {
             return Err(tags::too_many_tags().at(*position));
         };
         let value = reader.read_expr(expr, tag.data_type).unwrap_or_else(|| {

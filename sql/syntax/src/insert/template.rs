@@ -150,11 +150,12 @@ impl InsertTemplate {
     fn list_using_columns(&self, table: &ResolvedTable) -> Option<Vec<ColumnName>> {
         let ((_, tags, count), Table::Relation(relation)) = (self.using.as_ref()?, &table.table) else { return None };
         let to_name = |name: &str| ColumnName { name: name.to_owned(), position: 0 };
-        let choose = |listed: &Option<Vec<ColumnName>>, all: &[Column]| match listed {
-            Some(listed) => {
-                listed.iter().all(|own| all.iter().any(|column| column.name == own.name)).then(|| listed.clone())
-            }
-            None => Some(all.iter().map(|column| to_name(&column.name)).collect()),
+        let choose = |listed: &Option<Vec<ColumnName>>, columns: &[Column]| match listed {
+            Some(listed) => listed
+                .iter()
+                .all(|entry| columns.iter().any(|column| column.name == entry.name))
+                .then(|| listed.clone()),
+            None => Some(columns.iter().map(|column| to_name(&column.name)).collect()),
         };
         let tags = choose(tags, &relation.tags).filter(|tags| tags.len() == *count)?;
         Some([vec![to_name("tbname")], tags, choose(&self.columns, &relation.columns)?].concat())

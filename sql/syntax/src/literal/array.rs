@@ -96,21 +96,21 @@ fn take_element<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     }
 }
 
-/// Converts stored values to `wanted`, the type under which queries see their column. Arrays become lists, and all
+/// Converts stored values to `to`, the type under which queries see their column. Arrays become lists, and all
 /// NaNs become equal.
 ///
 /// # Errors
 ///
 /// XX001 if the bytes are not arrays of that type.
-pub fn to_query_array(values: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef> {
-    if values.data_type() == wanted {
+pub fn to_query_array(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
+    if values.data_type() == to {
         return Ok(normalize_nan(Arc::clone(values)));
     }
-    if let (Some(cells), Arrow::Decimal256(..)) = (values.as_binary_opt(), wanted) {
+    if let (Some(cells), Arrow::Decimal256(..)) = (values.as_binary_opt(), to) {
         return Ok(Arc::new(super::wide_numeric::decode(cells)?));
     }
-    let (Some(cells), Arrow::List(item)) = (values.as_binary_opt::<i32>(), wanted) else {
-        return cast(values, wanted).map(normalize_nan).map_err(Error::internal);
+    let (Some(cells), Arrow::List(item)) = (values.as_binary_opt::<i32>(), to) else {
+        return cast(values, to).map(normalize_nan).map_err(Error::internal);
     };
     let damaged = || error!(DataCorrupted, "a stored array is malformed");
     let mut elements = Vec::new();

@@ -118,15 +118,15 @@ fn decode_numeric(bytes: &[u8], scale: i8, exact: bool) -> Option<Result<i128>> 
     let mut exponent = (number.weight + 1) * 4 + i32::from(scale);
     for digit in number.digits() {
         for power in [1000, 100, 10, 1] {
-            let one = i128::from(digit / power % 10);
+            let decimal_digit = i128::from(digit / power % 10);
             if exponent > 0 {
-                let Some(next) = value.checked_mul(10).and_then(|value| value.checked_add(one)) else {
+                let Some(next) = value.checked_mul(10).and_then(|value| value.checked_add(decimal_digit)) else {
                     return out_of_range();
                 };
                 value = next;
-            } else if exact && one != 0 {
+            } else if exact && decimal_digit != 0 {
                 return Some(Err(super::number::scale_overflow()));
-            } else if exponent == 0 && one >= 5 {
+            } else if exponent == 0 && decimal_digit >= 5 {
                 value = value.saturating_add(1);
             }
             exponent -= 1;

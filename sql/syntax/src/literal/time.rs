@@ -188,7 +188,7 @@ fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::
 /// within a year of the epoch.
 fn guess_digits_meaning(digits: &str, ticks: i64, precision: Precision) -> Option<&'static str> {
     let field =
-        |at: usize, most: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= most);
+        |at: usize, max: u8| digits.get(at..at + 2).and_then(|two| two.parse().ok()).is_some_and(|n: u8| n <= max);
     if digits.len() == 12 && digits.starts_with("20") && field(4, 12) && field(6, 31) && field(8, 23) && field(10, 59) {
         return Some("a date");
     }

@@ -34,7 +34,7 @@ pub(super) fn replacement_for(query: &Query) -> Option<&'static str> {
     let with = query.with.as_ref().filter(|with| with.recursive)?;
     let [table] = with.cte_tables.as_slice() else { return None };
     let columns = &table.alias.columns;
-    let of_types = columns.iter().any(|column| column.name.value == "range_subtype")
+    let is_about_types = columns.iter().any(|column| column.name.value == "range_subtype")
         && columns.iter().any(|column| column.name.value == "attrtypoids");
-    (table.alias.name.value == CTE_NAME && of_types).then_some(REPLACEMENT)
+    (table.alias.name.value == CTE_NAME && is_about_types).then_some(REPLACEMENT)
 }

@@ -11,10 +11,10 @@ use crate::visit::{VisitMut, VisitorMut};
 /// are left alone, so their query plans do not change.
 pub(super) const LONG_CHAIN_MIN: usize = 32;
 
-/// Rebuilds every long chain of AND, OR or set operations in the syntax tree `of` as a balanced tree, to limit its
-/// depth. The order of the operands is preserved.
-pub(super) fn rebalance(of: &mut impl VisitMut) {
-    let _ = of.visit(&mut Rebalancer);
+/// Rebuilds every long chain of AND, OR or set operations in `tree` as a balanced tree, to limit its depth. The order
+/// of the operands is preserved.
+pub(super) fn rebalance(tree: &mut impl VisitMut) {
+    let _ = tree.visit(&mut Rebalancer);
 }
 
 /// A visitor that rebalances long chains of operators and set operations.
@@ -45,22 +45,22 @@ impl VisitorMut for Rebalancer {
     }
 }
 
-/// Returns the number of operands in a left-deep chain of the operator `of`.
-fn chain_length(mut expr: &Expr, of: &BinaryOperator) -> usize {
+/// Returns the number of operands in a left-deep chain of `operator`.
+fn chain_length(mut expr: &Expr, operator: &BinaryOperator) -> usize {
     let mut count = 1;
     while let Expr::BinaryOp { left, op, .. } = expr
-        && op == of
+        && op == operator
     {
         (expr, count) = (left, count + 1);
     }
     count
 }
 
-fn into_operands(mut expr: Expr, of: &BinaryOperator) -> Vec<Expr> {
+fn into_operands(mut expr: Expr, operator: &BinaryOperator) -> Vec<Expr> {
     let mut operands = Vec::new();
     loop {
         match expr {
-            Expr::BinaryOp { left, op, right } if op == *of => {
+            Expr::BinaryOp { left, op, right } if op == *operator => {
                 operands.push(*right);
                 expr = *left;
             }
@@ -117,10 +117,10 @@ fn rebalance_sets(body: &mut SetExpr) {
 /// Returns the number of operands in a left-deep chain of one kind of set operation. EXCEPT does not form a chain,
 /// because it is not associative.
 fn set_chain_length(mut body: &SetExpr) -> usize {
-    let SetExpr::SetOperation { op: of, set_quantifier: quantifier, .. } = body else { return 1 };
+    let SetExpr::SetOperation { op: operator, set_quantifier: quantifier, .. } = body else { return 1 };
     let mut count = 1;
     while let SetExpr::SetOperation { op, set_quantifier, left, .. } = body
-        && (op, set_quantifier) == (of, quantifier)
+        && (op, set_quantifier) == (operator, quantifier)
         && *op != SetOperator::Except
     {
         (body, count) = (left, count + 1);
@@ -128,11 +128,13 @@ fn set_chain_length(mut body: &SetExpr) -> usize {
     count
 }
 
-fn into_set_operands(mut body: SetExpr, of: SetOperator, quantifier: SetQuantifier) -> Vec<SetExpr> {
+fn into_set_operands(mut body: SetExpr, operator: SetOperator, quantifier: SetQuantifier) -> Vec<SetExpr> {
     let mut sides = Vec::new();
     loop {
         match body {
-            SetExpr::SetOperation { op, set_quantifier, left, right } if op == of && set_quantifier == quantifier => {
+            SetExpr::SetOperation { op, set_quantifier, left, right }
+                if op == operator && set_quantifier == quantifier =>
+            {
                 sides.push(*right);
                 body = *left;
             }

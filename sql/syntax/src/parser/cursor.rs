@@ -319,11 +319,11 @@ impl<'a> Cursor<'a> {
         Ok(query)
     }
 
-    fn rebalance<T: VisitMut>(&self, mut of: T) -> T {
+    fn rebalance<T: VisitMut>(&self, mut tree: T) -> T {
         if self.has_long_chains {
-            rebalance(&mut of);
+            rebalance(&mut tree);
         }
-        of
+        tree
     }
 
     /// Returns the text from the next token to the end of the statement.

@@ -352,7 +352,7 @@ fn parse_trim(parser: &mut Parser) -> Result<Expr, ParserError> {
 /// Looks ahead for `IS [NOT] DISTINCT FROM`. Returns whether it has NOT, or `None` if it does not come next. It needs
 /// special handling because sqlparser would take everything after it, even an AND, as the right operand.
 fn distinct_ahead(parser: &Parser) -> Option<bool> {
-    let words = parser.peek_tokens_ref::<4>().map(|of| match &of.token {
+    let words = parser.peek_tokens_ref::<4>().map(|token| match &token.token {
         Token::Word(word) if word.quote_style.is_none() => word.keyword,
         _ => Keyword::NoKeyword,
     });
@@ -370,7 +370,7 @@ fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
         matches!(token, Token::Word(word)
             if word.quote_style.is_none() && words.contains(&word.keyword))
     };
-    let ahead = parser.peek_tokens_ref::<5>().map(|of| &of.token);
+    let ahead = parser.peek_tokens_ref::<5>().map(|token| &token.token);
     let negated = is(ahead[0], &[Keyword::NOT]);
     let start = usize::from(negated);
     let [word, outer, inner, query] = [0, 1, 2, 3].map(|at| ahead[start + at]);

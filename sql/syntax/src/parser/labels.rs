@@ -100,9 +100,10 @@ fn has_own_name(expr: &Expr) -> bool {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => true,
         Expr::Nested(inner) => has_own_name(inner),
         Expr::Function(call) => {
-            let one = matches!(&call.args, FunctionArguments::List(list)
+            let has_one_argument = matches!(&call.args, FunctionArguments::List(list)
                 if matches!(list.args[..], [FunctionArg::Unnamed(FunctionArgExpr::Expr(_))]));
-            !one && matches!(&*call.name.to_string().to_ascii_lowercase(), "first" | "last" | "last_row" | "cols")
+            !has_one_argument
+                && matches!(&*call.name.to_string().to_ascii_lowercase(), "first" | "last" | "last_row" | "cols")
         }
         _ => false,
     }

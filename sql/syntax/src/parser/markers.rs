@@ -421,20 +421,20 @@ impl WindowClauses {
 
     /// Returns mutable references to all expressions in these clauses.
     pub fn expressions_mut(&mut self) -> Vec<&mut Expr> {
-        let mut all: Vec<&mut Expr> = self.partition.iter_mut().chain(&mut self.zeroth).collect();
+        let mut expressions: Vec<&mut Expr> = self.partition.iter_mut().chain(&mut self.zeroth).collect();
         match &mut self.row_window {
-            Some(RowWindowClause::Session(time, _)) => all.push(time),
-            Some(RowWindowClause::State(exprs) | RowWindowClause::Count(exprs)) => all.extend(exprs),
-            Some(RowWindowClause::Event(start, end)) => all.extend([start.as_mut(), end.as_mut()]),
+            Some(RowWindowClause::Session(time, _)) => expressions.push(time),
+            Some(RowWindowClause::State(exprs) | RowWindowClause::Count(exprs)) => expressions.extend(exprs),
+            Some(RowWindowClause::Event(start, end)) => expressions.extend([start.as_mut(), end.as_mut()]),
             None => {}
         }
-        all.extend(self.fill.iter_mut().flat_map(|fill| &mut fill.values));
-        all.extend(self.surround.iter_mut().flat_map(|(_, values)| values));
+        expressions.extend(self.fill.iter_mut().flat_map(|fill| &mut fill.values));
+        expressions.extend(self.surround.iter_mut().flat_map(|(_, values)| values));
         if let Some((from, to)) = &mut self.range {
-            all.push(from);
-            all.extend(to);
+            expressions.push(from);
+            expressions.extend(to);
         }
-        all
+        expressions
     }
 
     /// Decodes the arguments of STATE_WINDOW. If the second is a number, this is TDengine's older form
@@ -564,15 +564,15 @@ pub fn position_of(expr: &Expr) -> u32 {
 /// Builds the tokens of `name(arguments)`, a synthetic call that stands in for a TDengine clause. The new tokens get
 /// `span` as their source location.
 pub fn call(name: &str, arguments: Vec<Vec<TokenWithSpan>>, span: Span) -> Vec<TokenWithSpan> {
-    let own = |token| TokenWithSpan { token, span };
-    let mut tokens = vec![own(Token::make_word(name, None)), own(Token::LParen)];
+    let with_span = |token| TokenWithSpan { token, span };
+    let mut tokens = vec![with_span(Token::make_word(name, None)), with_span(Token::LParen)];
     for (i, argument) in arguments.into_iter().enumerate() {
         if i > 0 {
-            tokens.push(own(Token::Comma));
+            tokens.push(with_span(Token::Comma));
         }
         tokens.extend(argument);
     }
-    tokens.push(own(Token::RParen));
+    tokens.push(with_span(Token::RParen));
     tokens
 }
 

@@ -21,7 +21,7 @@ pub fn qualify(text: &str, mut visit: impl FnMut(DefinitionKind, &[String]) -> O
         Token::Word(word) => Some(cursor::fold_case(&word.value)),
         _ => None,
     };
-    let is_token = |at: usize, wanted: Token| tokens.get(at).is_some_and(|token| token.token == wanted);
+    let is_token = |at: usize, expected: Token| tokens.get(at).is_some_and(|token| token.token == expected);
     // For each open parenthesis, whether it belongs to CAST.
     let mut edits = Vec::new();
     let mut casts = Vec::new();

@@ -206,7 +206,7 @@ impl Visitor for TableFinder {
             && let Some(first) = name.0.first().and_then(ObjectNamePart::as_ident)
         {
             let mut ctes = self.enclosing.iter().flat_map(|(names, in_scope)| names.iter().take(*in_scope));
-            let is_cte = matches!(fold_name_parts(name).as_slice(), [own] if ctes.any(|cte| cte == own));
+            let is_cte = matches!(fold_name_parts(name).as_slice(), [name] if ctes.any(|cte| cte == name));
             self.is_table.insert(first.span.start.column, !is_cte);
             self.aliased.extend(alias.as_ref().map(|_| first.span.start.column));
         }

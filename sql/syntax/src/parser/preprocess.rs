@@ -79,7 +79,7 @@ pub(crate) fn resolve_quotes(tokens: &mut [TokenWithSpan], strings: bool) -> Res
 /// A word that refers to an alias stays a name in ORDER BY and GROUP BY. In a query of the system catalogs, it stays a
 /// name in every clause.
 fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
-    let of_catalogs = reads_catalogs(tokens);
+    let is_catalog_query = reads_catalogs(tokens);
     let mut aliases = HashSet::new();
     let mut depth = 0_i32;
     let mut listing = None;
@@ -90,7 +90,7 @@ fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
         listing = if is_word(before, "BY") {
             Some(depth)
         } else {
-            listing.filter(|of| *of <= depth && !is_word(before, "SELECT"))
+            listing.filter(|list_depth| *list_depth <= depth && !is_word(before, "SELECT"))
         };
         let Token::Word(word) = &tokens[at].token else { continue };
         if is_word(before, "AS") {
@@ -101,7 +101,7 @@ fn convert_all_quotes(tokens: &mut [TokenWithSpan]) {
         let name = matches!(before.token, Token::Period | Token::DoubleColon)
             || is_word(before, "COLLATE")
             || tokens.get(at + 1).is_some_and(|next| next.token == Token::Period)
-            || ((listed || of_catalogs) && aliases.contains(&word.value));
+            || ((listed || is_catalog_query) && aliases.contains(&word.value));
         if !name {
             convert_to_string(&mut tokens[at].token);
         }
@@ -368,8 +368,8 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             NestingEffect::SetOperation => {
                 set_operations += 1;
                 longest = longest.max(set_operations);
-                let all = tokens.get(at + 1).is_some_and(|next| is_word(next, "ALL"));
-                let before = kind.replace((token.token.clone(), all));
+                let is_all = tokens.get(at + 1).is_some_and(|next| is_word(next, "ALL"));
+                let before = kind.replace((token.token.clone(), is_all));
                 if is_word(token, "EXCEPT") || before != kind {
                     set_depth += 1;
                 }

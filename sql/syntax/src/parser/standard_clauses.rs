@@ -34,7 +34,8 @@ pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 
 /// Converts the FETCH clause at `at`, if there is one. Returns the LIMIT clause and the index of the next token.
 fn convert_fetch(tokens: &[TokenWithSpan], closes: &[usize], at: usize) -> Option<(Vec<TokenWithSpan>, usize)> {
-    let is = |at: usize, words: &[&str]| tokens.get(at).is_some_and(|of| words.iter().any(|word| is_word(of, word)));
+    let is =
+        |at: usize, words: &[&str]| tokens.get(at).is_some_and(|token| words.iter().any(|word| is_word(token, word)));
     if !is(at, &["FETCH"]) || !is(at + 1, &["FIRST", "NEXT"]) {
         return None;
     }

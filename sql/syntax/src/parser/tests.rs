@@ -32,13 +32,13 @@ impl goldenscript::Runner for Script {
             Ok(parsed) => parsed,
             Err(error) => return Ok(describe(&error)),
         };
-        for one in parsed {
+        for statement in parsed {
             if context.tags.contains("statements") {
-                writeln!(out, "at {}: {:?}", one.offset, one.text)?;
+                writeln!(out, "at {}: {:?}", statement.offset, statement.text)?;
             }
-            writeln!(out, "{}", print(&one.statement))?;
-            if matches!(one.statement, Statement::InsertValues) {
-                match parse_insert(&one.text, &options) {
+            writeln!(out, "{}", print(&statement.statement))?;
+            if matches!(statement.statement, Statement::InsertValues) {
+                match parse_insert(&statement.text, &options) {
                     Ok(insert) => writeln!(out, "  {}", print_insert(&insert))?,
                     Err(error) => write!(out, "  {}", describe(&error))?,
                 }
@@ -65,13 +65,13 @@ fn print(statement: &Statement) -> String {
                 copy.table, copy.columns, copy.is_from, copy.format
             )
         }
-        Statement::CreateTableAs(of) => {
-            let kind = of.create.kind.as_ref().map_or_else(String::new, |kind| format!(" kind={kind}"));
-            let names = if of.names.is_empty() { String::new() } else { format!(" {:?}", of.names) };
-            let empty = if of.no_data { " with no data" } else { "" };
-            let table = &of.create.table;
-            let if_not_exists = of.create.if_not_exists;
-            format!("create {table:?}{names}{kind} if_not_exists={if_not_exists} as {}{empty}", of.query)
+        Statement::CreateTableAs(statement) => {
+            let kind = statement.create.kind.as_ref().map_or_else(String::new, |kind| format!(" kind={kind}"));
+            let names = if statement.names.is_empty() { String::new() } else { format!(" {:?}", statement.names) };
+            let empty = if statement.no_data { " with no data" } else { "" };
+            let table = &statement.create.table;
+            let if_not_exists = statement.create.if_not_exists;
+            format!("create {table:?}{names}{kind} if_not_exists={if_not_exists} as {}{empty}", statement.query)
         }
         Statement::CreateChildren(children) => {
             let children = children.iter().map(|child| {
@@ -288,11 +288,11 @@ fn long_chains_are_rebalanced() {
     assert!(depth(&expr) < 30, "{}", depth(&expr));
     // The order of the operands is unchanged.
     assert_eq!(expr.to_string(), both);
-    for (word, most) in [("UNION ALL", 20), ("INTERSECT", 20), ("EXCEPT", 800)] {
+    for (word, max_depth) in [("UNION ALL", 20), ("INTERSECT", 20), ("EXCEPT", 800)] {
         let sql = (0..800).map(|i| format!("SELECT {i}")).collect::<Vec<_>>().join(&format!(" {word} "));
         let parsed = parse(&sql, &ParserOptions::default()).expect("it is read").remove(0);
         let Statement::Query(query) = parsed.statement else { panic!("{sql}") };
-        assert!(depth_of_sets(&query.body) <= most, "{word}");
+        assert!(depth_of_sets(&query.body) <= max_depth, "{word}");
         assert_eq!(query.to_string(), sql);
     }
     let rows = format!("SELECT {}", row(20_002, " OR "));

@@ -149,14 +149,16 @@ fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
         DataType::Decimal64(_, scale) => Ok(decimal_writer::<datatypes::Decimal64Type>(array, *scale, target)),
         DataType::Decimal128(_, scale) => Ok(decimal_writer::<datatypes::Decimal128Type>(array, *scale, target)),
         DataType::Decimal256(_, scale) => Ok(decimal_writer::<datatypes::Decimal256Type>(array, *scale, target)),
-        DataType::Utf8 => text_writer(array.as_string::<i32>().clone(), target, |of, row| of.value(row)),
-        DataType::LargeUtf8 => text_writer(array.as_string::<i64>().clone(), target, |of, row| of.value(row)),
-        DataType::Utf8View => text_writer(array.as_string_view().clone(), target, |of, row| of.value(row)),
-        DataType::Binary => Ok(bytes_writer(array.as_binary::<i32>().clone(), target, |of, row| of.value(row))),
-        DataType::LargeBinary => Ok(bytes_writer(array.as_binary::<i64>().clone(), target, |of, row| of.value(row))),
-        DataType::BinaryView => Ok(bytes_writer(array.as_binary_view().clone(), target, |of, row| of.value(row))),
+        DataType::Utf8 => text_writer(array.as_string::<i32>().clone(), target, |array, row| array.value(row)),
+        DataType::LargeUtf8 => text_writer(array.as_string::<i64>().clone(), target, |array, row| array.value(row)),
+        DataType::Utf8View => text_writer(array.as_string_view().clone(), target, |array, row| array.value(row)),
+        DataType::Binary => Ok(bytes_writer(array.as_binary::<i32>().clone(), target, |array, row| array.value(row))),
+        DataType::LargeBinary => {
+            Ok(bytes_writer(array.as_binary::<i64>().clone(), target, |array, row| array.value(row)))
+        }
+        DataType::BinaryView => Ok(bytes_writer(array.as_binary_view().clone(), target, |array, row| array.value(row))),
         DataType::FixedSizeBinary(_) => {
-            Ok(bytes_writer(array.as_fixed_size_binary().clone(), target, |of, row| of.value(row)))
+            Ok(bytes_writer(array.as_fixed_size_binary().clone(), target, |array, row| array.value(row)))
         }
         DataType::Date32 => Ok(date_writer(array, target)),
         DataType::Date64 => cell_writer(&cast_array(array, &DataType::Date32)?, target),
@@ -179,7 +181,7 @@ fn required_cast(data_type: &DataType, pg_type: PgType) -> Option<DataType> {
         _ if is_text(pg_type) => true,
         DataType::Null => true,
         DataType::Boolean => pg_type == PgType::BOOL,
-        of if of.is_integer() => {
+        data_type if data_type.is_integer() => {
             matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8 | PgType::OID | PgType::XID)
                 || matches!(pg_type, PgType::NUMERIC | PgType::FLOAT4 | PgType::FLOAT8 | PgType::CHAR)
                 || pg_type.is_oid_alias()

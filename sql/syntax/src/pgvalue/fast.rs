@@ -182,16 +182,16 @@ const SHORT_TEXT_BYTES: usize = 16;
 /// Writes a length prefix and the `length` bytes at `all[at..]` to `cell`, and returns their total size. Short strings
 /// are copied at a fixed width for speed, which may overwrite `cell` beyond that size.
 #[inline]
-fn write_text(all: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
+fn write_text(texts: &[u8], at: usize, length: usize, cell: &mut [u8]) -> usize {
     if length <= SHORT_TEXT_BYTES
-        && let Some(text) = all[at..].first_chunk::<SHORT_TEXT_BYTES>()
+        && let Some(text) = texts[at..].first_chunk::<SHORT_TEXT_BYTES>()
         && let Some(target) = cell[PREFIX_BYTES..].first_chunk_mut::<SHORT_TEXT_BYTES>()
     {
         *target = *text;
         cell[..PREFIX_BYTES].copy_from_slice(&(length as u32).to_be_bytes());
         return PREFIX_BYTES + length;
     }
-    write_bytes(&all[at..at + length], cell)
+    write_bytes(&texts[at..at + length], cell)
 }
 
 /// The two digits of each number from 0 to 99.
@@ -295,13 +295,13 @@ const fn split_seconds<const PER_SECOND: i64>(value: i64) -> (i64, i64) {
 
 /// Formats a day like `2016-01-01`. Returns `None` outside the years 1 to 9999.
 fn format_date(day: i64) -> Option<[u8; 10]> {
-    let (year, month, of_month) = civil_from_days(day);
+    let (year, month, day_of_month) = civil_from_days(day);
     let year = u32::try_from(year).ok().filter(|year| (1..=9999).contains(year))?;
     let mut text = *b"0000-00-00";
     write_two_digits(&mut text[0..2], year / 100);
     write_two_digits(&mut text[2..4], year % 100);
     write_two_digits(&mut text[5..7], month);
-    write_two_digits(&mut text[8..10], of_month);
+    write_two_digits(&mut text[8..10], day_of_month);
     Some(text)
 }
 
@@ -340,12 +340,12 @@ mod tests {
 
     #[test]
     fn fast_and_general_encoders_agree() {
-        let of = ValueSettings::default;
+        let defaults = ValueSettings::default;
         let longs = [0, 7, 10, 42, 99, 100, 12_345, -1, -99, i64::MAX, i64::MIN];
-        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, false, of(), true);
-        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, true, of(), true);
-        assert_encoders_agree(Arc::new(Int64Array::from(vec![Some(5), None])), PgType::INT8, false, of(), true);
-        assert_encoders_agree(Arc::new(Int16Array::from(vec![-32768, 3])), PgType::INT2, false, of(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, false, defaults(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(longs.to_vec())), PgType::INT8, true, defaults(), true);
+        assert_encoders_agree(Arc::new(Int64Array::from(vec![Some(5), None])), PgType::INT8, false, defaults(), true);
+        assert_encoders_agree(Arc::new(Int16Array::from(vec![-32768, 3])), PgType::INT2, false, defaults(), true);
         let doubles = [
             0.0,
             -0.0,
@@ -362,37 +362,61 @@ mod tests {
             123_456.0,
         ];
         let odd = [f64::NAN, f64::INFINITY, f64::NEG_INFINITY];
-        let all: Vec<f64> = doubles.into_iter().chain(odd).collect();
-        assert_encoders_agree(Arc::new(Float64Array::from(all)), PgType::FLOAT8, false, of(), true);
+        let values: Vec<f64> = doubles.into_iter().chain(odd).collect();
+        assert_encoders_agree(Arc::new(Float64Array::from(values)), PgType::FLOAT8, false, defaults(), true);
         assert_encoders_agree(
             Arc::new(StringArray::from(vec!["", "ä", "long enough"])),
             PgType::TEXT,
             false,
-            of(),
+            defaults(),
             true,
         );
-        assert_encoders_agree(Arc::new(StringArray::from(vec!["", "ä"])), PgType::VARCHAR, true, of(), true);
+        assert_encoders_agree(Arc::new(StringArray::from(vec!["", "ä"])), PgType::VARCHAR, true, defaults(), true);
     }
 
     #[test]
     fn timestamp_encoders_agree() {
-        let of = |zone| ValueSettings { time_zone: zone, ..ValueSettings::default() };
+        let settings_in = |zone| ValueSettings { time_zone: zone, ..ValueSettings::default() };
         let millis =
             |values: Vec<i64>| -> ArrayRef { Arc::new(TimestampMillisecondArray::from(values).with_timezone("UTC")) };
         let near = vec![1_451_606_400_000, 1_451_606_399_999, 1_451_692_800_120, 1_456_704_000_000];
         for zone in [TimeZone::UTC, TimeZone::Fixed(7200), TimeZone::Fixed(-10_800)] {
-            assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(zone), true);
-            assert_encoders_agree(millis(vec![-1, 0, -86_400_001]), PgType::TIMESTAMPTZ, false, of(zone), true);
+            assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMPTZ, false, settings_in(zone), true);
+            assert_encoders_agree(
+                millis(vec![-1, 0, -86_400_001]),
+                PgType::TIMESTAMPTZ,
+                false,
+                settings_in(zone),
+                true,
+            );
         }
-        assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
-        assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMPTZ, false, of(TimeZone::Fixed(5400)), false);
+        assert_encoders_agree(millis(near.clone()), PgType::TIMESTAMP, false, settings_in(TimeZone::UTC), true);
+        assert_encoders_agree(
+            millis(near.clone()),
+            PgType::TIMESTAMPTZ,
+            false,
+            settings_in(TimeZone::Fixed(5400)),
+            false,
+        );
         let berlin = TimeZone::from_name("Europe/Berlin").expect("a zone");
-        assert_encoders_agree(millis(near), PgType::TIMESTAMPTZ, false, of(berlin), false);
-        assert_encoders_agree(millis(vec![0, 1_451_606_400_000]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
-        assert_encoders_agree(millis(vec![-62_135_596_800_001]), PgType::TIMESTAMPTZ, false, of(TimeZone::UTC), false);
+        assert_encoders_agree(millis(near), PgType::TIMESTAMPTZ, false, settings_in(berlin), false);
+        assert_encoders_agree(
+            millis(vec![0, 1_451_606_400_000]),
+            PgType::TIMESTAMPTZ,
+            false,
+            settings_in(TimeZone::UTC),
+            false,
+        );
+        assert_encoders_agree(
+            millis(vec![-62_135_596_800_001]),
+            PgType::TIMESTAMPTZ,
+            false,
+            settings_in(TimeZone::UTC),
+            false,
+        );
         let nanos = TimestampNanosecondArray::from(vec![1_451_606_400_123_456_789, 1_451_606_400_100_000_000]);
-        assert_encoders_agree(Arc::new(nanos), PgType::TIMESTAMP, false, of(TimeZone::UTC), true);
+        assert_encoders_agree(Arc::new(nanos), PgType::TIMESTAMP, false, settings_in(TimeZone::UTC), true);
         let infinite = TimestampMicrosecondArray::from(vec![i64::MAX, i64::MAX]);
-        assert_encoders_agree(Arc::new(infinite), PgType::TIMESTAMP, false, of(TimeZone::UTC), false);
+        assert_encoders_agree(Arc::new(infinite), PgType::TIMESTAMP, false, settings_in(TimeZone::UTC), false);
     }
 }

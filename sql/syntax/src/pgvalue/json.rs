@@ -150,17 +150,18 @@ fn normalize_number(number: &str) -> Result<String> {
     let (sign, bare) = mantissa.strip_prefix('-').map_or(("", mantissa), |bare| ("-", bare));
     let (whole, fraction) = bare.split_once('.').unwrap_or((bare, ""));
     let outside = || error!(NumericValueOutOfRange, "value overflows numeric format");
-    let exponent: i64 = exponent.parse().ok().filter(|of: &i64| of.abs() <= ADDED_MAX).ok_or_else(outside)?;
-    let all = format!("{whole}{fraction}");
+    let exponent: i64 =
+        exponent.parse().ok().filter(|exponent: &i64| exponent.abs() <= ADDED_MAX).ok_or_else(outside)?;
+    let digits = format!("{whole}{fraction}");
     let point = whole.len() as i64 + exponent;
     let scale = (fraction.len() as i64 - exponent).max(0) as usize;
-    let all = match usize::try_from(point) {
-        Ok(point) => format!("{all}{}", "0".repeat(point.saturating_sub(all.len()))),
-        Err(_) => format!("{}{all}", "0".repeat(point.unsigned_abs() as usize)),
+    let digits = match usize::try_from(point) {
+        Ok(point) => format!("{digits}{}", "0".repeat(point.saturating_sub(digits.len()))),
+        Err(_) => format!("{}{digits}", "0".repeat(point.unsigned_abs() as usize)),
     };
-    let (whole, fraction) = all.split_at(all.len() - scale);
+    let (whole, fraction) = digits.split_at(digits.len() - scale);
     let whole = whole.trim_start_matches('0');
-    let sign = if all.bytes().all(|digit| digit == b'0') { "" } else { sign };
+    let sign = if digits.bytes().all(|digit| digit == b'0') { "" } else { sign };
     let point = if fraction.is_empty() { "" } else { "." };
     Ok(format!("{sign}{}{point}{fraction}", if whole.is_empty() { "0" } else { whole }))
 }

@@ -186,8 +186,8 @@ pub(super) fn text_to_binary_writer<A: Send + Sync + 'static>(
     Ok(Box::new(move |row, out| {
         let text = value(&array, row);
         let scalar = super::decode::decode(target.pg_type, false, text.as_bytes(), &target.settings)?;
-        let one = scalar.to_array().map_err(model::Error::internal)?;
-        column_encoder(&one, &target)?.put(0, out)
+        let array = scalar.to_array().map_err(model::Error::internal)?;
+        column_encoder(&array, &target)?.put(0, out)
     }))
 }
 

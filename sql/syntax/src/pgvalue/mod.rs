@@ -108,12 +108,14 @@ impl RowEncoder {
         }
         let pairs = batch.columns().iter().zip(&self.columns);
         let columns = pairs.map(|(array, target)| encode::column_encoder(array, target)).collect::<Result<Vec<_>>>()?;
-        let most = columns.iter().map(ColumnEncoder::max_bytes).sum::<Option<usize>>();
-        let pieces = if most.is_some() { group_columns(&columns) } else { Vec::new() };
+        let cell_bytes = columns.iter().map(ColumnEncoder::max_bytes).sum::<Option<usize>>();
+        let pieces = if cell_bytes.is_some() { group_columns(&columns) } else { Vec::new() };
         Ok(BatchEncoder {
             columns,
             groups: pieces,
-            max_row_bytes: most.map(|most| most + ROW_HEADER_BYTES).filter(|most| *most <= FAST_ROW_BYTES_MAX),
+            max_row_bytes: cell_bytes
+                .map(|cell_bytes| cell_bytes + ROW_HEADER_BYTES)
+                .filter(|row_bytes| *row_bytes <= FAST_ROW_BYTES_MAX),
         })
     }
 }
@@ -151,7 +153,8 @@ impl BatchEncoder {
     ///
     /// The same as for [`BatchEncoder::put_data_row`]. `out` then ends with the previous row.
     pub fn put_data_rows(&self, rows: Range<usize>, enough: usize, out: &mut BytesMut) -> Result<usize> {
-        let mut room = vec![0; self.max_row_bytes.map_or(0, |most| (most * rows.len()).min(2 * FAST_ROW_BYTES_MAX))];
+        let mut room =
+            vec![0; self.max_row_bytes.map_or(0, |row_bytes| (row_bytes * rows.len()).min(2 * FAST_ROW_BYTES_MAX))];
         let mut next = rows.start;
         while next < rows.end && (next == rows.start || out.len() < enough) {
             let many = self.put_short_rows(next..rows.end, &mut room, out);
@@ -180,10 +183,10 @@ impl BatchEncoder {
     /// Assembles as many DataRow messages as fit in the scratch buffer `room`, and appends them. Stops at a row with a
     /// value that the fast path cannot write. Returns the number of rows written.
     fn put_short_rows(&self, rows: Range<usize>, room: &mut [u8], out: &mut BytesMut) -> usize {
-        let Some(most) = self.max_row_bytes else { return 0 };
+        let Some(row_bytes) = self.max_row_bytes else { return 0 };
         let mut at = 0;
         let mut next = rows.start;
-        'rows: while next < rows.end && room.len() - at >= most {
+        'rows: while next < rows.end && room.len() - at >= row_bytes {
             let mut end = at + ROW_HEADER_BYTES;
             for piece in &self.groups {
                 let written = match piece {

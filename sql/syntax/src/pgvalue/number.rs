@@ -20,7 +20,7 @@ pub(super) fn put_f64(out: &mut BytesMut, value: f64, extra_float_digits: i32) {
         if number.is_halfway(mantissa, shift) {
             number = (0..17)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))
-                .find(|of| of.value() == value.abs() && !of.is_halfway(mantissa, shift))
+                .find(|candidate| candidate.value() == value.abs() && !candidate.is_halfway(mantissa, shift))
                 .unwrap_or(number);
         }
         number.put(out, value.is_sign_negative(), 15);
@@ -55,7 +55,7 @@ pub(super) fn put_f32(out: &mut BytesMut, value: f32, extra_float_digits: i32) {
         if number.is_halfway(mantissa, shift) {
             number = (0..9)
                 .map(|digits| Scientific::parse(&format!("{:.digits$e}", value.abs())))
-                .find(|of| of.value() as f32 == value.abs() && !of.is_halfway(mantissa, shift))
+                .find(|candidate| candidate.value() as f32 == value.abs() && !candidate.is_halfway(mantissa, shift))
                 .unwrap_or(number);
         }
         number.put(out, value.is_sign_negative(), 6);

@@ -430,13 +430,13 @@ mod tests {
         // The scales that PostgreSQL 15 shows for 1 / 3.0, 10 / 4.0, 10000 / 3.0, 3 / 3.0, 0 / 3.0 and
         // 1.000000000000000000001 / 1.
         let number = |digits: &str, scale| (digits.parse().unwrap(), NumericShape::fixed(5, scale));
-        let of = |a, a_scale, b, b_scale| division_scale(number(a, a_scale), number(b, b_scale));
-        assert_eq!(of("1", 0, "30", 1), 20);
-        assert_eq!(of("10", 0, "40", 1), 16);
-        assert_eq!(of("10000", 0, "30", 1), 16);
-        assert_eq!(of("3", 0, "30", 1), 20);
-        assert_eq!(of("0", 0, "30", 1), 20);
-        assert_eq!(of("1000000000000000000001", 21, "1", 0), 21);
+        let scale_of = |a, a_scale, b, b_scale| division_scale(number(a, a_scale), number(b, b_scale));
+        assert_eq!(scale_of("1", 0, "30", 1), 20);
+        assert_eq!(scale_of("10", 0, "40", 1), 16);
+        assert_eq!(scale_of("10000", 0, "30", 1), 16);
+        assert_eq!(scale_of("3", 0, "30", 1), 20);
+        assert_eq!(scale_of("0", 0, "30", 1), 20);
+        assert_eq!(scale_of("1000000000000000000001", 21, "1", 0), 21);
     }
 
     #[test]
@@ -451,8 +451,8 @@ mod tests {
 
     #[test]
     fn types_preserve_display_scale() {
-        let one = NumericShape::fixed(1, 0).union(NumericShape::fixed(1, 1));
-        assert_eq!(display_scale(&one.arrow()), DisplayScale::Variable(0));
+        let shape = NumericShape::fixed(1, 0).union(NumericShape::fixed(1, 1));
+        assert_eq!(display_scale(&shape.arrow()), DisplayScale::Variable(0));
         assert_eq!(NumericShape::fixed(1, 1).union(NumericShape::fixed(3, 1)).arrow(), DataType::Decimal128(4, 1));
         assert_eq!(
             display_scale(&NumericShape::fixed(5, 2).quotient(NumericShape::fixed(10, 0)).arrow()),
@@ -463,10 +463,10 @@ mod tests {
 
     #[test]
     fn halves_round_away_from_zero() {
-        let of = |n| i256::from_i128(n);
-        assert_eq!(rescale_value(of(25), 1, 0), Some(of(3)));
-        assert_eq!(rescale_value(of(-25), 1, 0), Some(of(-3)));
-        assert_eq!(rescale_value(of(24), 1, 0), Some(of(2)));
-        assert_eq!(from_float(0.1, false), Some(of(10).checked_pow(27).unwrap()));
+        let wide = |n| i256::from_i128(n);
+        assert_eq!(rescale_value(wide(25), 1, 0), Some(wide(3)));
+        assert_eq!(rescale_value(wide(-25), 1, 0), Some(wide(-3)));
+        assert_eq!(rescale_value(wide(24), 1, 0), Some(wide(2)));
+        assert_eq!(from_float(0.1, false), Some(wide(10).checked_pow(27).unwrap()));
     }
 }

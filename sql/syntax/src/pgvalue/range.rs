@@ -27,7 +27,7 @@ pub const EMPTY: [i8; 2] = [-2, -3];
 #[must_use]
 pub fn range_fields(time_type: &DataType) -> Fields {
     let types = [time_type, &DataType::Int8, time_type, &DataType::Int8];
-    RANGE_FIELDS.into_iter().zip(types).map(|(name, own)| Field::new(name, own.clone(), true)).collect()
+    RANGE_FIELDS.into_iter().zip(types).map(|(name, data_type)| Field::new(name, data_type.clone(), true)).collect()
 }
 
 /// A range whose times are still text.

@@ -12,14 +12,14 @@ use crate::pgtype::PgType;
 /// Returns the writer for the values of a struct array.
 pub(super) fn record_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
     let binary = target.binary && target.pg_type == PgType::RECORD;
-    let one = |(values, field): (&ArrayRef, &Arc<_>)| {
+    let field_encoder = |(values, field): (&ArrayRef, &Arc<_>)| {
         let pg_type = PgType::from_field(field);
         let inner = ColumnFormat { pg_type, binary, settings: Arc::clone(&target.settings) };
         Ok((pg_type.oid, column_encoder(values, &inner)?))
     };
     let array = array.as_struct();
     let fields: Vec<(u32, ColumnEncoder)> =
-        array.columns().iter().zip(array.fields()).map(one).collect::<Result<_>>()?;
+        array.columns().iter().zip(array.fields()).map(field_encoder).collect::<Result<_>>()?;
     if binary {
         return Ok(Box::new(move |row, out| {
             out.put_i32(fields.len() as i32);

@@ -192,8 +192,8 @@ impl IntervalStyle {
     ///
     /// `InvalidParameterValue` if no style has this name.
     pub fn parse(text: &str) -> Result<Self> {
-        let all = [Self::Postgres, Self::PostgresVerbose, Self::SqlStandard, Self::Iso8601];
-        match all.into_iter().find(|style| style.name().eq_ignore_ascii_case(text.trim())) {
+        let styles = [Self::Postgres, Self::PostgresVerbose, Self::SqlStandard, Self::Iso8601];
+        match styles.into_iter().find(|style| style.name().eq_ignore_ascii_case(text.trim())) {
             Some(style) => Ok(style),
             None => Err(error!(InvalidParameterValue, "invalid value for parameter \"IntervalStyle\": \"{text}\"")
                 .with_hint("Available values: postgres, postgres_verbose, sql_standard, iso_8601.")),

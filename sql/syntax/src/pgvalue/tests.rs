@@ -38,10 +38,10 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 fn type_by_name(name: &str) -> PgType {
-    let of = |name: &str| PgType::SCALARS.iter().find(|of| of.name == name).copied().unwrap();
+    let type_named = |name: &str| PgType::SCALARS.iter().find(|pg_type| pg_type.name == name).copied().unwrap();
     match name.strip_prefix('_') {
-        Some(element) => of(element).array_type().unwrap(),
-        None => of(name),
+        Some(element) => type_named(element).array_type().unwrap(),
+        None => type_named(name),
     }
 }
 
@@ -205,8 +205,7 @@ fn bulk_and_single_row_encoding_agree() {
         Arc::new(StringArray::from_iter_values((0..700).map(text)))
     };
     let times = TimestampMillisecondArray::from_iter_values((0..700).map(|row| 1_451_606_400_000 + row * 777));
-    let small =
-        |most: i64| -> ArrayRef { Arc::new((0..700).map(|row| Some(row % (most + 1))).collect::<Int64Array>()) };
+    let small = |max: i64| -> ArrayRef { Arc::new((0..700).map(|row| Some(row % (max + 1))).collect::<Int64Array>()) };
     for long in [false, true] {
         let arrays: Vec<ArrayRef> = vec![
             Arc::new(Int64Array::from(longs.clone())),
@@ -324,7 +323,8 @@ proptest! {
     fn decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40),
         text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
         let settings = ValueSettings::default();
-        for pg_type in PgType::SCALARS.iter().copied().chain(PgType::SCALARS.iter().filter_map(|of| of.array_type())) {
+        let arrays = PgType::SCALARS.iter().filter_map(|scalar| scalar.array_type());
+        for pg_type in PgType::SCALARS.iter().copied().chain(arrays) {
             let _ = decode(pg_type, true, &bytes, &settings);
             let _ = decode(pg_type, false, &bytes, &settings);
             let _ = decode(pg_type, false, text.as_bytes(), &settings);

@@ -193,14 +193,14 @@ fn scan_line(bytes: &[u8], is_final: bool) -> Option<usize> {
 }
 
 /// Finds a separator or a closing quote. As in InfluxDB, a backslash escapes another one only in a string.
-fn find_unescaped(bytes: &[u8], wanted: u8) -> Option<usize> {
+fn find_unescaped(bytes: &[u8], needle: u8) -> Option<usize> {
     let mut at = 0;
     loop {
-        at += memchr2(wanted, b'\\', bytes.get(at..)?)?;
-        if bytes[at] == wanted {
+        at += memchr2(needle, b'\\', bytes.get(at..)?)?;
+        if bytes[at] == needle {
             return Some(at);
         }
-        at += 1 + usize::from(wanted == b'"' || bytes.get(at + 1) != Some(&b'\\'));
+        at += 1 + usize::from(needle == b'"' || bytes.get(at + 1) != Some(&b'\\'));
     }
 }
 

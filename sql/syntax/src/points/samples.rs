@@ -170,11 +170,11 @@ impl PointSource for SampleBatch {
     fn decode_series<'a>(&self, key: &'a [u8]) -> Result<Series<'a>> {
         if let Some((decode, marker)) = self.decoder.zip(key.iter().position(|byte| *byte == ENCODED_LABELS)) {
             let key = decode(&key[marker + 1..])?;
-            let own = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
+            let into_owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
             let Series { measurement, tags } = key.decode();
             return Ok(Series {
-                measurement: own(measurement),
-                tags: tags.into_iter().map(|(name, value)| (own(name), own(value))).collect(),
+                measurement: into_owned(measurement),
+                tags: tags.into_iter().map(|(name, value)| (into_owned(name), into_owned(value))).collect(),
             });
         }
         let key = std::str::from_utf8(key).map_err(|_| error!(CharacterNotInRepertoire, "invalid UTF-8"))?;

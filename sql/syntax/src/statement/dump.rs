@@ -40,7 +40,9 @@ pub fn encode_hypertable(table: &Relation) -> Option<String> {
     let mut table = table.hypertable().map(|_| table.clone())?;
     // The restored columns are numbered from 1.
     let ids: Vec<_> = table.columns.iter().map(|column| column.id).collect();
-    table.remap_columns(|id| ids.iter().position(|own| *own == id).map_or(id, |at| model::ColumnId(1 + at as u16)));
+    table.remap_columns(|id| {
+        ids.iter().position(|old_id| *old_id == id).map_or(id, |at| model::ColumnId(1 + at as u16))
+    });
     let hypertable = table.hypertable()?;
     let query = table.materialized_query();
     let json = match (HypertableOptions { is_only_declared: false, ..table.hypertable_options() }) {

@@ -27,25 +27,26 @@ use crate::floats;
 
 /// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
 pub(super) fn all() -> Vec<AggregateUDF> {
-    let of = |stock: Arc<AggregateUDF>, sample, root| {
+    let variance_function = |stock: Arc<AggregateUDF>, sample, root| {
         AggregateUDF::from(VarianceFunction { builtin: stock, formula: VarianceFormula { sample, root } })
     };
     let deviations = [
-        of(stddev_udaf(), true, true),
-        of(stddev_pop_udaf(), false, true),
-        of(var_samp_udaf(), true, false),
-        of(var_pop_udaf(), false, false),
+        variance_function(stddev_udaf(), true, true),
+        variance_function(stddev_pop_udaf(), false, true),
+        variance_function(var_samp_udaf(), true, false),
+        variance_function(var_pop_udaf(), false, false),
     ];
     deviations.into_iter().chain(regression::all()).chain(bits::all()).collect()
 }
 
 /// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
 pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
-    let result = move |of: CompensatedSum| {
+    let result = move |total: CompensatedSum| {
         // Do not add a zero correction, which would turn -0 into 0.
-        let sum = if of.sum.is_finite() && of.compensation != 0.0 { of.sum + of.compensation } else { of.sum };
+        let sum =
+            if total.sum.is_finite() && total.compensation != 0.0 { total.sum + total.compensation } else { total.sum };
         let sum = if sum.is_nan() { f64::NAN } else { sum };
-        (of.count > 0).then(|| if average { sum / of.count as f64 } else { sum })
+        (total.count > 0).then(|| if average { sum / total.count as f64 } else { sum })
     };
     SlidingAccumulator::boxed(move |queue: &FrameQueue<CompensatedSum>| Ok(result(queue.aggregate()).into()))
 }
@@ -337,10 +338,10 @@ struct VarianceFormula {
 }
 
 impl VarianceFormula {
-    fn evaluate(self, of: VarianceState) -> Option<f64> {
-        let divisor = of.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
+    fn evaluate(self, state: VarianceState) -> Option<f64> {
+        let divisor = state.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
         // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
-        let variance = if of.mean.is_finite() { of.squares / divisor as f64 } else { f64::NAN };
+        let variance = if state.mean.is_finite() { state.squares / divisor as f64 } else { f64::NAN };
         Some(if self.root { variance.sqrt() } else { variance })
     }
 }

@@ -126,7 +126,7 @@ impl PartialAggregate for PairSums {
             let count = self.count + other.count;
             let weight = other.count / (count * self.count);
             // The distance between the two means, times the number of earlier rows.
-            let distance = |own: f64, added: f64| added / other.count * count - (own + added);
+            let distance = |earlier: f64, added: f64| added / other.count * count - (earlier + added);
             let x = self.x.merge(other.x, distance(self.x.sum, other.x.sum), weight);
             let y = self.y.merge(other.y, distance(self.y.sum, other.y.sum), weight);
             self.products += other.products + x * y * weight;

@@ -65,19 +65,19 @@ impl ValueSet {
         Ok(Self { values, state, first, next, fingerprint: mark, bounds: ends })
     }
 
-    /// Tests each value of `wanted` for membership. The result is NULL if the value is NULL, or if it is not found and
+    /// Tests each value of `probes` for membership. The result is NULL if the value is NULL, or if it is not found and
     /// the list contains a NULL.
-    fn contains(&self, wanted: &ArrayRef) -> Result<BooleanArray> {
-        let wanted = if wanted.data_type() == self.values.data_type() {
-            Arc::clone(wanted)
+    fn contains(&self, probes: &ArrayRef) -> Result<BooleanArray> {
+        let probes = if probes.data_type() == self.values.data_type() {
+            Arc::clone(probes)
         } else {
-            cast(wanted, self.values.data_type())?
+            cast(probes, self.values.data_type())?
         };
-        let same = make_comparator(&wanted, &self.values, SortOptions::default())?;
+        let same = make_comparator(&probes, &self.values, SortOptions::default())?;
         let otherwise = (self.values.null_count() == 0).then_some(false);
-        with_hashes([wanted.as_ref()], &self.state, |hashes| {
-            let one = |(at, hash): (usize, &u64)| {
-                if wanted.is_null(at) {
+        with_hashes([probes.as_ref()], &self.state, |hashes| {
+            let contains_row = |(at, hash): (usize, &u64)| {
+                if probes.is_null(at) {
                     return None;
                 }
                 let mut place = self.first.get(hash).copied();
@@ -90,7 +90,7 @@ impl ValueSet {
                 }
                 otherwise
             };
-            Ok(hashes.iter().enumerate().map(one).collect())
+            Ok(hashes.iter().enumerate().map(contains_row).collect())
         })
     }
 }
@@ -101,14 +101,14 @@ struct InSet {
     signature: Signature,
 }
 
-/// Builds an expression that tests whether `expr`, of type `of`, is in the list `values`. Returns `None` if the types
-/// cannot be compared directly.
-pub fn in_set_expr(expr: &Expr, of: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
+/// Builds an expression that tests whether `expr`, of type `data_type`, is in the list `values`. Returns `None` if the
+/// types cannot be compared directly.
+pub fn in_set_expr(expr: &Expr, data_type: &DataType, values: &ArrayRef) -> Result<Option<Expr>> {
     let values = match values.data_type() {
-        same if same == of && !of.is_floating() && !of.is_nested() => Arc::clone(values),
-        other if of.is_integer() && other.is_integer() => {
+        same if same == data_type && !data_type.is_floating() && !data_type.is_nested() => Arc::clone(values),
+        other if data_type.is_integer() && other.is_integer() => {
             // A value that does not fit the type cannot equal any value of that type, so it is dropped.
-            let fitting = cast_with_options(values, of, &CastOptions { safe: true, ..CastOptions::default() })?;
+            let fitting = cast_with_options(values, data_type, &CastOptions { safe: true, ..CastOptions::default() })?;
             let kept = or(&arrow::compute::is_not_null(&fitting)?, &is_null(values)?)?;
             filter(&fitting, &kept)?
         }
@@ -169,8 +169,8 @@ impl ScalarUDFImpl for InSet {
     /// Returns the column name of this `IN` test in a plan. It includes a hash of the list, so that tests of one
     /// expression against different lists get different names.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        let of = args.iter().map(|arg| arg.schema_name().to_string()).collect::<String>();
-        Ok(format!("{of} in {} values {:x}", self.set.values.len(), self.set.fingerprint))
+        let operand = args.iter().map(|arg| arg.schema_name().to_string()).collect::<String>();
+        Ok(format!("{operand} in {} values {:x}", self.set.values.len(), self.set.fingerprint))
     }
 
     fn signature(&self) -> &Signature {
@@ -183,9 +183,9 @@ impl ScalarUDFImpl for InSet {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.first() {
-            Some(ColumnarValue::Array(wanted)) => Ok(ColumnarValue::Array(Arc::new(self.set.contains(wanted)?))),
-            Some(ColumnarValue::Scalar(wanted)) => {
-                let found = self.set.contains(&wanted.to_array()?)?;
+            Some(ColumnarValue::Array(probes)) => Ok(ColumnarValue::Array(Arc::new(self.set.contains(probes)?))),
+            Some(ColumnarValue::Scalar(probe)) => {
+                let found = self.set.contains(&probe.to_array()?)?;
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
             }
             None => exec_err!("list membership test is missing its argument"),
@@ -221,10 +221,10 @@ impl ScalarUDFImpl for AnyFunction {
     /// Switches to a hash set if the array has become a constant during optimization, as `string_to_array('1,2',
     /// ',')::int[]` does.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        if let [wanted, Expr::Literal(ScalarValue::List(list), _)] = args.as_slice()
+        if let [probe, Expr::Literal(ScalarValue::List(list), _)] = args.as_slice()
             && list.is_valid(0)
             && !list.value(0).is_empty()
-            && let Some(known) = in_set_expr(wanted, &info.get_data_type(wanted)?, &list.value(0))?
+            && let Some(known) = in_set_expr(probe, &info.get_data_type(probe)?, &list.value(0))?
         {
             return Ok(ExprSimplifyResult::Simplified(known));
         }
@@ -233,9 +233,9 @@ impl ScalarUDFImpl for AnyFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let call = Call::from_args(&args);
-        let [wanted, arrays] = args.args.as_slice() else { return exec_err!("= ANY requires a value and an array") };
+        let [probes, arrays] = args.args.as_slice() else { return exec_err!("= ANY requires a value and an array") };
         let count = args.number_rows;
-        let wanted = normalize_values(&wanted.to_array(count)?);
+        let probes = normalize_values(&probes.to_array(count)?);
         let mut found = BooleanBuilder::with_capacity(count);
         let mut members = None;
         for row in 0..count {
@@ -248,7 +248,7 @@ impl ScalarUDFImpl for AnyFunction {
                     None => ElementSet::from_array(&call, &array.to_array()?, 0)?,
                 },
             };
-            found.append_option(here.contains(value_to_text(&call, &wanted, &args.arg_fields[0], row)?));
+            found.append_option(here.contains(value_to_text(&call, &probes, &args.arg_fields[0], row)?));
             members = Some(here);
         }
         Ok(ColumnarValue::Array(Arc::new(found.finish())))
@@ -282,10 +282,10 @@ impl ElementSet {
         Ok(Self { texts: Some(members.into_iter().flatten().collect()), has_null })
     }
 
-    fn contains(&self, wanted: Option<String>) -> Option<bool> {
+    fn contains(&self, probe: Option<String>) -> Option<bool> {
         let texts = self.texts.as_ref()?;
-        match wanted {
-            Some(wanted) if texts.contains(&wanted) => Some(true),
+        match probe {
+            Some(probe) if texts.contains(&probe) => Some(true),
             Some(_) => (!self.has_null).then_some(false),
             None => (texts.is_empty() && !self.has_null).then_some(false),
         }
@@ -307,25 +307,25 @@ mod tests {
 
     use super::*;
 
-    fn test_membership(values: ArrayRef, wanted: ArrayRef) -> Vec<Option<bool>> {
-        let found = ValueSet::new(values).expect("a set").contains(&wanted).expect("answers");
+    fn test_membership(values: ArrayRef, probes: ArrayRef) -> Vec<Option<bool>> {
+        let found = ValueSet::new(values).expect("a set").contains(&probes).expect("answers");
         found.iter().collect()
     }
 
     #[test]
     fn set_membership_follows_null_semantics() {
-        let wanted: ArrayRef = Arc::new(Int32Array::from(vec![Some(7), Some(8), None]));
+        let probes: ArrayRef = Arc::new(Int32Array::from(vec![Some(7), Some(8), None]));
         let values = |values: Vec<Option<i32>>| Arc::new(Int32Array::from(values)) as ArrayRef;
         assert_eq!(
-            test_membership(values(vec![Some(7), Some(7), Some(9)]), Arc::clone(&wanted)),
+            test_membership(values(vec![Some(7), Some(7), Some(9)]), Arc::clone(&probes)),
             [Some(true), Some(false), None]
         );
-        assert_eq!(test_membership(values(vec![Some(7), None]), Arc::clone(&wanted)), [Some(true), None, None]);
-        assert_eq!(test_membership(values(vec![None]), wanted), [None, None, None]);
+        assert_eq!(test_membership(values(vec![Some(7), None]), Arc::clone(&probes)), [Some(true), None, None]);
+        assert_eq!(test_membership(values(vec![None]), probes), [None, None, None]);
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..5000).map(|n| n.to_string())));
-        let wanted: ArrayRef = Arc::new(StringArray::from(vec!["0", "4999", "5000", "", "00"]));
+        let probes: ArrayRef = Arc::new(StringArray::from(vec!["0", "4999", "5000", "", "00"]));
         let found = [true, true, false, false, false].map(Some);
-        assert_eq!(test_membership(texts, wanted), found);
+        assert_eq!(test_membership(texts, probes), found);
     }
 
     #[test]

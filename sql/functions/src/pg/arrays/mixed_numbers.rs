@@ -50,12 +50,16 @@ impl ScalarUDFImpl for MixedNumbers {
 
     fn coerce_types(&self, given: &[DataType]) -> Result<Vec<DataType>> {
         let numeric = given.iter().map(base_type).find(DataType::is_decimal);
-        let array = given.iter().find(|of| matches!(of, DataType::List(_)));
+        let array = given.iter().find(|data_type| matches!(data_type, DataType::List(_)));
         let literal = array.map(|array| if self.name() == "nullif" { array.clone() } else { base_type(array) });
-        let field = |of: &DataType| {
-            let of = literal.as_ref().filter(|to| of.is_string() && !to.is_null()).unwrap_or(of);
-            let element = numeric.as_ref().filter(|_| array.is_some() && base_type(of).is_numeric());
-            Arc::new(Field::new("", element.map_or_else(|| of.clone(), |to| with_element_type(of, to)), true))
+        let field = |data_type: &DataType| {
+            let data_type = literal.as_ref().filter(|to| data_type.is_string() && !to.is_null()).unwrap_or(data_type);
+            let element = numeric.as_ref().filter(|_| array.is_some() && base_type(data_type).is_numeric());
+            Arc::new(Field::new(
+                "",
+                element.map_or_else(|| data_type.clone(), |to| with_element_type(data_type, to)),
+                true,
+            ))
         };
         let fields = fields_with_udf(&given.iter().map(field).collect::<Vec<_>>(), self.inner.as_ref())?;
         Ok(fields.iter().map(|field| field.data_type().clone()).collect())

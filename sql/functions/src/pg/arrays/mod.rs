@@ -81,8 +81,8 @@ pub fn single_element_function() -> &'static Arc<ScalarUDF> {
 }
 
 fn nullable_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [of] = fields else { return plan_err!("{AS_NULLABLE} takes one argument") };
-    Ok(Arc::new(of.as_ref().clone().with_nullable(true)))
+    let [argument] = fields else { return plan_err!("{AS_NULLABLE} takes one argument") };
+    Ok(Arc::new(argument.as_ref().clone().with_nullable(true)))
 }
 
 fn values_marker_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -104,7 +104,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf(COMPARED_ARRAY, compared_array_type, |_, _, _, _| {
             Err(to_datafusion(model::error!(WrongObjectType, "ANY and ALL require an array on the right side")))
         }),
-        BatchFunction::udf("array_dims", |of| same_type(of).and(text_type(of)), array_dims),
+        BatchFunction::udf("array_dims", |fields| same_type(fields).and(text_type(fields)), array_dims),
         BatchFunction::udf("array_ndims", int4_type, array_ndims),
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
@@ -199,13 +199,14 @@ fn array_dims(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) ->
 /// Implements `cardinality`, which counts the elements in all dimensions.
 fn cardinality(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
-    let all = |row: usize| (1..).map_while(|dimension| dimension_length(&lists, row, dimension)).product::<i32>();
-    Ok(Arc::new((0..count).map(|row| lists.is_valid(row).then(|| all(row))).collect::<Int32Array>()))
+    let count_elements =
+        |row: usize| (1..).map_while(|dimension| dimension_length(&lists, row, dimension)).product::<i32>();
+    Ok(Arc::new((0..count).map(|row| lists.is_valid(row).then(|| count_elements(row))).collect::<Int32Array>()))
 }
 
 /// Implements `array_remove`: removes the elements that equal the second argument, which may be NULL.
-fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let (Some(lists), DataType::List(item)) = (as_list_array(&args[0])?, of.data_type()) else {
+fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let (Some(lists), DataType::List(item)) = (as_list_array(&args[0])?, result.data_type()) else {
         return Ok(Arc::clone(&args[0]));
     };
     let unwanted = cast(&args[1], item.data_type())?;
@@ -225,21 +226,21 @@ fn array_remove(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) ->
     Ok(Arc::new(ListArray::new(item.clone(), OffsetBuffer::from_lengths(lengths), values, nulls)))
 }
 
-/// Returns `of(length)` for each SQL array in `args[0]`, which implements functions such as `array_length` and
+/// Returns `map_length(length)` for each SQL array in `args[0]`, which implements functions such as `array_length` and
 /// `array_upper`. `args[1]`, if present, is the dimension to measure; the default is 1.
-fn map_lengths(args: &[ArrayRef], count: usize, of: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
+fn map_lengths(args: &[ArrayRef], count: usize, map_length: fn(i32) -> Option<i32>) -> Result<ArrayRef> {
     let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::new(Int32Array::new_null(count))) };
     let dimension = match args.get(1) {
         Some(array) => Some(cast(array, &DataType::Int64)?),
         None => None,
     };
-    let wanted = |row: usize| {
+    let dimension_at = |row: usize| {
         let Some(dimension) = &dimension else { return Some(1) };
         dimension.is_valid(row).then(|| dimension.as_primitive::<Int64Type>().value(row))
     };
     let value = |row: usize| {
-        let dimension = wanted(row).filter(|_| lists.is_valid(row))?;
-        dimension_length(&lists, row, dimension).and_then(of)
+        let dimension = dimension_at(row).filter(|_| lists.is_valid(row))?;
+        dimension_length(&lists, row, dimension).and_then(map_length)
     };
     Ok(Arc::new((0..count).map(value).collect::<Int32Array>()))
 }
@@ -271,8 +272,8 @@ fn first_subscript(call: &Call<'_>) -> i32 {
 }
 
 fn vector_array_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [of] = fields else { return plan_err!("pg_members takes one argument") };
-    Ok(Arc::new(Field::new("members", of.data_type().clone(), true)))
+    let [argument] = fields else { return plan_err!("pg_members takes one argument") };
+    Ok(Arc::new(Field::new("members", argument.data_type().clone(), true)))
 }
 
 /// Returns the range that one list occupies in the shared array of elements. The range of a NULL list is empty.
@@ -306,8 +307,8 @@ fn flat_type(fields: &[FieldRef]) -> Result<FieldRef> {
     }
 }
 
-fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
+fn flatten(_: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), result.data_type()) else {
         return Ok(Arc::clone(&args[0]));
     };
     let mut offsets = lists.offsets().clone();
@@ -336,7 +337,8 @@ fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
     let (Some(lists), Some([values, separators])) = (lists, columns) else {
         return exec_err!("string_agg expected a list of value and separator pairs");
     };
-    if [values, separators].iter().any(|of| !of.data_type().is_string() && !of.data_type().is_null()) {
+    if [values, separators].iter().any(|argument| !argument.data_type().is_string() && !argument.data_type().is_null())
+    {
         let error =
             model::error!(FeatureNotSupported, "string_agg with a non-constant separator supports only text values");
         return Err(to_datafusion(error));
@@ -350,7 +352,9 @@ fn join_pairs(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Re
         let mut places = element_range(lists, row).filter(|at| values.is_valid(*at));
         let first = places.next().map(|at| values.value(at).to_owned());
         let separator = |at| if separators.is_valid(at) { separators.value(at) } else { "" };
-        out.append_option(first.map(|first| places.fold(first, |all, at| all + separator(at) + values.value(at))));
+        out.append_option(
+            first.map(|first| places.fold(first, |joined, at| joined + separator(at) + values.value(at))),
+        );
     }
     Ok(Arc::new(out.finish()))
 }
@@ -365,8 +369,10 @@ fn single_element_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Returns the only element of each array, or NULL if it is empty. The array holds the collected rows of a correlated
 /// scalar subquery.
-fn single_element(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+fn single_element(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else {
+        return Ok(arrow::array::new_null_array(result.data_type(), count));
+    };
     let mut indices = UInt32Builder::with_capacity(count);
     for row in 0..count {
         match if lists.is_valid(row) { lists.value_length(row) } else { 0 } {
@@ -392,9 +398,11 @@ pub(super) fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Replaces NULL with an empty array, which is the value of `ARRAY(subquery)` if the subquery returns no rows.
-fn null_to_empty(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn null_to_empty(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
     let Some(lists) = as_list_array(&args[0])? else { return Ok(Arc::clone(&args[0])) };
-    let DataType::List(item) = of.data_type() else { return exec_err!("the result of ARRAY() must have a list type") };
+    let DataType::List(item) = result.data_type() else {
+        return exec_err!("the result of ARRAY() must have a list type");
+    };
     if lists.null_count() == 0 {
         return Ok(Arc::new(lists));
     }
@@ -421,11 +429,13 @@ fn expand_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Implements `information_schema._pg_expandarray`. Returns a list of (x, n): each element with its 1-based position.
-fn expand_array(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else {
+fn expand_array(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let DataType::List(item) = result.data_type() else {
         return exec_err!("the result of _pg_expandarray must have a list type");
     };
-    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
+    let Some(lists) = as_list_array(&args[0])? else {
+        return Ok(arrow::array::new_null_array(result.data_type(), count));
+    };
     let mut numbers = Vec::new();
     let mut indices = UInt32Builder::new();
     let mut lengths = Vec::with_capacity(count);
@@ -451,9 +461,13 @@ fn texts_type(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Converts arrays of OIDs to arrays of names, as `regtype[]` and similar types print them.
-fn oids_to_names(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let Some(lists) = as_list_array(&args[0])? else { return Ok(arrow::array::new_null_array(of.data_type(), count)) };
-    let DataType::List(item) = of.data_type() else { return exec_err!("the result of pg_names must have a list type") };
+fn oids_to_names(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let Some(lists) = as_list_array(&args[0])? else {
+        return Ok(arrow::array::new_null_array(result.data_type(), count));
+    };
+    let DataType::List(item) = result.data_type() else {
+        return exec_err!("the result of pg_names must have a list type");
+    };
     let values = cast(lists.values(), &DataType::Int64)?;
     let oids = values.as_primitive::<arrow::datatypes::Int64Type>();
     let kind = match args.get(1).map(|kind| kind.as_string::<i32>()).filter(|kinds| !kinds.is_empty()) {
@@ -498,9 +512,9 @@ pub(super) fn to_text(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &Fiel
     }
     let mut out = StringBuilder::with_capacity(count, count * 8);
     let settings = super::casts::text::value_settings(call)?;
-    let of = PgType::from_field(&call.fields[0]);
+    let pg_type = PgType::from_field(&call.fields[0]);
     for row in 0..count {
-        out.append_option(syntax::pgvalue::value_text(array, row, of, &settings).map_err(to_datafusion)?);
+        out.append_option(syntax::pgvalue::value_text(array, row, pg_type, &settings).map_err(to_datafusion)?);
     }
     Ok(Arc::new(out.finish()))
 }

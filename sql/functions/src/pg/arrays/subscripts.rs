@@ -74,7 +74,7 @@ fn subscript(call: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> 
 
 fn slice(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Result<ArrayRef> {
     let bounds: Vec<Int64Array> = args[1..].iter().map(to_numbers).collect::<Result<_>>()?;
-    let nulls = args.iter().fold(None, |all, arg| NullBuffer::union(all.as_ref(), arg.logical_nulls().as_ref()));
+    let nulls = args.iter().fold(None, |nulls, arg| NullBuffer::union(nulls.as_ref(), arg.logical_nulls().as_ref()));
     slice_dimension(&args[0], (0..count).map(|row| (row, row)).collect(), &bounds, nulls)
 }
 
@@ -89,7 +89,7 @@ fn slice_dimension(
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
     let DataType::List(item) = values.data_type() else {
-        return Ok(take(values, &UInt64Array::from_iter_values(places.iter().map(|of| of.1 as u64)), None)?);
+        return Ok(take(values, &UInt64Array::from_iter_values(places.iter().map(|place| place.1 as u64)), None)?);
     };
     let lists = values.as_list::<i32>();
     let kept: Vec<_> = places.into_iter().map(|(row, place)| (row, slice_range(lists, place, bounds, row))).collect();
@@ -103,9 +103,9 @@ fn slice_dimension(
 /// `bounds[0][row]` and the upper bound is `bounds[1][row]`. The range is empty if the slice of any inner dimension is
 /// empty.
 fn slice_range(lists: &ListArray, place: usize, bounds: &[Int64Array], row: usize) -> Range<usize> {
-    let all = element_range(lists, place);
-    let [lower, upper, further @ ..] = bounds else { return all };
-    let clamp = |offset: i64| all.start + offset.clamp(0, all.len() as i64) as usize;
+    let elements = element_range(lists, place);
+    let [lower, upper, further @ ..] = bounds else { return elements };
+    let clamp = |offset: i64| elements.start + offset.clamp(0, elements.len() as i64) as usize;
     let kept = clamp(lower.value(row).saturating_sub(1))..clamp(upper.value(row));
     let is_empty = kept.is_empty()
         || match lists.values().as_list_opt() {

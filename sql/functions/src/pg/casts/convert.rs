@@ -124,7 +124,7 @@ impl Conversion {
             }
             (DataType::Interval(_) | DataType::Duration(_), DataType::Time32(_) | DataType::Time64(_)) => {
                 const DAY: i64 = 86_400_000_000_000;
-                let nanos = to_intervals(array)?.unary::<_, Int64Type>(|of| of.nanoseconds.rem_euclid(DAY));
+                let nanos = to_intervals(array)?.unary::<_, Int64Type>(|interval| interval.nanoseconds.rem_euclid(DAY));
                 Ok(cast(&cast(&nanos, &DataType::Time64(TimeUnit::Nanosecond))?, &self.arrow)?)
             }
             (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(to_intervals(array)?)),
@@ -137,7 +137,7 @@ impl Conversion {
         let texts = cast(array, &DataType::Utf8)?;
         let settings = super::text::value_settings(call)?;
         let none = ScalarValue::try_from(&self.arrow)?;
-        let one = |text: Option<&str>| match text {
+        let parse = |text: Option<&str>| match text {
             None => Ok(none.clone()),
             Some(text) => {
                 let value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
@@ -151,7 +151,7 @@ impl Conversion {
                 value.cast_to(&self.arrow)
             }
         };
-        let values = texts.as_string::<i32>().iter().map(one).collect::<Result<Vec<_>>>()?;
+        let values = texts.as_string::<i32>().iter().map(parse).collect::<Result<Vec<_>>>()?;
         if values.is_empty() {
             return Ok(arrow::array::new_empty_array(&self.arrow));
         }
@@ -166,23 +166,23 @@ impl Conversion {
     fn round_to_integer(&self, array: &ArrayRef) -> Result<ArrayRef> {
         let whole: ArrayRef = if array.data_type().is_floating() {
             let wide = cast(array, &DataType::Float64)?;
-            let one = |value: f64| {
+            let round = |value: f64| {
                 let rounded = value.round_ties_even();
                 // These are the bounds of i64 as doubles. NaN is outside every range.
                 let fits = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&rounded);
                 if fits { Ok(rounded as i64) } else { Err(self.out_of_range()) }
             };
             let wide = wide.as_primitive::<Float64Type>();
-            Arc::new(wide.iter().map(|value| value.map(one).transpose()).collect::<Result<Int64Array>>()?)
+            Arc::new(wide.iter().map(|value| value.map(round).transpose()).collect::<Result<Int64Array>>()?)
         } else if let Some(shape) =
             NumericShape::from_arrow(array.data_type()).filter(|_| !array.data_type().is_integer())
         {
-            let one = |value: i256| {
-                let whole = numeric::rescale_value(value, shape.scale, 0).and_then(|of| of.to_i128());
-                whole.and_then(|of| i64::try_from(of).ok()).ok_or_else(|| self.out_of_range())
+            let round = |value: i256| {
+                let whole = numeric::rescale_value(value, shape.scale, 0).and_then(|unscaled| unscaled.to_i128());
+                whole.and_then(|unscaled| i64::try_from(unscaled).ok()).ok_or_else(|| self.out_of_range())
             };
             let values = to_unscaled(array)?;
-            Arc::new(values.iter().map(|value| value.map(one).transpose()).collect::<Result<Int64Array>>()?)
+            Arc::new(values.iter().map(|value| value.map(round).transpose()).collect::<Result<Int64Array>>()?)
         } else {
             Arc::clone(array)
         };

@@ -35,33 +35,33 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("pg_char", |_| result_field(PgType::CHAR), cast_to_char),
         BatchFunction::udf(
             "pg_name",
-            |of| checked_type(of, PgType::NAME),
+            |fields| checked_type(fields, PgType::NAME),
             |call, args, count, _| truncate_to_length(call, args, count, false),
         ),
-        BatchFunction::udf("pg_text_array", |of| array_type(of, PgType::TEXT), cast_array),
-        BatchFunction::udf("pg_varchar_array", |of| array_type(of, PgType::VARCHAR), cast_array),
-        BatchFunction::udf("pg_uuid_array", |of| array_type(of, PgType::UUID), cast_array),
-        BatchFunction::udf("pg_inet_array", |of| array_type(of, PgType::INET), cast_array),
-        BatchFunction::udf("pg_json_array", |of| array_type(of, PgType::JSON), cast_array),
-        BatchFunction::udf("pg_jsonb_array", |of| array_type(of, PgType::JSONB), cast_array),
+        BatchFunction::udf("pg_text_array", |fields| array_type(fields, PgType::TEXT), cast_array),
+        BatchFunction::udf("pg_varchar_array", |fields| array_type(fields, PgType::VARCHAR), cast_array),
+        BatchFunction::udf("pg_uuid_array", |fields| array_type(fields, PgType::UUID), cast_array),
+        BatchFunction::udf("pg_inet_array", |fields| array_type(fields, PgType::INET), cast_array),
+        BatchFunction::udf("pg_json_array", |fields| array_type(fields, PgType::JSON), cast_array),
+        BatchFunction::udf("pg_jsonb_array", |fields| array_type(fields, PgType::JSONB), cast_array),
         BatchFunction::udf(
             "pg_json",
-            |of| checked_type(of, PgType::JSON),
+            |fields| checked_type(fields, PgType::JSON),
             |call, args, count, _| parse_and_normalize(call, args, count, PgType::JSON),
         ),
         BatchFunction::udf(
             "pg_jsonb",
-            |of| checked_type(of, PgType::JSONB),
+            |fields| checked_type(fields, PgType::JSONB),
             |call, args, count, _| parse_and_normalize(call, args, count, PgType::JSONB),
         ),
         BatchFunction::udf(
             "pg_uuid",
-            |of| checked_type(of, PgType::UUID),
+            |fields| checked_type(fields, PgType::UUID),
             |call, args, count, _| parse_and_normalize(call, args, count, PgType::UUID),
         ),
         BatchFunction::udf(
             "pg_inet",
-            |of| checked_type(of, PgType::INET),
+            |fields| checked_type(fields, PgType::INET),
             |call, args, count, _| parse_and_normalize(call, args, count, PgType::INET),
         ),
     ]
@@ -78,8 +78,8 @@ fn array_type(fields: &[FieldRef], element: PgType) -> Result<FieldRef> {
     }
 }
 
-fn cast_array(call: &Call<'_>, args: &[ArrayRef], _: usize, of: &FieldRef) -> Result<ArrayRef> {
-    super::convert::Conversion::new(PgType::from_field(of), of.data_type().clone()).convert(call, &args[0])
+fn cast_array(call: &Call<'_>, args: &[ArrayRef], _: usize, result: &FieldRef) -> Result<ArrayRef> {
+    super::convert::Conversion::new(PgType::from_field(result), result.data_type().clone()).convert(call, &args[0])
 }
 
 /// Casts to `"char"`. An integer or an octal escape `\ooo` gives the byte value. Any other string yields its first
@@ -134,14 +134,14 @@ fn truncate_to_length(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: 
         None => None,
     };
     let length = length.map(|length| usize::try_from(length).unwrap_or(usize::MAX));
-    let of = call.fields.first().map_or_else(|| Arc::new(Field::new("text", DataType::Utf8, true)), Arc::clone);
+    let source = call.fields.first().map_or_else(|| Arc::new(Field::new("text", DataType::Utf8, true)), Arc::clone);
     let mut out = StringBuilder::with_capacity(count, count * 8);
     for row in 0..count {
-        let Some(mut text) = value_to_text(call, &args[0], &of, row)? else {
+        let Some(mut text) = value_to_text(call, &args[0], &source, row)? else {
             out.append_null();
             continue;
         };
-        if *of.data_type() == DataType::Boolean {
+        if *source.data_type() == DataType::Boolean {
             text = if text == "t" { "true" } else { "false" }.to_owned();
         }
         if let Some(length) = length {

@@ -75,7 +75,9 @@ impl TypeLabel {
     /// Returns the label that `expr` assigns, if it is a call built by [`attach_label`].
     pub fn from_expr(expr: &Expr) -> Option<&Self> {
         let Expr::ScalarFunction(call) = expr else { return None };
-        (call.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<LabelFunction>().map(|of| &of.label)
+        (call.func.inner().as_ref() as &dyn std::any::Any)
+            .downcast_ref::<LabelFunction>()
+            .map(|function| &function.label)
     }
 
     /// Returns whether this label is `json` or `jsonb`.

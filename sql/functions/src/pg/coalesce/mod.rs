@@ -39,10 +39,10 @@ impl ScalarUDFImpl for Coalesce {
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let field = self.0.return_field_from_args(ReturnFieldArgs { ..args })?;
         // A string among arguments of another type is most likely a literal.
-        let text = |of: &DataType| of.is_null() || of.is_string();
-        let own = args.arg_fields.iter().map(|of| of.data_type()).find(|of| !text(of));
-        match own.filter(|_| field.data_type().is_string()) {
-            Some(own) => Ok(field.as_ref().clone().with_data_type(own.clone()).into()),
+        let text = |data_type: &DataType| data_type.is_null() || data_type.is_string();
+        let other_type = args.arg_fields.iter().map(|argument| argument.data_type()).find(|data_type| !text(data_type));
+        match other_type.filter(|_| field.data_type().is_string()) {
+            Some(other_type) => Ok(field.as_ref().clone().with_data_type(other_type.clone()).into()),
             None => Ok(field),
         }
     }

@@ -43,7 +43,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         [Cell::Text(template), values @ ..] => Ok(strings::format(template, values).map_err(to_datafusion)?.into()),
         _ => Ok(Cell::Null),
     });
-    let mut all = vec![
+    let mut functions = vec![
         BatchFunction::udf(
             "to_char",
             |fields| result_field("to_char", fields, fields.len() == 2, PgType::TEXT),
@@ -58,9 +58,9 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("to_number", number_type, to_number),
         format.non_strict().udf(),
     ];
-    all.extend(bytes::functions());
-    all.extend(charsets::functions());
-    all
+    functions.extend(bytes::functions());
+    functions.extend(charsets::functions());
+    functions
 }
 
 /// Returns TDengine's `to_timestamp(text, pattern)` for a database with nanosecond precision.

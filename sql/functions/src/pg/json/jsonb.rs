@@ -17,18 +17,18 @@ use syntax::pgvalue::json::Json;
 /// order.
 pub fn operators() -> &'static [Arc<ScalarUDF>; 3] {
     static OPERATORS: LazyLock<[Arc<ScalarUDF>; 3]> = LazyLock::new(|| {
-        let all = [
+        let functions = [
             RowFunction::new("pg_jsonb_concat", "tt", PgType::JSONB, |_, args| {
                 Ok(concatenate(parse_jsonb(&args[0])?, parse_jsonb(&args[1])?).to_string().into())
             })
             .aliased_as(&["jsonb_concat"]),
             RowFunction::new("pg_jsonb_without", "ta", PgType::JSONB, |call, args| {
                 let given = text(&args[1])?;
-                let keys = match call.fields.get(1).map(|of| of.data_type()) {
+                let keys = match call.fields.get(1).map(|argument| argument.data_type()) {
                     Some(DataType::List(_)) => parse_array(given)?.into_iter().flatten().collect(),
                     _ => vec![given.to_owned()],
                 };
-                let numbered = call.fields.get(1).is_some_and(|of| of.data_type().is_integer());
+                let numbered = call.fields.get(1).is_some_and(|argument| argument.data_type().is_integer());
                 let mut json = parse_jsonb(&args[0])?;
                 for key in keys {
                     json = remove_key(json, &key, numbered)?;
@@ -41,7 +41,7 @@ pub fn operators() -> &'static [Arc<ScalarUDF>; 3] {
             })
             .aliased_as(&["jsonb_contains"]),
         ];
-        all.map(|function| Arc::new(function.udf()))
+        functions.map(|function| Arc::new(function.udf()))
     });
     &OPERATORS
 }
@@ -103,7 +103,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         })
         .aliased_as(&["json_array_length"]),
     ];
-    let operators = operators().iter().map(|of| of.as_ref().clone());
+    let operators = operators().iter().map(|operator| operator.as_ref().clone());
     scalars.into_iter().map(RowFunction::udf).chain(operators).collect()
 }
 
@@ -146,7 +146,7 @@ fn remove_key(json: Json, key: &str, numbered: bool) -> Result<Json> {
             Ok(Json::List(items))
         }
         Json::List(items) => {
-            Ok(Json::List(items.into_iter().filter(|item| !matches!(item, Json::Text(own) if own == key)).collect()))
+            Ok(Json::List(items.into_iter().filter(|item| !matches!(item, Json::Text(text) if text == key)).collect()))
         }
         other => wrong_json_type("delete from", &other),
     }
@@ -158,12 +158,12 @@ fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     match (whole, part) {
         (Json::Object(whole), Json::Object(part)) => part
             .iter()
-            .all(|(name, value)| whole.iter().any(|(own, inner)| own == name && contains(inner, value, false))),
+            .all(|(name, value)| whole.iter().any(|(key, inner)| key == name && contains(inner, value, false))),
         (Json::List(whole), Json::List(part)) => {
-            part.iter().all(|value| whole.iter().any(|own| contains(own, value, false)))
+            part.iter().all(|value| whole.iter().any(|item| contains(item, value, false)))
         }
         (Json::List(whole), value) if top && !matches!(value, Json::Object(_)) => {
-            whole.iter().any(|own| contains(own, value, false))
+            whole.iter().any(|item| contains(item, value, false))
         }
         (Json::Number(whole), Json::Number(part)) => trim_zeros(whole) == trim_zeros(part),
         (whole, part) => whole == part,
@@ -178,8 +178,8 @@ fn trim_zeros(number: &str) -> &str {
 fn has_key(json: &Json, key: &str) -> bool {
     match json {
         Json::Object(fields) => fields.iter().any(|(name, _)| name == key),
-        Json::List(items) => items.iter().any(|item| matches!(item, Json::Text(own) if own == key)),
-        Json::Text(own) => own == key,
+        Json::List(items) => items.iter().any(|item| matches!(item, Json::Text(text) if text == key)),
+        Json::Text(text) => text == key,
         _ => false,
     }
 }

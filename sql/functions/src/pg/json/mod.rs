@@ -57,12 +57,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     let paths = vec![
         BatchFunction::udf(
             "pg_json_path",
-            |of| operator_result_field(of, "#>", None),
+            |fields| operator_result_field(fields, "#>", None),
             |_, args, count, _| extract_path(args, count, false),
         ),
         BatchFunction::udf(
             "pg_json_path_text",
-            |of| operator_result_field(of, "#>>", Some(PgType::TEXT)),
+            |fields| operator_result_field(fields, "#>>", Some(PgType::TEXT)),
             |_, args, count, _| extract_path(args, count, true),
         ),
     ];
@@ -75,7 +75,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 pub fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let field = RowFunction::new("__json_field", "ta", PgType::JSONB, |call, args| {
-            extract(call, args, |of| Some(of.into()))
+            extract(call, args, |value| Some(value.into()))
         });
         Arc::new(field.udf())
     });
@@ -262,12 +262,12 @@ mod tests {
         assert_eq!(object_field(json, "a2").map(str::trim), Some("2"));
         assert_eq!(object_field(json, "none"), None);
         let list = object_field(object_field(json, "a").unwrap(), "b").unwrap();
-        assert_eq!(array_element(list, 1).and_then(|of| format_value(of, true)).as_deref(), Some("x,]}"));
-        assert_eq!(array_element(list, -1).and_then(|of| format_value(of, true)), None);
-        assert_eq!(array_element(list, -1).and_then(|of| format_value(of, false)).as_deref(), Some("null"));
+        assert_eq!(array_element(list, 1).and_then(|value| format_value(value, true)).as_deref(), Some("x,]}"));
+        assert_eq!(array_element(list, -1).and_then(|value| format_value(value, true)), None);
+        assert_eq!(array_element(list, -1).and_then(|value| format_value(value, false)).as_deref(), Some("null"));
         assert_eq!(array_element(list, 3), None);
         assert_eq!(array_element("[]", 0), None);
-        assert_eq!(object_field(json, "c").and_then(|of| format_value(of, true)).as_deref(), Some("q\"uo"));
+        assert_eq!(object_field(json, "c").and_then(|value| format_value(value, true)).as_deref(), Some("q\"uo"));
     }
 
     #[test]

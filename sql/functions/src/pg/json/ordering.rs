@@ -44,17 +44,18 @@ pub fn jsonb_extreme(greatest: bool) -> ScalarUDF {
 /// removes equal values. It is applied after `array_agg(DISTINCT …)`, which compares only text and so keeps both `1.0`
 /// and `1`.
 pub(super) fn distinct_elements() -> ScalarUDF {
-    BatchFunction::udf("pg_distinct_elements", same_type, |call, args, count, of| {
-        let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), of.data_type()) else {
+    BatchFunction::udf("pg_distinct_elements", same_type, |call, args, count, result| {
+        let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), result.data_type()) else {
             return plan_err!("pg_distinct_elements requires an array argument");
         };
-        let flag = |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|of| of.true_count() > 0);
+        let flag =
+            |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|flags| flags.true_count() > 0);
         let keys = ordering_keys(lists.values(), &label_of(call))?;
         let order = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
         let distinct = |row| {
             let mut places: Vec<usize> = element_range(lists, row).collect();
-            places.sort_by(|one, other| order(*one, *other));
-            places.dedup_by(|one, other| order(*one, *other).is_eq());
+            places.sort_by(|left, right| order(*left, *right));
+            places.dedup_by(|left, right| order(*left, *right).is_eq());
             places
         };
         let rows: Vec<_> = (0..count).map(distinct).collect();
@@ -87,7 +88,10 @@ fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
             )?)
         }
         DataType::Struct(fields) => {
-            let key = |(at, column): (usize, &ArrayRef)| match label.field(at).filter(|of| of.contains_jsonb()) {
+            let key = |(at, column): (usize, &ArrayRef)| match label
+                .field(at)
+                .filter(|field_label| field_label.contains_jsonb())
+            {
                 Some(label) => ordering_keys(column, label),
                 None => Ok(Arc::clone(column)),
             };
@@ -105,9 +109,10 @@ fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
 fn choose_extreme(args: &[ArrayRef], count: usize, greatest: bool) -> Result<ArrayRef> {
     let texts = args.iter().map(|arg| cast(arg, &DataType::Utf8)).collect::<Result<Vec<_>, _>>()?;
     let choose = |row| {
-        let given = texts.iter().filter(|of| of.is_valid(row)).map(|of| of.as_string::<i32>().value(row));
+        let given =
+            texts.iter().filter(|column| column.is_valid(row)).map(|column| column.as_string::<i32>().value(row));
         let keyed = given.map(|text| Ok((encode_key(text)?, text))).collect::<Result<Vec<_>>>()?;
-        Ok(keyed.into_iter().min_by(|a, b| if greatest { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) }).map(|of| of.1))
+        Ok(keyed.into_iter().min_by(|a, b| if greatest { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) }).map(|entry| entry.1))
     };
     Ok(Arc::new((0..count).map(choose).collect::<Result<StringArray>>()?))
 }

@@ -11,7 +11,7 @@ use syntax::pgvalue::json::normalize;
 
 /// Returns `jsonb_pretty`, `json_strip_nulls` and `jsonb_strip_nulls`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
-    let all = [
+    let functions = [
         RowFunction::new("jsonb_pretty", "t", PgType::TEXT, |_, args| {
             let json = normalize(text(&args[0])?).map_err(to_datafusion)?;
             // Indentation can make a deep value thousands of times longer.
@@ -31,7 +31,7 @@ pub(super) fn functions() -> [ScalarUDF; 3] {
             Ok(stripped.map_err(to_datafusion)?.into())
         }),
     ];
-    all.map(RowFunction::udf)
+    functions.map(RowFunction::udf)
 }
 
 /// Splits valid JSON into punctuation and scalars.

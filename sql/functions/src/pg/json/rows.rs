@@ -51,13 +51,13 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             split_documents(&args[0], elements, true)
         }),
         BatchFunction::udf("pg_json_keys", text_list, |_, args, _, _| {
-            split_documents(&args[0], |of| Ok(entries(of)?.0), true)
+            split_documents(&args[0], |document| Ok(entries(document)?.0), true)
         }),
         BatchFunction::udf("pg_json_values", json_list, |_, args, _, _| {
-            split_documents(&args[0], |of| Ok(entries(of)?.1), false)
+            split_documents(&args[0], |document| Ok(entries(document)?.1), false)
         }),
         BatchFunction::udf("pg_json_values_text", text_list, |_, args, _, _| {
-            split_documents(&args[0], |of| Ok(entries(of)?.1), true)
+            split_documents(&args[0], |document| Ok(entries(document)?.1), true)
         }),
     ];
     columns.into_iter().map(RowFunction::udf).chain(lists).collect()

@@ -27,14 +27,14 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("jsonb_build_object", |_| json_result_field(PgType::JSONB), build_object),
         BatchFunction::udf("json_build_array", |_| json_result_field(PgType::JSON), build_array),
         BatchFunction::udf("jsonb_build_array", |_| json_result_field(PgType::JSONB), build_array),
-        BatchFunction::udf("to_json", |of| unary_result_field(of, PgType::JSON), convert),
-        BatchFunction::udf("to_jsonb", |of| unary_result_field(of, PgType::JSONB), convert),
+        BatchFunction::udf("to_json", |fields| unary_result_field(fields, PgType::JSON), convert),
+        BatchFunction::udf("to_jsonb", |fields| unary_result_field(fields, PgType::JSONB), convert),
         BatchFunction::udf("row_to_json", container_result_field, convert),
         BatchFunction::udf("array_to_json", container_result_field, convert),
-        BatchFunction::udf("pg_json_list", |of| unary_result_field(of, PgType::JSON), aggregate_values),
-        BatchFunction::udf("pg_jsonb_list", |of| unary_result_field(of, PgType::JSONB), aggregate_values),
-        BatchFunction::udf("pg_json_pairs", |of| unary_result_field(of, PgType::JSON), aggregate_pairs),
-        BatchFunction::udf("pg_jsonb_pairs", |of| unary_result_field(of, PgType::JSONB), aggregate_pairs),
+        BatchFunction::udf("pg_json_list", |fields| unary_result_field(fields, PgType::JSON), aggregate_values),
+        BatchFunction::udf("pg_jsonb_list", |fields| unary_result_field(fields, PgType::JSONB), aggregate_values),
+        BatchFunction::udf("pg_json_pairs", |fields| unary_result_field(fields, PgType::JSON), aggregate_pairs),
+        BatchFunction::udf("pg_jsonb_pairs", |fields| unary_result_field(fields, PgType::JSONB), aggregate_pairs),
         RowFunction::new("json_object", "a?a", PgType::JSON, |_, args| Ok(json_object(args)?.into())).udf(),
         RowFunction::new("jsonb_object", "a?a", PgType::JSONB, |_, args| {
             Ok(normalize(&json_object(args)?).map_err(to_datafusion)?.into())
@@ -72,10 +72,10 @@ fn null_key<T>() -> Result<T> {
 }
 
 /// Collects the output of `write` for each row as json or jsonb. A row with no output becomes NULL.
-fn write_rows(count: usize, of: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
+fn write_rows(count: usize, result: &FieldRef, write: impl Fn(usize, &mut String) -> Result<()>) -> Result<ArrayRef> {
     let mut out = StringBuilder::with_capacity(count, count * 32);
     let mut text = String::new();
-    let is_jsonb = PgType::from_field(of) == PgType::JSONB;
+    let is_jsonb = PgType::from_field(result) == PgType::JSONB;
     for row in 0..count {
         text.clear();
         write(row, &mut text)?;
@@ -106,24 +106,24 @@ fn write_all<T>(
     Ok(())
 }
 
-fn build_object(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn build_object(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
     if !args.len().is_multiple_of(2) {
         return invalid("argument list must have even number of elements");
     }
     let args = JsonEncoder::for_arguments(call, args)?;
-    write_rows(count, of, |row, out| {
+    write_rows(count, result, |row, out| {
         write_all(out, ["{", ", ", "}"], args.chunks(2), |pair, out| write_pair(pair, row, out))
     })
 }
 
-fn build_array(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn build_array(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
     let args = JsonEncoder::for_arguments(call, args)?;
-    write_rows(count, of, |row, out| write_all(out, ["[", ", ", "]"], &args, |arg, out| arg.write(row, ",", out)))
+    write_rows(count, result, |row, out| write_all(out, ["[", ", ", "]"], &args, |arg, out| arg.write(row, ",", out)))
 }
 
-fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
     let encoders = JsonEncoder::for_arguments(call, args)?;
-    write_rows(count, of, |row, out| {
+    write_rows(count, result, |row, out| {
         if encoders.iter().any(|arg| arg.is_null(row)) {
             return Ok(());
         }
@@ -133,8 +133,8 @@ fn convert(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> R
 }
 
 /// Computes the result of `json_agg`: converts the list of values collected for each group into a JSON array.
-fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    aggregate(call, args, count, of, |values, places, out| {
+fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    aggregate(call, args, count, result, |values, places, out| {
         let first = places.start;
         write_all(out, ["[", ", ", "]"], places, |at, out| {
             out.push_str(if at > first && !values.children.is_empty() && !values.is_null(at) { "\n " } else { "" });
@@ -145,8 +145,8 @@ fn aggregate_values(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &Field
 
 /// Computes the result of `json_object_agg`: converts the (key, value) pairs collected for each group into a JSON
 /// object.
-fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    aggregate(call, args, count, of, |pairs, places, out| {
+fn aggregate_pairs(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    aggregate(call, args, count, result, |pairs, places, out| {
         write_all(out, ["{ ", ", ", " }"], places, |at, out| write_pair(&pairs.children, at, out))
     })
 }
@@ -158,11 +158,11 @@ fn aggregate(
     call: &Call<'_>,
     args: &[ArrayRef],
     count: usize,
-    of: &FieldRef,
+    result: &FieldRef,
     write: impl Fn(&JsonEncoder, Range<usize>, &mut String) -> Result<()>,
 ) -> Result<ArrayRef> {
     let encoders = JsonEncoder::for_arguments(call, args)?;
-    write_rows(count, of, |row, out| match args[0].as_list_opt().map(|lists| element_range(lists, row)) {
+    write_rows(count, result, |row, out| match args[0].as_list_opt().map(|lists| element_range(lists, row)) {
         Some(places) if !places.is_empty() => write(&encoders[0].children[0], places, out),
         _ => Ok(()),
     })
@@ -236,7 +236,7 @@ impl JsonEncoder {
             };
             Self {
                 name,
-                ..Self::new(values.as_struct().column(at), field, label.and_then(|of| of.field(at)), settings)
+                ..Self::new(values.as_struct().column(at), field, label.and_then(|label| label.field(at)), settings)
             }
         };
         let parts = match values.data_type() {
@@ -289,9 +289,10 @@ impl JsonEncoder {
             _ if self.is_json => text,
             DataType::Boolean => (text == "t").to_string(),
             // JSON has no numbers for NaN and infinity, so those become strings.
-            of if of.is_numeric()
-                && !self.pg.name.starts_with("reg")
-                && text.ends_with(|last: char| last.is_ascii_digit()) =>
+            data_type
+                if data_type.is_numeric()
+                    && !self.pg.name.starts_with("reg")
+                    && text.ends_with(|last: char| last.is_ascii_digit()) =>
             {
                 text
             }

@@ -62,7 +62,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             signature: Signature::variadic_any(Volatility::Immutable),
         })
     };
-    let mut all = vec![
+    let mut functions = vec![
         math(RoundingKind::Round, "round", &[]),
         math(RoundingKind::Trunc, "trunc", &["truncate"]),
         math(RoundingKind::Ceil, "ceil", &["ceiling"]),
@@ -70,14 +70,16 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         math(RoundingKind::Sign, "sign", &[]),
         math(RoundingKind::Div, "div", &[]),
     ];
-    all.extend(double_functions().into_iter().map(RowFunction::udf));
-    all.extend(scale::functions());
-    all.push(width_bucket::function());
-    all.push(float_normalizer().as_ref().clone());
-    all.push(number_negation().as_ref().clone());
-    all.push(BatchFunction::udf("to_hex", hex_type, to_hex));
-    all.push(BatchFunction::udf("pg_signed", signed_type, |_, args, _, of| Ok(cast(&args[0], of.data_type())?)));
-    all
+    functions.extend(double_functions().into_iter().map(RowFunction::udf));
+    functions.extend(scale::functions());
+    functions.push(width_bucket::function());
+    functions.push(float_normalizer().as_ref().clone());
+    functions.push(number_negation().as_ref().clone());
+    functions.push(BatchFunction::udf("to_hex", hex_type, to_hex));
+    functions.push(BatchFunction::udf("pg_signed", signed_type, |_, args, _, result| {
+        Ok(cast(&args[0], result.data_type())?)
+    }));
+    functions
 }
 
 /// The SQL name of [`float_normalizer`], the function that normalizes -0 and NaN for comparisons.
@@ -106,7 +108,7 @@ pub fn float_nullif() -> &'static Arc<ScalarUDF> {
 
 fn nullif_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [one, _] => Ok(Arc::new(Field::new("nullif", one.data_type().clone(), true))),
+        [first, _] => Ok(Arc::new(Field::new("nullif", first.data_type().clone(), true))),
         _ => Err(undefined_function("nullif", fields)),
     }
 }
@@ -129,7 +131,7 @@ fn negation_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [of] => Ok(Arc::clone(of)),
+        [argument] => Ok(Arc::clone(argument)),
         _ => Err(undefined_function(NORMALIZE_FLOAT, fields)),
     }
 }
@@ -138,20 +140,20 @@ fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
 /// type wide enough for all its values. Other types are unchanged. The planner replaces the call with a cast where one
 /// is needed.
 fn signed_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let [of] = fields else { return Err(undefined_function("pg_signed", fields)) };
-    let signed = match of.data_type() {
+    let [argument] = fields else { return Err(undefined_function("pg_signed", fields)) };
+    let signed = match argument.data_type() {
         DataType::UInt8 => DataType::Int16,
         DataType::UInt16 => DataType::Int32,
         DataType::UInt32 => DataType::Int64,
         DataType::UInt64 => DataType::Decimal128(20, 0),
-        _ => return Ok(Arc::clone(of)),
+        _ => return Ok(Arc::clone(argument)),
     };
-    Ok(Arc::new(Field::new(of.name(), signed, true)))
+    Ok(Arc::new(Field::new(argument.name(), signed, true)))
 }
 
 fn hex_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [of] if of.data_type().is_integer() || of.data_type().is_null() => {
+        [argument] if argument.data_type().is_integer() || argument.data_type().is_null() => {
             Ok(Arc::new(Field::new("to_hex", DataType::Utf8, true)))
         }
         _ => Err(undefined_function("to_hex", fields)),
@@ -163,8 +165,8 @@ fn to_hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<Arr
     let mask =
         if args[0].data_type().primitive_width().is_some_and(|width| width > 4) { u64::MAX } else { 0xffff_ffff };
     let numbers = cast(&args[0], &DataType::Int64)?;
-    let shown = |of: i64| format!("{:x}", of.cast_unsigned() & mask);
-    let texts = numbers.as_primitive::<Int64Type>().iter().map(|of| of.map(shown));
+    let shown = |number: i64| format!("{:x}", number.cast_unsigned() & mask);
+    let texts = numbers.as_primitive::<Int64Type>().iter().map(|number| number.map(shown));
     Ok(Arc::new(texts.collect::<arrow::array::StringArray>()))
 }
 
@@ -174,7 +176,7 @@ fn overflow() -> DataFusionError {
 
 /// Returns `result`, or an overflow error if it is infinite although all arguments are finite.
 fn check_finite(result: f64, given: &[f64]) -> Result<Cell> {
-    if result.is_infinite() && given.iter().all(|of| of.is_finite()) {
+    if result.is_infinite() && given.iter().all(|value| value.is_finite()) {
         Err(overflow())
     } else {
         Ok(Cell::Float(result))
@@ -191,57 +193,57 @@ pub(super) fn apply_in_domain(function: fn(f64) -> f64, argument: &Cell) -> Resu
     }
 }
 
-fn logarithm(of: f64) -> Result<f64> {
-    if of > 0.0 || of.is_nan() {
-        return Ok(of.ln());
+fn logarithm(number: f64) -> Result<f64> {
+    if number > 0.0 || number.is_nan() {
+        return Ok(number.ln());
     }
-    let what = if of == 0.0 { "zero" } else { "a negative number" };
+    let what = if number == 0.0 { "zero" } else { "a negative number" };
     Err(to_datafusion(error!(InvalidArgumentForLogarithm, "cannot take logarithm of {what}")))
 }
 
 fn double_functions() -> Vec<RowFunction> {
     vec![
         RowFunction::new("sqrt", "f", PgType::FLOAT8, |_, args| {
-            let of = float(&args[0])?;
-            if of < 0.0 {
+            let number = float(&args[0])?;
+            if number < 0.0 {
                 return Err(to_datafusion(error!(
                     InvalidArgumentForPower,
                     "cannot take square root of a negative number"
                 )));
             }
-            Ok(Cell::Float(of.sqrt()))
+            Ok(Cell::Float(number.sqrt()))
         }),
         RowFunction::new("asin", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::asin, &args[0])),
         RowFunction::new("acos", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::acos, &args[0])),
         RowFunction::new("acosh", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::acosh, &args[0])),
         RowFunction::new("atanh", "f", PgType::FLOAT8, |_, args| apply_in_domain(f64::atanh, &args[0])),
         RowFunction::new("exp", "f", PgType::FLOAT8, |_, args| {
-            let of = float(&args[0])?;
-            check_finite(of.exp(), &[of])
+            let number = float(&args[0])?;
+            check_finite(number.exp(), &[number])
         }),
         RowFunction::new("ln", "f", PgType::FLOAT8, |_, args| Ok(Cell::Float(logarithm(float(&args[0])?)?))),
         RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
-            let of = float(&args[0])?;
-            logarithm(of)?;
-            Ok(Cell::Float(of.log10()))
+            let number = float(&args[0])?;
+            logarithm(number)?;
+            Ok(Cell::Float(number.log10()))
         }),
         RowFunction::new("log2", "f", PgType::FLOAT8, |_, args| {
-            let of = float(&args[0])?;
-            logarithm(of)?;
-            Ok(Cell::Float(of.log2()))
+            let number = float(&args[0])?;
+            logarithm(number)?;
+            Ok(Cell::Float(number.log2()))
         }),
         RowFunction::new("log", "f?f", PgType::FLOAT8, |_, args| match args {
-            [of] => {
-                let of = float(of)?;
-                logarithm(of)?;
-                Ok(Cell::Float(of.log10()))
+            [number] => {
+                let number = float(number)?;
+                logarithm(number)?;
+                Ok(Cell::Float(number.log10()))
             }
-            [base, of, ..] => {
-                let (base, of) = (logarithm(float(base)?)?, logarithm(float(of)?)?);
+            [base, number, ..] => {
+                let (base, number) = (logarithm(float(base)?)?, logarithm(float(number)?)?);
                 if base == 0.0 {
                     return Err(to_datafusion(error!(DivisionByZero, "division by zero")));
                 }
-                Ok(Cell::Float(of / base))
+                Ok(Cell::Float(number / base))
             }
             [] => internal_err!("log was called without arguments"),
         }),
@@ -288,17 +290,17 @@ impl RoundingFunction {
     fn result_type(&self, fields: &[FieldRef], scalars: &[Option<&ScalarValue>]) -> Result<DataType> {
         let takes_digits = matches!(self.kind, RoundingKind::Round | RoundingKind::Trunc);
         let least = if self.kind == RoundingKind::Div { 2 } else { 1 };
-        let most = if takes_digits { 2 } else { least };
-        let number = |of: &FieldRef| {
-            let of = of.data_type();
-            of.is_numeric() || of.is_null() || of.is_string()
+        let max_arguments = if takes_digits { 2 } else { least };
+        let number = |argument: &FieldRef| {
+            let data_type = argument.data_type();
+            data_type.is_numeric() || data_type.is_null() || data_type.is_string()
         };
-        if fields.len() < least || fields.len() > most || !fields.iter().all(number) {
+        if fields.len() < least || fields.len() > max_arguments || !fields.iter().all(number) {
             return Err(undefined_function(self.name, fields));
         }
         let given = fields[0].data_type();
         if self.kind == RoundingKind::Div {
-            let float = fields.iter().any(|of| of.data_type().is_floating());
+            let float = fields.iter().any(|argument| argument.data_type().is_floating());
             return Ok(if float { DataType::Float64 } else { NumericShape::fixed(38, 0).arrow() });
         }
         // Rounding to a number of digits works on numerics, so integers are converted to numerics.
@@ -332,7 +334,7 @@ impl RoundingFunction {
                 _ => values.unary(|value| if value == 0.0 || value.is_nan() { 0.0 } else { value.signum() }),
             }));
         };
-        let one = |row: usize| {
+        let round = |row: usize| {
             let value = values.is_valid(row).then(|| values.value(row))?;
 
             let places = digits.is_valid(row).then(|| digits.value(row).clamp(-300, 300))? as i32;
@@ -342,17 +344,17 @@ impl RoundingFunction {
             let cut = if self.kind == RoundingKind::Round { scaled.round() } else { scaled.trunc() };
             Some(if scaled.is_finite() { cut / factor } else { value })
         };
-        Ok(Arc::new((0..values.len()).map(one).collect::<Float64Array>()))
+        Ok(Arc::new((0..values.len()).map(round).collect::<Float64Array>()))
     }
 
     fn round_numerics(&self, values: &ArrayRef, digits: Option<&Int64Array>, to: &DataType) -> Result<ArrayRef> {
-        let (Some(from), Some(wanted)) = (NumericShape::from_arrow(values.data_type()), NumericShape::from_arrow(to))
+        let (Some(from), Some(to_shape)) = (NumericShape::from_arrow(values.data_type()), NumericShape::from_arrow(to))
         else {
             return internal_err!("{} was evaluated as a numeric function for a non-numeric type", self.name);
         };
         let unscaled = to_unscaled(values)?;
         let too_long = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
-        let one = |row: usize| -> Result<Option<i256>> {
+        let round = |row: usize| -> Result<Option<i256>> {
             if unscaled.is_null(row) || digits.is_some_and(|digits| digits.is_null(row)) {
                 return Ok(None);
             }
@@ -370,19 +372,19 @@ impl RoundingFunction {
                     None => i256::ZERO,
                     Some(power) => {
                         let cut = self.divide_rounded(value, power).ok_or_else(too_long)?;
-                        if places == i64::from(wanted.scale) {
+                        if places == i64::from(to_shape.scale) {
                             return Ok(Some(cut));
                         }
                         cut.checked_mul(power).ok_or_else(too_long)?
                     }
                 }
             };
-            numeric::rescale_value(kept, from.scale, wanted.scale).map(Some).ok_or_else(too_long)
+            numeric::rescale_value(kept, from.scale, to_shape.scale).map(Some).ok_or_else(too_long)
         };
-        let values: Result<Vec<_>> = (0..unscaled.len()).map(one).collect();
+        let values: Result<Vec<_>> = (0..unscaled.len()).map(round).collect();
         let values = values?;
-        if wanted.scale > 0
-            && values.iter().flatten().any(|value| numeric::count_digits(*value) > wanted.int_digits + wanted.scale)
+        if to_shape.scale > 0
+            && values.iter().flatten().any(|value| numeric::count_digits(*value) > to_shape.int_digits + to_shape.scale)
         {
             return Err(too_long());
         }
@@ -450,24 +452,24 @@ impl ScalarUDFImpl for RoundingFunction {
 fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<ArrayRef> {
     let by_zero = || to_datafusion(error!(DivisionByZero, "division by zero"));
     if *to == DataType::Float64 {
-        let [left, right] = [&arrays[0], &arrays[1]].map(|of| floats::cast_nearest(of, &DataType::Float64));
+        let [left, right] = [&arrays[0], &arrays[1]].map(|array| floats::cast_nearest(array, &DataType::Float64));
         let left = left?;
         let right = right?;
         let left = left.as_primitive::<Float64Type>();
         let right = right.as_primitive::<Float64Type>();
-        let one = |row: usize| match left.is_valid(row) && right.is_valid(row) {
+        let divide = |row: usize| match left.is_valid(row) && right.is_valid(row) {
             true if right.value(row) == 0.0 => Err(by_zero()),
             true => Ok(Some((left.value(row) / right.value(row)).trunc())),
             false => Ok(None),
         };
-        return Ok(Arc::new((0..count).map(one).collect::<Result<Float64Array>>()?));
+        return Ok(Arc::new((0..count).map(divide).collect::<Result<Float64Array>>()?));
     }
-    let shape = |of: &ArrayRef| NumericShape::from_arrow(of.data_type()).unwrap_or(NumericShape::fixed(0, 0));
+    let shape = |array: &ArrayRef| NumericShape::from_arrow(array.data_type()).unwrap_or(NumericShape::fixed(0, 0));
     let scale = shape(&arrays[0]).scale.max(shape(&arrays[1]).scale);
     let left = to_unscaled(&arrays[0])?;
     let right = to_unscaled(&arrays[1])?;
-    let at = |value, of: NumericShape| numeric::rescale_value(value, of.scale, scale).ok_or_else(overflow);
-    let one = |row: usize| {
+    let at = |value, from: NumericShape| numeric::rescale_value(value, from.scale, scale).ok_or_else(overflow);
+    let divide = |row: usize| {
         if left.is_null(row) || right.is_null(row) {
             return Ok(None);
         }
@@ -475,5 +477,5 @@ fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<
         let b = at(right.value(row), shape(&arrays[1]))?;
         a.checked_div(b).map(Some).ok_or_else(by_zero)
     };
-    from_unscaled((0..count).map(one).collect::<Result<Vec<_>>>()?, to)
+    from_unscaled((0..count).map(divide).collect::<Result<Vec<_>>>()?, to)
 }

@@ -51,8 +51,10 @@ fn result_type(fields: &[FieldRef]) -> Result<FieldRef> {
 fn bucket_by_bounds(call: &Call<'_>, args: &[ArrayRef]) -> Result<Int32Array> {
     let types = || args[..3].iter().map(|arg| arg.data_type());
     let is_exact = !types().any(DataType::is_floating) && types().any(DataType::is_decimal);
-    let scale =
-        types().map(|of| NumericShape::from_arrow(of).unwrap_or(NumericShape::VARIABLE).scale).max().unwrap_or(0);
+    let scale = types()
+        .map(|data_type| NumericShape::from_arrow(data_type).unwrap_or(NumericShape::VARIABLE).scale)
+        .max()
+        .unwrap_or(0);
     let prepare = |arg: &ArrayRef| match is_exact {
         true => to_numeric(arg, &DataType::Decimal256(76, scale.cast_signed()), false),
         false => convert_argument(call, arg, PgType::FLOAT8),
@@ -152,19 +154,20 @@ fn bucket_by_thresholds(call: &Call<'_>, values: &ArrayRef, lists: &ArrayRef) ->
 /// Converts two arrays to a common type that Arrow orders in the same way as SQL.
 fn make_comparable(call: &Call<'_>, arrays: [&ArrayRef; 2]) -> Result<[ArrayRef; 2]> {
     let types = arrays.map(|array| array.data_type());
-    let is_time = |of: &&DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
-    let has_nanos = types.iter().any(|of| matches!(of, DataType::Timestamp(TimeUnit::Nanosecond, _)));
+    let is_time = |data_type: &&DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
+    let has_nanos = types.iter().any(|data_type| matches!(data_type, DataType::Timestamp(TimeUnit::Nanosecond, _)));
     let prepare = |array: &ArrayRef| -> Result<ArrayRef> {
         match comparison_coercion(types[0], types[1]) {
             _ if types.iter().all(is_time) => {
                 Ok(Arc::new(series::argument_ticks(call, array, true, if has_nanos { SECOND_NS } else { 1_000_000 })?))
             }
-            Some(common) if common.is_numeric() && types.iter().any(|of| of.is_floating()) => {
+            Some(common) if common.is_numeric() && types.iter().any(|data_type| data_type.is_floating()) => {
                 Ok(normalize_float_zero(&floats::cast_nearest(array, &DataType::Float64)?))
             }
             Some(DataType::Interval(_) | DataType::Duration(_)) => {
-                let length = |of: IntervalMonthDayNano| {
-                    (i128::from(of.months) * 30 + i128::from(of.days)) * i128::from(DAY_NS) + i128::from(of.nanoseconds)
+                let length = |interval: IntervalMonthDayNano| {
+                    (i128::from(interval.months) * 30 + i128::from(interval.days)) * i128::from(DAY_NS)
+                        + i128::from(interval.nanoseconds)
                 };
                 Ok(Arc::new(to_intervals(array)?.unary::<_, Decimal128Type>(length)))
             }

@@ -17,7 +17,7 @@ use crate::pg::batch_function::{BatchFunction, is_text, result_field};
 
 pub(in crate::pg) fn function() -> ScalarUDF {
     let returns = |fields: &[FieldRef]| {
-        let is_text_or_null = |own: DataType| own.is_string() || own.is_null();
+        let is_text_or_null = |data_type: DataType| data_type.is_string() || data_type.is_null();
         let accepted = matches!(fields, [text, patterns, _, _, _]
             if is_text(text) && is_text_or_null(base_type(patterns.data_type())));
         result_field("like", &fields[..fields.len().min(2)], accepted, PgType::BOOL)

@@ -31,7 +31,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 fn row_functions() -> Vec<RowFunction> {
     vec![
         RowFunction::new("regexp_replace", "ttt?aaa", PgType::TEXT, |call, args| {
-            let numbered = call.fields.get(3).is_some_and(|of| of.data_type().is_integer());
+            let numbered = call.fields.get(3).is_some_and(|argument| argument.data_type().is_integer());
             let (start, nth, flags) =
                 if numbered { (args.get(3), args.get(4), args.get(5)) } else { (None, None, args.get(3)) };
             let flags = flags.map_or(Ok(""), text)?;
@@ -113,7 +113,7 @@ pub fn regexp_like_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf(
             "regexp_like",
-            |of| result_field(of, PgType::BOOL),
+            |fields| result_field(fields, PgType::BOOL),
             |_, args, count, _| regexp_like(args, count),
         ))
     });
@@ -121,7 +121,7 @@ pub fn regexp_like_function() -> &'static Arc<ScalarUDF> {
 }
 
 fn result_field(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
-    let text = |of: &FieldRef| of.data_type().is_string() || of.data_type().is_null();
+    let text = |argument: &FieldRef| argument.data_type().is_string() || argument.data_type().is_null();
     if !matches!(fields.len(), 2 | 3) || !fields.iter().all(text) {
         return plan_err!(
             "regular expression functions require a string, a pattern and optional flags, all of type text"
@@ -135,8 +135,8 @@ fn texts_type(fields: &[FieldRef]) -> Result<FieldRef> {
 }
 
 fn all_matches_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    let one = Field::new("item", texts_type(fields)?.data_type().clone(), true);
-    Ok(Arc::new(Field::new("regexp_matches", DataType::List(Arc::new(one)), true)))
+    let item = Field::new("item", texts_type(fields)?.data_type().clone(), true);
+    Ok(Arc::new(Field::new("regexp_matches", DataType::List(Arc::new(item)), true)))
 }
 
 fn reject_global_flag(function: &str, flags: &str) -> Result<()> {
@@ -305,7 +305,10 @@ fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
             out.append_null();
             continue;
         };
-        let regex = match known.take().filter(|(own, own_flags, _)| *own == pattern && *own_flags == flags) {
+        let regex = match known
+            .take()
+            .filter(|(known_pattern, known_flags, _)| *known_pattern == pattern && *known_flags == flags)
+        {
             Some((.., regex)) => regex,
             None => {
                 reject_global_flag("regexp_like", flags)?;
@@ -323,7 +326,7 @@ type TextListBuilder = ListBuilder<StringBuilder>;
 fn build_lists(
     args: &[ArrayRef],
     count: usize,
-    mut one: impl FnMut(&Regex, &str, &str, &mut TextListBuilder) -> Result<()>,
+    mut append_row: impl FnMut(&Regex, &str, &str, &mut TextListBuilder) -> Result<()>,
 ) -> Result<ArrayRef> {
     let given = RegexArguments::new(args)?;
     let mut out = ListBuilder::new(StringBuilder::new());
@@ -331,7 +334,7 @@ fn build_lists(
         match given.row(row) {
             Some((text, pattern, flags)) => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
-                one(&regex, text, flags, &mut out)?;
+                append_row(&regex, text, flags, &mut out)?;
             }
             None => out.append(false),
         }
@@ -346,8 +349,8 @@ fn all_matches(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     for row in 0..count {
         if let Some((text, pattern, flags)) = given.row(row) {
             let regex = compile_regex(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
-            let most = if flags.contains('g') { usize::MAX } else { 1 };
-            for found in find_matches(&regex, text, 0).take(most) {
+            let limit = if flags.contains('g') { usize::MAX } else { 1 };
+            for found in find_matches(&regex, text, 0).take(limit) {
                 append_groups(&found, out.values().values());
                 out.values().append(true);
             }

@@ -26,7 +26,9 @@ thread_local! {
 /// 2201B for an invalid pattern, 22023 for an unknown flag, and 0A000 for an unsupported feature.
 pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
     REGEX_CACHE.with_borrow_mut(|known| {
-        if let Some(at) = known.iter().position(|(own, own_flags, _)| own == pattern && own_flags == flags) {
+        if let Some(at) =
+            known.iter().position(|(known_pattern, known_flags, _)| known_pattern == pattern && known_flags == flags)
+        {
             // Move the entry to the front, so that the least recently used one is evicted first.
             known[..=at].rotate_right(1);
             return Ok(Rc::clone(&known[0].2));
@@ -133,8 +135,8 @@ fn translate_body(pattern: &str, options: RegexOptions, out: &mut String) -> Res
     Ok(())
 }
 
-fn next_if(chars: &mut Chars<'_>, wanted: impl Fn(char) -> bool) -> Option<char> {
-    let next = chars.clone().next().filter(|c| wanted(*c))?;
+fn next_if(chars: &mut Chars<'_>, accepts: impl Fn(char) -> bool) -> Option<char> {
+    let next = chars.clone().next().filter(|c| accepts(*c))?;
     chars.next();
     Some(next)
 }

@@ -20,9 +20,9 @@ pub(crate) fn function() -> ScalarUDF {
 }
 
 fn similar_type(fields: &[FieldRef]) -> Result<FieldRef> {
-    for of in fields {
-        if !(of.data_type().is_string() || of.data_type().is_null()) {
-            let name = syntax::pgvalue::type_name(PgType::from_field(of));
+    for argument in fields {
+        if !(argument.data_type().is_string() || argument.data_type().is_null()) {
+            let name = syntax::pgvalue::type_name(PgType::from_field(argument));
             let error = error!(UndefinedFunction, "operator does not exist: {name} ~ text");
             return Err(to_datafusion(error));
         }
@@ -37,15 +37,15 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
     let texts = args.iter().map(|arg| Ok(cast(arg, &DataType::Utf8)?)).collect::<Result<Vec<_>>>()?;
     let values = texts[0].as_string::<i32>();
     let patterns = texts[1].as_string::<i32>();
-    let escapes = texts.get(2).map(|of| of.as_string::<i32>());
+    let escapes = texts.get(2).map(|arg| arg.as_string::<i32>());
     let mut known: Option<((String, Option<String>), Regex)> = None;
     let mut out = BooleanBuilder::with_capacity(count);
     for row in 0..count {
-        if values.is_null(row) || patterns.is_null(row) || escapes.is_some_and(|of| of.is_null(row)) {
+        if values.is_null(row) || patterns.is_null(row) || escapes.is_some_and(|escapes| escapes.is_null(row)) {
             out.append_null();
             continue;
         }
-        let key = (patterns.value(row), escapes.map(|of| of.value(row)));
+        let key = (patterns.value(row), escapes.map(|escapes| escapes.value(row)));
         let regex = match &known {
             Some(((pattern, escape), regex)) if pattern == key.0 && escape.as_deref() == key.1 => regex.clone(),
             _ => {

@@ -69,8 +69,8 @@ fn unsupported_arguments(fields: &[FieldRef]) -> datafusion::common::DataFusionE
     ))
 }
 
-fn is_text(of: &DataType) -> bool {
-    matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null)
+fn is_text(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null)
 }
 
 /// Returns the element type of the series, or `None` if the argument types are not supported.
@@ -80,19 +80,20 @@ fn element_type(fields: &[FieldRef]) -> Option<DataType> {
     }
     let types: Vec<&DataType> = fields.iter().map(|field| field.data_type()).collect();
     let bounds = &types[..2];
-    if bounds.iter().any(|of| of.is_temporal()) || matches!(types.get(2), Some(DataType::Interval(_))) {
+    if bounds.iter().any(|data_type| data_type.is_temporal()) || matches!(types.get(2), Some(DataType::Interval(_))) {
         return timestamp_element_type(bounds, types.get(2).copied());
     }
-    let known: Vec<&DataType> = types.into_iter().filter(|of| !is_text(of)).collect();
-    let all = |test: fn(&DataType) -> bool| !known.is_empty() && known.iter().all(|of| test(of));
-    if all(|of| matches!(of, DataType::Int8 | DataType::Int16 | DataType::Int32)) {
+    let known: Vec<&DataType> = types.into_iter().filter(|data_type| !is_text(data_type)).collect();
+    let all_known = |test: fn(&DataType) -> bool| !known.is_empty() && known.iter().all(|data_type| test(data_type));
+    if all_known(|data_type| matches!(data_type, DataType::Int8 | DataType::Int16 | DataType::Int32)) {
         Some(DataType::Int32)
-    } else if all(DataType::is_integer) {
+    } else if all_known(DataType::is_integer) {
         Some(DataType::Int64)
-    } else if all(|of| of.is_integer() || matches!(of, DataType::Decimal128(..))) {
-        let scale = known.iter().map(|of| if let DataType::Decimal128(_, scale) = of { *scale } else { 0 }).max();
+    } else if all_known(|data_type| data_type.is_integer() || matches!(data_type, DataType::Decimal128(..))) {
+        let scale =
+            known.iter().map(|data_type| if let DataType::Decimal128(_, scale) = data_type { *scale } else { 0 }).max();
         Some(DataType::Decimal128(38, scale.unwrap_or(0)))
-    } else if all(DataType::is_numeric) {
+    } else if all_known(DataType::is_numeric) {
         Some(DataType::Float64)
     } else {
         None
@@ -104,23 +105,23 @@ fn element_type(fields: &[FieldRef]) -> Option<DataType> {
 /// Two `timestamp` bounds give `timestamp`, and so does one with a text or a date. All other bounds give
 /// `timestamptz`, and a date then counts as midnight in the session's time zone.
 fn timestamp_element_type(bounds: &[&DataType], step: Option<&DataType>) -> Option<DataType> {
-    if !step.is_some_and(|of| is_text(of) || matches!(of, DataType::Interval(_))) {
+    if !step.is_some_and(|data_type| is_text(data_type) || matches!(data_type, DataType::Interval(_))) {
         return None;
     }
     let mut zoned = false;
     let mut unit = TimeUnit::Microsecond;
     let mut naive = false;
-    for of in bounds {
-        match of {
-            DataType::Timestamp(of, zone) => {
+    for bound in bounds {
+        match bound {
+            DataType::Timestamp(bound_unit, zone) => {
                 zoned |= zone.is_some();
                 naive |= zone.is_none();
-                if *of == TimeUnit::Nanosecond {
+                if *bound_unit == TimeUnit::Nanosecond {
                     unit = TimeUnit::Nanosecond;
                 }
             }
             DataType::Date32 => {}
-            of if is_text(of) => {}
+            data_type if is_text(data_type) => {}
             _ => return None,
         }
     }
@@ -133,8 +134,8 @@ fn series_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("generate_series", list, true)))
 }
 
-fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else {
+fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let DataType::List(item) = result.data_type() else {
         return exec_err!("the result of generate_series must have a list type");
     };
     match item.data_type().clone() {
@@ -160,9 +161,9 @@ fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldR
         DataType::Decimal128(precision, scale) => {
             let numbers = cast_arguments(args, item.data_type())?;
             let values = |at: usize, row: usize| numbers[at].as_primitive::<Decimal128Type>().value(row);
-            let one = 10_i128.pow(u32::try_from(scale).unwrap_or(0));
+            let default_step = 10_i128.pow(u32::try_from(scale).unwrap_or(0));
             let lists = generate_lists(&numbers, count, |row, out| {
-                let step = if numbers.len() == 3 { values(2, row) } else { one };
+                let step = if numbers.len() == 3 { values(2, row) } else { default_step };
                 append_steps(out, values(0, row), values(1, row), &step, step.cmp(&0), |now, step| {
                     now.checked_add(*step)
                 })
@@ -187,12 +188,12 @@ fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldR
 }
 
 fn cast_arguments(args: &[ArrayRef], to: &DataType) -> Result<Vec<ArrayRef>> {
-    let one = |array: &ArrayRef| {
+    let convert = |array: &ArrayRef| {
         cast(array, to).map_err(|_| {
             to_datafusion(error!(InvalidTextRepresentation, "an argument of generate_series is not a valid number"))
         })
     };
-    args.iter().map(one).collect()
+    args.iter().map(convert).collect()
 }
 
 /// Generates the series of every row. Returns all values concatenated, with the offset at which each row's values end.
@@ -249,9 +250,9 @@ fn append_steps<T: Copy + PartialOrd, S>(
         return Err(zero_step_error());
     }
     let mut now = from;
-    let most = values_max();
+    let limit = values_max();
     while if sign.is_gt() { now <= to } else { now >= to } {
-        if out.len() >= most {
+        if out.len() >= limit {
             return Err(too_many_values());
         }
         if out.len().is_multiple_of(CANCEL_CHECK_ROWS) {
@@ -332,39 +333,39 @@ pub(super) fn argument_ticks(call: &Call<'_>, array: &ArrayRef, zoned: bool, per
         };
         Some(if zoned && !moments.zoned { to_utc(zone, ticks, per) } else { ticks })
     };
-    let one = |ticks: Option<i64>| ticks.map(|ticks| scale(ticks).ok_or_else(outside)).transpose();
-    moments.ticks.iter().map(one).collect()
+    let rescale = |ticks: Option<i64>| ticks.map(|ticks| scale(ticks).ok_or_else(outside)).transpose();
+    moments.ticks.iter().map(rescale).collect()
 }
 
-fn parse_timestamps(call: &Call<'_>, array: &ArrayRef, of: PgType) -> Result<Int64Array> {
+fn parse_timestamps(call: &Call<'_>, array: &ArrayRef, pg_type: PgType) -> Result<Int64Array> {
     let settings = value_settings(call)?;
     let texts = cast(array, &DataType::Utf8)?;
-    let one = |text: Option<&str>| {
+    let parse = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
-        match decode(of, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
+        match decode(pg_type, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::TimestampMicrosecond(ticks, _) => Ok(ticks),
             other => exec_err!("timestamp text was decoded to an unexpected value: {other:?}"),
         }
     };
-    texts.as_string::<i32>().iter().map(one).collect()
+    texts.as_string::<i32>().iter().map(parse).collect()
 }
 
 /// Converts an argument to intervals, parsing it if it is text.
 fn argument_intervals(call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
-    let of = DataType::Interval(IntervalUnit::MonthDayNano);
+    let interval_type = DataType::Interval(IntervalUnit::MonthDayNano);
     if !is_text(array.data_type()) {
-        return Ok(cast(array, &of)?);
+        return Ok(cast(array, &interval_type)?);
     }
     let settings = value_settings(call)?;
     let texts = cast(array, &DataType::Utf8)?;
-    let one = |text: Option<&str>| {
+    let parse = |text: Option<&str>| {
         let Some(text) = text else { return Ok(None) };
         match decode(PgType::INTERVAL, false, text.as_bytes(), &settings).map_err(to_datafusion)? {
             datafusion::scalar::ScalarValue::IntervalMonthDayNano(value) => Ok(value),
             other => exec_err!("interval text was decoded to an unexpected value: {other:?}"),
         }
     };
-    let values: Result<arrow::array::IntervalMonthDayNanoArray> = texts.as_string::<i32>().iter().map(one).collect();
+    let values: Result<arrow::array::IntervalMonthDayNanoArray> = texts.as_string::<i32>().iter().map(parse).collect();
     Ok(Arc::new(values?))
 }
 

@@ -64,8 +64,8 @@ fn create_table(args: &[Expr], options: &ConfigOptions) -> Result<Arc<dyn TableP
         let error = model::error!(InvalidParameterValue, "step size must be a whole number of microseconds");
         return Err(sql_context::error::to_datafusion(error));
     }
-    let of = DataType::Timestamp(TimeUnit::Microsecond, zoned.then(|| Arc::from("UTC")));
-    let schema = Arc::new(Schema::new(vec![Field::new("generate_series", of, false)]));
+    let timestamp_type = DataType::Timestamp(TimeUnit::Microsecond, zoned.then(|| Arc::from("UTC")));
+    let schema = Arc::new(Schema::new(vec![Field::new("generate_series", timestamp_type, false)]));
     let zone = if zoned { zone(options)? } else { TimeZone::UTC };
     let first = first.value(0);
     Ok(Arc::new(TimestampSeries {

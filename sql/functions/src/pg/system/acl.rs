@@ -59,18 +59,25 @@ fn acl_column_type(at: usize) -> Result<FieldRef> {
 /// Splits each access control list into privileges as [`aclexplode`] does, but returns only one field of each
 /// privilege. `AT` selects it: 0 for the grantor, 1 for the grantee, 2 for the privilege type, 3 for whether it is
 /// grantable.
-fn acl_column<const AT: usize>(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else { return exec_err!("a column of aclexplode must have a list type") };
-    let all = aclexplode(call, args, count, &aclexplode_type(&[])?)?;
-    let all = all.as_list::<i32>();
-    let values = Arc::clone(all.values().as_struct().column(AT));
-    Ok(Arc::new(ListArray::new(Arc::clone(item), all.offsets().clone(), values, None)))
+fn acl_column<const AT: usize>(
+    call: &Call<'_>,
+    args: &[ArrayRef],
+    count: usize,
+    result: &FieldRef,
+) -> Result<ArrayRef> {
+    let DataType::List(item) = result.data_type() else {
+        return exec_err!("a column of aclexplode must have a list type");
+    };
+    let exploded = aclexplode(call, args, count, &aclexplode_type(&[])?)?;
+    let exploded = exploded.as_list::<i32>();
+    let values = Arc::clone(exploded.values().as_struct().column(AT));
+    Ok(Arc::new(ListArray::new(Arc::clone(item), exploded.offsets().clone(), values, None)))
 }
 
 /// Implements `acldefault(kind, owner)`.
 fn acldefault(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let kind = text(&args[0])?;
-    let (all, own) = match kind {
+    let (public_rights, owner_rights) = match kind {
         "c" => ("", ""),
         "r" => ("", "arwdDxt"),
         "s" => ("", "rwU"),
@@ -86,12 +93,13 @@ fn acldefault(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     };
     let owner = oid(&args[1])?;
     let owner = names::user_name_by_oid(call.context()?, owner).unwrap_or_else(|| owner.to_string());
-    let items = [("", all), (owner.as_str(), own)].into_iter().filter(|(_, rights)| !rights.is_empty());
+    let items =
+        [("", public_rights), (owner.as_str(), owner_rights)].into_iter().filter(|(_, rights)| !rights.is_empty());
     Ok(Cell::Texts(items.map(|(to, rights)| acls::format_item(to, rights, &owner)).collect()))
 }
 
 fn acl_fields() -> Fields {
-    let field = |name: &str, of: DataType| Field::new(name, of, true);
+    let field = |name: &str, data_type: DataType| Field::new(name, data_type, true);
     Fields::from(vec![
         field("grantor", DataType::Int64),
         field("grantee", DataType::Int64),
@@ -106,8 +114,8 @@ fn aclexplode_type(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Implements `aclexplode(items)`. Returns a list of (grantor, grantee, privilege type, is grantable).
-fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    let DataType::List(item) = of.data_type() else {
+fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    let DataType::List(item) = result.data_type() else {
         return exec_err!("the result of aclexplode must have a list type");
     };
     let lists = as_list_array(&args[0])?;

@@ -26,8 +26,9 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
     let with_key = names.map(|name| {
         (name, Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Volatile))
     });
-    let all = with_key.chain([("pg_advisory_unlock_all".to_owned(), Signature::nullary(Volatility::Volatile))]);
-    all.map(|(name, signature)| AsyncScalarUDF::new(Arc::new(AdvisoryFunction { name, signature })).into_scalar_udf())
+    let functions = with_key.chain([("pg_advisory_unlock_all".to_owned(), Signature::nullary(Volatility::Volatile))]);
+    functions
+        .map(|(name, signature)| AsyncScalarUDF::new(Arc::new(AdvisoryFunction { name, signature })).into_scalar_udf())
         .collect()
 }
 
@@ -40,7 +41,7 @@ struct AdvisoryFunction {
 
 impl AdvisoryFunction {
     fn has_word(&self, word: &str) -> bool {
-        self.name.split('_').any(|own| own == word)
+        self.name.split('_').any(|part| part == word)
     }
 
     fn returns_boolean(&self) -> bool {

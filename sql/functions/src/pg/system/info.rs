@@ -51,8 +51,8 @@ fn session_functions() -> Vec<RowFunction> {
     ]
 }
 
-fn array_type(of: PgType) -> PgType {
-    of.array_type().unwrap_or(PgType::TEXT)
+fn array_type(pg_type: PgType) -> PgType {
+    pg_type.array_type().unwrap_or(PgType::TEXT)
 }
 
 fn current_setting(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
@@ -70,7 +70,7 @@ fn signal_backend(call: &Call<'_>, args: &[Cell], terminate: bool) -> Result<Cel
     let Some(observer) = &context.observer else { return Ok(false.into()) };
     let backend = i32::try_from(int(&args[0])?).unwrap_or(0);
     let sessions = observer.connections();
-    let Some(other) = sessions.iter().find(|of| of.backend == backend) else { return Ok(false.into()) };
+    let Some(other) = sessions.iter().find(|session| session.backend == backend) else { return Ok(false.into()) };
     let what = if terminate { CancelScope::Session } else { CancelScope::Running };
     syntax::kill::check_privilege(&context.catalog, &context.user, &other.user, what).map_err(to_datafusion)?;
     Ok(observer.stop(backend, what).into())
@@ -215,9 +215,12 @@ fn object_functions() -> Vec<RowFunction> {
         .non_strict(),
         RowFunction::new("shobj_description", "it", PgType::TEXT, |call, args| {
             let oid = oid(&args[0])?;
-            let all = call.context()?.catalog.databases.values();
-            let database = all.into_iter().find(|of| names::database_oid(of.id) == oid);
-            Ok(database.filter(|_| args[1] == "pg_database".into()).and_then(|of| of.options.comment.clone()).into())
+            let databases = call.context()?.catalog.databases.values();
+            let database = databases.into_iter().find(|database| names::database_oid(database.id) == oid);
+            Ok(database
+                .filter(|_| args[1] == "pg_database".into())
+                .and_then(|database| database.options.comment.clone())
+                .into())
         }),
     ]
 }
@@ -226,9 +229,9 @@ fn definition_functions() -> Vec<RowFunction> {
     let nothing = |_: &Call<'_>, _: &[Cell]| Ok(Cell::Null);
     vec![
         RowFunction::new("pg_get_function_result", "i", PgType::TEXT, |call, args| {
-            let own = user_objects::find_record(call.context()?, oid(&args[0])?)
+            let user_result = user_objects::find_record(call.context()?, oid(&args[0])?)
                 .and_then(|record| Some(record.function()?.returns.clone()));
-            Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_result).or(own).into())
+            Ok(static_rows::function(oid(&args[0])?).map(static_rows::Function::format_result).or(user_result).into())
         }),
         RowFunction::new("pg_get_function_arguments", "i", PgType::TEXT, |call, args| {
             Ok(user_objects::describe_parameters(call.context()?, oid(&args[0])?, true).into())
@@ -287,7 +290,7 @@ fn oid_cast_functions() -> Vec<RowFunction> {
             Ok(names::resolve_relation_oid(call.context()?, text(&args[0])?).into())
         }),
         RowFunction::new("to_regtype", "t", PgType::REGTYPE, |_, args| {
-            Ok(names::type_by_sql_name(text(&args[0])?).map(|of| of.oid).into())
+            Ok(names::type_by_sql_name(text(&args[0])?).map(|pg_type| pg_type.oid).into())
         }),
         RowFunction::new("to_regnamespace", "t", PgType::REGNAMESPACE, |call, args| {
             Ok(call.context()?.oid(PgType::REGNAMESPACE, text(&args[0])?).ok().into())

@@ -126,14 +126,17 @@ fn serial_sequence(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
 fn object_comment(call: &Call<'_>, args: &[Cell]) -> Result<Cell> {
     let objects = call.context()?.database_objects();
     let oid = oid(&args[0])?;
-    let wanted = args.get(1).map(text).transpose()?;
+    let catalog_name = args.get(1).map(text).transpose()?;
     let comments = [
         ("pg_class", objects.class(oid).and_then(|class| class.comment().cloned())),
         ("pg_constraint", objects.constraint(oid).and_then(|constraint| constraint.comment().cloned())),
         ("pg_namespace", names::schema_comment(call.context()?, oid)),
         sql_context::catalogs::pg::user_objects::find_comment(call.context()?, oid).unwrap_or_default(),
     ];
-    Ok(comments.into_iter().find_map(|(catalog, text)| text.filter(|_| wanted.is_none_or(|of| of == catalog))).into())
+    Ok(comments
+        .into_iter()
+        .find_map(|(catalog, text)| text.filter(|_| catalog_name.is_none_or(|name| name == catalog)))
+        .into())
 }
 
 /// Returns the bytes of a table, or NULL if a vgroup is unavailable. Other names, such as those of child tables, give

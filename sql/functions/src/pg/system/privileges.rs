@@ -109,19 +109,20 @@ impl<'a> Inquiry<'a> {
         let principal = catalog.principal(&self.user);
         self.test_keywords(|keyword, is_to_grant| {
             let keyword = if keyword == "TEMP" { "TEMPORARY" } else { keyword };
-            let (wanted, _) = acls::all_privileges(known).iter().find(|(_, name)| *name == keyword)?;
+            let (privileges, _) = acls::all_privileges(known).iter().find(|(_, name)| *name == keyword)?;
             Some(match target {
                 _ if principal.is_superuser() => true,
                 Target::Stored(database, object) if is_to_grant => principal.owns(*database, object),
                 _ if is_to_grant => false,
-                Target::Stored(database, object) if open.overlaps(wanted) => {
-                    principal.may_enter(wanted, *database, object)
+                Target::Stored(database, object) if open.overlaps(privileges) => {
+                    principal.may_enter(privileges, *database, object)
                 }
-                _ if open.overlaps(wanted) => true,
-                Target::Stored(database, object) => principal.has_any(wanted, *database, object),
-                Target::Fetched(database, table) => covers_table(&principal, wanted, *database, table),
+                _ if open.overlaps(privileges) => true,
+                Target::Stored(database, object) => principal.has_any(privileges, *database, object),
+                Target::Fetched(database, table) => covers_table(&principal, privileges, *database, table),
                 Target::SystemTable(table) => {
-                    wanted == Privileges::SELECT && visibility::check_access(catalog, &self.user, table, None).is_ok()
+                    privileges == Privileges::SELECT
+                        && visibility::check_access(catalog, &self.user, table, None).is_ok()
                 }
                 Target::SystemSchema => false,
             })
@@ -142,7 +143,7 @@ impl<'a> Inquiry<'a> {
         if let Some(table) = oid.and_then(|oid| names::relation_by_oid(self.context, oid)) {
             let number = column.parse::<i16>().ok();
             let is_known = column == "tbname"
-                || names::numbered_columns(table).any(|(at, own)| Some(at) == number || own.name == column);
+                || names::numbered_columns(table).any(|(at, candidate)| Some(at) == number || candidate.name == column);
             if !is_known {
                 let error = error!(
                     UndefinedColumn,
@@ -195,7 +196,7 @@ impl<'a> Inquiry<'a> {
 
 fn covers_table(
     principal: &model::access::Principal<'_>,
-    wanted: Privileges,
+    privileges: Privileges,
     database: DatabaseId,
     table: &Table,
 ) -> bool {
@@ -203,7 +204,7 @@ fn covers_table(
         Table::Relation(relation) => relation.suid,
         Table::Child(child) => child.parent.suid,
     };
-    match (principal.permission(wanted, database, &Object::Relation(suid)), table) {
+    match (principal.permission(privileges, database, &Object::Relation(suid)), table) {
         (Permission::Conditional(condition), Table::Child(child)) => {
             tags::matches(&condition, &child.parent, &child.tags)
         }

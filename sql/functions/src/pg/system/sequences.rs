@@ -71,11 +71,11 @@ pub fn row_marker() -> ScalarUDF {
     RowFunction::new("pg_each_row", "", PgType::BOOL, |_, _| Ok(true.into())).volatile().udf()
 }
 
-/// Calls `body` with the sequence that has the name or OID `given`. The user needs one of the `wanted` privileges.
+/// Calls `body` with the sequence that has the name or OID `given`. The user needs one of `privileges`.
 fn with_sequence<T: Into<Cell>>(
     call: &Call<'_>,
     given: &Cell,
-    wanted: Privileges,
+    privileges: Privileges,
     body: impl FnOnce(&CatalogContext, &dyn SequenceValues, &Sequence) -> model::Result<T>,
 ) -> Result<Cell> {
     let context = call.context()?.as_ref();
@@ -88,7 +88,8 @@ fn with_sequence<T: Into<Cell>>(
             let user = &context.user;
             let missing = &context.missing_privileges;
             let check = || {
-                AccessCheck { catalog: &context.plane.catalog(), user, missing }.require_on_sequence(wanted, sequence)
+                AccessCheck { catalog: &context.plane.catalog(), user, missing }
+                    .require_on_sequence(privileges, sequence)
             };
             wait_for(std::pin::pin!(retry_refusal(&*context.plane, check)))
         };

@@ -20,12 +20,12 @@ use syntax::pgtype::PgType;
 pub(crate) fn functions() -> Vec<ScalarUDF> {
     let scalars = [
         RowFunction::new("__log", "f?f", PgType::FLOAT8, |_, args| {
-            let of = float(&args[0])?;
+            let number = float(&args[0])?;
             Ok(finite_or_null(match args.get(1).map(float).transpose()? {
-                Some(10.0) => of.log10(),
-                Some(base) if base > 0.0 => of.log2() / base.log2(),
+                Some(10.0) => number.log10(),
+                Some(base) if base > 0.0 => number.log2() / base.log2(),
                 Some(_) => f64::NAN,
-                None => of.ln(),
+                None => number.ln(),
             }))
         }),
         RowFunction::new("__sqrt", "f", PgType::FLOAT8, |_, args| Ok(finite_or_null(float(&args[0])?.sqrt()))),
@@ -50,7 +50,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             Ok(if bool(&args[3]) { rest.trim_end_matches(part) } else { rest }.to_owned().into())
         }),
     ];
-    let wholes = [
+    let batch_functions = [
         as_double(),
         BatchFunction::udf(
             "__wrapped",
@@ -65,7 +65,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
     ];
     let markers =
         cast_markers::ALL.map(|name| BatchFunction::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
-    scalars.into_iter().map(RowFunction::udf).chain(wholes).chain(markers).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(batch_functions).chain(markers).collect()
 }
 
 /// Returns the function that converts a value to a double leniently, as TDengine does. A string is never rejected:
@@ -162,12 +162,12 @@ fn to_doubles(values: &ArrayRef) -> Result<Float64Array> {
 /// fraction and wraps around on overflow: for -128 to 127, 130 becomes -126. The size of the range must be a power of
 /// two.
 fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let wholes: Int64Array = match args[0].data_type() {
-        of if of.is_string() => {
+    let integers: Int64Array = match args[0].data_type() {
+        data_type if data_type.is_string() => {
             let wide: Vec<Option<i128>> = parse_leading_numbers(&args[0])?;
             wide.into_iter().map(|value| value.map(|value| value as i64)).collect()
         }
-        of if of.is_floating() => to_numbers::<Float64Type>(&args[0])?.unary(|value| value as i64),
+        data_type if data_type.is_floating() => to_numbers::<Float64Type>(&args[0])?.unary(|value| value as i64),
         DataType::UInt64 => to_numbers::<UInt64Type>(&args[0])?.unary(u64::cast_signed),
         _ => to_numbers(&args[0])?,
     };
@@ -176,7 +176,7 @@ fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
     let least = least?.unwrap_or(i64::MIN);
     let greatest = greatest?.unwrap_or(i64::MAX);
     let mask = greatest.wrapping_sub(least);
-    Ok(Arc::new(wholes.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))
+    Ok(Arc::new(integers.unary::<_, Int64Type>(|value| (value.wrapping_sub(least) & mask).wrapping_add(least))))
 }
 
 /// Returns the function that converts text to a timestamp as TDengine does: text that is no time gives NULL. The result

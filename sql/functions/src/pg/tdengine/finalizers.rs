@@ -42,9 +42,9 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             |args| points_result_field(args, 3, DataType::Utf8),
             |_, args, _, _| {
                 let (starts, steps) = (to_numbers::<Float64Type>(&args[1])?, to_numbers::<Float64Type>(&args[2])?);
-                let all = decode_groups(&args[0]).zip(&starts).zip(&steps);
+                let groups = decode_groups(&args[0]).zip(&starts).zip(&steps);
                 Ok(Arc::new(
-                    all.map(|((points, start), step)| fit_line(&points, start?, step?)).collect::<StringArray>(),
+                    groups.map(|((points, start), step)| fit_line(&points, start?, step?)).collect::<StringArray>(),
                 ))
             },
         ),
@@ -128,6 +128,6 @@ fn count_windows(args: &[ArrayRef]) -> Result<ArrayRef> {
     });
     let offsets = OffsetBuffer::from_lengths(each.clone().map(Iterator::count));
     let field = Field::new_list_field(DataType::Int64, true);
-    let all = Int64Array::from_iter_values(each.flatten());
-    Ok(Arc::new(ListArray::try_new(Arc::new(field), offsets, Arc::new(all), None)?))
+    let values = Int64Array::from_iter_values(each.flatten());
+    Ok(Arc::new(ListArray::try_new(Arc::new(field), offsets, Arc::new(values), None)?))
 }

@@ -59,16 +59,16 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(Cell::Float((hasher.finish() >> 11) as f64 / (1_u64 << 53) as f64))
         }),
     ];
-    let wholes = vec![
+    let batch_functions = vec![
         iso8601_function(TimeUnit::Millisecond),
         BatchFunction::udf("timediff", difference_type, |call, args, count, _| {
             evaluate_runs(args, 2, count, |args, count| timediff(call, args, count))
         }),
-        BatchFunction::udf("timetruncate", truncated_type, |call, args, count, of| {
-            evaluate_runs(args, 1, count, |args, _| timetruncate(call, args, of))
+        BatchFunction::udf("timetruncate", truncated_type, |call, args, count, result| {
+            evaluate_runs(args, 1, count, |args, _| timetruncate(call, args, result))
         }),
     ];
-    scalars.into_iter().map(RowFunction::udf).chain(wholes).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(batch_functions).collect()
 }
 
 /// Converts a time zone in TDengine's notation (`+08:00`, `+0800`, `z`) to a POSIX zone name, which counts hours west
@@ -195,8 +195,8 @@ fn difference_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn truncated_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
-        Some(of @ DataType::Timestamp(..)) => {
-            Ok(Arc::new(arrow::datatypes::Field::new("timetruncate", of.clone(), true)))
+        Some(timestamp_type @ DataType::Timestamp(..)) => {
+            Ok(Arc::new(arrow::datatypes::Field::new("timetruncate", timestamp_type.clone(), true)))
         }
         _ => Ok(Arc::new(field("timetruncate", PgType::TIMESTAMPTZ, true))),
     }
@@ -259,17 +259,17 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef
         None => tick,
     };
     let nanos = |ticks: i64, per: i64| i128::from(ticks) * i128::from(1_000_000_000 / per);
-    let one = |row: usize| {
+    let subtract = |row: usize| {
         let both = a.ticks.is_valid(row) && b.ticks.is_valid(row);
         let difference = || nanos(a.ticks.value(row), a.per_second) - nanos(b.ticks.value(row), b.per_second);
         both.then(|| (difference() / i128::from(unit)) as i64)
     };
-    Ok(Arc::new((0..count).map(one).collect::<Int64Array>()))
+    Ok(Arc::new((0..count).map(subtract).collect::<Int64Array>()))
 }
 
 /// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
 /// epoch.
-fn timetruncate(call: &Call<'_>, args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
+fn timetruncate(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Result<ArrayRef> {
     let moments = to_timestamps(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
         return exec_err!("timetruncate() requires a timestamp and a unit");
@@ -285,7 +285,7 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], of: &FieldRef) -> Result<Arr
     let per = moments.per_second;
     let step = (unit / (1_000_000_000 / per)).max(1);
     let days = step / (86_400 * per);
-    let ticks: Int64Array = match (zone, of.data_type()) {
+    let ticks: Int64Array = match (zone, result.data_type()) {
         // A local day has 23 or 25 hours when daylight saving time starts or ends.
         (_, DataType::Timestamp(unit, Some(_))) if days > 0 && !matches!(zone, TimeZone::Fixed(_)) => {
             let windows =
@@ -300,5 +300,5 @@ fn timetruncate(call: &Call<'_>, args: &[ArrayRef], of: &FieldRef) -> Result<Arr
         }
         _ => moments.ticks.unary::<_, arrow::datatypes::Int64Type>(|ticks| ticks - ticks.rem_euclid(step)),
     };
-    Ok(cast(&ticks, of.data_type())?)
+    Ok(cast(&ticks, result.data_type())?)
 }

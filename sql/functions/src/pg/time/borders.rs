@@ -37,11 +37,11 @@ impl Borders {
     /// themselves. Returns `None` if the clock never changes.
     pub(super) fn of_clock_changes(zone: TimeZone, since_s: i64) -> Option<Self> {
         let first_offset = zone.offset_at(since_s);
-        let of_change = |(instant, east): (i64, i32)| {
+        let change_borders = |(instant, east): (i64, i32)| {
             Self { step: i128::from((east - first_offset).gcd(&86_400)) * ONE, offset: 0 }
                 .shift(i128::from(instant) * ONE)
         };
-        zone.list_changes(since_s).into_iter().map(of_change).reduce(Self::union)
+        zone.list_changes(since_s).into_iter().map(change_borders).reduce(Self::union)
     }
 
     pub(super) const fn shift(self, by: i128) -> Self {

@@ -61,10 +61,10 @@ enum DatetimeOperation {
 /// `None` if this module does not handle the combination.
 fn resolve_operation(left: &DataType, operator: Operator, right: &DataType) -> Option<(DatetimeOperation, bool)> {
     use Operator::{Divide, Minus, Multiply, Plus};
-    let moment = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
-    let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
-    let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
-    let date = |of: &DataType| *of == DataType::Date32;
+    let moment = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
+    let length = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
+    let clock = |data_type: &DataType| matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
+    let date = |data_type: &DataType| *data_type == DataType::Date32;
     let straight = |kind| Some((kind, false));
     let swapped = |kind| Some((kind, true));
     match operator {
@@ -100,11 +100,11 @@ macro_rules! operators {
             Arc::new(ScalarUDF::from(DatetimeOperator { operator: Operator::$operator, signature }))
         });)+
 
-        /// Returns the function that implements the operator `of` for these types, or `None` if this module does not
-        /// handle them.
-        pub fn operator(left: &DataType, of: Operator, right: &DataType) -> Option<&'static Arc<ScalarUDF>> {
-            resolve_operation(left, of, right)?;
-            match of {
+        /// Returns the function that implements `operator` for these types, or `None` if this module does not handle
+        /// them.
+        pub fn operator(left: &DataType, operator: Operator, right: &DataType) -> Option<&'static Arc<ScalarUDF>> {
+            resolve_operation(left, operator, right)?;
+            match operator {
                 $(Operator::$operator => Some(&$name),)+
                 _ => None,
             }
@@ -194,8 +194,8 @@ impl ScalarUDFImpl for DatetimeOperator {
 }
 
 /// Returns whether [`to_intervals`] accepts values of this type.
-pub(crate) fn is_interval_or_time(of: &DataType) -> bool {
-    matches!(of, DataType::Interval(_) | DataType::Duration(_) | DataType::Time32(_) | DataType::Time64(_))
+pub(crate) fn is_interval_or_time(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_) | DataType::Duration(_) | DataType::Time32(_) | DataType::Time64(_))
 }
 
 /// Converts intervals of any Arrow type, or times of day, to month-day-nanosecond intervals. As in PostgreSQL, the
@@ -225,15 +225,15 @@ pub(crate) fn out_of_range(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "{what} out of range"))
 }
 
-/// Calls `one` for each row in which both arrays are non-NULL, and yields `None` for the other rows.
+/// Calls `compute` for each row in which both arrays are non-NULL, and yields `None` for the other rows.
 fn map_pairs<T>(
     left: &dyn Array,
     right: &dyn Array,
-    one: impl FnMut(usize) -> Result<T>,
+    compute: impl FnMut(usize) -> Result<T>,
 ) -> impl Iterator<Item = Result<Option<T>>> {
-    let mut one = one;
+    let mut compute = compute;
     let known: Vec<bool> = (0..left.len()).map(|row| left.is_valid(row) && right.is_valid(row)).collect();
-    known.into_iter().enumerate().map(move |(row, known)| if known { one(row).map(Some) } else { Ok(None) })
+    known.into_iter().enumerate().map(move |(row, known)| if known { compute(row).map(Some) } else { Ok(None) })
 }
 
 fn shift_timestamps(
@@ -248,12 +248,12 @@ fn shift_timestamps(
     let ticks = cast(&infinity::cast(left, to)?, &DataType::Int64)?;
     let ticks = ticks.as_primitive::<Int64Type>();
     let per = per_second(*unit);
-    let one = |row: usize| {
+    let shift = |row: usize| {
         let length = lengths.value(row);
         let length = if back { negate_interval(length)? } else { length };
         add_interval(ticks.value(row), length, zone, per)
     };
-    let moved: Result<Int64Array> = map_pairs(ticks, lengths, one).collect();
+    let moved: Result<Int64Array> = map_pairs(ticks, lengths, shift).collect();
     Ok(cast(&moved?, to)?)
 }
 
@@ -272,7 +272,7 @@ pub fn add_interval(ticks: i64, by: IntervalMonthDayNano, zone: TimeZone, per: i
         let wall = DateTime::from_timestamp(seconds, 0).ok_or_else(overflow)?.naive_utc();
         let wall = add_months(wall, by.months).ok_or_else(overflow)?;
         let wall = wall.checked_add_signed(chrono::Duration::days(by.days.into())).ok_or_else(overflow)?;
-        let local = wall.and_utc().timestamp().checked_mul(per).and_then(|of| of.checked_add(rest));
+        let local = wall.and_utc().timestamp().checked_mul(per).and_then(|ticks| ticks.checked_add(rest));
         ticks = to_utc(zone, local.ok_or_else(overflow)?, per);
     }
     let tick_ns = 1_000_000_000 / per;
@@ -292,21 +292,21 @@ fn shift_days(dates: &ArrayRef, days: &ArrayRef, back: bool) -> Result<ArrayRef>
     let dates = dates.as_primitive::<Date32Type>();
     let days = cast(days, &DataType::Int64)?;
     let days = days.as_primitive::<Int64Type>();
-    let one = |row: usize| {
+    let shift = |row: usize| {
         if infinity::from_date(dates.value(row)).is_some() {
             return Ok(dates.value(row));
         }
         let by = if back { -i128::from(days.value(row)) } else { i128::from(days.value(row)) };
         i32::try_from(i128::from(dates.value(row)) + by).map_err(|_| out_of_range("date"))
     };
-    let moved: Result<Date32Array> = map_pairs(dates, days, one).collect();
+    let moved: Result<Date32Array> = map_pairs(dates, days, shift).collect();
     Ok(Arc::new(moved?))
 }
 
 fn subtract_dates(left: &ArrayRef, right: &ArrayRef) -> Result<ArrayRef> {
     let left = left.as_primitive::<Date32Type>();
     let right = right.as_primitive::<Date32Type>();
-    let one = |row: usize| {
+    let subtract = |row: usize| {
         let left = left.value(row);
         let right = right.value(row);
         if infinity::from_date(left).or_else(|| infinity::from_date(right)).is_some() {
@@ -314,7 +314,7 @@ fn subtract_dates(left: &ArrayRef, right: &ArrayRef) -> Result<ArrayRef> {
         }
         left.checked_sub(right).ok_or_else(|| out_of_range("date"))
     };
-    let days: Result<Int32Array> = map_pairs(left, right, one).collect();
+    let days: Result<Int32Array> = map_pairs(left, right, subtract).collect();
     Ok(Arc::new(days?))
 }
 
@@ -322,23 +322,23 @@ fn subtract_dates(left: &ArrayRef, right: &ArrayRef) -> Result<ArrayRef> {
 fn shift_times(left: &ArrayRef, by: &IntervalMonthDayNanoArray, back: bool, to: &DataType) -> Result<ArrayRef> {
     let nanos = cast(&cast(left, &DataType::Time64(TimeUnit::Nanosecond))?, &DataType::Int64)?;
     let nanos = nanos.as_primitive::<Int64Type>();
-    let one = |row: usize| {
+    let shift = |row: usize| {
         let length = by.value(row).nanoseconds % DAY_NS;
         Ok((nanos.value(row) + if back { -length } else { length }).rem_euclid(DAY_NS))
     };
-    let moved: Result<Int64Array> = map_pairs(nanos, by, one).collect();
+    let moved: Result<Int64Array> = map_pairs(nanos, by, shift).collect();
     Ok(cast(&cast(&moved?, &DataType::Time64(TimeUnit::Nanosecond))?, to)?)
 }
 
 /// Negates an interval. Fails with 22008 on overflow.
-pub(crate) fn negate_interval(of: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
-    let parts = (of.months.checked_neg(), of.days.checked_neg(), of.nanoseconds.checked_neg());
+pub(crate) fn negate_interval(interval: IntervalMonthDayNano) -> Result<IntervalMonthDayNano> {
+    let parts = (interval.months.checked_neg(), interval.days.checked_neg(), interval.nanoseconds.checked_neg());
     let (Some(months), Some(days), Some(nanoseconds)) = parts else { return Err(out_of_range("interval")) };
     Ok(IntervalMonthDayNano::new(months, days, nanoseconds))
 }
 
 fn sum_intervals(left: &IntervalMonthDayNanoArray, right: &IntervalMonthDayNanoArray, back: bool) -> Result<ArrayRef> {
-    let one = |row: usize| {
+    let add = |row: usize| {
         let a = left.value(row);
         let b = right.value(row);
         let b = if back { negate_interval(b)? } else { b };
@@ -347,35 +347,35 @@ fn sum_intervals(left: &IntervalMonthDayNanoArray, right: &IntervalMonthDayNanoA
         let (Some(months), Some(days), Some(nanoseconds)) = parts else { return Err(out_of_range("interval")) };
         Ok(IntervalMonthDayNano::new(months, days, nanoseconds))
     };
-    let sums: Result<IntervalMonthDayNanoArray> = map_pairs(left, right, one).collect();
+    let sums: Result<IntervalMonthDayNanoArray> = map_pairs(left, right, add).collect();
     Ok(Arc::new(sums?))
 }
 
 fn scale_intervals(lengths: &IntervalMonthDayNanoArray, factors: &ArrayRef, divide: bool) -> Result<ArrayRef> {
     let factors = floats::cast_nearest(factors, &DataType::Float64)?;
     let factors = factors.as_primitive::<Float64Type>();
-    let one = |row: usize| {
+    let multiply = |row: usize| {
         let factor = factors.value(row);
         if divide && factor == 0.0 {
             return Err(to_datafusion(error!(DivisionByZero, "division by zero")));
         }
         scale_interval(lengths.value(row), |part| if divide { part / factor } else { part * factor })
     };
-    let scaled: Result<IntervalMonthDayNanoArray> = map_pairs(lengths, factors, one).collect();
+    let scaled: Result<IntervalMonthDayNanoArray> = map_pairs(lengths, factors, multiply).collect();
     Ok(Arc::new(scaled?))
 }
 
 /// Scales an interval as PostgreSQL's `interval_mul` does. Fractions of a month or day carry into the smaller fields,
 /// at 30 days per month and 24 hours per day. The result is rounded to microseconds.
-pub(crate) fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano> {
+pub(crate) fn scale_interval(interval: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Result<IntervalMonthDayNano> {
     let overflow = || out_of_range("interval");
     let rounded = |seconds: f64| (seconds * 1e6).round() / 1e6;
     let whole = |value: f64| {
         let fits = value.is_finite() && value >= f64::from(i32::MIN) && value <= f64::from(i32::MAX);
         if fits { Ok(value as i32) } else { Err(overflow()) }
     };
-    let months = by(f64::from(of.months));
-    let days = by(f64::from(of.days));
+    let months = by(f64::from(interval.months));
+    let days = by(f64::from(interval.days));
     let month_days = rounded(months.fract() * 30.0);
     let mut seconds = rounded((days.fract() + month_days.fract()) * 86_400.0);
     let mut result_days = whole(days)?.checked_add(month_days as i32).ok_or_else(overflow)?;
@@ -383,7 +383,7 @@ pub(crate) fn scale_interval(of: IntervalMonthDayNano, by: impl Fn(f64) -> f64) 
         result_days = result_days.checked_add((seconds / 86_400.0) as i32).ok_or_else(overflow)?;
         seconds %= 86_400.0;
     }
-    let nanos = by(of.nanoseconds as f64) + seconds * 1e9;
+    let nanos = by(interval.nanoseconds as f64) + seconds * 1e9;
     if !nanos.is_finite() || nanos.abs() >= 9.2e18 {
         return Err(overflow());
     }
@@ -394,7 +394,7 @@ static NEGATION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     let returns = |_: &[_]| plain_field(INTERVAL);
     Arc::new(BatchFunction::immutable("interval_negated", TypeSignature::Any(1), returns, |_, arrays, _, _| {
         let turned: Result<Vec<_>> =
-            to_intervals(&arrays[0])?.iter().map(|of| of.map(negate_interval).transpose()).collect();
+            to_intervals(&arrays[0])?.iter().map(|interval| interval.map(negate_interval).transpose()).collect();
         Ok(Arc::new(IntervalMonthDayNanoArray::from(turned?)))
     }))
 });
@@ -412,13 +412,13 @@ mod tests {
     fn intervals_multiply_as_in_postgres() {
         // PostgreSQL 15: interval '1 month' * 1.5 = 1 mon 15 days; '1 day' * 1.5 = 1 day 12:00; '1 month' / 4 = 7 days
         // 12:00.
-        let of = |months, days, nanos| IntervalMonthDayNano::new(months, days, nanos);
+        let interval = |months, days, nanos| IntervalMonthDayNano::new(months, days, nanos);
         let by = |length, factor: f64| scale_interval(length, |part| part * factor).expect("it fits");
-        assert_eq!(by(of(1, 0, 0), 1.5), of(1, 15, 0));
-        assert_eq!(by(of(0, 1, 0), 1.5), of(0, 1, DAY_NS / 2));
-        assert_eq!(by(of(1, 0, 0), 0.25), of(0, 7, DAY_NS / 2));
-        assert_eq!(by(of(0, 0, 3_600_000_000_000), -0.5), of(0, 0, -1_800_000_000_000));
-        assert!(scale_interval(of(i32::MAX, 0, 0), |part| part * 2.0).is_err());
+        assert_eq!(by(interval(1, 0, 0), 1.5), interval(1, 15, 0));
+        assert_eq!(by(interval(0, 1, 0), 1.5), interval(0, 1, DAY_NS / 2));
+        assert_eq!(by(interval(1, 0, 0), 0.25), interval(0, 7, DAY_NS / 2));
+        assert_eq!(by(interval(0, 0, 3_600_000_000_000), -0.5), interval(0, 0, -1_800_000_000_000));
+        assert!(scale_interval(interval(i32::MAX, 0, 0), |part| part * 2.0).is_err());
     }
 
     #[test]

@@ -57,15 +57,15 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     if !ticks.iter().flatten().any(is_infinite) {
         return plain(array);
     }
-    let own = per_second(unit);
+    let from_per_second = per_second(unit);
     let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
     match to {
         DataType::Timestamp(unit, _) => {
             let other = per_second(*unit);
             let scaled = |ticks: i64| match is_infinite(ticks) {
                 true => Ok(ticks),
-                false if other >= own => ticks.checked_mul(other / own).ok_or_else(outside),
-                false => Ok(ticks.div_euclid(own / other)),
+                false if other >= from_per_second => ticks.checked_mul(other / from_per_second).ok_or_else(outside),
+                false => Ok(ticks.div_euclid(from_per_second / other)),
             };
             let scaled = ticks.iter().map(|ticks| ticks.map(scaled).transpose()).collect::<Result<Int64Array>>()?;
             plain(&scaled)
@@ -74,7 +74,7 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let day = |ticks: i64| match ticks {
                 i64::MAX => i32::MAX,
                 i64::MIN => i32::MIN,
-                ticks => ticks.div_euclid(own * DAY_S) as i32,
+                ticks => ticks.div_euclid(from_per_second * DAY_S) as i32,
             };
             plain(&ticks.unary::<_, Int32Type>(day) as &Int32Array)
         }

@@ -38,14 +38,14 @@ pub fn extreme_function(greatest: bool) -> Arc<ScalarUDF> {
 }
 
 fn select_extremes(arrays: &[ArrayRef], count: usize, greatest: bool) -> Result<ArrayRef> {
-    let all = arrays.iter().map(to_intervals).collect::<Result<Vec<_>>>()?;
-    let better = |one: IntervalMonthDayNano, other: IntervalMonthDayNano| match greatest {
-        true => length_nanos(other) > length_nanos(one),
-        false => length_nanos(other) < length_nanos(one),
+    let columns = arrays.iter().map(to_intervals).collect::<Result<Vec<_>>>()?;
+    let better = |left: IntervalMonthDayNano, right: IntervalMonthDayNano| match greatest {
+        true => length_nanos(right) > length_nanos(left),
+        false => length_nanos(right) < length_nanos(left),
     };
-    let of_row = |row: usize| {
-        let given = all.iter().filter(|of| of.is_valid(row)).map(|of| of.value(row));
-        given.reduce(|one, other| if better(one, other) { other } else { one })
+    let best_in_row = |row: usize| {
+        let given = columns.iter().filter(|column| column.is_valid(row)).map(|column| column.value(row));
+        given.reduce(|left, right| if better(left, right) { right } else { left })
     };
-    Ok(Arc::new((0..count).map(of_row).collect::<IntervalMonthDayNanoArray>()))
+    Ok(Arc::new((0..count).map(best_in_row).collect::<IntervalMonthDayNanoArray>()))
 }

@@ -71,7 +71,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(Cell::Int(zone.local_to_epoch(local_s - local_s.rem_euclid(86_400)) * 1_000_000))
         }),
     ];
-    let wholes = vec![
+    let batch_functions = vec![
         truncate::function(),
         BatchFunction::udf("age", age_type, age),
         BatchFunction::udf(
@@ -83,7 +83,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         zone_function().as_ref().clone(),
     ];
     let others = extract::functions().into_iter().chain(buckets::functions()).chain(constructors::functions());
-    scalars.into_iter().map(RowFunction::udf).chain(wholes).chain(others).collect()
+    scalars.into_iter().map(RowFunction::udf).chain(batch_functions).chain(others).collect()
 }
 
 fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
@@ -92,9 +92,9 @@ fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
 
 /// Parses a timestamp literal that Arrow cannot parse. `sql_query::compat` rewrites such literals into calls of this
 /// function.
-fn parse_literal(call: &Call<'_>, args: &[Cell], of: PgType) -> Result<Cell> {
+fn parse_literal(call: &Call<'_>, args: &[Cell], pg_type: PgType) -> Result<Cell> {
     let settings = super::casts::text::value_settings(call)?;
-    match syntax::pgvalue::decode(of, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
+    match syntax::pgvalue::decode(pg_type, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
         datafusion::scalar::ScalarValue::TimestampMicrosecond(micros, _) => Ok(micros.into()),
         // More than six fractional digits are rounded, as in PostgreSQL.
         datafusion::scalar::ScalarValue::TimestampNanosecond(nanos, _) => {
@@ -209,10 +209,10 @@ pub(super) fn to_timestamps(call: &Call<'_>, array: &ArrayRef) -> Result<Timesta
     }
 }
 
-/// Returns the result field of a function such as `date_trunc` whose time argument is `of`. A timestamp keeps its type,
-/// and any other argument gives timestamptz.
-fn timestamp_field(of: &FieldRef) -> FieldRef {
-    let data_type = match of.data_type() {
+/// Returns the result field of a function such as `date_trunc` for its time argument. A timestamp keeps its type, and
+/// any other argument gives timestamptz.
+fn timestamp_field(argument: &FieldRef) -> FieldRef {
+    let data_type = match argument.data_type() {
         timestamp @ DataType::Timestamp(..) => timestamp.clone(),
         _ => PgType::TIMESTAMPTZ.arrow(),
     };
@@ -233,10 +233,10 @@ fn interval_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("age", PgType::INTERVAL, true)))
 }
 
-/// Replaces each non-NULL timestamp with `of(row index, timestamp)`. NULLs stay NULL.
-fn map_timestamps(moments: &Timestamps, mut of: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
-    let one = |(row, ticks): (usize, Option<i64>)| ticks.map(|ticks| of(row, ticks)).transpose();
-    moments.ticks.iter().enumerate().map(one).collect()
+/// Replaces each non-NULL timestamp with `map(row index, timestamp)`. NULLs stay NULL.
+fn map_timestamps(moments: &Timestamps, mut map: impl FnMut(usize, i64) -> Result<i64>) -> Result<Int64Array> {
+    let map_row = |(row, ticks): (usize, Option<i64>)| ticks.map(|ticks| map(row, ticks)).transpose();
+    moments.ticks.iter().enumerate().map(map_row).collect()
 }
 
 /// Converts seconds of local time since 1970-01-01 to a calendar date and time. Fails with 22008 if it is out of range.
@@ -272,7 +272,7 @@ fn parse_zones(array: &ArrayRef) -> Result<Vec<Option<TimeZone>>> {
 
 fn finite_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [of] if of.data_type().is_temporal() || of.data_type().is_null() => {
+        [argument] if argument.data_type().is_temporal() || argument.data_type().is_null() => {
             Ok(Arc::new(field("isfinite", PgType::BOOL, true)))
         }
         _ => plan_err!("isfinite() requires a date, timestamp or interval argument"),
@@ -281,7 +281,7 @@ fn finite_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn is_finite(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     if let DataType::Interval(_) | DataType::Duration(_) = args[0].data_type() {
-        let finite = to_intervals(&args[0])?.iter().map(|of| of.map(|_| true)).collect::<BooleanArray>();
+        let finite = to_intervals(&args[0])?.iter().map(|interval| interval.map(|_| true)).collect::<BooleanArray>();
         return Ok(Arc::new(finite));
     }
     let moments = to_timestamps(call, &args[0])?;
@@ -291,15 +291,15 @@ fn is_finite(call: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Resu
 /// Returns the result field of `age`: an interval, or an integer for a transaction ID as in `age(xmin)`.
 fn age_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
-        [of] if PgType::from_field(of) == PgType::XID => Ok(Arc::new(field("age", PgType::INT4, true))),
+        [argument] if PgType::from_field(argument) == PgType::XID => Ok(Arc::new(field("age", PgType::INT4, true))),
         _ => interval_type(fields),
     }
 }
 
 /// Implements `age(a, b)`, the years, months, days and time from `b` to `a`. `age(a)` measures from `a` to midnight
 /// today.
-fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
-    if of.data_type() == &DataType::Int32 {
+fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
+    if result.data_type() == &DataType::Int32 {
         let newest = (call.context()?.catalog.index & u64::from(u32::MAX)) as i64;
         let age = |at: Option<i64>| at.map(|at| (newest - at) as i32);
         return Ok(Arc::new(args[0].as_primitive::<Int64Type>().iter().map(age).collect::<Int32Array>()));
@@ -323,13 +323,13 @@ fn age(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Resul
     };
     // age(a) is today minus a, age(a, b) is a minus b.
     let (later, earlier) = if args.len() > 1 { (&first, &second) } else { (&second, &first) };
-    let one = |row: usize| {
+    let compute_age = |row: usize| {
         if later.is_null(row) || earlier.is_null(row) {
             return Ok(None);
         }
         calendar_difference(later.value(row), earlier.value(row)).map(Some)
     };
-    let ages: Result<IntervalMonthDayNanoArray> = (0..count).map(one).collect();
+    let ages: Result<IntervalMonthDayNanoArray> = (0..count).map(compute_age).collect();
     Ok(Arc::new(ages?))
 }
 
@@ -340,8 +340,8 @@ fn calendar_difference(later: i64, earlier: i64) -> Result<IntervalMonthDayNano>
         return Err(infinity::subtraction_error("timestamps"));
     }
     if later < earlier {
-        let of = calendar_difference(earlier, later)?;
-        return Ok(IntervalMonthDayNano::new(-of.months, -of.days, -of.nanoseconds));
+        let reversed = calendar_difference(earlier, later)?;
+        return Ok(IntervalMonthDayNano::new(-reversed.months, -reversed.days, -reversed.nanoseconds));
     }
     const DAY: i64 = 86_400_000_000;
     let a = to_datetime(later.div_euclid(1_000_000))?;
@@ -366,7 +366,7 @@ fn calendar_difference(later: i64, earlier: i64) -> Result<IntervalMonthDayNano>
 fn timezone_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields {
         [] => Ok(Arc::new(field("timezone", PgType::TEXT, false))),
-        [_, of] => Ok(Arc::new(match of.data_type() {
+        [_, argument] => Ok(Arc::new(match argument.data_type() {
             DataType::Timestamp(unit, None) => {
                 arrow::datatypes::Field::new("timezone", DataType::Timestamp(*unit, Some(Arc::from("UTC"))), true)
             }
@@ -381,7 +381,7 @@ fn timezone_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Implements `timezone(zone, x)` and `x AT TIME ZONE zone`, which convert an instant to local time in that zone, or
 /// the reverse. Without arguments it returns the session's time zone, as in TDengine.
-fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> Result<ArrayRef> {
+fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) -> Result<ArrayRef> {
     let [zones, values] = args else {
         return Ok(Arc::new(arrow::array::StringArray::from(vec![call.zone()?.name(); count])));
     };
@@ -396,5 +396,5 @@ fn timezone(call: &Call<'_>, args: &[ArrayRef], count: usize, of: &FieldRef) -> 
     };
     let rows = moments.ticks.iter().zip(parse_zones(zones)?);
     let ticks: Result<Int64Array> = rows.map(|(ticks, zone)| ticks.zip(zone).map(convert).transpose()).collect();
-    Ok(cast(&ticks?, of.data_type())?)
+    Ok(cast(&ticks?, result.data_type())?)
 }

@@ -25,7 +25,7 @@ const POSTGRES_EPOCH_S: i64 = 946_684_800;
 /// Returns the functions `pg_precision` and `pg_interval`.
 pub(crate) fn functions() -> Vec<ScalarUDF> {
     vec![
-        BatchFunction::udf("pg_precision", same_type, |_, args, _, of| round_to_precision(args, of)),
+        BatchFunction::udf("pg_precision", same_type, |_, args, _, result| round_to_precision(args, result)),
         BatchFunction::udf("pg_interval", interval_type, cast_to_interval),
     ]
 }
@@ -63,13 +63,13 @@ pub(crate) fn round_timestamp(ticks: i64, per_second: i64, digits: u32) -> Resul
 
 fn same_type(fields: &[FieldRef]) -> Result<FieldRef> {
     match fields.first() {
-        Some(of) => Ok(of.clone()),
+        Some(argument) => Ok(argument.clone()),
         None => plan_err!("a cast requires an operand"),
     }
 }
 
 /// Rounds times or timestamps to the constant number of fractional digits given by the second argument.
-fn round_to_precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
+fn round_to_precision(args: &[ArrayRef], result: &FieldRef) -> Result<ArrayRef> {
     let times = &args[0];
     let digits = cast(&args[1], &DataType::Int64)?;
     let (DataType::Timestamp(unit, _) | DataType::Time64(unit) | DataType::Time32(unit)) = times.data_type() else {
@@ -82,11 +82,11 @@ fn round_to_precision(args: &[ArrayRef], of: &FieldRef) -> Result<ArrayRef> {
         return Ok(times.clone());
     }
     let origin =
-        if matches!(of.data_type(), DataType::Timestamp(..)) { POSTGRES_EPOCH_S * per_second(*unit) } else { 0 };
+        if matches!(result.data_type(), DataType::Timestamp(..)) { POSTGRES_EPOCH_S * per_second(*unit) } else { 0 };
     let rounded = |ticks| round_to_step(ticks, origin, step).ok_or_else(|| out_of_range("timestamp"));
     let ticks = cast(times, &DataType::Int64)?;
     let rounded = ticks.as_primitive::<Int64Type>().try_unary::<_, Int64Type, _>(rounded)?;
-    Ok(cast(&rounded, of.data_type())?)
+    Ok(cast(&rounded, result.data_type())?)
 }
 
 /// Rounds `ticks` to the nearest multiple of `step` from `origin`, with halves rounded away from `origin`. Returns

@@ -71,7 +71,7 @@ pub fn range_operator(name: &str) -> ScalarUDF {
         CONTAINS => {
             predicate!(CONTAINS, 2, |outer, inner| is_empty(inner) || outer[0] <= inner[0] && inner[1] <= outer[1])
         }
-        _ => predicate!(INTERSECTS, 2, |one, other| one[0].max(other[0]) <= one[1].min(other[1])),
+        _ => predicate!(INTERSECTS, 2, |period, other| period[0].max(other[0]) <= period[1].min(other[1])),
     }
 }
 
@@ -218,7 +218,7 @@ fn read_ranges(values: &ArrayRef) -> Result<Vec<Option<Range>>> {
 /// Applies `holds` to the first and the last argument.
 fn test(args: &[ArrayRef], holds: fn(Range, Range) -> bool) -> Result<ArrayRef> {
     let pairs = read_ranges(&args[0])?.into_iter().zip(read_ranges(&args[args.len() - 1])?);
-    Ok(Arc::new(pairs.map(|(one, other)| Some(holds(one?, other?))).collect::<BooleanArray>()))
+    Ok(Arc::new(pairs.map(|(left, right)| Some(holds(left?, right?))).collect::<BooleanArray>()))
 }
 
 fn extract_bound(ranges: &ArrayRef, side: usize) -> Result<ArrayRef> {
@@ -234,13 +234,13 @@ fn test_periods(args: &[ArrayRef]) -> Result<ArrayRef> {
         let time = |at: usize| times[at].is_valid(row).then(|| times[at].value(row));
         // The earlier time is the start. If only one is known, it is the start too.
         let period = |at: usize| match (time(at), time(at + 1)) {
-            (Some(one), Some(other)) => Some((one.min(other), Some(one.max(other)))),
-            (one, other) => Some((one.or(other)?, None)),
+            (Some(first), Some(second)) => Some((first.min(second), Some(first.max(second)))),
+            (first, second) => Some((first.or(second)?, None)),
         };
-        let one = period(0)?;
-        let other = period(2)?;
-        let (earlier_start, earlier_end) = one.min(other);
-        let (later_start, later_end) = one.max(other);
+        let first = period(0)?;
+        let second = period(2)?;
+        let (earlier_start, earlier_end) = first.min(second);
+        let (later_start, later_end) = first.max(second);
         if earlier_start < later_start && later_start < earlier_end? {
             return Some(true);
         }

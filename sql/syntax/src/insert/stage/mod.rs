@@ -410,10 +410,10 @@ impl RowStage {
     /// Preallocates memory for about `rows` rows. Does nothing if the statement writes to several relations, because
     /// each one's share of the rows is unknown.
     pub fn reserve_rows(&mut self, target: &RowTarget, rows: usize) {
-        if let ([of], 0) = (&mut self.relations[..], target.relation) {
-            of.expected_rows = rows.min(RESERVED_ROWS_MAX);
-            of.keys.reserve(of.expected_rows);
-            of.ordinals.reserve(of.expected_rows);
+        if let ([staged], 0) = (&mut self.relations[..], target.relation) {
+            staged.expected_rows = rows.min(RESERVED_ROWS_MAX);
+            staged.keys.reserve(staged.expected_rows);
+            staged.ordinals.reserve(staged.expected_rows);
         }
     }
 
@@ -561,11 +561,11 @@ impl RowStage {
 
     /// Returns the approximate memory used by the staged rows, in bytes.
     pub fn bytes(&self) -> usize {
-        let of = |rows: &StagedRows| {
+        let staged_bytes = |rows: &StagedRows| {
             let columns: usize = rows.columns.iter().flatten().map(ColumnBuilder::bytes).sum();
             columns + rows.rows * 12 + rows.table_bytes
         };
-        self.relations.iter().map(of).sum()
+        self.relations.iter().map(staged_bytes).sum()
     }
 
     /// Returns the staged rows, with one batch for each relation that has any.

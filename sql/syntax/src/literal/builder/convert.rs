@@ -153,10 +153,10 @@ impl ColumnBuilder {
             (Value::Int(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
             (Value::UInt(value), _) if self.is_integer() => self.push_checked(i128::from(*value))?,
             (Value::Text(text), DataType::Jsonb) => self.push_bytes(normalize(text)?.as_bytes())?,
-            (Value::Text(text), of) if of.is_text() => self.push_bytes(text.as_bytes())?,
+            (Value::Text(text), data_type) if data_type.is_text() => self.push_bytes(text.as_bytes())?,
             (Value::Bytes(bytes), DataType::Varbinary(_) | DataType::Geometry(_)) => self.push_bytes(bytes)?,
-            (other, of) => {
-                return Err(error!(DatatypeMismatch, "cannot store value {other:?} in a column of type {of}"));
+            (other, data_type) => {
+                return Err(error!(DatatypeMismatch, "cannot store value {other:?} in a column of type {data_type}"));
             }
         }
         self.finish_row();

@@ -151,11 +151,12 @@ impl ColumnBuilder {
     /// Returns the approximate memory used by the values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        fn of<T>(vector: &[T]) -> usize {
+        fn slice_bytes<T>(vector: &[T]) -> usize {
             size_of_val(vector)
         }
-        let bits = usize::from(self.valid.is_some()) + usize::from(self.absent.is_some());
-        each!(&self.store, v => of(v), offsets, data => data.len() + of(offsets)) + bits * self.rows / 8
+        let bitmaps = usize::from(self.valid.is_some()) + usize::from(self.absent.is_some());
+        let value_bytes = each!(&self.store, v => slice_bytes(v), offsets, data => data.len() + slice_bytes(offsets));
+        value_bytes + bitmaps * self.rows / 8
     }
 
     /// Converts a literal to the column's type and appends it. On an error, the column is left unchanged.
@@ -260,8 +261,12 @@ impl ColumnBuilder {
     /// Appends one big-endian number for each row in `data`. `starts` has the rows' byte offsets, and `offset` locates
     /// the number within a row. The column's type must have a [`ColumnBuilder::binary_width`].
     pub fn extend_binary(&mut self, data: &[u8], starts: &[usize], offset: usize) {
-        fn extend<T, const N: usize>(values: &mut Vec<T>, all: impl Iterator<Item = [u8; N]>, value: fn([u8; N]) -> T) {
-            values.extend(all.map(value));
+        fn extend<T, const N: usize>(
+            values: &mut Vec<T>,
+            bytes: impl Iterator<Item = [u8; N]>,
+            value: fn([u8; N]) -> T,
+        ) {
+            values.extend(bytes.map(value));
         }
         fn each<const N: usize>(data: &[u8], starts: &[usize], offset: usize) -> impl Iterator<Item = [u8; N]> {
             starts.iter().map(move |start| data[start + offset..].first_chunk().copied().unwrap_or([0; N]))
@@ -522,16 +527,16 @@ impl ColumnBuilder {
     fn push_empty(&mut self, null: bool, absent: bool) {
         each!(&mut self.store, v => v.push(Default::default()), offsets, data => offsets.push(data.len() as i32));
         let rows = self.rows;
-        let made = |value| {
+        let new_bitmap = |value| {
             let mut bits = BooleanBufferBuilder::new(rows + 1);
             bits.append_n(rows, value);
             bits
         };
         if null || self.valid.is_some() {
-            self.valid.get_or_insert_with(|| made(true)).append(!null);
+            self.valid.get_or_insert_with(|| new_bitmap(true)).append(!null);
         }
         if absent || self.absent.is_some() {
-            self.absent.get_or_insert_with(|| made(false)).append(absent);
+            self.absent.get_or_insert_with(|| new_bitmap(false)).append(absent);
         }
         self.rows += 1;
     }

@@ -237,12 +237,12 @@ fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     }
     let compressed = ["ENCODE", "COMPRESS", "LEVEL"].iter().any(|word| cursor.is(1, word));
     if compressed && !tag {
-        let mut wanted = model::schema::Compression::default();
+        let mut requested = model::schema::Compression::default();
         let name = cursor.identifier()?;
         while let Some(word) = cursor.word_ahead().filter(|w| matches!(w.as_str(), "ENCODE" | "COMPRESS" | "LEVEL")) {
-            compression(cursor, &word, &mut wanted)?;
+            compression(cursor, &word, &mut requested)?;
         }
-        return Ok(AlterTable::ModifyCompression(name, wanted));
+        return Ok(AlterTable::ModifyCompression(name, requested));
     }
     let position = cursor.position();
     let definition = column_definition(cursor, table)?;

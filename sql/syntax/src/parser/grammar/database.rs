@@ -373,7 +373,7 @@ fn check_range(name: &str, value: i64, range: &RangeInclusive<i64>, valid: &str,
         .at(position))
 }
 
-fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, of: fn(&str) -> Option<T>, valid: &str) -> Result<T> {
+fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, parse: fn(&str) -> Option<T>, valid: &str) -> Result<T> {
     let position = cursor.position();
     let text = if cursor.is_string() { cursor.string()? } else { cursor.identifier()? };
     let bad = || {
@@ -381,34 +381,34 @@ fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, of: fn(&str) -> Option<T>, val
             .with_hint(format!("{name} must be {valid}"))
             .at(position)
     };
-    of(&text.to_ascii_lowercase()).ok_or_else(bad)
+    parse(&text.to_ascii_lowercase()).ok_or_else(bad)
 }
 
 fn precision(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
-    let of = |text: &str| match text {
+    let parse = |text: &str| match text {
         "ms" => Some(Precision::Milli),
         "us" => Some(Precision::Micro),
         "ns" => Some(Precision::Nano),
         _ => None,
     };
-    Ok(DatabaseOption::Precision(one_of(cursor, "PRECISION", of, "'ms', 'us' or 'ns'")?))
+    Ok(DatabaseOption::Precision(one_of(cursor, "PRECISION", parse, "'ms', 'us' or 'ns'")?))
 }
 
 fn cachemodel(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
-    let of = |text: &str| match text {
+    let parse = |text: &str| match text {
         "none" => Some(CacheModel::None),
         "last_row" => Some(CacheModel::LastRow),
         "last_value" => Some(CacheModel::LastValue),
         "both" => Some(CacheModel::Both),
         _ => None,
     };
-    let model = one_of(cursor, "CACHEMODEL", of, "'none', 'last_row', 'last_value' or 'both'")?;
+    let model = one_of(cursor, "CACHEMODEL", parse, "'none', 'last_row', 'last_value' or 'both'")?;
     Ok(DatabaseOption::CacheModel(model))
 }
 
 fn encoding(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
-    let of = |text: &str| matches!(text, "utf8" | "utf-8" | "default" | "unicode").then_some(());
-    one_of(cursor, "ENCODING", of, "'UTF8'")?;
+    let parse = |text: &str| matches!(text, "utf8" | "utf-8" | "default" | "unicode").then_some(());
+    one_of(cursor, "ENCODING", parse, "'UTF8'")?;
     Ok(DatabaseOption::Ignored("ENCODING".into()))
 }
 

@@ -162,7 +162,8 @@ fn privilege(cursor: &mut Cursor<'_>) -> Result<PrivilegeName> {
         (Privileges::TEMPORARY, "TEMP"),
         (Privileges::MANAGE, "ALTER"),
     ];
-    let single = Privileges::ALL.iter().chain(aliases).map(|(own, word)| (PrivilegeName::Single(own), word));
+    let single =
+        Privileges::ALL.iter().chain(aliases).map(|(privilege, word)| (PrivilegeName::Single(privilege), word));
     let mut names = single.chain([(PrivilegeName::Write, "WRITE"), (PrivilegeName::Execute, "EXECUTE")]);
     names.find(|(_, word)| cursor.eat(word)).map(|(name, _)| name).ok_or_else(|| cursor.unexpected())
 }

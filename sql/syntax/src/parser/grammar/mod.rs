@@ -65,7 +65,9 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
     };
     match word.as_str() {
         "SELECT" | "WITH" | "CALL" if procedure::is_mentioned(cursor) => procedure::statement(cursor),
-        "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(own) = definitions::statement(cursor, &word)? => Ok(own),
+        "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(statement) = definitions::statement(cursor, &word)? => {
+            Ok(statement)
+        }
         "SELECT" | "WITH" | "VALUES" | "TABLE" => query::query(cursor),
         "EXPLAIN" => query::explain(cursor),
         "DO" => block::statement(cursor),

@@ -44,8 +44,12 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
             false => option(cursor),
         })?),
         Some(word) => {
-            let all = cursor.eat_all(&["ALL", "DATABASES"]).then(Vec::new);
-            let databases = if all.is_none() && cursor.is(0, "DATABASE") { Some(databases(cursor)?) } else { all };
+            let all_databases = cursor.eat_all(&["ALL", "DATABASES"]).then(Vec::new);
+            let databases = if all_databases.is_none() && cursor.is(0, "DATABASE") {
+                Some(databases(cursor)?)
+            } else {
+                all_databases
+            };
             Action::Stop { stopped: word == "STOP", databases }
         }
         None => {

@@ -54,7 +54,8 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
 fn interval_seconds(cursor: &mut Cursor<'_>) -> Result<u32> {
     let position = cursor.position();
     let text = database::duration_text(cursor)?;
-    let seconds = Duration::parse(&text).and_then(|of| of.count.checked_mul(of.unit.nanos()? / 1_000_000_000));
+    let seconds =
+        Duration::parse(&text).and_then(|duration| duration.count.checked_mul(duration.unit.nanos()? / 1_000_000_000));
     seconds.and_then(|seconds| u32::try_from(seconds).ok()).filter(|seconds| *seconds > 0).ok_or_else(|| {
         error!(InvalidParameterValue, "invalid value for EVERY: \"{text}\"")
             .with_hint("EVERY must be a positive number with the unit s, m, h, d or w, such as 6h")

@@ -123,7 +123,7 @@ pub(super) fn duration_ms(cursor: &mut Cursor<'_>) -> Result<i64> {
     let has_unit = cursor.is_name(1) && cursor.peek(0).span.end == cursor.peek(1).span.start;
     let text = cursor.option_value()? + &if has_unit { cursor.identifier()? } else { String::new() };
     let duration = Duration::parse(&text.replace("ms", "a"))
-        .filter(|own| own.count == 0 || (own.count > 0 && own.unit != Unit::Tick));
+        .filter(|duration| duration.count == 0 || (duration.count > 0 && duration.unit != Unit::Tick));
     let nanos =
         duration.and_then(|duration| duration.ticks(model::Precision::Nano)).filter(|nanos| nanos % 1_000_000 == 0);
     nanos.map(|nanos| nanos / 1_000_000).ok_or_else(|| {

@@ -23,10 +23,13 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses ALTER USER or ALTER ROLE, starting after the keyword ALTER.
 pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.eat_any(&["USER", "ROLE"]);
-    let own = cursor.is_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]);
+    let is_current_user = cursor.is_any(&["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"]);
     let name = cursor.identifier()?;
     if cursor.is_any(&["SET", "RESET"]) {
-        return super::session::preset(cursor, (!own).then_some(model::catalog::presets::PresetOwner::User(name)));
+        return super::session::preset(
+            cursor,
+            (!is_current_user).then_some(model::catalog::presets::PresetOwner::User(name)),
+        );
     }
     for (words, what, way) in [
         (&["RENAME"][..], "RENAME", "Create a user with the new name, then drop this one"),
@@ -85,8 +88,10 @@ fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
             "NOCREATEROLE" => options.createrole = Some(false),
             "VALID" if cursor.eat("UNTIL") => options.valid_until = Some(cursor.string()?),
             "CONNECTION" if cursor.eat("LIMIT") => options.limits.push(limit(cursor, Attribute::ConnectionLimit)?),
-            name if let Some(own) = Attribute::LIMITS.into_iter().find(|own| own.keyword() == name) => {
-                options.limits.push(limit(cursor, own)?)
+            name if let Some(attribute) =
+                Attribute::LIMITS.into_iter().find(|attribute| attribute.keyword() == name) =>
+            {
+                options.limits.push(limit(cursor, attribute)?)
             }
             "LOGIN" => options.enabled = Some(true),
             "NOLOGIN" => options.enabled = Some(false),

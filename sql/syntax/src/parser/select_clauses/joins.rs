@@ -100,7 +100,7 @@ impl ClauseRewriter<'_> {
     }
 
     fn join_marker(&self, head: &JoinHead, mut clauses: JoinClauses, span: Span) -> Tokens {
-        let own = |token| TokenWithSpan { token, span };
+        let with_span = |token| TokenWithSpan { token, span };
         let spelling = match head.side {
             _ if head.window => "window",
             None if clauses.match_condition.is_none() => "bare",
@@ -108,7 +108,9 @@ impl ClauseRewriter<'_> {
         };
         let timed = clauses.using && clauses.match_condition.is_none() && !head.window;
         let time = if timed { clauses.using_columns.pop() } else { None };
-        let nested = |range: Range<usize>| [&[own(Token::LParen)], &self.tokens[range], &[own(Token::RParen)]].concat();
+        let nested = |range: Range<usize>| {
+            [&[with_span(Token::LParen)], &self.tokens[range], &[with_span(Token::RParen)]].concat()
+        };
         let conditions: Vec<Tokens> = clauses.match_condition.into_iter().chain(clauses.on).map(nested).collect();
         let [from, to] = clauses.within.map(|ends| ends.map(|end| string_tokens(end, span))).unwrap_or_default();
         let arguments = [
@@ -116,7 +118,7 @@ impl ClauseRewriter<'_> {
             Vec::from_iter(clauses.limit),
             from,
             to,
-            conditions.join(&own(Token::make_keyword("AND"))),
+            conditions.join(&with_span(Token::make_keyword("AND"))),
             Vec::from_iter(time),
         ];
         let arguments = arguments.into_iter().map(|tokens| if tokens.is_empty() { null_tokens(span) } else { tokens });

@@ -139,8 +139,8 @@ fn add_missing_from(tokens: &mut Vec<TokenWithSpan>) {
             continue;
         }
         let word = |word| Token::make_word(word, None);
-        let one = Token::Number("0".to_owned(), false);
-        let nested = [Token::LParen, word("VALUES"), Token::LParen, one, Token::RParen, Token::RParen];
+        let zero = Token::Number("0".to_owned(), false);
+        let nested = [Token::LParen, word("VALUES"), Token::LParen, zero, Token::RParen, Token::RParen];
         let row = [word("FROM")].into_iter().chain(nested).chain([word("AS"), word("_row")]);
         let span = tokens[at].span;
         tokens.splice(at + 1..at + 1, row.map(|token| TokenWithSpan { token, span }));
@@ -223,22 +223,23 @@ impl ClauseRewriter<'_> {
     /// Copies the tokens after a SELECT keyword to `out`, replacing TDengine's clauses with synthetic calls in GROUP
     /// BY.
     fn emit_select(&self, from: usize, select: SelectEdits, span: Span, out: &mut Vec<TokenWithSpan>) -> Result<()> {
-        let own = |token| TokenWithSpan { token, span };
+        let with_span = |token| TokenWithSpan { token, span };
         let [slimit, soffset] = select.slimit;
         let mut calls = select.calls;
         if slimit.is_some() || soffset.is_some() {
-            let or_null = |token: Option<TokenWithSpan>| vec![token.unwrap_or(own(Token::make_word("NULL", None)))];
+            let or_null =
+                |token: Option<TokenWithSpan>| vec![token.unwrap_or(with_span(Token::make_word("NULL", None)))];
             calls.push(markers::call(name::SLIMIT, vec![or_null(slimit), or_null(soffset)], span));
         }
         let mut insert = Vec::new();
         if select.group_by.is_none() {
-            insert.extend([own(Token::make_word("GROUP", None)), own(Token::make_word("BY", None))]);
+            insert.extend([with_span(Token::make_word("GROUP", None)), with_span(Token::make_word("BY", None))]);
         }
         let last = calls.len() - 1;
         for (i, call) in calls.into_iter().enumerate() {
             insert.extend(call);
             if i < last || select.group_by.is_some() {
-                insert.push(own(Token::Comma));
+                insert.push(with_span(Token::Comma));
             }
         }
         let place = select.group_by.or(select.insert_at).unwrap_or(select.end);
@@ -480,11 +481,11 @@ impl ClauseRewriter<'_> {
         if !may && takes_values != (arguments.len() > 1) {
             return self.unexpected(if takes_values { close } else { arguments[1].0 });
         }
-        let mut all = vec![string_tokens(mode, span)];
+        let mut call_arguments = vec![string_tokens(mode, span)];
         for (from, to) in &arguments[1..] {
-            all.push(self.argument(*from, *to)?);
+            call_arguments.push(self.argument(*from, *to)?);
         }
-        Ok(markers::call(name::FILL, all, span))
+        Ok(markers::call(name::FILL, call_arguments, span))
     }
 
     fn event_window(&self, at: usize, select: &mut SelectEdits) -> Result<usize> {
@@ -599,8 +600,8 @@ impl ClauseRewriter<'_> {
         close: usize,
     ) -> Result<((usize, usize), Option<(usize, usize)>)> {
         match arguments {
-            [one] => Ok((*one, None)),
-            [one, two] => Ok((*one, Some(*two))),
+            [first] => Ok((*first, None)),
+            [first, two] => Ok((*first, Some(*two))),
             [_, _, third, ..] => self.unexpected(third.0 - 1),
             [] => self.unexpected(close),
         }
@@ -609,7 +610,7 @@ impl ClauseRewriter<'_> {
     /// Parses a duration in any of its three forms: `1s`, `1000` or `'1s'`.
     fn duration(&self, (from, to): (usize, usize)) -> Result<String> {
         let text = match self.tokens.get(from..to) {
-            Some([one]) => match &one.token {
+            Some([only]) => match &only.token {
                 Token::Number(text, _) | Token::SingleQuotedString(text) => text.clone(),
                 _ => return self.unexpected(from),
             },

@@ -50,9 +50,9 @@ impl ClauseRewriter<'_> {
     }
 
     fn surround(&self, arguments: &[(usize, usize)], span: Span) -> Result<Vec<TokenWithSpan>> {
-        let mut all = vec![string_tokens(self.duration(arguments[0])?, span)];
-        all.extend(self.arguments(&arguments[1..])?);
-        Ok(markers::call(name::SURROUND, all, span))
+        let mut call_arguments = vec![string_tokens(self.duration(arguments[0])?, span)];
+        call_arguments.extend(self.arguments(&arguments[1..])?);
+        Ok(markers::call(name::SURROUND, call_arguments, span))
     }
 
     /// Rewrites the argument of TRUE_FOR: a duration, `COUNT n`, or both joined by AND or OR.

@@ -72,9 +72,9 @@ impl<'a> QueryEditor<'a> {
         let is_name_letter = |letter: char| letter.is_alphanumeric() || "_\"`".contains(letter);
         let touches = |at: u64| letters.get(at as usize).copied().is_some_and(is_name_letter);
         let mut edits = Vec::new();
-        let mut done = 1;
+        let mut copied_to = 1;
         for (start, (end, mut new)) in self.edits {
-            if start < done {
+            if start < copied_to {
                 continue;
             }
             if start > 1 && touches(start - 2) && new.starts_with(is_name_letter) {
@@ -84,7 +84,7 @@ impl<'a> QueryEditor<'a> {
                 new.push(' ');
             }
             edits.push((start - 1, end - 1, new));
-            done = end;
+            copied_to = end;
         }
         apply_edits(self.text, edits)
     }

@@ -109,13 +109,13 @@ pub(super) fn apply_edits(text: &str, mut edits: Vec<(u64, u64, String)>) -> Str
     edits.sort();
     let letters: Vec<char> = text.chars().collect();
     let mut respelled = String::new();
-    let mut done = 0;
+    let mut copied_to = 0;
     for (start, end, new) in edits {
-        respelled.extend(&letters[done..start as usize]);
+        respelled.extend(&letters[copied_to..start as usize]);
         respelled.push_str(&new);
-        done = end as usize;
+        copied_to = end as usize;
     }
-    respelled.extend(&letters[done..]);
+    respelled.extend(&letters[copied_to..]);
     respelled
 }
 
@@ -145,7 +145,7 @@ pub fn replace_source(statement: &str, database: Option<&str>, table: &str, is_f
         Token::Word(word) => Some(word),
         _ => None,
     };
-    let is = |at: usize, wanted: &str| word(at).is_some_and(|word| word.value.eq_ignore_ascii_case(wanted));
+    let is = |at: usize, expected: &str| word(at).is_some_and(|word| word.value.eq_ignore_ascii_case(expected));
     let has_period = |at: usize| tokens.get(at + 1).is_some_and(|next| next.token == Token::Period);
     let mut depth = 0;
     let mut edits = std::collections::BTreeMap::new();

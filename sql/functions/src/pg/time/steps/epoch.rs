@@ -46,7 +46,7 @@ impl TimeSteps<'_> {
                 }
                 _ => return self.trace_epoch(expr, borders, needs_positive),
             };
-            if self.has_type(expr, |own| *own == DataType::Float32) {
+            if self.has_type(expr, |data_type| *data_type == DataType::Float32) {
                 return None;
             }
         }
@@ -74,7 +74,7 @@ impl TimeSteps<'_> {
     }
 
     fn has_type(&self, expr: &Expr, is_wanted: fn(&DataType) -> bool) -> bool {
-        expr.data_type(self.schema).is_ok_and(|own| is_wanted(&own))
+        expr.data_type(self.schema).is_ok_and(|data_type| is_wanted(&data_type))
     }
 }
 

@@ -208,7 +208,8 @@ impl<'a> TimeSteps<'a> {
 
 /// Gives up if odd offsets, as zones had long ago, would cut the windows into seconds.
 fn add_changes(borders: Borders, changes: Option<Borders>) -> Option<Borders> {
-    Some(changes.map_or(borders, |changes| borders.union(changes))).filter(|all| all.step >= borders.step.min(60 * ONE))
+    Some(changes.map_or(borders, |changes| borders.union(changes)))
+        .filter(|combined| combined.step >= borders.step.min(60 * ONE))
 }
 
 fn as_call(expr: &Expr) -> Option<&ScalarFunctionExpr> {
