@@ -24,11 +24,14 @@ pub(super) fn parse_rows(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]
         }
         framing.started = true;
     }
+
     let mut numbers = TrailingNumbers::new(rows);
     while at < data.len() {
         if framing.ended {
             return Err(format_error(rows, "received copy data after EOF marker"));
         }
+
+        // A row starts with its number of fields, and the trailer is a count of -1.
         let Some(count) = read_bytes(data, at) else { break };
         let count = i16::from_be_bytes(count);
         if count == -1 {
@@ -36,20 +39,24 @@ pub(super) fn parse_rows(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]
             at += 2;
             continue;
         }
+
         let columns = rows.target.slots.len();
         if usize::try_from(count) != Ok(columns) {
             rows.line += 1;
             return Err(format_error(rows, &format!("row field count is {count}, expected {columns}")));
         }
-        let others = columns - numbers.widths.len();
-        let (end, field_count) = match row_end(data, at + 2, others) {
-            Ok(Some(start)) if numbers.all_present_at(data, start) => (Ok(Some(start)), others),
+
+        // If the trailing numbers are all present, only the fields before them are parsed now.
+        let leading_columns = columns - numbers.widths.len();
+        let (end, field_count) = match row_end(data, at + 2, leading_columns) {
+            Ok(Some(start)) if numbers.all_present_at(data, start) => (Ok(Some(start)), leading_columns),
             _ => (row_end(data, at + 2, columns), columns),
         };
         match end {
             Ok(Some(end)) => {
                 rows.line += 1;
                 if field_count == columns {
+                    // Each column is filled in the order of the rows, so the numbers of earlier rows come first.
                     numbers.copy_into(rows, data);
                 }
                 parse_row(rows, &data[at + 2..end], field_count)?;
@@ -66,6 +73,7 @@ pub(super) fn parse_rows(rows: &mut CopyRows, framing: &mut Framing, data: &[u8]
             }
         }
     }
+
     numbers.copy_into(rows, data);
     Ok(at)
 }

@@ -14,50 +14,55 @@ pub(super) struct CsvOptions<'a> {
     pub(super) escape: u8,
 }
 
-/// Parses the complete records in `data`. If `last` is true, the final record need not have a line ending. Returns the
-/// number of bytes used.
+/// Parses the complete records in `data`. If `is_last` is true, the final record need not have a line ending. Returns
+/// the number of bytes used.
 pub(super) fn parse_rows(
     rows: &mut CopyRows,
     framing: &mut Framing,
-    shape: &CsvOptions<'_>,
+    options: &CsvOptions<'_>,
     data: &[u8],
-    last: bool,
+    is_last: bool,
 ) -> Result<usize> {
-    let first = || LineEnd::detect(data, last, |line_end| record_end(data, shape, line_end).0);
-    let Some(line_end) = framing.line_end.or_else(first) else { return Ok(0) };
+    let detect_line_end = || LineEnd::detect(data, is_last, |line_end| record_end(data, options, line_end).0);
+    let Some(line_end) = framing.line_end.or_else(detect_line_end) else { return Ok(0) };
     framing.line_end = Some(line_end);
+
     let mut at = 0;
     let mut scratch = Vec::new();
-    let numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(shape.delimiter, shape.null);
+    let has_fast_numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(options.delimiter, options.null);
     while at < data.len() {
-        let (end, in_quotes) = match unquoted_record_end(&data[at..], shape) {
-            Some(end) if numbers && (framing.started || !shape.header) => {
+        // A record without quotes can take a faster path, unless it is the header.
+        let (end, in_quotes) = match unquoted_record_end(&data[at..], options) {
+            Some(end) if has_fast_numbers && (framing.started || !options.header) => {
                 if let Some(text) = rows.plain_line(&data[at..=at + end]) {
                     rows.line += 1;
-                    parse_unquoted_row(rows, shape, text).or_else(|error| rows.skip_row(error))?;
+                    parse_unquoted_row(rows, options, text).or_else(|error| rows.skip_row(error))?;
                     at += end + 1;
                     continue;
                 }
                 (Some(end), false)
             }
-            _ => record_end(&data[at..], shape, line_end),
+            _ => record_end(&data[at..], options, line_end),
         };
+
         let (record, next) = match end {
             Some(end) => (&data[at..at + end], at + end + 1),
-            None if last => (&data[at..], data.len()),
+            None if is_last => (&data[at..], data.len()),
             None => break,
         };
+
         rows.line += 1 + memchr::memchr_iter(b'\n', record).count() as u64;
         let record = record.strip_suffix(b"\r").unwrap_or(record);
         if end.is_none() && in_quotes {
             return Err(rows.add_line_context(error!(BadCopyFileFormat, "unterminated CSV quoted field"), record));
         }
-        if line_end == LineEnd::CarriageReturn && record_end(record, shape, LineEnd::LineFeed).0.is_some() {
+        if line_end == LineEnd::CarriageReturn && record_end(record, options, LineEnd::LineFeed).0.is_some() {
             let error = error!(BadCopyFileFormat, "unquoted newline found in data");
             return Err(rows.add_line_context(error.with_hint("Use quoted CSV field to represent newline."), record));
         }
         at = next;
-        if shape.header && !framing.started {
+
+        if options.header && !framing.started {
             rows.read_header(record)?;
             framing.started = true;
             continue;
@@ -66,30 +71,30 @@ pub(super) fn parse_rows(
             framing.ended = true;
             return Ok(data.len());
         }
-        parse_row(rows, shape, record, &mut scratch).or_else(|error| rows.skip_row(error))?;
+        parse_row(rows, options, record, &mut scratch).or_else(|error| rows.skip_row(error))?;
     }
     Ok(at)
 }
 
 /// Returns the position of the line feed that ends the first record, if that record has no quotes.
-fn unquoted_record_end(data: &[u8], shape: &CsvOptions<'_>) -> Option<usize> {
+fn unquoted_record_end(data: &[u8], options: &CsvOptions<'_>) -> Option<usize> {
     let end = memchr::memchr(b'\n', data)?;
-    memchr::memchr2(shape.quote, shape.escape, &data[..end]).is_none().then_some(end)
+    memchr::memchr2(options.quote, options.escape, &data[..end]).is_none().then_some(end)
 }
 
 /// Parses a record without quotes, including its line feed. Short numbers are parsed directly into their columns.
-fn parse_unquoted_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, text: &str) -> Result<()> {
+fn parse_unquoted_row(rows: &mut CopyRows, options: &CsvOptions<'_>, text: &str) -> Result<()> {
     let record = &text[..text.len() - 1];
     rows.begin_row();
     let mut at = 0;
     let mut count = 0;
     loop {
         let rest = &text.as_bytes()[at..];
-        let end = match rows.parse_number(count, rest, shape.delimiter) {
+        let end = match rows.parse_number(count, rest, options.delimiter) {
             Some(length) => length,
             None => {
-                let end = memchr::memchr(shape.delimiter, rest).unwrap_or(rest.len() - 1);
-                let value = Some(&text[at..at + end]).filter(|value| value.as_bytes() != shape.null);
+                let end = memchr::memchr(options.delimiter, rest).unwrap_or(rest.len() - 1);
+                let value = Some(&text[at..at + end]).filter(|value| value.as_bytes() != options.null);
                 rows.put_text(count, value, record.as_bytes())?;
                 end
             }
@@ -104,20 +109,21 @@ fn parse_unquoted_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, text: &str) -
 
 /// Returns the offset of the first line ending outside quotes, which ends the first record. If there is none, the flag
 /// tells whether `data` ends inside a quoted field.
-fn record_end(data: &[u8], shape: &CsvOptions<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
+fn record_end(data: &[u8], options: &CsvOptions<'_>, line_end: LineEnd) -> (Option<usize>, bool) {
     let line_end = line_end as u8;
     let mut in_quotes = false;
     let mut from = 0;
-    while let Some(found) = data.get(from..).and_then(|rest| memchr::memchr3(line_end, shape.quote, shape.escape, rest))
+    while let Some(found) =
+        data.get(from..).and_then(|rest| memchr::memchr3(line_end, options.quote, options.escape, rest))
     {
         let at = from + found;
         from = at + 1;
         let byte = data[at];
-        if in_quotes && byte == shape.escape && shape.escape != shape.quote {
+        if in_quotes && byte == options.escape && options.escape != options.quote {
             // The escape character applies only to a quote or to itself. Before any other byte it is literal.
-            let hides = data.get(at + 1).is_some_and(|next| *next == shape.quote || *next == shape.escape);
-            from += usize::from(hides);
-        } else if byte == shape.quote {
+            let is_escape = data.get(at + 1).is_some_and(|next| *next == options.quote || *next == options.escape);
+            from += usize::from(is_escape);
+        } else if byte == options.quote {
             in_quotes = !in_quotes;
         } else if byte == line_end && !in_quotes {
             return (Some(at), false);
@@ -126,21 +132,21 @@ fn record_end(data: &[u8], shape: &CsvOptions<'_>, line_end: LineEnd) -> (Option
     (None, in_quotes)
 }
 
-fn parse_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, record: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
+fn parse_row(rows: &mut CopyRows, options: &CsvOptions<'_>, record: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
     rows.begin_row();
     let mut at = 0;
     let mut count = 0;
     loop {
-        let end = memchr::memchr2(shape.delimiter, shape.quote, &record[at..]).map(|found| at + found);
-        let plain = end.is_none_or(|end| record[end] == shape.delimiter);
-        let next = if plain {
+        let end = memchr::memchr2(options.delimiter, options.quote, &record[at..]).map(|found| at + found);
+        let is_unquoted = end.is_none_or(|end| record[end] == options.delimiter);
+        let next = if is_unquoted {
             let field = &record[at..end.unwrap_or(record.len())];
-            let value = if field == shape.null { None } else { Some(field) };
+            let value = if field == options.null { None } else { Some(field) };
             rows.put_field(count, value, record)?;
             end
         } else {
             scratch.clear();
-            let next = read_quoted_field(shape, record, at, scratch);
+            let next = read_quoted_field(options, record, at, scratch);
             rows.put_field(count, Some(scratch), record)?;
             next
         };
@@ -154,27 +160,28 @@ fn parse_row(rows: &mut CopyRows, shape: &CsvOptions<'_>, record: &[u8], scratch
 
 /// Appends the field at offset `at` to `out`, without its quotes and escapes. Returns the offset of the delimiter after
 /// it, or `None` for the record's last field.
-fn read_quoted_field(shape: &CsvOptions<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
+fn read_quoted_field(options: &CsvOptions<'_>, record: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     let mut in_quotes = false;
     while let Some(byte) = record.get(at).copied() {
         let next = record.get(at + 1).copied();
         at += 1;
         if !in_quotes {
-            if byte == shape.delimiter {
+            if byte == options.delimiter {
                 return Some(at - 1);
             }
-            if byte == shape.quote {
+            if byte == options.quote {
                 in_quotes = true;
             } else {
                 out.push(byte);
             }
             continue;
         }
-        let hides = byte == shape.escape && next.is_some_and(|next| next == shape.quote || next == shape.escape);
-        if hides {
+        let is_escape =
+            byte == options.escape && next.is_some_and(|next| next == options.quote || next == options.escape);
+        if is_escape {
             out.extend(next);
             at += 1;
-        } else if byte == shape.quote {
+        } else if byte == options.quote {
             in_quotes = false;
         } else {
             out.push(byte);

@@ -83,10 +83,10 @@ impl TableCopy {
         columns: Option<&[ColumnName]>,
         format: CopyFormat,
         options: &CopyInputOptions,
-        reading: LiteralContext,
+        literal_context: LiteralContext,
         staged: StagingBuffer,
     ) -> Result<Self> {
-        let mut stage = RowStage::new(reading);
+        let mut stage = RowStage::new(literal_context);
         stage.needs_tags = true;
         let named = TableName { qualifier: Vec::new(), name: name.to_owned(), position: 0 };
         let columns = list_columns(table, columns, options.names_from_tags)?;
@@ -153,12 +153,13 @@ impl TableCopy {
     }
 
     fn parse_chunk(&mut self, data: &[u8]) -> Result<()> {
-        let begun = self.complete_record(data)?;
+        let completed = self.complete_record(data)?;
         if self.buffer.is_empty() {
-            let rest = &data[begun..];
+            let rest = &data[completed..];
             let used = self.parse_records(rest, false)?;
             self.buffer.extend_from_slice(&rest[used..]);
         }
+
         if self.buffer.len() > LINE_BYTES_MAX {
             return Err(error!(StatementTooComplex, "a line of COPY data has more than {LINE_BYTES_MAX} bytes")
                 .with_hint("An unterminated quote turns all following lines into one line")
@@ -240,18 +241,18 @@ impl TableCopy {
         match &self.format {
             CopyFormat::Binary => binary::parse_rows(&mut self.rows, &mut self.framing, data),
             CopyFormat::Text { delimiter, null, header } => {
-                let shape = text::TextOptions { delimiter: *delimiter, null: null.as_bytes(), header: *header };
-                text::parse_rows(&mut self.rows, &mut self.framing, &shape, data, last)
+                let options = text::TextOptions { delimiter: *delimiter, null: null.as_bytes(), header: *header };
+                text::parse_rows(&mut self.rows, &mut self.framing, &options, data, last)
             }
             CopyFormat::Csv { delimiter, null, header, quote, escape, .. } => {
-                let shape = csv::CsvOptions {
+                let options = csv::CsvOptions {
                     delimiter: *delimiter,
                     null: null.as_bytes(),
                     header: *header,
                     quote: *quote,
                     escape: *escape,
                 };
-                csv::parse_rows(&mut self.rows, &mut self.framing, &shape, data, last)
+                csv::parse_rows(&mut self.rows, &mut self.framing, &options, data, last)
             }
         }
     }
@@ -270,8 +271,8 @@ fn list_columns(
         _ => return Ok(given.map(<[_]>::to_vec)),
     };
     let named = |name: &str| ColumnName { name: name.to_owned(), position: 0 };
-    let all = || relation.columns.iter().chain(&relation.tags).map(|column| named(&column.name)).collect();
-    let mut columns: Vec<ColumnName> = given.map_or_else(all, <[_]>::to_vec);
+    let list_all = || relation.columns.iter().chain(&relation.tags).map(|column| named(&column.name)).collect();
+    let mut columns: Vec<ColumnName> = given.map_or_else(list_all, <[_]>::to_vec);
     if names_from_tags {
         if columns.iter().any(|column| column.name == "tbname") {
             return Err(error!(InvalidParameterValue, "COPY TABLE_NAMES 'tags' cannot be used with the column tbname"));

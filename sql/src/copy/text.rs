@@ -11,35 +11,38 @@ pub(super) struct TextOptions<'a> {
     pub(super) header: bool,
 }
 
-/// Parses the complete lines in `data`. If `last` is true, the final line need not have a line ending. Returns the
+/// Parses the complete lines in `data`. If `is_last` is true, the final line need not have a line ending. Returns the
 /// number of bytes used.
 pub(super) fn parse_rows(
     rows: &mut CopyRows,
     framing: &mut Framing,
-    shape: &TextOptions<'_>,
+    options: &TextOptions<'_>,
     data: &[u8],
-    last: bool,
+    is_last: bool,
 ) -> Result<usize> {
-    let first = || LineEnd::detect(data, last, |line_end| end_of_line(data, line_end));
-    let Some(line_end) = framing.line_end.or_else(first) else { return Ok(0) };
+    let detect_line_end = || LineEnd::detect(data, is_last, |line_end| end_of_line(data, line_end));
+    let Some(line_end) = framing.line_end.or_else(detect_line_end) else { return Ok(0) };
     framing.line_end = Some(line_end);
+
     let mut at = 0;
     let mut scratch = Vec::new();
-    let numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(shape.delimiter, shape.null);
+    let has_fast_numbers = line_end == LineEnd::LineFeed && rows.allows_fast_numbers(options.delimiter, options.null);
     while at < data.len() {
         let (line, next) = match end_of_line(&data[at..], line_end) {
             Some(end) => (&data[at..at + end], at + end + 1),
-            None if last => (&data[at..], data.len()),
+            None if is_last => (&data[at..], data.len()),
             None => break,
         };
         at = next;
+
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         rows.line += 1;
         if line_end == LineEnd::CarriageReturn && end_of_line(line, LineEnd::LineFeed).is_some() {
             let error = error!(BadCopyFileFormat, "literal newline found in data");
             return Err(rows.add_line_context(error.with_hint("Use \"\\n\" to represent newline."), line));
         }
-        if shape.header && !framing.started {
+
+        if options.header && !framing.started {
             rows.read_header(line)?;
             framing.started = true;
             continue;
@@ -48,7 +51,7 @@ pub(super) fn parse_rows(
             framing.ended = true;
             return Ok(data.len());
         }
-        parse_row(rows, shape, line, numbers, &mut scratch).or_else(|error| rows.skip_row(error))?;
+        parse_row(rows, options, line, has_fast_numbers, &mut scratch).or_else(|error| rows.skip_row(error))?;
     }
     Ok(at)
 }
@@ -66,40 +69,46 @@ fn end_of_line(data: &[u8], line_end: LineEnd) -> Option<usize> {
     }
 }
 
-/// Parses one line, given without its line ending, into a row. `numbers` enables the fast path for numeric fields.
+/// Parses one line, given without its line ending, into a row. `has_fast_numbers` enables the fast path for numeric
+/// fields.
 fn parse_row(
     rows: &mut CopyRows,
-    shape: &TextOptions<'_>,
+    options: &TextOptions<'_>,
     line: &[u8],
-    numbers: bool,
+    has_fast_numbers: bool,
     scratch: &mut Vec<u8>,
 ) -> Result<()> {
     rows.begin_row();
-    let plain = memchr::memchr(b'\\', line).is_none();
+    let is_plain = memchr::memchr(b'\\', line).is_none();
     let mut from = 0;
     let mut count = 0;
     loop {
-        if let Some(length) = numbers.then(|| rows.parse_number(count, &line[from..], shape.delimiter)).flatten() {
+        if let Some(length) =
+            has_fast_numbers.then(|| rows.parse_number(count, &line[from..], options.delimiter)).flatten()
+        {
             count += 1;
             // A delimiter follows. The last number of a line never matches here, because `line` has no line ending.
             from += length + 1;
             continue;
         }
-        let end = if plain {
-            memchr::memchr(shape.delimiter, &line[from..]).map(|at| from + at)
+
+        let end = if is_plain {
+            memchr::memchr(options.delimiter, &line[from..]).map(|at| from + at)
         } else {
-            field_end(line, from, shape.delimiter)
+            field_end(line, from, options.delimiter)
         };
+
         let field = &line[from..end.unwrap_or(line.len())];
-        if field == shape.null {
+        if field == options.null {
             rows.put_field(count, None, line)?;
-        } else if plain || memchr::memchr(b'\\', field).is_none() {
+        } else if is_plain || memchr::memchr(b'\\', field).is_none() {
             rows.put_field(count, Some(field), line)?;
         } else {
             scratch.clear();
             unescape(field, scratch).map_err(|error| rows.add_line_context(error, line))?;
             rows.put_field(count, Some(scratch), line)?;
         }
+
         count += 1;
         match end {
             Some(end) => from = end + 1,
@@ -132,13 +141,16 @@ fn unescape(field: &[u8], out: &mut Vec<u8>) -> Result<()> {
             out.push(b'\\');
             break;
         };
+
         at += 2;
-        let digits = |from: usize, most: usize, radix: u32| {
-            field[from..].iter().take(most).take_while(|byte| (**byte as char).is_digit(radix)).count()
+        let count_digits = |from: usize, count_max: usize, radix: u32| {
+            field[from..].iter().take(count_max).take_while(|byte| (**byte as char).is_digit(radix)).count()
         };
-        let number = |from: usize, count: usize, radix: u32| {
+        let read_number = |from: usize, count: usize, radix: u32| {
             field[from..from + count].iter().fold(0, |n, byte| n * radix + (*byte as char).to_digit(radix).unwrap_or(0))
         };
+
+        // An octal escape has up to three digits, and a hexadecimal one up to two.
         let byte = match letter {
             b'b' => 8,
             b'f' => 12,
@@ -147,19 +159,20 @@ fn unescape(field: &[u8], out: &mut Vec<u8>) -> Result<()> {
             b't' => b'\t',
             b'v' => 11,
             b'0'..=b'7' => {
-                let count = digits(at - 1, 3, 8);
-                let byte = number(at - 1, count, 8) as u8;
+                let count = count_digits(at - 1, 3, 8);
+                let byte = read_number(at - 1, count, 8) as u8;
                 at += count - 1;
                 byte
             }
-            b'x' if digits(at, 2, 16) > 0 => {
-                let count = digits(at, 2, 16);
-                let byte = number(at, count, 16) as u8;
+            b'x' if count_digits(at, 2, 16) > 0 => {
+                let count = count_digits(at, 2, 16);
+                let byte = read_number(at, count, 16) as u8;
                 at += count;
                 byte
             }
             other => *other,
         };
+
         if byte == 0 {
             return Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00"));
         }

@@ -20,16 +20,17 @@ const SAVEPOINT: &str = "\0exception";
 
 pub(super) fn run<'a>(session: &'a mut Session, block: &'a Block) -> BoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
-        let is_alone = !session.context.transaction.is_open();
+        let owns_transaction = !session.context.transaction.is_open();
         session.begin_implicit();
         session.context.transaction.enter_inline_block();
         let budget = ExpansionBudget::for_statement();
         let mut runner = BlockRunner { session, variables: Variables::default(), handled: Vec::new(), budget };
         runner.variables.set_found(false);
+
         // After an error, aborting the transaction leaves the inline block.
         runner.run_block(block).await?;
         session.context.transaction.leave_inline_block();
-        if is_alone {
+        if owns_transaction {
             session.end_implicit().await?;
         }
         Ok(Outcome::Command("DO".to_owned()))
@@ -139,11 +140,14 @@ impl BlockRunner<'_> {
                 for total in self.find_totals(query).await? {
                     result.columns[total] = LiteralColumn::new(&result.columns[total].name, PgType::NUMERIC);
                 }
+
+                // A query without rows leaves the variables NULL.
                 self.variables.assign(names, &result.columns, &[])?;
                 for row in &result.rows {
                     self.variables.assign(names, &result.columns, row)?;
                     self.run_steps(steps).await?;
                 }
+
                 self.variables.set_found(!result.rows.is_empty());
                 Ok(())
             }
@@ -200,11 +204,15 @@ impl BlockRunner<'_> {
         for value in values {
             texts.push(self.evaluate(value).await?.unwrap_or_else(|| "<NULL>".to_owned()));
         }
-        let (placeholders, given) = texts.split_at(pieces.len() - 1);
-        let option =
-            |name: &str| options.iter().zip(given).find(|(known, _)| **known == name).map(|(_, text)| text.as_str());
-        let formatted =
-            placeholders.iter().zip(&pieces[1..]).fold(pieces[0].clone(), |all, (text, piece)| all + text + piece);
+
+        let (placeholders, option_values) = texts.split_at(pieces.len() - 1);
+        let option = |name: &str| {
+            options.iter().zip(option_values).find(|(known, _)| **known == name).map(|(_, text)| text.as_str())
+        };
+        let formatted = placeholders
+            .iter()
+            .zip(&pieces[1..])
+            .fold(pieces[0].clone(), |message, (text, piece)| message + text + piece);
         let message = option("MESSAGE").or(option("ERRCODE").filter(|_| formatted.is_empty())).unwrap_or(&formatted);
         let find_state = |code: &str| {
             SqlState::from_code(find_condition(code).unwrap_or(code)).ok_or_else(|| {
@@ -212,11 +220,13 @@ impl BlockRunner<'_> {
             })
         };
         let state = option("ERRCODE").map(find_state).transpose()?;
+
         if *severity == "EXCEPTION" {
             let error = Error::new(state.unwrap_or(SqlState::RaiseException), message);
             let error = option("DETAIL").into_iter().fold(error, Error::with_detail);
             return Err(option("HINT").into_iter().fold(error, Error::with_hint));
         }
+
         if self.session.context.settings().allows_severity(if *severity == "DEBUG" { "debug1" } else { severity }) {
             let code = state.map_or(if *severity == "WARNING" { "01000" } else { "00000" }, SqlState::code);
             let message =

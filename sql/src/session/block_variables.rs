@@ -128,7 +128,7 @@ impl Variables {
         statement: &ParsedStatement,
     ) -> Result<ParsedStatement> {
         let mut result = statement.clone();
-        let is_new = !self.checked.contains(&statement.offset);
+        let needs_check = !self.checked.contains(&statement.offset);
         let mut visitor = Substitution {
             variables: self,
             failure: None,
@@ -139,13 +139,16 @@ impl Variables {
         let _ = result.statement.visit_trees(&mut visitor);
         let Substitution { failure, uses, aliases, tables, .. } = visitor;
         failure.map_or(Ok(()), Err)?;
-        for used in uses.into_iter().filter(|_| is_new) {
-            let first = if let Expr::CompoundIdentifier(parts) = &used {
+
+        // A name is ambiguous if it is also an alias, or if a query for it on one of the statement's tables can be
+        // planned. Planning is slow, so a statement in a loop is checked only once.
+        for used in uses.into_iter().filter(|_| needs_check) {
+            let first_part = if let Expr::CompoundIdentifier(parts) = &used {
                 fold_ident(&parts[0])
             } else {
                 default_column_name(&used)
             };
-            let mut is_ambiguous = aliases.contains(&first);
+            let mut is_ambiguous = aliases.contains(&first_part);
             for table in &tables {
                 let probe = Select {
                     projection: vec![SelectItem::UnnamedExpr(used.clone())],
@@ -157,11 +160,13 @@ impl Variables {
                     Err(error) => error.state() == model::SqlState::InsufficientPrivilege,
                 };
             }
+
             if is_ambiguous {
                 return Err(error!(AmbiguousColumn, "column reference \"{used}\" is ambiguous")
                     .with_hint("Rename the variable, so that it differs from the columns and aliases."));
             }
         }
+
         self.checked.insert(statement.offset);
         Ok(result)
     }

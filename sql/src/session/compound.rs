@@ -32,10 +32,10 @@ pub(super) fn describe<'a>(
         for CommonTable { name, columns: renamed, statement } in &statement.common_tables {
             let mut prepared = prepare_step(session, statement.clone(), &oids).await?;
             // A step reports text for the parameters that only later steps use.
-            let mut used = ParameterFinder::default();
-            let _ = prepared.parsed.statement.visit_trees(&mut used);
+            let mut finder = ParameterFinder::default();
+            let _ = prepared.parsed.statement.visit_trees(&mut finder);
             oids.resize(oids.len().max(prepared.parameters.len()), 0);
-            for index in used.0.into_iter().filter(|index| *index < prepared.parameters.len()) {
+            for index in finder.0.into_iter().filter(|index| *index < prepared.parameters.len()) {
                 oids[index] = prepared.parameters[index].oid;
             }
             if let Some(columns) = &prepared.columns {
@@ -46,6 +46,7 @@ pub(super) fn describe<'a>(
                 session.context.steps.add_result(name, renamed, columns, &fields)?;
             }
         }
+
         let prepared = prepare_step(session, statement.body.clone(), &oids).await?;
         session.context.steps = Steps::default();
         Ok((prepared.parameters, prepared.columns))
@@ -64,6 +65,7 @@ pub(super) fn run<'a>(
         if has_writing_table {
             session.context.transaction.begin_single_statement();
         }
+
         session.context.steps.visible_changes = Some(session.context.transaction.changes_since(0).len());
         for table in &statement.common_tables {
             if let Outcome::Rows(rows) = run_step(session, table.statement.clone(), bound).await? {
@@ -104,6 +106,7 @@ async fn run_step(session: &mut Session, mut statement: Statement, bound: &Bound
         }
         finder.replacement = Some(query);
     }
+
     let oids: Vec<u32> = bound.types.iter().map(|pg_type| pg_type.oid).collect();
     let prepared = prepare_step(session, statement, &oids).await?;
     let outcome = Box::pin(session.run(&prepared, bound.values.to_vec(), true)).await?;

@@ -29,6 +29,7 @@ impl Session {
             self.end_transaction(false);
             return;
         }
+
         drop(self.roll_back_locks());
         // Settings changed since the last savepoint are reverted immediately.
         match self.context.transaction.last_savepoint() {
@@ -82,6 +83,7 @@ impl Session {
             if self.context.transaction.is_block() {
                 return self.check_pending_tags().await;
             }
+
             let committed = match flush_pending_rows(&mut self.context).await {
                 Ok(()) => self.context.commit_buffered_writes().await,
                 Err(error) => Err(error),
@@ -89,6 +91,7 @@ impl Session {
             if committed.is_err() {
                 self.context.transaction.clear();
             }
+
             self.end_transaction(committed.is_ok());
             self.context.locks.take_last_release().await;
             committed?;
@@ -101,10 +104,12 @@ impl Session {
         self.context.refresh_read_only();
         self.context.settings.follow_database(&self.context.database, self.context.plane());
         self.context.sequences.begin_statement();
+
         // Avoid copying the text of an INSERT. It may be megabytes long, and only the general parser needs it.
         if !matches!(parsed.statement, Statement::InsertUnparsed | Statement::InsertValues) {
             self.context.text = Arc::from(parsed.text.as_str());
         }
+
         if !self.context.transaction.is_open() {
             self.start_transaction();
         }
@@ -117,13 +122,13 @@ impl Session {
         self.context.now_us = Some(wall_clock_us());
     }
 
-    /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. If `kept` is false, the transaction
-    /// did not commit, so its SETs and all its cursors are discarded too.
-    fn end_transaction(&mut self, kept: bool) {
+    /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. Unless it has committed, its SETs and
+    /// all its cursors are discarded too.
+    fn end_transaction(&mut self, has_committed: bool) {
         self.context.release_transaction_locks();
         (self.context.pending_ddl, self.context.snapshot, self.context.planner.snapshot) = (None, None, None);
-        self.cursors.end_transaction(kept);
-        if !kept {
+        self.cursors.end_transaction(has_committed);
+        if !has_committed {
             self.context.sequences.roll_back_to(0);
             self.context.settings.restore(self.rollback_settings.clone());
         }
@@ -131,7 +136,7 @@ impl Session {
         self.rollback_settings = self.context.settings.snapshot();
         self.cursors.start_transaction();
         self.context.now_us = None;
-        self.context.notifier().end_transaction(kept, &*self.context.engine.plane);
+        self.context.notifier().end_transaction(has_committed, &*self.context.engine.plane);
     }
 
     /// Ends the single-statement transaction of a statement that ran in autocommit mode.
@@ -178,28 +183,26 @@ impl Session {
             Statement::Release(name) => {
                 self.require_block("RELEASE SAVEPOINT")?;
                 let before = self.context.transaction.release(&name)?;
-                self.context.sequences.release_to(self.context.transaction.savepoint_count());
-                self.context
-                    .pending_ddl
-                    .iter()
-                    .for_each(|pending| pending.0.release_to(self.context.transaction.savepoint_count()));
-                self.context
-                    .settings
-                    .set_savepoint_state(self.context.transaction.has_savepoint(), Some(before.is_read_only()));
+                let savepoints = self.context.transaction.savepoint_count();
+
+                self.context.sequences.release_to(savepoints);
+                self.context.pending_ddl.iter().for_each(|pending| pending.0.release_to(savepoints));
+                let has_savepoint = self.context.transaction.has_savepoint();
+                self.context.settings.set_savepoint_state(has_savepoint, Some(before.is_read_only()));
                 self.context.notifier().release_savepoint(&name);
                 Ok("RELEASE".to_owned())
             }
             Statement::RollbackTo(name) => {
                 self.require_block("ROLLBACK TO SAVEPOINT")?;
-                let (settings, first) = self.context.transaction.rollback_to(&name)?;
-                self.context.sequences.roll_back_to(self.context.transaction.savepoint_count());
-                self.context
-                    .pending_ddl
-                    .iter()
-                    .for_each(|pending| pending.0.roll_back_to(self.context.transaction.savepoint_count()));
+                let (settings, first_cursor) = self.context.transaction.rollback_to(&name)?;
+                let savepoints = self.context.transaction.savepoint_count();
+
+                // Everything else that a transaction can change returns to the savepoint too.
+                self.context.sequences.roll_back_to(savepoints);
+                self.context.pending_ddl.iter().for_each(|pending| pending.0.roll_back_to(savepoints));
                 self.context.settings.restore(settings);
                 self.context.settings.set_savepoint_state(true, None);
-                self.cursors.roll_back_to(first);
+                self.cursors.roll_back_to(first_cursor);
                 self.context.notifier().roll_back_to(&name);
                 self.roll_back_locks().await;
                 Ok("ROLLBACK".to_owned())
@@ -212,12 +215,14 @@ impl Session {
         if self.context.status() == TransactionStatus::Failed {
             return self.roll_back(chain);
         }
+
         self.check_block_end("COMMIT", chain)?;
         let modes = self.characteristics();
         let committed = self.context.commit_buffered_writes().await;
         self.end_transaction(committed.is_ok());
         committed?;
         after_commit(&mut self.context).await?;
+
         self.chain_transaction(chain, modes)?;
         Ok("COMMIT".to_owned())
     }
@@ -299,11 +304,11 @@ impl Session {
 
     /// Rejects a statement in a failed transaction block, unless it ends the block or rolls back to a savepoint.
     pub(super) fn reject_if_aborted(&self, statement: &Statement) -> Result<()> {
-        let allowed = matches!(
+        let is_allowed = matches!(
             statement,
             Statement::Commit { .. } | Statement::Rollback { .. } | Statement::RollbackTo(_) | Statement::Empty
         );
-        if self.context.status() == TransactionStatus::Failed && !allowed {
+        if self.context.status() == TransactionStatus::Failed && !is_allowed {
             fail!(
                 InFailedSqlTransaction,
                 "current transaction is aborted, commands ignored until end of transaction block"

@@ -52,20 +52,20 @@ pub(super) struct CursorOptions {
 
 impl Cursor {
     /// Fetches up to `count` rows, or all rows if `count` is `None`, and returns the batches and the row count. Their
-    /// memory is reserved in `keep`. If `keep` is `None`, the rows are counted and discarded, as for MOVE.
+    /// memory is charged to `reservation`. Without one, the rows are counted and discarded, as for MOVE.
     async fn fetch_rows(
         &mut self,
         count: Option<u64>,
-        keep: Option<&MemoryReservation>,
+        reservation: Option<&MemoryReservation>,
     ) -> Result<(Vec<RecordBatch>, u64)> {
         // A fetch that fails or is cancelled loses rows, so the cursor must not continue after it.
         let failure = || Err(error!(ObjectNotInPrerequisiteState, "the cursor cannot be used after a failed FETCH"));
         let mut stream = std::mem::replace(self.stream.get_mut(), futures::stream::repeat_with(failure).boxed());
         let mut rest = self.rest.take();
-        let mut left = count.unwrap_or(u64::MAX);
-        let mut taken = Vec::new();
+        let mut remaining = count.unwrap_or(u64::MAX);
+        let mut batches = Vec::new();
         let mut rows = 0;
-        while left > 0 {
+        while remaining > 0 {
             let batch = match rest.take() {
                 Some(batch) => batch,
                 None => match stream.next().await {
@@ -73,20 +73,21 @@ impl Cursor {
                     None => break,
                 },
             };
-            let here = (batch.num_rows() as u64).min(left) as usize;
-            if here < batch.num_rows() {
-                rest = Some(batch.slice(here, batch.num_rows() - here));
+
+            let used = (batch.num_rows() as u64).min(remaining) as usize;
+            if used < batch.num_rows() {
+                rest = Some(batch.slice(used, batch.num_rows() - used));
             }
-            rows += here as u64;
-            left -= here as u64;
-            if let (Some(reserved), true) = (keep, here > 0) {
-                let batch = batch.slice(0, here);
+            rows += used as u64;
+            remaining -= used as u64;
+            if let (Some(reserved), true) = (reservation, used > 0) {
+                let batch = batch.slice(0, used);
                 reserved.try_grow(cell_bytes(&batch)).map_err(from_datafusion)?;
-                taken.push(batch);
+                batches.push(batch);
             }
         }
         (*self.stream.get_mut(), self.rest) = (stream, rest);
-        Ok((taken, rows))
+        Ok((batches, rows))
     }
 }
 
@@ -145,9 +146,11 @@ impl Cursors {
         if self.cursors.contains_key(&name) {
             fail!(DuplicateCursor, "cursor \"{name}\" already exists");
         }
+
         if self.cursors.len() >= NAMES_MAX {
             fail!(ConfigurationLimitExceeded, "a session can have at most {NAMES_MAX} open cursors");
         }
+
         let rows = context.run_client_query(query, context.parameter_values(bound)?, bound.types).await?;
         let info = self.register(&name, Arc::clone(&context.text), hold, binary);
         self.insert(name, Rows { binary, ..rows }, hold, Some(info));
@@ -194,6 +197,7 @@ impl Cursors {
             Some(count) => Some(count as u64),
             None => None,
         };
+
         if !only_move && count.is_none() {
             // The remainder may be large, so stream it and leave the cursor at its end.
             let empty = futures::stream::empty().boxed();
@@ -208,21 +212,24 @@ impl Cursors {
                 binary: cursor.binary,
             }));
         }
+
         if only_move {
             let (_, rows) = cursor.fetch_rows(count, None).await?;
             return Ok(Outcome::Command(format!("MOVE {rows}")));
         }
+
         let reserved = context.planner.memory().query_reservation("FETCH");
-        let (taken, _) = cursor.fetch_rows(count, Some(&reserved)).await?;
-        let taken = taken.into_iter().map(move |batch| {
+        let (batches, _) = cursor.fetch_rows(count, Some(&reserved)).await?;
+        let batches = batches.into_iter().map(move |batch| {
             // The reservation is released when the stream is dropped.
             let _ = &reserved;
             Ok(batch)
         });
+
         Ok(Outcome::Rows(Rows {
             columns: cursor.columns.clone(),
             schema: cursor.schema.clone(),
-            stream: futures::stream::iter(taken).boxed(),
+            stream: futures::stream::iter(batches).boxed(),
             tag: "FETCH",
             binary: cursor.binary,
         }))

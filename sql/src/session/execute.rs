@@ -45,18 +45,20 @@ impl Session {
             let Statement::Deferred(options) = parsed.statement else {
                 return self.prepare_and_run(parsed).await;
             };
+
             // Treat the statement as if it had arrived in its own message.
             self.cache_last_plan().await;
             // An earlier statement may have changed the parser options, but such a change applies only from the next
             // message on.
-            let known =
+            let cached =
                 if options == self.context.parser_options() { self.find_cached_query(&parsed.text) } else { None };
-            let again = match known {
-                Some(known) => Some(known),
+            let statement = match cached {
+                Some(cached) => Some(cached),
                 None => syntax::message::parse(&parsed.text, &options)?.pop(),
             };
-            let Some(again) = again else { return Ok(Outcome::Empty) };
-            self.prepare_and_run(again).await.map_err(|error| shift_position(error, parsed.offset))
+
+            let Some(statement) = statement else { return Ok(Outcome::Empty) };
+            self.prepare_and_run(statement).await.map_err(|error| shift_position(error, parsed.offset))
         })
     }
 
@@ -64,9 +66,10 @@ impl Session {
         // Flush pending rows first, because planning determines which of the transaction's writes a query sees.
         flush_pending_rows(&mut self.context).await?;
         let prepared = self.prepare_parsed(parsed, &[]).await;
-        let repeating = self.context.plans.take_text_to_cache();
+        let text_to_cache = self.context.plans.take_text_to_cache();
         let prepared = prepared?;
-        prepared.plan.set_text_to_cache(repeating);
+        prepared.plan.set_text_to_cache(text_to_cache);
+
         let outcome = self.run_prepared(&prepared, Vec::new(), true).await?;
         if self.has_pending_tags() {
             self.check_pending_tags().await?;
@@ -115,13 +118,13 @@ impl Session {
         Some(inserted.map_err(|error| shift_position(error, prepared.parsed.offset)))
     }
 
-    /// Runs a statement and the work that follows its commit. `described` is true if the statement was prepared
+    /// Runs a statement and the work that follows its commit. `is_fresh` is true if the statement was prepared
     /// immediately before this call, so that its plan is still current.
     pub(super) async fn run_prepared(
         &mut self,
         prepared: &PreparedStatement,
         parameters: Vec<Parameter>,
-        described: bool,
+        is_fresh: bool,
     ) -> Result<Outcome> {
         if parameters.len() != prepared.parameters.len() {
             fail!(
@@ -131,33 +134,39 @@ impl Session {
                 prepared.parameters.len()
             );
         }
+
         self.context.begin_data_access(&prepared.parsed.statement)?;
-        let outcome = self.run_and_finish(prepared, parameters, described).await;
+        let outcome = self.run_and_finish(prepared, parameters, is_fresh).await;
         if outcome.is_ok() {
             after_commit(&mut self.context).await?;
         }
         outcome.map_err(|error| shift_position(error, prepared.parsed.offset))
     }
 
+    /// Authorizes a statement and passes it to the code for its kind. The caller finishes the statement.
     pub(super) async fn run(
         &mut self,
         prepared: &PreparedStatement,
         mut parameters: Vec<Parameter>,
-        described: bool,
+        is_fresh: bool,
     ) -> Result<Outcome> {
         let context = &mut self.context;
         authorize(context, &prepared.parsed.statement).await?;
         convert_tick_parameters(context, prepared, &mut parameters)?;
         let bound = BoundParameters { values: &parameters, types: &prepared.parameters };
+
+        // A prepared INSERT with a template may add to the pending rows. Every other statement must see those rows.
         if let (Some(template), Statement::Insert(insert)) = (&prepared.insert, &prepared.parsed.statement)
             && let Some(outcome) = insert_template(context, insert, template, &bound).await?
         {
             return Ok(outcome);
         }
         flush_pending_rows(context).await?;
+
+        // These statements run from the prepared AST, which saves the copy below.
         match &prepared.parsed.statement {
             Statement::Query(_) | Statement::CachedQuery => {
-                return start_query(context, prepared, &bound, described).await.map(Outcome::Rows);
+                return start_query(context, prepared, &bound, is_fresh).await.map(Outcome::Rows);
             }
             Statement::Modify(modification) => {
                 let need = modification_need(modification);
@@ -172,6 +181,7 @@ impl Session {
             Statement::Consume(consume) => return Box::pin(streams::consume::run(context, consume, &bound)).await,
             _ => {}
         }
+
         let statement = prepared.parsed.statement.clone();
         let text = &prepared.parsed.text;
         let command = match statement {
@@ -247,7 +257,7 @@ impl Session {
         &mut self,
         prepared: &PreparedStatement,
         mut parameters: Vec<Parameter>,
-        described: bool,
+        is_fresh: bool,
     ) -> Result<Outcome> {
         let is_repeatable = match &prepared.parsed.statement {
             Statement::Insert(insert) => insert.on_conflict.is_some(),
@@ -256,12 +266,14 @@ impl Session {
                 Statement::InsertUnparsed | Statement::Modify(_) | Statement::Merge(_) | Statement::Compound(_)
             ),
         };
+
         self.context.locks.take_last_release().await;
         choose_snapshot(&mut self.context, &prepared.parsed.statement).await?;
+
         let mut retries = if is_repeatable && !self.context.transaction.is_open() { WRITE_ATTEMPTS_MAX } else { 0 };
         loop {
             let values = if retries > 0 { parameters.clone() } else { std::mem::take(&mut parameters) };
-            let outcome = match self.run(prepared, values, described).await {
+            let outcome = match self.run(prepared, values, is_fresh).await {
                 // A running query may still take locks. They are released when its rows have been sent.
                 Ok(Outcome::Rows(rows)) if rows.tag == "SELECT" && !self.context.transaction.is_open() => {
                     Ok(Outcome::Rows(rows))
@@ -271,6 +283,8 @@ impl Session {
                 }
                 other => other,
             };
+
+            // An error from `guards` means that the statement has lost its locks.
             let has_conflict = outcome.as_ref().is_err_and(|error| error.state() == SqlState::SerializationFailure);
             // Such a transaction has only buffered its writes.
             let is_interrupted = self.context.transaction.is_single_statement()
@@ -278,6 +292,7 @@ impl Session {
             if retries == 0 || !(is_interrupted || has_conflict && self.context.locks.guards().is_err()) {
                 return outcome;
             }
+
             retries -= 1;
             self.abort_transaction();
             self.begin_statement(&prepared.parsed);
@@ -318,12 +333,14 @@ impl Session {
         if let Some(batches) = parse_fast_insert(&self.context, syntax::parser::trim_terminator(text)).await? {
             return write_rows(&mut self.context, batches).await;
         }
+
         let parsed = self.context.parse_one(text)?;
         let offset = parsed.offset;
         let prepared = self.prepare(parsed, &[]).await?;
         if !prepared.parameters.is_empty() {
             return Err(model::Error::internal("an INSERT without a dollar sign unexpectedly has parameters"));
         }
+
         let inserted = match &prepared.parsed.statement {
             Statement::Compound(statement) => {
                 compound::run(self, statement, &BoundParameters { values: &[], types: &[] }).await
@@ -362,12 +379,14 @@ async fn start_query(
             }
             _ => plans.run_cached_plan(context, prepared).await,
         };
+
         let rows = match started {
             Ok(rows) if context.plane().catalog().dnodes.len() > 1 => {
                 await_first_rows(rows.stream).await.map(|stream| Rows { stream, ..rows })
             }
             other => other,
         };
+
         if !retries.should_retry(&rows) {
             return rows;
         }

@@ -48,9 +48,10 @@ impl Session {
     pub fn parse_simple_query<'a>(&'a self, sql: &'a mut String) -> BoxFuture<'a, Result<Vec<ParsedStatement>>> {
         Box::pin(async move {
             // If the INSERT were rejected before being parsed, its syntax errors would never be reported.
-            let refused =
+            let is_refused =
                 self.context.status() == TransactionStatus::Failed || self.context.settings.snapshot().is_read_only();
-            if !refused && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.context.parser_options())
+            if !is_refused
+                && let Some(insert) = syntax::message::take_unparsed_insert(sql, self.context.parser_options())
             {
                 return Ok(vec![insert]);
             }
@@ -69,13 +70,14 @@ impl Session {
         if sql.len() < LONG_MESSAGE_BYTES {
             return parse(sql, &options);
         }
-        let turn = match sql.len() {
+
+        let permit = match sql.len() {
             ..HUGE_MESSAGE_BYTES => None,
             _ => Some(HUGE_PARSE_PERMITS.acquire().await.map_err(model::Error::internal)?),
         };
         let sql = sql.to_owned();
         let parsed = self.context.planner.run_on_pool(move || parse(&sql, &options)).await;
-        drop(turn);
+        drop(permit);
         parsed
     }
 
@@ -94,8 +96,8 @@ impl Session {
     }
 
     /// Prepares the text of a named statement. Also returns whether the result came from the cache.
-    pub(super) async fn prepare_named(&mut self, kept: &NamedStatement) -> Result<(Arc<PreparedStatement>, bool)> {
-        match self.prepare_or_find(&kept.text, &kept.types, true).await? {
+    pub(super) async fn prepare_named(&mut self, named: &NamedStatement) -> Result<(Arc<PreparedStatement>, bool)> {
+        match self.prepare_or_find(&named.text, &named.types, true).await? {
             Some(found) => Ok(found),
             None => fail!(SyntaxError, "the prepared statement is empty"),
         }
@@ -105,28 +107,30 @@ impl Session {
         &mut self,
         text: &str,
         types: &[u32],
-        comes_again: bool,
+        is_named: bool,
     ) -> Result<Option<(Arc<PreparedStatement>, bool)>> {
-        let began = Instant::now();
+        let started = Instant::now();
         let key = StatementKey::new(text, types, &self.context.settings.snapshot());
         if let Some(found) = key.as_ref().and_then(|key| self.context.plans.find_statement(key)) {
             self.reject_if_aborted(&found.parsed.statement)?;
             self.begin_statement(&found.parsed);
             let context = self.context.client_query_context();
             if found.plan.is_valid_for(&self.context.engine.plane, context, &found).await? {
-                found.plan.set_planning_time(began.elapsed());
+                found.plan.set_planning_time(started.elapsed());
                 return Ok(Some((found, true)));
             }
         }
+
         let mut parsed = self.parse_with(text, syntax::message::parse).await?;
         if parsed.len() > 1 {
             fail!(SyntaxError, "cannot insert multiple commands into a prepared statement");
         }
         let Some(parsed) = parsed.pop() else { return Ok(None) };
+
         let prepared = Arc::new(self.prepare_parsed(parsed, types).await?);
-        prepared.plan.set_planning_time(began.elapsed());
+        prepared.plan.set_planning_time(started.elapsed());
         if let Some(key) = key.filter(|_| matches!(prepared.parsed.statement, Statement::Query(_))) {
-            self.context.plans.insert_statement(key, &prepared, comes_again);
+            self.context.plans.insert_statement(key, &prepared, is_named);
         }
         Ok(Some((prepared, false)))
     }
@@ -151,15 +155,19 @@ impl Session {
         const CIDR_OID: u32 = 650;
         let types: &[u32] =
             &Vec::from_iter(types.iter().map(|&oid| if oid == CIDR_OID { PgType::INET.oid } else { oid }));
+
         await_definitions(&*self.context.engine.plane, &parsed.statement).await?;
         self.context.check_role(&parsed.statement)?;
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
+
         crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
         if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
             let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
             self.context.warn("01000", &message);
         }
+
+        // A text that resembled a cached query has not been parsed. It must be parsed now if no cached plan fits.
         let mut parsed = match &parsed.statement {
             Statement::CachedQuery => match self.context.plans.match_cached_plan(&self.context).await? {
                 Some(matched) => {
@@ -182,11 +190,13 @@ impl Session {
             },
             _ => parsed,
         };
+
+        // Describing a query, an UPDATE or a DELETE requires its plan, which is kept for the execution.
         if let Statement::Query(query) = &parsed.statement {
-            let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
+            let declared_types: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
             let planned = self
                 .context
-                .plan_client_query(query, &given)
+                .plan_client_query(query, &declared_types)
                 .await
                 .map_err(|error| shift_position(error, parsed.offset))?;
             let parameters = planned.parameters.clone();
@@ -194,17 +204,20 @@ impl Session {
             let plan = PlanCell::from_plan(planned);
             return Ok(PreparedStatement { parsed, parameters, columns, insert: None, batch: None, plan });
         }
+
         if let Statement::Modify(modification) = &parsed.statement {
             let plan = PlanCell::default();
             let described = Box::pin(describe_modification(&self.context, modification, types, &plan)).await;
             let (parameters, columns) = described.map_err(|error| shift_position(error, parsed.offset))?;
             return Ok(PreparedStatement { parsed, parameters, columns, insert: None, batch: None, plan });
         }
+
         if let Statement::Insert(insert) = &mut parsed.statement
             && has_name_parameter(insert)
         {
             Box::pin(convert_to_tbname(&self.context, insert)).await?;
         }
+
         let (parameters, columns) =
             self.describe_statement(&parsed, types).await.map_err(|error| shift_position(error, parsed.offset))?;
         let (insert, batch) = match &parsed.statement {
@@ -214,24 +227,25 @@ impl Session {
         Ok(PreparedStatement { parsed, parameters, columns, insert, batch, plan: PlanCell::default() })
     }
 
+    /// Returns the parameter types and the result columns of a statement that keeps no plan.
     async fn describe_statement(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<Description> {
-        let given: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
+        let declared_types: Vec<Option<PgType>> = types.iter().map(|oid| PgType::from_oid(*oid)).collect();
         match &parsed.statement {
             Statement::Explain { statement, format, .. } => {
                 let parameters = match statement.as_ref() {
-                    Statement::Query(query) => self.context.plan_client_query(query, &given).await?.parameters,
-                    _ => declared_or_text(&given),
+                    Statement::Query(query) => self.context.plan_client_query(query, &declared_types).await?.parameters,
+                    _ => declared_or_text(&declared_types),
                 };
                 Ok((parameters, Some(explain_columns(*format))))
             }
             Statement::Declare { query, .. } => {
-                Ok((self.context.plan_client_query(query, &given).await?.parameters, None))
+                Ok((self.context.plan_client_query(query, &declared_types).await?.parameters, None))
             }
             Statement::Insert(insert) => {
-                let parameters = Box::pin(infer_insert_parameters(&self.context, insert, &given)).await?;
+                let parameters = Box::pin(infer_insert_parameters(&self.context, insert, &declared_types)).await?;
                 describe_insert(&self.context, insert, parameters).await
             }
-            Statement::Merge(statement) => Ok((merge::describe(&self.context, statement, given).await?, None)),
+            Statement::Merge(statement) => Ok((merge::describe(&self.context, statement, declared_types).await?, None)),
             Statement::Compound(statement) => compound::describe(self, statement, types).await,
             Statement::Fetch { cursor, only_move: false, .. } => {
                 Ok((Vec::new(), self.cursors.describe(cursor).map(|(columns, _)| columns)))
@@ -240,9 +254,11 @@ impl Session {
                 Ok((vec![PgType::BYTEA], Some(crate::commands::admin::replication::subscribe_columns())))
             }
             Statement::Procedure(call) => {
-                Box::pin(crate::commands::timescale::query::describe(&mut self.context, call, given)).await
+                Box::pin(crate::commands::timescale::query::describe(&mut self.context, call, declared_types)).await
             }
-            Statement::Consume(consume) => Box::pin(streams::consume::describe(&self.context, consume, given)).await,
+            Statement::Consume(consume) => {
+                Box::pin(streams::consume::describe(&self.context, consume, declared_types)).await
+            }
             Statement::VerifyReplica(_) => Ok((Vec::new(), Some(crate::commands::admin::verify::columns()))),
             Statement::ShowSetting(name) => Ok((Vec::new(), Some(setting_columns(name)))),
             Statement::Show(_) | Statement::Describe(_) => {
@@ -250,12 +266,11 @@ impl Session {
                 Ok((Vec::new(), Some(Box::pin(show_columns(&self.context, &parsed.statement)).await?)))
             }
             Statement::Execute { name, .. } => {
-                let kept = self.statements.require(name)?;
-                let (inner, _) = Box::pin(self.prepare_named(&kept)).await?;
+                let named = self.statements.require(name)?;
+                let (inner, _) = Box::pin(self.prepare_named(&named)).await?;
                 Ok((Vec::new(), inner.columns.clone()))
             }
-
-            _ => Ok((declared_or_text(&given), None)),
+            _ => Ok((declared_or_text(&declared_types), None)),
         }
     }
 }

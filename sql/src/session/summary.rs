@@ -82,6 +82,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::InsertUnparsed | Statement::InsertValues | Statement::Insert(_) => (Write, "INSERT"),
         Statement::Modify(_) | Statement::Merge(_) => (Write, command()),
         Statement::Compound(compound) => {
+            // A compound statement counts as its last step that is not a read.
             let steps = compound.common_tables.iter().map(|table| &table.statement).chain([&compound.body]);
             steps.map(classify_statement).rfind(|(class, _)| *class != Read).unwrap_or((Read, "SELECT"))
         }

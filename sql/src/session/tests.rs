@@ -50,8 +50,8 @@ async fn old_feature_level_downgrades_column_types() {
         }
         let catalog = plane.catalog();
         let rooms = &catalog.database("house").expect("it is there").relations["rooms"];
-        let made: Vec<_> = rooms.columns.iter().map(|column| column.data_type).collect();
-        assert_eq!(made, [types, [DataType::Timestamp, DataType::Varchar(3)]].concat(), "at level {level}");
+        let column_types: Vec<_> = rooms.columns.iter().map(|column| column.data_type).collect();
+        assert_eq!(column_types, [types, [DataType::Timestamp, DataType::Varchar(3)]].concat(), "at level {level}");
         assert!(
             session.context.take_notices().iter().any(|notice| notice.message.contains("\"at\" stores milliseconds"))
         );

@@ -122,9 +122,9 @@ impl StagingBuffer {
     /// Returns whether a producer that has collected `bytes` bytes of rows must pass them to [`Self::push`] now, to
     /// stay within the memory limit.
     pub(crate) fn must_push(&self, bytes: usize) -> bool {
-        let (least, most) = CHUNK_BYTES;
-        let chunk = (self.memory.staging_max() / 16).clamp(least, most);
-        bytes >= chunk || (self.caller_reserved.try_resize(bytes).is_err() && bytes >= least)
+        let (chunk_min, chunk_max) = CHUNK_BYTES;
+        let chunk = (self.memory.staging_max() / 16).clamp(chunk_min, chunk_max);
+        bytes >= chunk || (self.caller_reserved.try_resize(bytes).is_err() && bytes >= chunk_min)
     }
 
     /// Adds a batch of rows, spilling to a temporary file if necessary.
@@ -138,28 +138,32 @@ impl StagingBuffer {
         self.order.add(&batch.rows);
         self.caller_reserved.free();
         let bytes = batch.rows.bytes();
-        let most = IN_MEMORY_BYTES_MAX.min(self.memory.staging_max() / 4);
-        let fits = self.spills.is_empty() && self.reserved.size() + bytes <= most;
+        let bytes_max = IN_MEMORY_BYTES_MAX.min(self.memory.staging_max() / 4);
+        let fits = self.spills.is_empty() && self.reserved.size() + bytes <= bytes_max;
         if fits && self.reserved.try_grow(bytes).is_ok() {
             self.in_memory.push(batch);
             return Ok(());
         }
-        let first = self.spills.is_empty();
-        let mut out = std::mem::take(&mut self.in_memory);
-        out.push(batch);
+
+        // Once one batch does not fit, all rows move to files, which keeps them in order.
+        let is_first_spill = self.spills.is_empty();
+        let mut batches = std::mem::take(&mut self.in_memory);
+        batches.push(batch);
         let memory = self.memory.clone();
         let what = self.statement;
         let mut spills = std::mem::take(&mut self.spills);
-        let written = tokio::task::spawn_blocking(move || {
+        let spilling = tokio::task::spawn_blocking(move || {
             let mut grown = 0;
-            for batch in out {
+            for batch in batches {
                 grown += spill_batch(&memory, what, &mut spills, batch)?;
             }
             Ok::<_, Error>((spills, grown))
         });
-        let (spills, grown) = written.await.map_err(Error::internal)??;
+
+        let (spills, grown) = spilling.await.map_err(Error::internal)??;
         self.spills = spills;
-        if first {
+        // From now on, only the names of the tables take memory.
+        if is_first_spill {
             self.reserved.free();
         }
         self.reserved.try_grow(grown).map_err(|fault| {
@@ -203,9 +207,9 @@ fn spill_batch(
     spills: &mut Vec<ActiveSpill>,
     batch: InsertBatch,
 ) -> Result<usize> {
-    let shape = SpillLayout::from_batch(&batch);
-    if spills.last().is_none_or(|spill| spill.layout != shape) {
-        spills.push(ActiveSpill::create(memory, what, shape)?);
+    let layout = SpillLayout::from_batch(&batch);
+    if spills.last().is_none_or(|spill| spill.layout != layout) {
+        spills.push(ActiveSpill::create(memory, what, layout)?);
     }
     let Some(spill) = spills.last_mut() else {
         return Err(Error::internal("the temporary file that was just created is missing"));
@@ -249,12 +253,12 @@ impl SpillLayout {
 }
 
 impl ActiveSpill {
-    fn create(memory: &SqlMemory, what: &'static str, shape: SpillLayout) -> Result<Self> {
+    fn create(memory: &SqlMemory, what: &'static str, layout: SpillLayout) -> Result<Self> {
         let file = memory.runtime().disk_manager.create_tmp_file(what).map_err(from_datafusion)?;
-        let schema = shape.schema();
+        let schema = layout.schema();
         let writer = file.open_writer().map_err(from_datafusion)?;
         let writer = StreamWriter::try_new(writer, &schema).map_err(spill_error(what))?;
-        Ok(Self { layout: shape, schema, tables: Vec::new(), table_indexes: HashMap::new(), file, writer })
+        Ok(Self { layout, schema, tables: Vec::new(), table_indexes: HashMap::new(), file, writer })
     }
 
     /// Writes `rows` to the temporary file. The list of their tables stays in memory. Returns the estimated number of
@@ -262,27 +266,29 @@ impl ActiveSpill {
     fn append(&mut self, what: &'static str, rows: RowBatch) -> Result<usize> {
         let count = rows.rows();
         let mut grown = 0;
-        let mut places = Vec::with_capacity(rows.tables.len());
+        let mut indexes = Vec::with_capacity(rows.tables.len());
         for table in rows.tables {
-            let place = match self.table_indexes.get(&table.name) {
-                Some(place) => *place,
+            let index = match self.table_indexes.get(&table.name) {
+                Some(index) => *index,
                 None => {
                     grown += 160 + 2 * table.name.len() + table.create.as_ref().map_or(0, |tags| 48 * tags.len());
-                    let place = u32::try_from(self.tables.len()).map_err(Error::internal)?;
-                    self.table_indexes.insert(table.name.clone(), place);
+                    let index = u32::try_from(self.tables.len()).map_err(Error::internal)?;
+                    self.table_indexes.insert(table.name.clone(), index);
                     self.tables.push(table);
-                    place
+                    index
                 }
             };
-            places.push(place);
+            indexes.push(index);
         }
-        let place = |ordinal: &u32| places.get(*ordinal as usize).copied();
-        let of_rows: Option<Vec<u32>> = match rows.ordinals.as_slice() {
-            [] => places.first().map(|place| vec![*place; count]),
-            ordinals => ordinals.iter().map(place).collect(),
+
+        let find_index = |ordinal: &u32| indexes.get(*ordinal as usize).copied();
+        let row_tables: Option<Vec<u32>> = match rows.ordinals.as_slice() {
+            [] => indexes.first().map(|index| vec![*index; count]),
+            ordinals => ordinals.iter().map(find_index).collect(),
         };
-        let of_rows = of_rows.ok_or_else(|| Error::internal("a row refers to a table that is not in its batch"))?;
-        let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(of_rows))];
+        let row_tables =
+            row_tables.ok_or_else(|| Error::internal("a row refers to a table that is not in its batch"))?;
+        let mut columns: Vec<ArrayRef> = vec![Arc::new(UInt32Array::from(row_tables))];
         if let Keys::Given(keys) = rows.keys {
             columns.push(Arc::new(Int64Array::from(keys)));
         }
@@ -290,6 +296,7 @@ impl ActiveSpill {
             columns.push(column.values);
             columns.extend(column.absent.map(|bits| Arc::new(BooleanArray::new(bits, None)) as ArrayRef));
         }
+
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(Error::internal)?;
         self.writer.write(&batch).map_err(spill_error(what))?;
         Ok(grown)
@@ -389,11 +396,11 @@ impl SpillReader {
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<InsertBatch>>> {
         let mut files = std::mem::take(&mut self.files);
         let mut open = self.open.take();
-        let most = self.group_bytes;
+        let group_bytes = self.group_bytes;
         let read = tokio::task::spawn_blocking(move || {
             let mut group = Vec::new();
             let mut bytes = 0;
-            while bytes < most {
+            while bytes < group_bytes {
                 let current = match &mut open {
                     Some(current) => current,
                     None => match files.pop_front() {
@@ -411,6 +418,7 @@ impl SpillReader {
             }
             Ok::<_, Error>((files, open, group))
         });
+
         let (files, open, group) = read.await.map_err(Error::internal)??;
         (self.files, self.open) = (files, open);
         Ok((!group.is_empty()).then_some(group))
@@ -430,36 +438,36 @@ impl SpillFileReader {
     fn next(&mut self) -> Result<Option<InsertBatch>> {
         let Some(batch) = self.batches.next() else { return Ok(None) };
         let batch = batch.map_err(spill_error("staged rows"))?;
-        let shape = &self.source.layout;
+        let layout = &self.source.layout;
         let mut columns = batch.columns().iter();
         let mut next = || columns.next().ok_or_else(|| Error::internal("a temporary file is missing a column"));
         let (tables, ordinals) = self.source.remap_tables(next()?.as_primitive::<UInt32Type>().values())?;
-        let keys = match shape.keyed {
+        let keys = match layout.keyed {
             true => Keys::Given(next()?.as_primitive::<Int64Type>().values().to_vec()),
             false => Keys::Assigned(batch.num_rows()),
         };
-        let mut written = Vec::with_capacity(shape.columns.len());
-        for column in &shape.columns {
+        let mut written = Vec::with_capacity(layout.columns.len());
+        for column in &layout.columns {
             let values = Arc::clone(next()?);
             let absent = if column.partial { Some(next()?.as_boolean().values().clone()) } else { None };
             written.push(WriteColumn { id: column.id, data_type: column.data_type, values, absent });
         }
-        let suid = shape.suid;
-        let version = shape.version;
+        let suid = layout.suid;
+        let version = layout.version;
         let rows = RowBatch { suid, version, tables, ordinals, keys, columns: written };
-        Ok(Some(InsertBatch { database: shape.database, rows, losses: Default::default() }))
+        Ok(Some(InsertBatch { database: layout.database, rows, losses: Default::default() }))
     }
 }
 
 impl FinishedSpill {
-    /// Builds the table list of one batch that was read back. `of_rows` holds each row's index into the file's table
+    /// Builds the table list of one batch that was read back. `row_tables` holds each row's index into the file's table
     /// list. Returns the tables that the batch uses, and each row's index into that shorter list.
-    fn remap_tables(&self, of_rows: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
+    fn remap_tables(&self, row_tables: &[u32]) -> Result<(Vec<TableRef>, Vec<u32>)> {
         let mut places: HashMap<u32, u32> = HashMap::new();
         let mut tables = Vec::new();
-        let mut ordinals = Vec::with_capacity(of_rows.len());
+        let mut ordinals = Vec::with_capacity(row_tables.len());
         let mut last = None;
-        for table in of_rows {
+        for table in row_tables {
             if let Some((same, place)) = last
                 && same == *table
             {

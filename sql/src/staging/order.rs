@@ -64,7 +64,7 @@ fn is_ascending(rows: &RowBatch, last: &mut [Option<(i64, SecondKey)>]) -> bool 
         let next = Some((keys[row], second_keys.get(row).into_owned()));
         last.get_mut(rows.table_of(row)).is_some_and(|last| std::mem::replace(last, next) < *last)
     };
-    if rows.ordinals.is_empty() && keys.len() > 1 && keys.is_sorted_by(|one, next| one < next) {
+    if rows.ordinals.is_empty() && keys.len() > 1 && keys.is_sorted_by(|key, next| key < next) {
         return advance(0) && advance(keys.len() - 1);
     }
     (0..keys.len()).all(advance)

@@ -19,6 +19,8 @@ use crate::values::coerce::value_at;
 pub(super) async fn check_unique_results(context: &StatementContext, stream: &Stream, rows: &RowBatch) -> Result<()> {
     let Some(keys) = given_keys(rows).filter(|_| !stream.target.tags.is_empty()) else { return Ok(()) };
     context.locks.lock_target(stream).await?;
+
+    // Only child tables that have the same tags as another one can conflict.
     let plane = context.plane();
     let groups = list_groups(plane, stream, rows).await?;
     let mut sizes = HashMap::<&Name, usize>::new();
@@ -28,10 +30,13 @@ pub(super) async fn check_unique_results(context: &StatementContext, stream: &St
     if twins.is_empty() {
         return Ok(());
     }
+
     let conflict = |table: &str| {
         error!(UniqueViolation, "child table \"{table}\" already has a result with this time and these tags")
             .with_hint("Update that row.")
     };
+
+    // First compare the new rows with each other.
     let mut written = HashMap::new();
     for (row, key) in keys.iter().enumerate() {
         let name = &*rows.tables[rows.table_of(row)].name;
@@ -41,6 +46,8 @@ pub(super) async fn check_unique_results(context: &StatementContext, stream: &St
             return Err(conflict(other));
         }
     }
+
+    // Then compare them with the stored rows and those that the transaction has buffered.
     let request = RowsRequest {
         relation: Arc::clone(&stream.target),
         precision: stream.database.options.precision,
@@ -54,6 +61,7 @@ pub(super) async fn check_unique_results(context: &StatementContext, stream: &St
         overlay: context.transaction.overlay(rows.suid),
         cachemodel: stream.database.options.cachemodel,
     };
+
     for vgroup in &stream.database.vgroups {
         let mut batches = plane.scan(*vgroup, ScanRequest::Rows(request.clone())).await?;
         while let Some(batch) = batches.try_next().await? {
@@ -82,6 +90,7 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
         new_tables.insert(table.name.as_str(), values.clone());
         groups.insert(table.name.to_string(), naming.name_child(&values)?);
     }
+
     let relation = Arc::clone(&stream.target);
     let precision = stream.database.options.precision;
     let request = TagsRequest { relation, precision, tags, series: Series::All, bare: false };
@@ -96,6 +105,7 @@ async fn list_groups(plane: &dyn DataPlane, stream: &Stream, rows: &RowBatch) ->
             }
         }
     }
+
     new_tables.iter().try_for_each(|(name, tags)| check_child_name(&stream.definition.naming, name, tags))?;
     Ok(groups)
 }

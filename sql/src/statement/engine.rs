@@ -75,7 +75,7 @@ impl Engine {
     }
 }
 
-/// What the server process tells the engine about itself.
+/// The facts about the server process that the engine needs.
 #[derive(Default)]
 pub struct EngineSettings {
     /// The server setting `password_length_min`.

@@ -48,32 +48,40 @@ impl StatementContext {
     /// `CannotConnectNow` while the mnode group has no leader, so that clients try the next dnode; superusers get a
     /// read-only session instead.
     pub(crate) async fn open(engine: &Arc<Engine>, login: Login) -> Result<Self> {
-        let known = engine.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
-        let (role_created_ms, superuser) = known.ok_or_else(|| role::dropped_user_error(&login.user))?;
-        let leaderless = engine.plane.no_leader_error();
-        let database = match &leaderless {
+        let account = engine.plane.catalog().users.get(&login.user).map(|user| (user.created_ms, user.superuser));
+        let (role_created_ms, is_superuser) = account.ok_or_else(|| role::dropped_user_error(&login.user))?;
+
+        // Without an mnode leader the catalog may be out of date, so only superusers are admitted.
+        let no_leader_error = engine.plane.no_leader_error();
+        let database = match &no_leader_error {
             None => database_at_login(&*engine.plane, &login).await?,
-            Some(error) if superuser => cached_login_database(&*engine.plane, &login).ok_or_else(|| error.clone())?,
+            Some(error) if is_superuser => {
+                cached_login_database(&*engine.plane, &login).ok_or_else(|| error.clone())?
+            }
             Some(error) => return Err(error.clone()),
         };
         retry_refusal(&*engine.plane, || check_connect(&engine.plane.catalog(), &login.user, &database)).await?;
+
         let planner = engine.planner.for_user(&login.user);
-        let restraint = txn::read_only::read_only_reason(&*engine.plane, leaderless.is_some());
-        let notices = leaderless.or_else(|| engine.plane.catalog().fenced_error()).into_iter().map(|why| Notice {
-            severity: "WARNING",
-            code: "57P03",
-            message: format!(
-                "{why}; this session is read-only, and the databases and users that it shows may be out of date"
-            ),
-        });
+        let read_only_reason = txn::read_only::read_only_reason(&*engine.plane, no_leader_error.is_some());
+        let notices =
+            no_leader_error.or_else(|| engine.plane.catalog().fenced_error()).into_iter().map(|cause| Notice {
+                severity: "WARNING",
+                code: "57P03",
+                message: format!(
+                    "{cause}; this session is read-only, and the databases and users that it shows may be out of date"
+                ),
+            });
+
         let settings = SharedSettings::default();
         settings.update(|settings| {
             settings.set_login(&login.user, Arc::clone(&engine.plane));
             engine.settings.server_settings.iter().for_each(|(name, value)| settings.set_internal(name, value));
             apply_at_login(settings, &engine.plane.catalog(), &login, &database)
         })?;
-        settings.set_read_only_reason(restraint);
+        settings.set_read_only_reason(read_only_reason);
         settings.follow_database(&database, &*engine.plane);
+
         Ok(Self {
             engine: engine.clone(),
             locks: SessionLocks::new(&engine.plane, login.backend, &settings),
@@ -112,33 +120,35 @@ impl StatementContext {
 /// Resolves the database that a login requests. If that is the user's name and no such database exists, falls back
 /// to `postgres`.
 async fn database_at_login(plane: &dyn DataPlane, login: &Login) -> Result<String> {
-    let asked = login.requested_database();
-    match resolve::database(plane, asked).await {
+    let requested = login.requested_database();
+    match resolve::database(plane, requested).await {
         Ok(database) => Ok(database.name.clone()),
-        Err(error) if error.state() == SqlState::InvalidCatalogName && asked == login.user => Ok("postgres".to_owned()),
+        Err(error) if error.state() == SqlState::InvalidCatalogName && requested == login.user => {
+            Ok("postgres".to_owned())
+        }
         Err(error) => Err(error),
     }
 }
 
 /// Resolves the database of a login from the local copy of the catalog, without contacting the mnode leader.
 fn cached_login_database(plane: &dyn DataPlane, login: &Login) -> Option<String> {
-    let asked = login.requested_database();
-    let known = plane.catalog().database(asked).map(|database| database.name.clone());
-    known.or_else(|| (asked == login.user).then(|| "postgres".to_owned()))
+    let requested = login.requested_database();
+    let known = plane.catalog().database(requested).map(|database| database.name.clone());
+    known.or_else(|| (requested == login.user).then(|| "postgres".to_owned()))
 }
 
 /// Applies the initial settings of a session. Startup parameters override the user's settings, which override the
 /// database's.
 fn apply_at_login(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
-    let of_database = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
-    let mut of_database = of_database.map(|presets| presets.settings.clone()).unwrap_or_default();
+    let database_presets = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
+    let mut database_values = database_presets.map(|presets| presets.settings.clone()).unwrap_or_default();
     // Unlike the other settings, this one follows USE.
-    of_database.remove(model::catalog::defaults::DEFAULTS);
-    for values in std::iter::once(&of_database).chain(catalog.presets.users.get(&login.user)) {
+    database_values.remove(model::catalog::defaults::DEFAULTS);
+    for values in std::iter::once(&database_values).chain(catalog.presets.users.get(&login.user)) {
         // Skip revoked roles and the settings of other server versions, so that they cannot prevent logins.
         let before = settings.clone();
-        let known = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();
-        settings.apply_startup_values(values.iter().filter(known))?;
+        let is_valid = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();
+        settings.apply_startup_values(values.iter().filter(is_valid))?;
     }
     settings.apply_startup_values(login.parameters.iter().map(|(name, value)| (name, value)))
 }

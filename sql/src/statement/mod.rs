@@ -1,4 +1,4 @@
-//! What a running statement can use: the data plane, its user, settings, locks and transaction.
+//! The context of a running statement: the data plane, its user, settings, locks and transaction.
 //!
 //! Start reading at [`StatementContext`].
 
@@ -264,7 +264,7 @@ impl StatementContext {
     pub(crate) fn parse_one(&self, text: &str) -> Result<ParsedStatement> {
         let mut parsed = self.parse(text)?;
         match (parsed.pop(), parsed.is_empty()) {
-            (Some(one), true) => Ok(one),
+            (Some(statement), true) => Ok(statement),
             _ => fail!(SyntaxError, "cannot insert multiple commands into a prepared statement"),
         }
     }

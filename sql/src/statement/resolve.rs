@@ -97,9 +97,10 @@ pub(crate) async fn locate<'a>(
         }
         _ => {}
     }
+
     let locate_in = |catalog: Arc<Catalog>| {
-        let (wanted, schema) = scope.path.split_qualifier(&catalog, current, &name.qualifier)?;
-        match (catalog.database(wanted), schema) {
+        let (database_name, schema) = scope.path.split_qualifier(&catalog, current, &name.qualifier)?;
+        match (catalog.database(database_name), schema) {
             (Some(database), Some(schema))
                 if schema != TEMPORARY_ALIAS
                     && Some(schema) != scope.path.temporary.as_deref()
@@ -109,8 +110,10 @@ pub(crate) async fn locate<'a>(
             }
             (Some(database), _) => Ok((Arc::clone(database), schema)),
             // With `postgres_tables`, an unknown qualifier is reported as a schema.
-            (None, _) if !scope.path.implies_public && name.qualifier == [wanted] => Err(undefined_schema(wanted)),
-            (None, _) => Err(undefined_database(wanted)),
+            (None, _) if !scope.path.implies_public && name.qualifier == [database_name] => {
+                Err(undefined_schema(database_name))
+            }
+            (None, _) => Err(undefined_database(database_name)),
         }
     };
     match locate_in(plane.catalog()) {
@@ -170,7 +173,7 @@ pub(crate) async fn tables(
 
 /// Returns whether the names are those of an INSERT that has a super table, which may create the unknown ones.
 fn may_create_children(need: Need, resolved: &[Option<ResolvedObject>]) -> bool {
-    let is_insert = matches!(need, Need::Any(wanted) if wanted == model::access::Privileges::INSERT);
+    let is_insert = matches!(need, Need::Any(privileges) if privileges == model::access::Privileges::INSERT);
     let is_super_table = |found: &ResolvedObject| match &found.object {
         TableOrView::Table(Table::Relation(table)) => table.kind == model::schema::RelationKind::Super,
         _ => false,
@@ -178,6 +181,7 @@ fn may_create_children(need: Need, resolved: &[Option<ResolvedObject>]) -> bool 
     is_insert && resolved.iter().flatten().any(is_super_table)
 }
 
+/// Fills in the entries of `resolved` that are still `None`, using the local catalog and the vgroups.
 async fn look_up(
     plane: &dyn DataPlane,
     scope: &NameScope<'_>,
@@ -188,12 +192,15 @@ async fn look_up(
     let admit = |database: &Arc<Database>, object| {
         scope.authorizer.admit(need, ResolvedObject { database: Arc::clone(database), object, conditions: Vec::new() })
     };
-    let mut databases: Vec<(Arc<Database>, Vec<usize>)> = Vec::new();
+
+    // Resolve what the catalog knows, and group the indexes of the other names by database.
+    let mut possible_children: Vec<(Arc<Database>, Vec<usize>)> = Vec::new();
     let mut previous: Option<(&TableName, Arc<Database>, Option<&str>)> = None;
-    for (i, name) in names.iter().enumerate() {
-        if resolved[i].is_some() {
+    for (index, name) in names.iter().enumerate() {
+        if resolved[index].is_some() {
             continue;
         }
+        // Consecutive names usually have the same qualifier, which is then located only once.
         if previous.as_ref().is_none_or(|(other, ..)| other.qualifier != name.qualifier) {
             previous = match locate(plane, scope, name).await {
                 Ok((database, schema)) => Some((name, database, schema)),
@@ -201,27 +208,31 @@ async fn look_up(
                 Err(error) => return Err(error),
             };
         }
+
         let Some((_, database, schema)) = &previous else { continue };
         if let Some(object) = scope.path.find(*schema, &name.name, |stored| find_in_catalog(database, stored)) {
             if matches!(&object, TableOrView::Table(Table::Relation(relation)) if relation.is_sequence()) {
                 fail!(WrongObjectType, "\"{}\" is a sequence, not a table", name.name);
             }
-            resolved[i] = admit(database, object)?;
+            resolved[index] = admit(database, object)?;
             continue;
         }
+
         if !scope.path.may_be_child(*schema) {
             continue;
         }
-        match databases.iter_mut().find(|(known, _)| known.id == database.id) {
-            Some((_, members)) => members.push(i),
-            None => databases.push((Arc::clone(database), vec![i])),
+        match possible_children.iter_mut().find(|(other, _)| other.id == database.id) {
+            Some((_, members)) => members.push(index),
+            None => possible_children.push((Arc::clone(database), vec![index])),
         }
     }
-    for (database, members) in databases {
-        let wanted: Vec<String> = members.iter().map(|i| names[*i].name.clone()).collect();
-        let found = plane.lookup(database.id, &wanted).await?;
-        for (i, table) in members.into_iter().zip(found) {
-            resolved[i] = table.map_or(Ok(None), |table| admit(&database, TableOrView::Table(table)))?;
+
+    // Child tables are not in the catalog, so their vgroups are asked.
+    for (database, members) in possible_children {
+        let child_names: Vec<String> = members.iter().map(|index| names[*index].name.clone()).collect();
+        let found = plane.lookup(database.id, &child_names).await?;
+        for (index, table) in members.into_iter().zip(found) {
+            resolved[index] = table.map_or(Ok(None), |table| admit(&database, TableOrView::Table(table)))?;
         }
     }
     Ok(())

@@ -25,11 +25,11 @@ pub(super) fn check_use(need: Need, found: &ResolvedObject, owns: impl Fn(&Relat
         fail!(WrongObjectType, "\"{}\" is a topic, not a table", table.name);
     }
     let is_write = match need {
-        Need::Any(wanted) => wanted.overlaps(Privileges::WRITE) && !wanted.overlaps(Privileges::SELECT),
+        Need::Any(privileges) => privileges.overlaps(Privileges::WRITE) && !privileges.overlaps(Privileges::SELECT),
         Need::Alter | Need::Drop => is_child,
         Need::Nothing => false,
     };
-    let changes_rows = matches!(need, Need::Any(wanted) if wanted != Privileges::TRUNCATE);
+    let changes_rows = matches!(need, Need::Any(privileges) if privileges != Privileges::TRUNCATE);
     if is_write && table.stream().is_some() && !(changes_rows && owns(table)) {
         return Err(target_error(table));
     }

@@ -31,43 +31,49 @@ pub(crate) fn coerce(
     values: &ArrayRef,
     column: &Column,
     precision: Precision,
-    reading: &LiteralContext,
+    literal_context: &LiteralContext,
     settings: impl FnOnce() -> ValueSettings,
 ) -> Result<ArrayRef> {
-    let to = column.data_type.arrow(precision);
+    let stored_type = column.data_type.arrow(precision);
     if values.data_type() == &Arrow::Null {
-        return Ok(datafusion::arrow::array::new_null_array(&to, values.len()));
+        return Ok(datafusion::arrow::array::new_null_array(&stored_type, values.len()));
     }
-    let text = matches!(values.data_type(), Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
-    if text && !column.data_type.is_plain_text() {
-        return parse_text(values, column, precision, reading);
+
+    let is_text = matches!(values.data_type(), Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View);
+    if is_text && !column.data_type.is_plain_text() {
+        return parse_text(values, column, precision, literal_context);
     }
     if column.data_type.is_timestamp() {
         return convert_timestamps(
             values,
             column,
-            TimestampConverter { data_type: column.data_type, precision, context: reading },
+            TimestampConverter { data_type: column.data_type, precision, context: literal_context },
         );
     }
-    if !has_direct_cast(values.data_type(), column.data_type, &to) {
+
+    // If Arrow has no such cast, the values are printed and then read as literals.
+    if !has_direct_cast(values.data_type(), column.data_type, &stored_type) {
         let texts: ArrayRef = Arc::new(assignment_text(values, column, &Arc::new(settings()))?);
-        return parse_text(&texts, column, precision, reading);
+        return parse_text(&texts, column, precision, literal_context);
     }
-    if values.data_type() == &to && !column.data_type.is_text() {
+    if values.data_type() == &stored_type && !column.data_type.is_text() {
         return Ok(values.clone());
     }
+
     let strict = CastOptions { safe: false, ..CastOptions::default() };
-    let rounded = round_for_column(values, &to)?;
+    let rounded = round_for_column(values, &stored_type)?;
     if column.data_type == DataType::NUMERIC {
         check_digits(&rounded)?;
     }
     // Arrow checks the range of a 128-bit decimal, but keeps only the low 64 bits of a wider one.
     let narrowed = match rounded.data_type() {
-        Arrow::Decimal256(..) if to.is_integer() => cast_with_options(&rounded, &Arrow::Decimal128(38, 0), &strict),
+        Arrow::Decimal256(..) if stored_type.is_integer() => {
+            cast_with_options(&rounded, &Arrow::Decimal128(38, 0), &strict)
+        }
         _ => Ok(rounded),
     };
     let cast = narrowed
-        .and_then(|values| cast_with_options(&values, &to, &strict))
+        .and_then(|values| cast_with_options(&values, &stored_type, &strict))
         .ok()
         .filter(|cast| !has_overflowed(values, cast))
         .ok_or_else(|| {
@@ -76,10 +82,11 @@ pub(crate) fn coerce(
                 "value out of range for column \"{}\" of type {}", column.name, column.data_type
             )
         })?;
+
     match check_length(&cast, column) {
         // The excess may be only spaces, which are dropped as in a literal.
         Err(_) if matches!(column.data_type, DataType::CharacterVarying(_)) => {
-            parse_text(&cast, column, precision, reading)
+            parse_text(&cast, column, precision, literal_context)
         }
         checked => checked.map(|()| cast),
     }
@@ -109,9 +116,9 @@ fn round_for_column(values: &ArrayRef, to: &Arrow) -> Result<ArrayRef> {
     let wide = datafusion::arrow::compute::cast(values, &Arrow::Float64).map_err(model::Error::internal)?;
     if to.is_decimal() {
         // Keep only as many digits as the float type represents reliably.
-        let single = *values.data_type() != Arrow::Float64;
+        let is_single_precision = *values.data_type() != Arrow::Float64;
         let out_of_range = || error!(NumericValueOutOfRange, "numeric field overflow");
-        let exact = |x: f64| numeric::from_float(x, single).ok_or_else(out_of_range);
+        let exact = |x: f64| numeric::from_float(x, is_single_precision).ok_or_else(out_of_range);
         let decimals: Decimal256Array = wide.as_primitive::<Float64Type>().try_unary(exact)?;
         let strict = CastOptions { safe: false, ..CastOptions::default() };
         let decimals = decimals.with_data_type(NumericShape::VARIABLE.arrow());
@@ -150,8 +157,10 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
         let data_type = column.data_type;
         error!(NumericValueOutOfRange, "value out of range for column \"{name}\" of type {data_type}")
     };
-    let to = column.data_type.arrow(Precision::Milli);
+
+    let stored_type = column.data_type.arrow(Precision::Milli);
     let text = |text: String| Ok(Some(CellValue::Text(text.into_bytes())));
+
     if column.data_type == DataType::WideNumeric && value.data_type().is_numeric() && !value.is_null() {
         let values = value.to_array().map_err(model::Error::internal)?;
         return text(assignment_text(&values, column, &Arc::default())?.value(0).to_owned());
@@ -161,13 +170,14 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
         let value = numeric::rescale_value(value, from.unsigned_abs(), to.unsigned_abs()).and_then(i256::to_i128);
         Ok(Some(CellValue::Value(Value::Decimal(value.ok_or_else(out_of_range)?))))
     };
+
     let float = match value {
         ScalarValue::Float32(Some(x)) => Some(f64::from(*x)),
         ScalarValue::Float64(Some(x)) => Some(*x),
         _ => None,
     };
     if let Some(x) = float {
-        return match (column.data_type, &to) {
+        return match (column.data_type, &stored_type) {
             (DataType::Float, _) if x.is_finite() && !(x as f32).is_finite() => Err(out_of_range()),
             (DataType::Float | DataType::Double, _) => Ok(Some(CellValue::Value(Value::Float(x)))),
             (DataType::Decimal(_, scale), _) => {
@@ -181,6 +191,7 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
             _ => Ok(None),
         };
     }
+
     let digits = match value {
         ScalarValue::Decimal128(Some(digits), _, from) => Some((i256::from_i128(*digits), *from)),
         ScalarValue::Decimal256(Some(digits), _, from) => Some((*digits, *from)),
@@ -188,14 +199,17 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
     };
     if let (Some((digits, from)), DataType::Decimal(_, scale)) = (digits, column.data_type) {
         // A computed value has at least sixteen significant digits, like PostgreSQL's quotients.
-        let enough = i16::from(numeric::count_digits(digits)) - i16::from(from - scale) >= 16;
-        if from > scale && (enough || matches!(numeric::display_scale(&value.data_type()), DisplayScale::Quotient(_))) {
+        let has_enough_digits = i16::from(numeric::count_digits(digits)) - i16::from(from - scale) >= 16;
+        if from > scale
+            && (has_enough_digits || matches!(numeric::display_scale(&value.data_type()), DisplayScale::Quotient(_)))
+        {
             return rounded(digits, from, scale);
         }
     }
+
     match value {
-        ScalarValue::Boolean(Some(yes)) if column.data_type.is_plain_text() => text(yes.to_string()),
-        ScalarValue::Decimal128(..) | ScalarValue::Decimal256(..) if to.is_integer() => {
+        ScalarValue::Boolean(Some(flag)) if column.data_type.is_plain_text() => text(flag.to_string()),
+        ScalarValue::Decimal128(..) | ScalarValue::Decimal256(..) if stored_type.is_integer() => {
             // Numerics round half away from zero.
             let whole = value.cast_to(&Arrow::Decimal256(76, 0)).map_err(model::Error::internal)?;
             match whole {
@@ -207,7 +221,7 @@ pub(crate) fn assignment_cast(value: &ScalarValue, column: &Column) -> Result<Op
             }
         }
         ScalarValue::Int16(Some(_)) | ScalarValue::Int32(Some(_)) | ScalarValue::Int64(Some(_))
-            if to.is_floating() || to.is_decimal() || column.data_type.is_plain_text() =>
+            if stored_type.is_floating() || stored_type.is_decimal() || column.data_type.is_plain_text() =>
         {
             text(value.to_string())
         }
@@ -254,7 +268,8 @@ pub(crate) fn assignment_text(
     if !has_assignment_cast(values.data_type(), column.data_type) {
         return Err(type_mismatch(values, column));
     }
-    let prepare = |values: &ArrayRef, to: DataType| match values.data_type() {
+
+    let convert = |values: &ArrayRef, to: DataType| match values.data_type() {
         // The cast gives `true`, whereas clients receive `t`.
         Arrow::Boolean => datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal),
         // A quotient is already inexact, so it is rounded to fit.
@@ -271,15 +286,17 @@ pub(crate) fn assignment_text(
         }
         _ => round_for_column(values, &to.query_arrow(Precision::Micro)),
     };
+
     let values: ArrayRef = match (values.as_list_opt::<i32>(), column.data_type) {
         (Some(lists), DataType::Array(element)) => {
-            let elements = prepare(lists.values(), element.data_type())?;
+            let elements = convert(lists.values(), element.data_type())?;
             let item =
                 Arc::new(datafusion::arrow::datatypes::Field::new_list_field(elements.data_type().clone(), true));
             Arc::new(ListArray::new(item, lists.offsets().clone(), elements, lists.nulls().cloned()))
         }
-        _ => prepare(values, column.data_type)?,
+        _ => convert(values, column.data_type)?,
     };
+
     // Only text columns show the session's styles. Other types need text that loses no digits.
     let exact = Arc::new(ValueSettings {
         time_zone: settings.time_zone,
@@ -295,9 +312,9 @@ pub(crate) fn assignment_text(
 
 fn type_mismatch(values: &ArrayRef, column: &Column) -> model::Error {
     let name = &column.name;
-    let wanted = column.data_type;
+    let column_type = column.data_type;
     let given = PgType::from_arrow(values.data_type()).name;
-    error!(DatatypeMismatch, "column \"{name}\" is of type {wanted} but expression is of type {given}")
+    error!(DatatypeMismatch, "column \"{name}\" is of type {column_type} but expression is of type {given}")
         .with_hint("You will need to rewrite or cast the expression.")
 }
 
@@ -332,12 +349,17 @@ fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampCo
     cast(&ticks, &to)
 }
 
-fn parse_text(values: &ArrayRef, column: &Column, precision: Precision, reading: &LiteralContext) -> Result<ArrayRef> {
+fn parse_text(
+    values: &ArrayRef,
+    column: &Column,
+    precision: Precision,
+    literal_context: &LiteralContext,
+) -> Result<ArrayRef> {
     let texts = datafusion::arrow::compute::cast(values, &Arrow::Utf8).map_err(model::Error::internal)?;
     let mut builder = literal::ColumnBuilder::for_column(column, precision);
     for text in texts.as_string::<i32>() {
         let literal = text.map_or(Literal::Null, Literal::Text);
-        builder.append(literal, reading)?;
+        builder.append(literal, literal_context)?;
     }
     Ok(builder.finish().0)
 }

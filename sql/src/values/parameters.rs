@@ -80,6 +80,7 @@ impl BoundParameters<'_> {
         if !parameter.binary && !self.needs_conversion(n - 1, column) {
             return Ok(CellValue::Text(bytes.to_vec()));
         }
+
         let given = self.types.get(n - 1).copied().unwrap_or(PgType::TEXT);
         if given == column_type(column.data_type) {
             return Ok(CellValue::Binary(bytes.to_vec()));
@@ -100,15 +101,16 @@ impl BoundParameters<'_> {
     fn needs_conversion(&self, at: usize, column: &model::schema::Column) -> bool {
         let Some(given) = self.types.get(at).copied() else { return false };
         let to = column_type(column.data_type);
-        let whole = matches!(to, PgType::INT2 | PgType::INT4 | PgType::INT8);
-        let text = matches!(to, PgType::VARCHAR | PgType::TEXT);
+        let is_integer = matches!(to, PgType::INT2 | PgType::INT4 | PgType::INT8);
+        let is_text = matches!(to, PgType::VARCHAR | PgType::TEXT);
         match given {
-            PgType::BOOL => text,
+            PgType::BOOL => is_text,
             PgType::INET => column.data_type.is_plain_text(),
             PgType::TIMESTAMPTZ => matches!(to, PgType::TIMESTAMP | PgType::TIME),
-            PgType::NUMERIC => whole,
+            PgType::NUMERIC => is_integer,
             PgType::FLOAT4 | PgType::FLOAT8 => {
-                given != to && (whole || text || matches!(to, PgType::FLOAT4 | PgType::FLOAT8 | PgType::NUMERIC))
+                given != to
+                    && (is_integer || is_text || matches!(to, PgType::FLOAT4 | PgType::FLOAT8 | PgType::NUMERIC))
             }
             _ => false,
         }
@@ -132,8 +134,9 @@ pub(crate) fn scalar_to_cell(
     if let Some(cell) = super::coerce::assignment_cast(value, column)? {
         return Ok(cell);
     }
+
     Ok(match value {
-        ScalarValue::Boolean(Some(yes)) => CellValue::Value(Value::Bool(*yes)),
+        ScalarValue::Boolean(Some(flag)) => CellValue::Value(Value::Bool(*flag)),
         ScalarValue::Int8(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
         ScalarValue::Int16(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
         ScalarValue::Int32(Some(n)) => CellValue::Value(Value::Int(i64::from(*n))),
@@ -146,6 +149,7 @@ pub(crate) fn scalar_to_cell(
         ScalarValue::Binary(Some(bytes)) | ScalarValue::BinaryView(Some(bytes)) => {
             CellValue::Value(Value::Bytes(bytes.clone()))
         }
+        // The binary format of a timestamp counts microseconds from PostgreSQL's epoch.
         ScalarValue::TimestampMicrosecond(Some(micros), Some(_))
             if (0..i64::MAX).contains(micros) && column.data_type == DataType::Timestamp =>
         {

@@ -1,4 +1,4 @@
-//! What a statement returns to its client.
+//! The results that a statement returns to its client.
 
 use std::sync::Arc;
 

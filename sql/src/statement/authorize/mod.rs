@@ -83,21 +83,22 @@ impl Authorizer<'_> {
         self.require(need, database, Object::schema(database, name).unwrap_or(Object::Database), name).await
     }
 
-    pub(crate) async fn require_on_table(&self, wanted: Privileges, table: &PlainTable) -> Result<()> {
+    pub(crate) async fn require_on_table(&self, privileges: Privileges, table: &PlainTable) -> Result<()> {
         let PlainTable { database, relation } = table;
         retry_refusal(self.plane, || {
-            self.check_relation(Need::Any(wanted), database, relation.suid, &relation.name).map(drop)
+            self.check_relation(Need::Any(privileges), database, relation.suid, &relation.name).map(drop)
         })
         .await
     }
 
-    pub(crate) async fn require_on_sequence(&self, wanted: Privileges, sequence: &Sequence) -> Result<()> {
-        retry_refusal(self.plane, || self.check_in(&self.plane.catalog()).require_on_sequence(wanted, sequence)).await
+    pub(crate) async fn require_on_sequence(&self, privileges: Privileges, sequence: &Sequence) -> Result<()> {
+        retry_refusal(self.plane, || self.check_in(&self.plane.catalog()).require_on_sequence(privileges, sequence))
+            .await
     }
 
     /// Checks a further privilege on a resolved table, and narrows it to the child tables that this privilege covers.
-    pub(crate) async fn require_also(&self, wanted: Privileges, found: &mut ResolvedObject) -> Result<()> {
-        let further = retry_refusal(self.plane, || self.check_resolved(Need::Any(wanted), found)).await?;
+    pub(crate) async fn require_also(&self, privileges: Privileges, found: &mut ResolvedObject) -> Result<()> {
+        let further = retry_refusal(self.plane, || self.check_resolved(Need::Any(privileges), found)).await?;
         found.conditions.extend(further);
         Ok(())
     }

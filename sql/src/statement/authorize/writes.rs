@@ -61,13 +61,13 @@ impl Authorizer<'_> {
     /// Checks the privilege of each action of a MERGE.
     pub(crate) async fn check_merge(&self, statement: &Merge, found: &mut ResolvedObject) -> Result<()> {
         for clause in &statement.clauses {
-            let wanted = match clause.action {
+            let privileges = match clause.action {
                 MergeAction::Update(_) => Privileges::UPDATE,
                 MergeAction::Delete => Privileges::DELETE,
                 MergeAction::Insert(..) => Privileges::INSERT,
                 MergeAction::Nothing => Privileges::SELECT,
             };
-            self.require_also(wanted, found).await?;
+            self.require_also(privileges, found).await?;
         }
         Ok(())
     }

@@ -95,8 +95,8 @@ impl KeyConstraint {
 
     /// Returns the columns that the key may depend on.
     pub(crate) fn input_columns(&self) -> Vec<ColumnId> {
-        let all = || self.table.relation.columns.iter().map(|column| column.id).collect();
-        self.index.columns().filter(|_| self.index.predicate.is_none()).unwrap_or_else(all)
+        let all_columns = || self.table.relation.columns.iter().map(|column| column.id).collect();
+        self.index.columns().filter(|_| self.index.predicate.is_none()).unwrap_or_else(all_columns)
     }
 
     /// Computes the keys of whole rows.
@@ -318,26 +318,24 @@ impl KeySet {
     }
 }
 
-/// Appends `more` to `all` and charges the growth to `reserved`. During a reallocation, both the old and the new buffer
-/// are counted.
-///
-/// The capacity normally grows by 50%, but by less when memory is short, so that spare capacity does not fail a
-/// statement whose data would fit.
-fn reserve_and_extend<T: Copy>(all: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
-    let missing = (all.len() + more.len()).saturating_sub(all.capacity());
+/// Appends `more` to `values` and charges the growth to `reserved`. During a reallocation, both the old and the new
+/// buffer are counted.  The capacity normally grows by 50%, but by less when memory is short, so that spare capacity
+/// does not fail a statement whose data would fit.
+fn reserve_and_extend<T: Copy>(values: &mut Vec<T>, more: &[T], reserved: &MemoryReservation) -> Result<()> {
+    let missing = (values.len() + more.len()).saturating_sub(values.capacity());
     if missing > 0 {
-        let mut grown = missing.max(all.capacity() / 2);
-        let held = all.capacity();
+        let mut grown = missing.max(values.capacity() / 2);
+        let held = values.capacity();
         while let Err(refusal) = reserved.try_grow((held + grown) * size_of::<T>()) {
             if grown == missing {
                 return Err(from_datafusion(refusal));
             }
             grown = missing.max(grown / 2);
         }
-        all.reserve_exact(all.capacity() - all.len() + grown);
+        values.reserve_exact(values.capacity() - values.len() + grown);
         reserved.shrink(held * size_of::<T>());
     }
-    all.extend_from_slice(more);
+    values.extend_from_slice(more);
     Ok(())
 }
 
@@ -351,15 +349,15 @@ mod tests {
     fn half_of_pool_fits_for_any_batch_sizes() {
         for first in 1..=100 {
             let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(200));
-            let mut all = Vec::<u8>::new();
+            let mut values = Vec::<u8>::new();
             let reserved = MemoryConsumer::new("keys").register(&pool);
-            reserve_and_extend(&mut all, &vec![0; first], &reserved).expect("there is room");
+            reserve_and_extend(&mut values, &vec![0; first], &reserved).expect("there is room");
             for _ in first..100 {
-                reserve_and_extend(&mut all, &[0], &reserved)
+                reserve_and_extend(&mut values, &[0], &reserved)
                     .unwrap_or_else(|error| panic!("after {first} at once: {error}"));
             }
-            assert_eq!((all.len(), reserved.size()), (100, all.capacity()));
-            reserve_and_extend(&mut all, &[0; 101], &reserved).expect_err("more than there is");
+            assert_eq!((values.len(), reserved.size()), (100, values.capacity()));
+            reserve_and_extend(&mut values, &[0; 101], &reserved).expect_err("more than there is");
         }
     }
 }

@@ -112,9 +112,11 @@ impl KeyTracker {
                 context.locks.lock_keys(table, index, LockMode::Exclusive, &keys.hashes).await?;
             }
         }
+
         let ledger = self.open_ledger(context, constraint.id());
         ledger.added.insert(&added.hashes);
         ledger.removed.insert(&removed.hashes);
+
         let database = constraint.table.database.id;
         let check = |constraint, kind, deferral, keys| KeyCheck {
             database,
@@ -126,11 +128,15 @@ impl KeyTracker {
         };
         let kind = if constraint.index.unique { CheckKind::Unique } else { CheckKind::AddedChild };
         self.schedule(context, check(constraint.id(), kind, constraint.index.deferral, added))?;
+
+        // Each foreign key that references the removed keys gets a check. CASCADE, SET NULL and SET DEFAULT also queue
+        // an update of the referencing rows.
         let replacements = is_update.then(|| Arc::new(replacements));
         for (child, key) in constraint.references().filter(|_| !removed.is_empty()) {
             let foreign_key = (child, key.id);
             let keys = removed.clone();
-            let (kind, deferral) = match if is_update { key.on_update } else { key.on_delete } {
+            let action = if is_update { key.on_update } else { key.on_delete };
+            let (kind, deferral) = match action {
                 ReferentialAction::NoAction => (CheckKind::RemovedParent, key.deferral),
                 ReferentialAction::Restrict => (CheckKind::Restricted, Deferral::NotDeferrable),
                 action => {
@@ -173,7 +179,10 @@ impl KeyTracker {
             (first..self.checks.len()).filter(|index| self.is_due(&self.checks[*index], time)).collect();
         let mut merged: BTreeMap<_, KeySet> = BTreeMap::new();
         for KeyCheck { kind, constraint, keys, .. } in due.iter().map(|index| &self.checks[*index]) {
-            merged.entry((*kind, *constraint)).and_modify(|all| all.merge(keys)).or_insert_with(|| keys.clone());
+            merged
+                .entry((*kind, *constraint))
+                .and_modify(|merged_keys| merged_keys.merge(keys))
+                .or_insert_with(|| keys.clone());
         }
         Box::pin(async move {
             for ((kind, constraint), mut keys) in merged {
@@ -214,6 +223,7 @@ impl KeyTracker {
             && timing.map_or(check.deferral == Deferral::Deferred, |(_, is_deferred)| *is_deferred)
     }
 
+    /// Fails if one of `keys` violates the constraint `id`.
     async fn check_keys(
         &mut self,
         context: &StatementContext,
@@ -223,6 +233,7 @@ impl KeyTracker {
     ) -> Result<()> {
         let catalog = context.plane().catalog();
         let Some(constraint) = KeyConstraint::find(&catalog, id) else { return Ok(()) };
+
         if constraint.index.unique {
             let duplicates = self.select_keys(context, &constraint, &keys, |rows| rows > 1).await?;
             return if duplicates.is_empty() {
@@ -231,21 +242,29 @@ impl KeyTracker {
                 Err(context.authorizer().hide_values(&constraint.table, duplicate_key(&constraint, &duplicates)))
             };
         }
+
+        // The rest is for a foreign key. New referencing rows lock the keys of their parents, so that these stay.
         let Some(parent) = constraint.parent(&catalog) else { return Ok(()) };
         if kind == CheckKind::AddedChild {
             context.locks.lock_table(&parent.table, LockMode::Intent, true).await?;
             context.locks.lock_keys(&parent.table, parent.index.id, LockMode::Shared, &keys.hashes).await?;
         }
+
         // The table may have been altered during the wait for its lock.
         let parent = KeyConstraint::find(&context.plane().catalog(), parent.id()).unwrap_or(parent);
+
+        // Narrow the keys down to those that have no referenced row but a referencing one. RESTRICT rejects any
+        // referencing row.
         if kind != CheckKind::Restricted {
             keys = self.select_keys(context, &parent, &keys, |rows| rows == 0).await?;
         }
         keys = self.select_keys(context, &constraint, &keys, |rows| rows > 0).await?;
+        // Another transaction may be removing those referencing rows.
         if kind != CheckKind::AddedChild && !keys.is_empty() {
             Box::pin(constraint.wait_for_writers(context, &keys)).await?;
             keys = self.select_keys(context, &constraint, &keys, |rows| rows > 0).await?;
         }
+
         match keys {
             orphans if orphans.is_empty() => Ok(()),
             orphans if kind == CheckKind::AddedChild => {
@@ -269,6 +288,7 @@ impl KeyTracker {
             return Ok(KeySet::default());
         }
         let ledger = &*self.open_ledger(context, constraint.id());
+
         let mut stored = vec![0_u32; keys.hashes.len()];
         let mut example = None;
         let mut scan = constraint.scan(context, keys, constraint.input_columns(), ledger.earlier.clone()).await?;
@@ -278,6 +298,7 @@ impl KeyTracker {
                 stored[keys.hashes.partition_point(|other| other < hash)] += 1;
             }
         }
+
         let is_selected = |(index, hash): &(usize, u128)| {
             let rows =
                 || (stored[*index] as usize + ledger.added.count(*hash)).saturating_sub(ledger.removed.count(*hash));

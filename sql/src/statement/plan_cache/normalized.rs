@@ -59,25 +59,27 @@ impl NormalizedText {
         {
             return None;
         }
+
         let mut normalized =
             Self { key: String::with_capacity(text.len()), literals: Vec::new(), positions: Vec::new(), child: None };
         normalized.key.push(if options.double_quotes_are_strings { '"' } else { ' ' });
         // Literals in the SELECT list are part of the plan, so column names derived from them also match.
         normalized.key.push(if options.written_names { '(' } else { ' ' });
+
         let mut rest = text;
-        let mut at = 1_u32;
+        let mut position = 1_u32;
         while let Some((kind, fragment)) = take_fragment(&mut rest, options, normalized.may_precede_sign()) {
             match kind {
-                Fragment::String if normalized.at_token_start() => normalized.extract_string(fragment, at)?,
+                Fragment::String if normalized.at_token_start() => normalized.extract_string(fragment, position)?,
                 Fragment::Number if normalized.at_token_start() && is_plain_number(fragment) => {
-                    normalized.add_literal(&[NUMBER_PLACEHOLDER], fragment, at);
+                    normalized.add_literal(&[NUMBER_PLACEHOLDER], fragment, position);
                 }
                 Fragment::String | Fragment::Comment | Fragment::Parameter => return None,
                 Fragment::Symbol if fragment == ";" && rest.trim().is_empty() => break,
                 Fragment::Symbol if fragment.starts_with([';', '$', '\\', NUMBER_PLACEHOLDER]) => return None,
                 _ => normalized.key.push_str(fragment),
             }
-            at += count_chars(fragment);
+            position += count_chars(fragment);
         }
         Some(normalized)
     }
@@ -154,10 +156,12 @@ impl PlanCache {
         self.current.lock().text_to_cache = None;
         self.current.lock().cache_hit = None;
         self.start_timer();
+
         let settings = context.settings.snapshot();
         if !settings.caches_plans() || context.status() == TransactionStatus::Failed {
             return None;
         }
+
         let mut normalized = NormalizedText::parse(text, settings.parser_options())?;
         normalized.child = ChildName::extract(&mut normalized.key, context);
         match self.shared.find(&normalized.key) {
@@ -182,7 +186,8 @@ impl PlanCache {
             Some(child) => child.find_parent(context, &planning).await?,
             None => None,
         };
-        for cached in plans.into_iter().filter(|known| known.template.is_valid_for(&planning)) {
+
+        for cached in plans.into_iter().filter(|cached| cached.template.is_valid_for(&planning)) {
             let child = match &cached.child {
                 ChildSlot::Fixed(child) if *child == normalized.child => None,
                 ChildSlot::AnyOf(suid) if Some(*suid) == parent => normalized.child.clone().map(|child| child.name),
@@ -192,6 +197,7 @@ impl PlanCache {
                 return Ok(Some(PlanMatch { cached, values, key: normalized.key, child }));
             }
         }
+
         if self.shared.can_insert(&normalized.key) {
             self.current.lock().text_to_cache = Some(normalized);
         }
@@ -205,8 +211,8 @@ impl PlanCache {
         let Some(candidate) = candidate.filter(|candidate| !candidate.planned.large) else {
             return;
         };
-        let known = Box::pin(build_cached_plan(context, &candidate)).await;
-        self.shared.insert(&candidate.normalized.key, known, &candidate.planned.context);
+        let cached = Box::pin(build_cached_plan(context, &candidate)).await;
+        self.shared.insert(&candidate.normalized.key, cached, &candidate.planned.context);
     }
 }
 
@@ -215,6 +221,7 @@ pub(super) async fn build_cached_plan(context: &StatementContext, candidate: &Ca
     if !planned.is_cacheable_except_for_time() {
         return None;
     }
+
     let planner = &context.planner;
     let to_cached = |template, slots| CachedPlan {
         child: ChildSlot::new(normalized.child.as_ref(), &template),
@@ -222,21 +229,24 @@ pub(super) async fn build_cached_plan(context: &StatementContext, candidate: &Ca
         slots,
         query: None,
     };
-    let mut before = None;
-    for most in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
+
+    // Try the most general plan first. A level that yields the same parameters as the one that failed is skipped.
+    let mut failed_slots = None;
+    for level in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
         let Some(ParameterizedQuery { query, slots, fields, values }) =
-            parameterize(query, *offset, planned, normalized, most)
+            parameterize(query, *offset, planned, normalized, level)
         else {
             break;
         };
-        if before.as_ref() == Some(&slots) {
+        if failed_slots.as_ref() == Some(&slots) {
             continue;
         }
         if let Some(template) = planner.generalize(query, fields, &values, planned).await {
             return Some(to_cached(template, slots));
         }
-        before = Some(slots);
+        failed_slots = Some(slots);
     }
+
     // The plan may still serve the same text with the same literals.
     let template = match planned.context.embeds_now() {
         true => planner.generalize(query.clone(), Vec::new(), &[], planned).await,
@@ -274,65 +284,71 @@ fn parameterize(
     offset: u32,
     planned: &PlannedQuery,
     normalized: &NormalizedText,
-    most: ParameterizeLevel,
+    level: ParameterizeLevel,
 ) -> Option<ParameterizedQuery> {
     let schemas = scanned_schemas(&planned.plan)?;
     let mut query = query.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
-    let plain = query.with.is_none() && query.locks.is_empty();
+    let is_plain = query.with.is_none() && query.locks.is_empty();
     let tables =
         select.from.iter().flat_map(|from| from.joins.iter().map(|join| &join.relation).chain([&from.relation]));
     let has_only_names = tables.into_iter().all(|table| matches!(table, TableFactor::Table { args: None, .. }));
-    if !plain || schemas.is_empty() || !has_only_names {
+    if !is_plain || schemas.is_empty() || !has_only_names {
         return None;
     }
+
     // Names are not resolved here, so a column counts only if it has the same type in all tables that have it.
     let find_column = |name: &str| {
         let mut fields = schemas.iter().filter_map(|schema| schema.field_with_name(name).ok());
         let describe = |field: &Field| (field.data_type().clone(), syntax::pgtype::PgType::from_field(field));
         fields.next().filter(|first| fields.all(|other| describe(other) == describe(first)))
     };
+
     let fixed = normalized.literals.iter().map(|literal| LiteralSlot::Fixed(literal.clone()));
-    let mut replacing = Parameterizer {
+    let mut parameterizer = Parameterizer {
         column: &find_column,
         normalized,
         offset,
-        level: most,
+        level,
         context: &planned.context,
         slots: fixed.collect(),
         extracted: Vec::new(),
     };
+
     if let Some(selection) = &mut select.selection {
-        replacing.visit_conjuncts(selection);
+        parameterizer.visit_conjuncts(selection);
     }
-    if planned.context.has_write_target() && !planned.context.tdengine_functions && most == ParameterizeLevel::Counts {
+    // The query of an UPDATE has the values of SET in its select list.
+    if planned.context.has_write_target() && !planned.context.tdengine_functions && level == ParameterizeLevel::Counts {
         for item in &mut select.projection {
             if let ast::SelectItem::ExprWithAlias { expr, .. } = item {
                 super::generated::visit_assigned_literals(expr, &mut |literal, literal_type| {
-                    if let Some((place, _)) = replacing.find_literal(literal) {
-                        replacing.replace_literal(place, Some(literal_type), literal);
+                    if let Some((index, _)) = parameterizer.find_literal(literal) {
+                        parameterizer.replace_literal(index, Some(literal_type), literal);
                     }
                 });
             }
         }
     }
-    replacing.replace_limit(&mut query.limit_clause);
-    let Parameterizer { slots, extracted: mut found, .. } = replacing;
+    parameterizer.replace_limit(&mut query.limit_clause);
+
+    let Parameterizer { slots, mut extracted, .. } = parameterizer;
     // Parameters are numbered in the order of the text, which is also the order of their values.
-    found.sort_by_key(|one| one.index);
+    extracted.sort_by_key(|literal| literal.index);
     let mut parameter_numbers = vec![0; normalized.literals.len()];
     let mut fields = Vec::new();
     let mut values = Vec::new();
-    for (at, one) in found.into_iter().enumerate() {
-        parameter_numbers[one.index] = at + 1;
+    for (at, literal) in extracted.into_iter().enumerate() {
+        parameter_numbers[literal.index] = at + 1;
         let name = format!("${}", at + 1);
-        let data_type = match &slots[one.index] {
+        let data_type = match &slots[literal.index] {
             LiteralSlot::Parameter(LiteralType::Operand(pg_type)) => pg_type.arrow(),
-            _ => one.value.data_type(),
+            _ => literal.value.data_type(),
         };
         fields.push(Arc::new(Field::new(name, data_type, true)));
-        values.push(one.value);
+        values.push(literal.value);
     }
+
     renumber_placeholders(&mut query, &parameter_numbers);
     Some(ParameterizedQuery { query, slots, fields, values })
 }
@@ -343,8 +359,8 @@ fn renumber_placeholders(query: &mut ast::Query, numbers: &[usize]) {
     for_each_expr_mut(query, |expr| {
         if let Expr::Value(value) = expr
             && let ast::Value::Placeholder(name) = &mut value.value
-            && let Some(place) = name.strip_prefix('#').and_then(|digits| digits.parse::<usize>().ok())
-            && let Some(number) = numbers.get(place)
+            && let Some(index) = name.strip_prefix('#').and_then(|digits| digits.parse::<usize>().ok())
+            && let Some(number) = numbers.get(index)
         {
             *name = format!("${number}");
         }
@@ -410,10 +426,10 @@ impl<'a> Parameterizer<'a> {
 
     /// Turns a literal that is compared with `column` into a parameter.
     fn replace_operand(&mut self, column: &Field, expr: &mut Expr) {
-        let Some((place, quoted)) = self.find_literal(expr) else { return };
+        let Some((index, is_quoted)) = self.find_literal(expr) else { return };
         // A number that the column's type cannot represent would change the comparison.
-        if quoted || self.level >= ParameterizeLevel::Numbers {
-            self.replace_literal(place, LiteralType::for_column(column, quoted), expr);
+        if is_quoted || self.level >= ParameterizeLevel::Numbers {
+            self.replace_literal(index, LiteralType::for_column(column, is_quoted), expr);
         }
     }
 
@@ -426,10 +442,10 @@ impl<'a> Parameterizer<'a> {
             _ => return,
         };
         for expr in limit.into_iter().chain(offset) {
-            if let Some((place, false)) = self.find_literal(expr)
+            if let Some((index, false)) = self.find_literal(expr)
                 && self.level >= ParameterizeLevel::Counts
             {
-                self.replace_literal(place, Some(LiteralType::Count), expr);
+                self.replace_literal(index, Some(LiteralType::Count), expr);
             }
         }
     }
@@ -441,24 +457,24 @@ impl<'a> Parameterizer<'a> {
             _ => (expr, ""),
         };
         let Expr::Value(value) = expr else { return None };
-        let (text, quoted) = match &value.value {
+        let (text, is_quoted) = match &value.value {
             ast::Value::SingleQuotedString(text) if sign.is_empty() => (text, true),
             ast::Value::Number(digits, false) => (digits, false),
             _ => return None,
         };
         let position = position_of(expr).saturating_add(self.offset).checked_sub(count_chars(sign))?;
         let place = self.normalized.positions.iter().position(|place| *place == position)?;
-        (self.normalized.literals[place].strip_prefix(sign)? == text).then_some((place, quoted))
+        (self.normalized.literals[place].strip_prefix(sign)? == text).then_some((place, is_quoted))
     }
 
-    fn replace_literal(&mut self, place: usize, constant: Option<LiteralType>, expr: &mut Expr) {
+    fn replace_literal(&mut self, index: usize, constant: Option<LiteralType>, expr: &mut Expr) {
         let value = constant
             .as_ref()
-            .and_then(|literal_type| literal_type.parse(&self.normalized.literals[place], self.context));
+            .and_then(|literal_type| literal_type.parse(&self.normalized.literals[index], self.context));
         let (Some(constant), Some(value)) = (constant, value) else { return };
-        self.slots[place] = LiteralSlot::Parameter(constant);
-        self.extracted.push(ExtractedLiteral { index: place, value });
-        *expr = Expr::Value(ast::Value::Placeholder(format!("#{place}")).with_empty_span());
+        self.slots[index] = LiteralSlot::Parameter(constant);
+        self.extracted.push(ExtractedLiteral { index, value });
+        *expr = Expr::Value(ast::Value::Placeholder(format!("#{index}")).with_empty_span());
     }
 }
 

@@ -118,8 +118,9 @@ impl PlanCell {
         prepared: &PreparedStatement,
     ) -> Result<bool> {
         let Some(planned) = self.planned() else { return Ok(false) };
-        let same = planned.parameters == prepared.parameters && Some(&planned.columns) == prepared.columns.as_ref();
-        Ok(same && planned.is_current(plane.as_ref(), &context).await?)
+        let has_same_types =
+            planned.parameters == prepared.parameters && Some(&planned.columns) == prepared.columns.as_ref();
+        Ok(has_same_types && planned.is_current(plane.as_ref(), &context).await?)
     }
 
     fn planned(&self) -> Option<PlannedQuery> {
@@ -180,10 +181,12 @@ impl PlanCache {
             return context.run_client_query(query, values, &prepared.parameters).await;
         };
         let rows = context.run_planned(&planned, values).await;
+
         let planning = self.take_planning_time() + prepared.plan.take_planning_time();
         self.shared.record_miss(planning);
-        let repeats = prepared.plan.0.lock().text_to_cache.take();
-        self.current.lock().cache_candidate = repeats.map(|normalized| {
+
+        let text_to_cache = prepared.plan.0.lock().text_to_cache.take();
+        self.current.lock().cache_candidate = text_to_cache.map(|normalized| {
             let query = query.clone();
             let offset = prepared.parsed.offset;
             Box::new(CacheCandidate { normalized, query, offset, planned })
@@ -201,6 +204,7 @@ impl PlanCache {
     ) -> Result<Rows> {
         let cell = &prepared.plan;
         if context.settings.snapshot().caches_plans() {
+            // A template is the cheapest way, and a logical plan that is still valid is the next.
             if let Some(template) = cell.template()
                 && let Some(rows) = run_template(context, &template, &values, None).await
             {
@@ -208,6 +212,7 @@ impl PlanCache {
                 self.shared.record_hit(None, planning);
                 return Ok(rows);
             }
+
             if let Some(planned) = cell.planned()
                 && let Some(planned) = planned.try_reuse(&context.engine.plane, context.client_query_context()).await?
             {
@@ -222,6 +227,8 @@ impl PlanCache {
                 return rows;
             }
         }
+
+        // Plan the query again. A plan that contains the current time can be reused only as a template.
         let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
         let planned = context.plan_client_query(query, &types).await?;
         if !planned.context.embeds_now() || planned.large || !context.settings.snapshot().caches_plans() {
@@ -243,17 +250,19 @@ impl PlanCache {
         prepared: &PreparedStatement,
     ) -> Result<Rows> {
         let matched = prepared.plan.0.lock().matched.clone();
-        if let Some(PlanMatch { cached: known, values, key, child }) = matched
-            && let Some(rows) = run_template(context, &known.template, &values, child.as_deref()).await
+        if let Some(PlanMatch { cached, values, key, child }) = matched
+            && let Some(rows) = run_template(context, &cached.template, &values, child.as_deref()).await
         {
             let planning = self.take_planning_time();
             self.shared.record_hit(Some(&key), planning);
             return Ok(rows);
         }
+
         let parsed = context.parse_one(&prepared.parsed.text)?;
         let Statement::Query(query) = &parsed.statement else {
             fail!(InternalError, "a cached query no longer parses as a query");
         };
+
         let mut planning = context.client_query_context();
         Arc::make_mut(&mut planning).text = Arc::from(parsed.text.as_str());
         let rows = Box::pin(async {
@@ -261,6 +270,7 @@ impl PlanCache {
             context.run_planned(&planned, Vec::new()).await
         })
         .await;
+
         let planning = self.take_planning_time();
         self.shared.record_miss(planning);
         rows.map_err(|error| shift_position(error, parsed.offset))
@@ -268,7 +278,7 @@ impl PlanCache {
 
     /// Returns the time since parsing of the statement started. Later calls return zero, so that it is counted once.
     fn take_planning_time(&self) -> Duration {
-        self.current.lock().parse_started.take().map_or(Duration::ZERO, |began| began.elapsed())
+        self.current.lock().parse_started.take().map_or(Duration::ZERO, |started| started.elapsed())
     }
 }
 

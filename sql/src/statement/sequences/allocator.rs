@@ -108,37 +108,45 @@ impl SequenceAllocator {
         if slot.fill(&self.plane.catalog(), sequence, count, &mut values)? {
             return Ok(values);
         }
+
         let _changing = slot.changing.lock().await;
         while !slot.fill(&self.plane.catalog(), sequence, count, &mut values)? {
             // The rest of the previous range may be given back, so nobody must use it from here on.
             let previous =
                 slot.range.lock().as_mut().map(|old| std::mem::replace(old, ReservedRange { used: old.end, ..*old }));
-            let wanted = u32::try_from(count - values.len()).unwrap_or(u32::MAX);
-            let range = Box::pin(self.reserve(sequence, previous, wanted, context)).await?;
+            let needed = u32::try_from(count - values.len()).unwrap_or(u32::MAX);
+            let range = Box::pin(self.reserve(sequence, previous, needed, context)).await?;
             *slot.range.lock() = Some(range);
         }
         Ok(values)
     }
 
+    /// Reserves at least `needed` values from the mnode group, and gives back the unused rest of `previous`.
     async fn reserve(
         &self,
         sequence: &Sequence,
         previous: Option<ReservedRange>,
-        wanted: u32,
+        needed: u32,
         context: ContextSource<'_>,
     ) -> Result<ReservedRange> {
         let term = ownership_term(&self.plane.catalog(), sequence)?;
         let options = sequence.options;
         let previous = previous.filter(|range| term.is_some() && range.term == term);
+
+        // Only the first range of a term has to start above the values in the column.
         let largest_used = match previous {
             Some(_) => None,
             None => Box::pin(self.find_largest_used(sequence, context())).await?,
         };
+
+        // The size follows the rate of use, but a short sequence limits it, and CACHE is its minimum.
         let recent = previous.filter(|range| range.reserved_at.elapsed() < RANGE_LIFETIME);
         let size = recent.map_or(0, |range| range.size * 2).clamp(RANGE_SIZES.0, RANGE_SIZES.1);
-        let share = options.max.abs_diff(options.min) / options.increment.unsigned_abs() / RANGES_PER_SEQUENCE_MIN;
-        let ahead = u32::try_from(share.min(size.into()).max(options.cache.unsigned_abs())).unwrap_or(u32::MAX);
-        let count = if term.is_some() { wanted.max(ahead) } else { wanted };
+        let size_max = options.max.abs_diff(options.min) / options.increment.unsigned_abs() / RANGES_PER_SEQUENCE_MIN;
+        let ahead = u32::try_from(size_max.min(size.into()).max(options.cache.unsigned_abs())).unwrap_or(u32::MAX);
+        let count = if term.is_some() { needed.max(ahead) } else { needed };
+
+        // The unused values are given back only in the first attempt, which may have succeeded.
         let mut returned = previous.map(|range| (range.used, range.end));
         let mut attempts = 0;
         loop {

@@ -54,11 +54,11 @@ impl StatementContext {
         Ok(())
     }
 
-    /// Locks all plain tables that a query reads. The user needs one of the `wanted` privileges on each.
+    /// Locks all plain tables that a query reads. The user needs one of the `privileges` on each.
     pub(crate) async fn lock_tables_of(
         &self,
         query: &Query,
-        wanted: Privileges,
+        privileges: Privileges,
         mode: LockMode,
         waits: bool,
     ) -> Result<()> {
@@ -69,7 +69,7 @@ impl StatementContext {
                 names::resolve(self.plane(), query, &self.plan_context()).await?.plain_tables().collect();
             tables.sort_by_key(|table| table.relation.suid);
             for table in tables {
-                self.authorizer().require_on_table(wanted, &table).await?;
+                self.authorizer().require_on_table(privileges, &table).await?;
                 has_new_locks |= self.locks.lock_table(&table, mode, waits).await?;
             }
         }

@@ -140,8 +140,9 @@ impl SchemaOverlay {
         state.access.trace_replaced_views(&stored, database, &edit);
         let relations = edit.relations.into_iter().map(|new| (new.suid, Definition::Relation(Arc::new(new))));
         let views = edit.views.into_iter().map(|new| (new.suid, Definition::View(Arc::new(new))));
-        let all = relations.chain(views).chain(edit.dropped.into_iter().map(|suid| (suid, Definition::Dropped)));
-        state.steps.extend(all.map(|(suid, definition)| DdlStep { savepoints, database, suid, definition }));
+        let definitions =
+            relations.chain(views).chain(edit.dropped.into_iter().map(|suid| (suid, Definition::Dropped)));
+        state.steps.extend(definitions.map(|(suid, definition)| DdlStep { savepoints, database, suid, definition }));
         state.cached = None;
         state.check_names(&stored)?;
         Ok(first.map_or(CatalogOutcome::Done, CatalogOutcome::Relation))

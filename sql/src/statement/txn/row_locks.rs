@@ -172,9 +172,9 @@ impl<K: Copy + Ord + Hash> LockState<K> {
 }
 
 /// Returns whether two locks have a key in common.
-fn overlaps<K: Ord>(one: &LockScope<K>, other: &LockScope<K>) -> bool {
-    let (Some(one), Some(other)) = (one, other) else { return true };
-    let (few, many) = if one.len() < other.len() { (one, other) } else { (other, one) };
+fn overlaps<K: Ord>(first: &LockScope<K>, other: &LockScope<K>) -> bool {
+    let (Some(first), Some(other)) = (first, other) else { return true };
+    let (few, many) = if first.len() < other.len() { (first, other) } else { (other, first) };
     few.iter().any(|key| many.binary_search(key).is_ok())
 }
 

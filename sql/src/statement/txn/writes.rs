@@ -27,12 +27,15 @@ impl StatementContext {
         let targets = std::mem::take(&mut self.transaction.targets);
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let (mut batches, _reserved) = self.transaction.finish()?;
+
         let has_ddl = self.pending_ddl.is_some();
         if let Some(pending) = self.pending_ddl.take() {
             Box::pin(pending.commit(self, &mut batches)).await?;
         } else if batches.is_empty() && self.locks.excludes_writers() {
             self.locks.verify().await?;
         }
+
+        // Each database has its own batch, so an error after the first leaves a part of the transaction written.
         for (index, batch) in batches.into_iter().enumerate() {
             self.store(batch)
                 .await
@@ -59,6 +62,7 @@ impl StatementContext {
                 fail!(WrongObjectType, "cannot change materialized view \"{}\"", table.local_name());
             }
         }
+
         if has_results(&catalog, &batch) {
             Box::pin(self.buffer_results(&catalog, batch)).await?;
         } else if self.transaction.is_open() {
@@ -93,10 +97,12 @@ impl StatementContext {
         if !self.locks.is_in_use() {
             return self.plane().write(batch).await?.total();
         }
+
         let database = batch.database;
         if let Some(guards) = self.partial_write_guards.as_ref().filter(|guards| guards[0].database == database) {
             return self.plane().write_guarded(batch, guards).await?.total();
         }
+
         self.check_keys(CheckTime::Commit).await?;
         let (effect, guards) = self.write_under_locks(batch, true).await?;
         if self.keys.lock().await.forget_database(self, database) && !guards.is_empty() {
@@ -183,8 +189,8 @@ fn has_results(catalog: &Catalog, batch: &WriteBatch) -> bool {
     batch.changes.iter().any(|change| matches!(change, Change::Rows(rows) if catalog.stream(rows.suid).is_some()))
 }
 
-/// Does the work of [`StatementContext::write_under_locks`].
-/// If only some vgroups have lost the locks, only they get the batch again.
+/// Does the work of [`StatementContext::write_under_locks`], and adds what each attempt has written to `applied`. If
+/// only some vgroups have lost the locks, only they get the batch again.
 async fn write_until_applied(
     context: &StatementContext,
     mut batch: WriteBatch,
@@ -195,12 +201,15 @@ async fn write_until_applied(
     let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
     // Without a guard, rows that cannot conflict survive a failover between two of their log entries.
     let is_guarded = has_plain_rows && (context.locks.excludes_writers() || batch.bytes() < LARGE_WRITE_BYTES);
+
     let mut attempts = 0;
     loop {
         if attempts > 0 || !is_guarded || context.locks.guards()?.0.len() > 1 {
             context.locks.verify().await?;
         }
         attempts += 1;
+
+        // After a failover, other writers may have got past the locks, so what was read under them is in doubt.
         let (mut guards, was_interrupted) = context.locks.guards()?;
         guards.retain(|guard| is_guarded && guard.database == batch.database);
         if was_interrupted && has_results(&catalog, &batch) {
@@ -209,6 +218,7 @@ async fn write_until_applied(
         if was_interrupted && checks_keys {
             context.check_keys(CheckTime::AfterFailover(batch.database)).await?;
         }
+
         let may_retry = !guards.is_empty() && attempts < WRITE_ATTEMPTS_MAX;
         let mut outcome = context.plane().write_guarded(batch.clone(), &guards).await;
         if let Ok(outcome) = &mut outcome
@@ -225,6 +235,8 @@ async fn write_until_applied(
             batch.changes = refused.changes;
             continue;
         }
+
+        // If the write was refused as a whole because a lock was lost, the next attempt takes the locks again.
         match outcome.and_then(|outcome| outcome.total()) {
             Err(error) if may_retry && error.state() == SqlState::SerializationFailure => {}
             written => return written.map(|effect| *applied.get_or_insert_default() += effect).map(|()| guards),
