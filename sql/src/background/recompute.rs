@@ -119,12 +119,14 @@ impl Recomputer {
     ) -> Result<u64> {
         let mut count = 0;
         let mut time_splits = 0;
+        // First try each window that was set aside and that the changes may have corrected.
         for failing in set_aside.list_changed(&regions) {
             match self.run_region(claim, failing.clone()).await {
                 Err(error) if is_data_error(&error) => {}
                 outcome => outcome.map(|_| set_aside.remove(&failing))?,
             }
         }
+
         while let Some(region) = regions.pop() {
             match self.run_region(claim, region.clone()).await {
                 Err(error) if is_data_error(&error) => {
@@ -173,11 +175,13 @@ impl Recomputer {
             Some(finder) => Box::pin(finder.widen(&region, self.key.as_ref())).await?,
             None => vec![region],
         };
+
         while let Some(mut region) = regions.pop() {
             region.starts = region.starts.intersect(self.changeable_starts());
             if region.starts.is_empty() {
                 continue;
             }
+
             let mut results = Results {
                 batches: Vec::new(),
                 tables: Vec::new(),
@@ -193,11 +197,14 @@ impl Recomputer {
                 }
                 computed => computed?,
             }
+
             // The query has missed rows if they expired meanwhile, or if the source was dropped.
             self.stream.check_current(&*self.context.engine.plane.refresh().await?)?;
             region.starts = region.starts.intersect(self.changeable_starts());
             results.missing.retain(|(_, start, _), _| region.starts.contains(*start));
             count += results.missing.len() as u64;
+
+            // Make the target equal to the results: first its tags, then the rows to delete, then the rows to write.
             for tables in results.tables.chunks(LOOKUP_TABLES_MAX) {
                 self.update_named_children(claim, tables).await?;
             }
@@ -399,6 +406,7 @@ impl Recomputer {
         let second_keys =
             target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(shape.columns[1])));
         let encoded_tags = self.tag_encoder.convert_columns(&tags).map_err(Error::internal)?;
+
         let mut ids = Vec::new();
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -406,11 +414,17 @@ impl Recomputer {
             let start = start.filter(|start| region.starts.contains(*start) && region.open_start != Some(*start));
             let Some(start) = start else { continue };
             let key = encoded_tags.row(row).data();
+
+            // The first row with these tags names their child table, which may belong to another part of the hashes.
             if !known_tags.contains_key(key) {
                 let values = tags.iter().map(|tag| value_at(tag, row)).collect::<Result<Vec<_>>>()?;
                 let naming = &self.stream.definition.naming;
-                let at = self.naming_tag;
-                let name = naming.name_child(if naming.affixes.is_some() { &values[at..=at] } else { &values })?;
+                let naming_tag = self.naming_tag;
+                let name = naming.name_child(if naming.affixes.is_some() {
+                    &values[naming_tag..=naming_tag]
+                } else {
+                    &values
+                })?;
                 if !region.hashes.contains_table(&name) {
                     continue;
                 }
@@ -421,6 +435,7 @@ impl Recomputer {
                     .push(TableRef { name, create: Some(target.tags.iter().map(|tag| tag.id).zip(values).collect()) });
                 bytes += TABLE_OVERHEAD_BYTES + 2 * key.len();
             }
+
             let id = (known_tags[key], start, second_keys.get(row).into_owned());
             if results.missing.insert(id.clone(), (results.batches.len() as u32, ids.len() as u32)).is_some() {
                 fail!(CardinalityViolation, "the query returns several rows with the same time and tags");
@@ -428,9 +443,13 @@ impl Recomputer {
             ids.push(id);
             rows.push(row as u32);
         }
+
+        // Only the selected rows are converted, so that a bad value outside the region causes no error.
         let selected = take_arrays(batch.columns(), &UInt32Array::from(rows), None).map_err(Error::internal)?;
         let values = self.convert(&selected, &shape.columns[1..], &target.columns[1..])?;
         let encoded = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
+
+        // The caller splits the region if its results need too much memory.
         results.seen = results.seen.hull(TimeRange::covering(ids.iter().map(|(_, start, _)| *start)));
         results
             .memory
@@ -451,11 +470,14 @@ impl Recomputer {
         let condition = region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str()));
         let mut batches = self.target().read(names.map(build::column).collect(), condition).await?;
         let positions: Vec<usize> = (2..=target.columns.len()).collect();
+
         while let Some(batch) = batches.try_next().await? {
             let values = self.convert(batch.columns(), &positions, &target.columns[1..])?;
             let stored = self.value_encoder.convert_columns(&values).map_err(Error::internal)?;
             let starts = to_ticks(batch.column(1))?;
-            let mut emptied = BTreeSet::new();
+
+            // A child table without any result loses the whole range, and the others lose single rows.
+            let mut emptied_tables = BTreeSet::new();
             let mut names = Vec::new();
             let mut keys = Vec::new();
             let stored_keys = target.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(&values[0]));
@@ -466,15 +488,16 @@ impl Recomputer {
                     .get(name.as_str())
                     .map(|table| (*table, starts.value(row), stored_keys.get(row).into_owned()))
                 else {
-                    emptied.extend(Some(name).filter(|name| region.hashes.contains_table(name)));
+                    emptied_tables.extend(Some(name).filter(|name| region.hashes.contains_table(name)));
                     continue;
                 };
-                match results
+                let result = results
                     .missing
                     .get(&id)
-                    .map(|(batch, at)| results.batches[*batch as usize].encoded.row(*at as usize))
-                {
+                    .map(|(batch, at)| results.batches[*batch as usize].encoded.row(*at as usize));
+                match result {
                     Some(result) if result == stored.row(row) => _ = results.missing.remove(&id),
+                    // The result stays missing, so that its write replaces the stored row.
                     Some(_) => {}
                     None => {
                         names.push(name);
@@ -483,11 +506,12 @@ impl Recomputer {
                     }
                 }
             }
-            if !emptied.is_empty() {
+
+            if !emptied_tables.is_empty() {
                 claim
                     .write(Change::DeleteRange {
                         suid,
-                        tables: Tables::Named(emptied.into_iter().collect()),
+                        tables: Tables::Named(emptied_tables.into_iter().collect()),
                         range: region.starts,
                     })
                     .await?;

@@ -185,6 +185,7 @@ pub(crate) fn plan_regions(
     key: Option<&TableKey>,
     source_tables: u64,
 ) -> Vec<Region> {
+    // The size class of a range is the logarithm of its number of windows. Changes to all tables have none.
     let mut ranges = Vec::new();
     for change in changes {
         let value = key.and_then(|key| key.value_of(change));
@@ -194,7 +195,10 @@ pub(crate) fn plan_regions(
         }
     }
     ranges.sort_by_key(|(size, starts, _)| (*size, starts.min));
-    let (mut merged, mut last_size): (Vec<Region>, _) = (Vec::new(), None);
+
+    // Merge the ranges of one class that overlap or are adjacent.
+    let mut merged: Vec<Region> = Vec::new();
+    let mut last_size = None;
     for (size, starts, value) in ranges {
         match merged.last_mut() {
             Some(last) if size == last_size && starts.min.saturating_sub(last.starts.max) <= grid.extent.step => {
@@ -205,12 +209,15 @@ pub(crate) fn plan_regions(
         }
         last_size = size;
     }
+
     // A vnode lists a limited number of tables, and records the changes of further ones for all.
     let for_all: Vec<TimeRange> =
         merged.iter().filter(|region| region.keys.is_none()).map(|region| region.starts).collect();
     merged.retain(|region| {
-        region.keys.is_none() || !for_all.iter().any(|all| all.intersect(region.starts) == region.starts)
+        region.keys.is_none() || !for_all.iter().any(|starts| starts.intersect(region.starts) == region.starts)
     });
+
+    // A long list of keys is divided, unless it covers so many tables that the query may as well read all.
     let mut regions = Vec::new();
     for mut region in merged {
         let keys: Vec<KeyValue> = region.keys.take().into_iter().flatten().collect();

@@ -95,6 +95,8 @@ impl<'a> WindowFinder<'a> {
         else {
             return Ok(region);
         };
+
+        // Search at growing distances on both sides of the change, until a true start of a window is found on each.
         let distances = || {
             std::iter::successors(Some(self.shape.grid.extent.step), |last| Some(last.saturating_mul(SEARCH_FACTOR)))
         };
@@ -113,6 +115,7 @@ impl<'a> WindowFinder<'a> {
                 region.starts.max = found.second_start.map_or(i64::MAX, |start| start - 1);
             }
         }
+
         // The first row of the next window decides where NULL states belong. Rows that arrive meanwhile wait a round.
         let mut rows = TimeRange { max: region.starts.max.saturating_add(1).min(stored.max), ..region.starts };
         if let Some(border) = self.stream.definition.final_before().filter(|border| rows.min < *border) {
@@ -120,18 +123,23 @@ impl<'a> WindowFinder<'a> {
             let end = Box::pin(ends.find(border, region.only_key().and_then(KeyValue::to_literal))).await?;
             rows.min = end.map_or(rows.min, |end| rows.min.max(end + 1));
         }
+
+        // The table's first rows may be the rest of a final window, which must not get a new result.
         if rows.min <= stored.min
             && let Some(end) =
                 Box::pin(self.find_expired_end(&region, changed, TimeRange { min: stored.min, ..rows })).await?
         {
             rows.min = end + 1;
         }
+
+        // A last window that may still grow gets no result yet.
         if rows.max == stored.max
             && self.must_wait_after(stored.max)?
             && let Some(open) = self.search(&region, rows).await?.last.filter(|last| last.max == stored.max)
         {
             region.open_start = Some(open.min);
         }
+
         region.rows = Some(rows);
         Ok(region)
     }

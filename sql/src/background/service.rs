@@ -84,11 +84,11 @@ async fn supervise_runners(pool: &Arc<RunnerPool>) {
                 !stream.definition.is_paused && !stream.definition.is_passive() && stream.check_source(&catalog).is_ok()
             });
         }
-        let wanted: Vec<_> = streams.iter().filter(|stream| is_responsible(&**plane, &catalog, stream)).collect();
+        let own_streams: Vec<_> = streams.iter().filter(|stream| is_responsible(&**plane, &catalog, stream)).collect();
         let previous = definitions;
-        definitions = wanted.iter().map(|stream| (stream.target.suid, Arc::clone(&stream.definition))).collect();
+        definitions = own_streams.iter().map(|stream| (stream.target.suid, Arc::clone(&stream.definition))).collect();
         runners.cancel_unless(|suid| definitions.get(suid) == previous.get(suid));
-        for stream in wanted {
+        for stream in own_streams {
             runners.start(stream.target.suid, || Runner::new(Arc::clone(pool), stream.clone()).run());
         }
         runners.wait_for_any(RECONCILE_INTERVAL).await;

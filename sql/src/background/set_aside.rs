@@ -34,8 +34,10 @@ impl SetAside {
 
     /// Returns the failing regions that these changes may have corrected.
     pub(crate) fn list_changed(&self, changed: &[Region]) -> Vec<Region> {
-        let all = self.0.iter().map(|(key, (starts, _))| Region::new(*starts, key.clone()));
-        all.filter(|failing| changed.iter().any(|region| !region.starts.intersect(failing.starts).is_empty())).collect()
+        let regions = self.0.iter().map(|(key, (starts, _))| Region::new(*starts, key.clone()));
+        regions
+            .filter(|failing| changed.iter().any(|region| !region.starts.intersect(failing.starts).is_empty()))
+            .collect()
     }
 
     /// Returns the span of all failing windows.

@@ -18,20 +18,20 @@ pub(crate) async fn lock_tables(context: &mut StatementContext, statement: &Lock
         context.warn("25P01", "LOCK TABLE can only be used in transaction blocks");
     }
     let changing = Privileges::UPDATE.with(Privileges::DELETE).with(Privileges::TRUNCATE);
-    let wanted = match statement.mode {
+    let privileges = match statement.mode {
         None => Privileges::SELECT,
         Some(LockMode::Intent) => changing.with(Privileges::INSERT),
         Some(_) => changing,
     };
     for name in &statement.tables {
-        let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(wanted)).await?;
+        let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(privileges)).await?;
         // pg_dump sets this, and locks each table that it dumps.
         if !found.conditions.is_empty() && context.settings().get("row_security") == Some("off") {
             effects::report_partial_dump(context, &name.name);
         }
         if let Some(mode) = statement.mode {
             let query = table_query(context, name, None).await?;
-            Box::pin(context.lock_tables_of(&query, wanted, mode, !statement.nowait)).await?;
+            Box::pin(context.lock_tables_of(&query, privileges, mode, !statement.nowait)).await?;
         }
     }
     Ok("LOCK TABLE".to_owned())

@@ -74,8 +74,8 @@ pub(crate) fn setting_columns(name: &str) -> Arc<[OutputColumn]> {
 pub(crate) fn show_setting(context: &StatementContext, name: &str) -> Result<Rows> {
     if name.eq_ignore_ascii_case("all") {
         let settings = context.settings.snapshot();
-        let all = settings.all().into_iter().map(|(name, value, text)| vec![Some(name), Some(value), Some(text)]);
-        return text_rows(&["name", "setting", "description"], all.collect(), "SHOW");
+        let rows = settings.all().into_iter().map(|(name, value, text)| vec![Some(name), Some(value), Some(text)]);
+        return text_rows(&["name", "setting", "description"], rows.collect(), "SHOW");
     }
     let value = setting_value(context, name).ok_or_else(|| sql_context::settings::unknown_setting(name))?;
     text_rows(&[canonical_name(name)], vec![vec![Some(value)]], "SHOW")

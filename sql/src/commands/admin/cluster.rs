@@ -59,24 +59,25 @@ async fn force_quorum_recovery(context: &mut StatementContext, vgroups: &[u32]) 
     let catalog = plane.catalog();
     for (vgroup, restored) in vgroups.iter().zip(&restored) {
         let prefix = format!("vgroup {vgroup} ");
-        let told = |alert: &&Alert| alert.name == "restored" && alert.message.starts_with(&prefix);
-        if let (Ok(_), Some(alert)) = (restored, catalog.work.alerts.iter().rfind(told)) {
+        let is_about_vgroup = |alert: &&Alert| alert.name == "restored" && alert.message.starts_with(&prefix);
+        if let (Ok(_), Some(alert)) = (restored, catalog.work.alerts.iter().rfind(is_about_vgroup)) {
             context.notice("00000", alert.message.clone());
         }
     }
-    restored.into_iter().try_for_each(|one| one.map(drop))
+    restored.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
 async fn run_kill(context: &StatementContext, target: Target) -> Result<()> {
     let Target { dnode, backend, what } = target;
     let plane = &context.engine.plane;
-    let all = match plane.admin(Command::Connections).await? {
-        Reply::Connections(all) => all,
+    let connections = match plane.admin(Command::Connections).await? {
+        Reply::Connections(connections) => connections,
         other => {
             return Err(Error::internal(format!("unexpected reply to a request for the connections: {other:?}")));
         }
     };
-    let Some(other) = all.iter().find(|connection| (connection.dnode, connection.backend) == (dnode, backend)) else {
+    let Some(other) = connections.iter().find(|connection| (connection.dnode, connection.backend) == (dnode, backend))
+    else {
         return Err(error!(UndefinedObject, "the connection does not exist on any reachable dnode")
             .with_hint("See SHOW CONNECTIONS and SHOW DNODES"));
     };

@@ -16,10 +16,10 @@ pub(crate) async fn compact_database(
 ) -> Result<String> {
     let database = resolve::database(context.plane(), name).await?;
     let precision = database.options.precision;
-    let all = TimeRange::ALL;
+    let unbounded = TimeRange::ALL;
     let range = TimeRange {
-        min: start.map_or(Ok(all.min), |bound| parse_time_bound(context, bound, precision))?,
-        max: end.map_or(Ok(all.max), |bound| parse_time_bound(context, bound, precision))?,
+        min: start.map_or(Ok(unbounded.min), |bound| parse_time_bound(context, bound, precision))?,
+        max: end.map_or(Ok(unbounded.max), |bound| parse_time_bound(context, bound, precision))?,
     };
     if let (true, Some(end)) = (range.is_empty(), end) {
         return Err(error!(InvalidParameterValue, "END WITH is earlier than START WITH").at(end.position));

@@ -25,11 +25,13 @@ pub(crate) async fn create_user(
         notice_skipped(context, "42710", &format!("role \"{name}\" already exists"));
         return Ok("CREATE ROLE".to_owned());
     }
+
     let creator = context.current_user();
     let is_delegated = !catalog.is_superuser(&creator);
     if catalog.access.enforced || is_delegated {
         check_new_user(&catalog, name)?;
     }
+
     // A user that is not created by a superuser never has default access.
     let privileges = model::access::Privileges::NONE;
     let grantee = name.to_owned();
@@ -40,7 +42,8 @@ pub(crate) async fn create_user(
         super::attributes::check_may_grant_role(&catalog, &creator, &role)?;
         access.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
     }
-    let fresh = User {
+
+    let new_user = User {
         name: name.to_owned(),
         password: None,
         superuser: false,
@@ -49,7 +52,8 @@ pub(crate) async fn create_user(
         createdb: false,
         created_ms: 0,
     };
-    let user = user_fields(context, &catalog, options)?.apply_to(fresh);
+    let user = user_fields(context, &catalog, options)?.apply_to(new_user);
+
     let mut setup = Vec::from_iter((!access.is_empty()).then_some(CatalogChange::Access(access)));
     setup.extend(super::attributes::plan_user_attributes(context, name, options)?);
     if setup.is_empty() {
@@ -57,6 +61,7 @@ pub(crate) async fn create_user(
     } else {
         create_in_steps(&*context.engine.plane, user, setup).await?;
     }
+
     if options.enabled != Some(false) && context.engine.plane.catalog().principal(name).has_default_access() {
         let rule = "it can read and change all data until its first GRANT or REVOKE";
         context.notice("00000", format!("user \"{name}\" has default access: {rule}"));

@@ -33,6 +33,7 @@ pub(crate) async fn alter_table(
     if !stable && Box::pin(crate::commands::objects::alter_as_table(context, table, &changes)).await? {
         return Ok(tag.to_owned());
     }
+
     let found = resolve::tables(context.plane(), &context.name_scope(), std::slice::from_ref(table), Need::Alter)
         .await?
         .pop()
@@ -44,12 +45,16 @@ pub(crate) async fn alter_table(
         }
         return Err(resolve::undefined_table(table));
     };
+
+    // Only a table editor can store chunk options.
     if stable
         || found.plain_table().is_none_or(|table| check_editable(context, &table.database, &table.relation).is_err())
     {
         let options = changes.iter_mut().filter(|change| matches!(change, AlterTable::ChunkOptions(_)));
         options.for_each(|change| *change = AlterTable::Ignored("the storage option".to_owned()));
     }
+
+    // A table editor runs all actions together. It is used where possible, and where an action needs it.
     if let TableOrView::Table(Table::Relation(relation)) = &found.object
         && (relation.is_time_series() || !stable)
     {
@@ -63,6 +68,7 @@ pub(crate) async fn alter_table(
                 super::check_enum_columns(context, &found.database, relation.kind, constraints)?;
             }
         }
+
         let has_effect = changes.iter().any(|change| !matches!(change, AlterTable::Ignored(_)));
         if (has_effect && check_editable(context, &found.database, relation).is_ok())
             || changes.iter().any(|change| needs_editor(relation, change))
@@ -71,6 +77,8 @@ pub(crate) async fn alter_table(
             return Ok(tag.to_owned());
         }
     }
+
+    // Otherwise each action is a catalog change of its own.
     for change in changes {
         loop {
             // Resolve the table again, so that each change sees the result of the previous one.
@@ -78,19 +86,20 @@ pub(crate) async fn alter_table(
                 .await
                 .unwrap_or(found.clone());
             // Several collectors may add the same column at once.
-            let retries = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
+            let may_retry = matches!(change, AlterTable::AddColumn { if_not_exists: true, .. });
             match alter_one(context, &found, table, change.clone(), stable).await {
-                Err(error) if retries && error.state() == model::SqlState::SerializationFailure => {
+                Err(error) if may_retry && error.state() == model::SqlState::SerializationFailure => {
                     context.plane().refresh().await?;
                     resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
                 }
-                done => break done?,
+                outcome => break outcome?,
             }
         }
     }
     Ok(tag.to_owned())
 }
 
+/// Runs one action of ALTER TABLE without a table editor.
 async fn alter_one(
     context: &mut StatementContext,
     found: &ResolvedObject,
@@ -108,9 +117,11 @@ async fn alter_one(
     if stable && relation.kind != RelationKind::Super {
         return Err(error!(WrongObjectType, "\"{}\" is not a super table", table.name).at(table.position));
     }
+
     if let AlterTable::Expiry(expiry) = change {
         return set_lifetime(context, &found.database, relation.suid, relation.kind, expiry).await;
     }
+
     let cascaded = list_cascaded_columns(std::slice::from_ref(&change));
     let Some(change) = relation_change(context, &relation, change)? else { return Ok(()) };
     if let RelationChange::ModifyColumn(new) = &change
@@ -122,11 +133,13 @@ async fn alter_one(
         widen_column(&mut after, &Column { compression: new.compression.clone(), ..old.clone() }, new.data_type)?;
         return Box::pin(store_widened(context, &found.database, &relation, after)).await;
     }
+
     if matches!(&change, RelationChange::RenameColumn(_, name) | RelationChange::RenameTag(_, name) if name == "tbname")
     {
         context
             .warn("01000", "tbname is also the name of a row's table, so queries that use it will fail as ambiguous");
     }
+
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
     let change = match change {
         RelationChange::RenameColumn(id, name)
@@ -180,6 +193,7 @@ fn relation_change(
         relation.column(name).map(|column| column.id).ok_or_else(|| undefined_column(relation, "column", name))
     };
     let tag = |name: &str| relation.tag(name).map(|tag| tag.id).ok_or_else(|| undefined_column(relation, "tag", name));
+
     Ok(Some(match change {
         AlterTable::AddColumn { mut column, if_not_exists, .. } => {
             if skip_existing_column(context, relation, &column.name, if_not_exists) {

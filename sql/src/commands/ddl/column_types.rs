@@ -23,7 +23,7 @@ impl TypeRules {
     ///
     /// 0A000 if the table can have neither the type nor a substitute for it.
     pub(crate) fn resolve(self, declared: DataType) -> Result<DataType> {
-        let wanted = match declared {
+        let preferred = match declared {
             DataType::UnsizedFloat if self.is_plain && !self.is_tdengine_dialect => DataType::Double,
             DataType::UnsizedFloat => DataType::Float,
             DataType::Jsonb if self.feature_level >= model::feature_level::RELEASE_1_1 => return Ok(declared),
@@ -43,7 +43,7 @@ impl TypeRules {
         let is_allowed = |data_type: &DataType| {
             data_type.feature_level().is_none_or(|level| self.is_plain && level <= self.feature_level)
         };
-        [wanted, wanted.fallback_type()].into_iter().find(is_allowed).ok_or_else(|| {
+        [preferred, preferred.fallback_type()].into_iter().find(is_allowed).ok_or_else(|| {
             if self.is_plain {
                 return error!(FeatureNotSupported, "type {declared} cannot be used until all dnodes are upgraded");
             }
@@ -106,10 +106,10 @@ pub(super) fn relation_kind(context: &StatementContext, create: &CreateTable) ->
     if create.stable {
         return Err(error!(SyntaxError, "CREATE STABLE requires a TAGS (…) clause").at(create.table.position));
     }
-    let timed = create.columns.first().is_some_and(|column| column.data_type.is_timestamp());
+    let starts_with_time = create.columns.first().is_some_and(|column| column.data_type.is_timestamp());
     match create.kind.as_deref() {
         Some("plain") => Ok(RelationKind::Plain),
-        Some("series") if timed => Ok(RelationKind::Normal),
+        Some("series") if starts_with_time => Ok(RelationKind::Normal),
         Some("series") => Err(error!(InvalidTableDefinition, "the first column of a time series must be a TIMESTAMP")),
         Some(other) => Err(error!(InvalidParameterValue, "unknown kind of table '{other}'")
             .with_hint("The kind must be 'plain' or 'series'.")),
@@ -144,6 +144,8 @@ pub(super) fn send_table_notices(
         );
         context.notice("00000", message);
     }
+
+    // Only the first affected column is reported.
     let rules = type_rules(context, kind);
     for Column { name, data_type, .. } in create.columns.iter().filter(|_| rules.is_plain) {
         match (*data_type, rules.resolve(*data_type)) {

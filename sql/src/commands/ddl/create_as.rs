@@ -30,7 +30,7 @@ use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 /// Runs CREATE TABLE … AS and returns its command tag.
 pub(crate) async fn create_table_as(context: &mut StatementContext, statement: CreateTableAs) -> Result<String> {
     let CreateTableAs { mut create, names, query, no_data: empty } = statement;
-    let done = "CREATE TABLE AS".to_owned();
+    let tag = "CREATE TABLE AS".to_owned();
     if create.table.is_temporary()
         && !objects::is_supported(context, &*resolve::database(context.plane(), &context.database).await?)
     {
@@ -39,7 +39,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     }
     objects::place_table(context, &mut create).await?;
     if skip_if_exists(context, &create.table, create.if_not_exists).await? {
-        return Ok(done);
+        return Ok(tag);
     }
 
     // Only a materialized view comes with constraints. Its sources need not be populated yet.
@@ -71,7 +71,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     create.constraints.extend(properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))));
     if empty {
         create_table(context, create).await?;
-        return Ok(done);
+        return Ok(tag);
     }
     let table = create.table.clone();
     let (coming, series) = provisional_table(context, &create).await?;

@@ -22,9 +22,10 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
         let error = error!(InvalidTableDefinition, "time series \"{}\" was dumped with another precision", table.name);
         return Err(error.with_hint(format!("Restore it into a database that was created with {precision}.")));
     };
+
     let options = ParserOptions::default();
-    for piece in split(script, options) {
-        match parse_statement(piece.text, &options)? {
+    for part in split(script, options) {
+        match parse_statement(part.text, &options)? {
             Statement::CreateTable(mut create) => {
                 check_columns(&create, dumped)?;
                 create.table = table.clone();

@@ -53,12 +53,14 @@ pub(super) async fn create_database(
     check_remote_wal(context, given, &options, None).await?;
     check_archive(context, given, context.plane().catalog().archival.cluster.is_some()).await?;
     let owner = super::admin::grants::owners::choose_database_owner(context, given).await?;
+
     let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
     let defined = context.create_objects(change.with_safe_defaults(context.settings().has_safe_defaults())).await?;
     if let CatalogOutcome::NotReady(reason) = &defined {
         let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
         context.notices.push(Notice { severity: "WARNING", code: "01000", message });
     }
+
     if defined == CatalogOutcome::Existed {
         notice_skipped(context, "42P04", &format!("database \"{name}\" already exists"));
     } else {
@@ -114,7 +116,7 @@ pub(super) async fn alter_database(
 ) -> Result<String> {
     let database = resolve::database(context.plane(), name).await?;
     for option in given {
-        let fixed = match option {
+        let fixed_option = match option {
             DatabaseOption::Vgroups(_) => Some("VGROUPS"),
             DatabaseOption::Precision(_) => Some("PRECISION"),
             DatabaseOption::DurationMinutes(_) => Some("DURATION"),
@@ -124,10 +126,12 @@ pub(super) async fn alter_database(
             DatabaseOption::SingleStable(_) => Some("SINGLE_STABLE"),
             _ => None,
         };
-        if let Some(option) = fixed {
+        if let Some(option) = fixed_option {
             fail!(FeatureNotSupported, "{option} cannot be changed after CREATE DATABASE");
         }
     }
+
+    // Check all options before the first of them is stored.
     let mut options = database.options.clone();
     apply_options(context, &mut options, given);
     check_options(context, &options, given)?;
@@ -136,10 +140,12 @@ pub(super) async fn alter_database(
     let cold = super::admin::cold::ColdSettings::check(context, given, Some(database.id)).await?;
     check_remote_wal(context, given, &options, Some(database.id)).await?;
     check_archive(context, given, context.plane().catalog().recovery.archives.contains_key(&database.id)).await?;
+
     if options.keep_minutes[2] < database.options.keep_minutes[2] {
         let tables = database.tables().filter(|table| table.is_time_series()).cloned().collect();
         Box::pin(lifetime::warn_of_expired_rows(context, &database, tables, options.keep_minutes[2])).await;
     }
+
     if !super::admin::remote_wal::sets_only_remote_wal(given) {
         context.engine.plane.change_catalog(CatalogChange::AlterDatabase { database: database.id, options }).await?;
     }
@@ -177,7 +183,7 @@ fn apply_options(context: &mut StatementContext, options: &mut DatabaseOptions, 
 
 /// Runs DROP DATABASE. The database `postgres` cannot be dropped.
 pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if_exists: bool) -> Result<String> {
-    let done = "DROP DATABASE".to_owned();
+    let tag = "DROP DATABASE".to_owned();
     if name == "postgres" {
         fail!(ObjectInUse, "database \"postgres\" cannot be dropped: clients connect to it by default");
     }
@@ -185,7 +191,7 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
         Ok(database) => database,
         Err(error) if if_exists && error.state() == SqlState::InvalidCatalogName => {
             notice_skipped(context, "00000", &format!("database \"{name}\" does not exist"));
-            return Ok(done);
+            return Ok(tag);
         }
         Err(error) => return Err(error),
     };
@@ -194,7 +200,7 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
     }
     check_database_drop(&context.plane().catalog(), &database)?;
     context.engine.plane.change_catalog(CatalogChange::DropDatabase { database: database.id }).await?;
-    Ok(done)
+    Ok(tag)
 }
 
 /// Runs CREATE TABLE or CREATE STABLE, for any table but a child table.
@@ -231,10 +237,12 @@ async fn create_table_in(
         )
         .at(create.table.position));
     }
+
     let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
     if skip_if_exists(context, &create.table, create.if_not_exists).await? {
         return Ok(tag.to_owned());
     }
+
     check_enum_columns(context, &database, kind, &create.constraints)?;
     if create.placement == model::shard::Placement::Sharded && (!create.is_hypertable || kind != RelationKind::Plain) {
         return Err(error!(InvalidTableDefinition, "only a hypertable can be sharded")
@@ -248,22 +256,26 @@ async fn create_table_in(
             error!(InvalidTableDefinition, "a time series is not a hypertable: it merges rows with equal times");
         super::defaults::warn_or_refuse(context, error)?;
     }
+
     send_table_notices(context, kind, &create, database.options.precision);
     for option in &create.ignored {
         context.notice("00000", format!("option {option} is accepted but has no effect"));
     }
+
     resolve_column_types(context, kind, &mut create.columns)?;
     for tag in create.tags.iter_mut().flatten() {
         tag.data_type = column_types::type_rules(context, kind).resolve_tag(tag.data_type)?;
     }
+
     let name = create.table.name.clone();
     let expiries = std::mem::take(&mut create.expiries);
     let on_commit = create.on_commit;
-    let defined = match series.or_else(|| plain::create::choose_series(context, database.id, &create, kind)) {
+    let outcome = match series.or_else(|| plain::create::choose_series(context, database.id, &create, kind)) {
         Some(series) => Box::pin(plain::create::create_table(context, &database, create, series)).await?,
         None => create_relation(context, &database, kind, create).await?,
     };
-    if let CatalogOutcome::Relation(suid) = defined {
+
+    if let CatalogOutcome::Relation(suid) = outcome {
         context.temporary.register(suid, on_commit);
         for expiry in expiries {
             set_lifetime(context, &database, suid, kind, expiry).await?;
@@ -334,6 +346,7 @@ async fn skip_if_exists(context: &mut StatementContext, table: &TableName, if_no
 
 /// Runs CREATE TABLE … USING for one or more child tables.
 pub(super) async fn create_children(context: &mut StatementContext, children: Vec<CreateChild>) -> Result<String> {
+    // Check all child tables and collect them in one batch for each database, before any is created.
     let mut batches: Vec<WriteBatch> = Vec::new();
     for child in children {
         let database = resolve::database_of(context.plane(), &context.name_scope(), &child.table).await?;
@@ -344,6 +357,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
             let database = &stable.database.name;
             fail!(InvalidTableDefinition, "table \"{child}\" must be in its super table's database, \"{database}\"");
         }
+
         if database.relations.contains_key(&child.table.name) {
             if child.if_not_exists {
                 notice_skipped(context, "42P07", &format!("relation \"{}\" already exists", child.table.name));
@@ -353,6 +367,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
                 error!(DuplicateTable, "relation \"{}\" already exists", child.table.name).at(child.table.position)
             );
         }
+
         let mut tags = tag_values(context, stable.relation()?, &child.using, database.options.precision).await?;
         tags.extend(hidden_tags(context, &child.using)?);
         let table = NewTable { name: child.table.name, tags };
@@ -363,6 +378,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
             None => batches.push(WriteBatch { database: database.id, changes: vec![change] }),
         }
     }
+
     for batch in &batches {
         batch
             .changes
@@ -376,6 +392,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
         )
         .await?;
     }
+
     for batch in batches {
         context.engine.plane.write(batch).await?.total()?;
     }
@@ -423,9 +440,14 @@ pub(super) async fn drop_tables(
             _ => {}
         }
     }
-    let upgraded = found.iter().flatten().filter(|found| context.has_properties(found.database.id));
-    let plain: Vec<_> =
-        upgraded.filter_map(|found| found.relation().ok()).filter(|table| !table.is_time_series()).cloned().collect();
+
+    // A `DropSet` handles the dependents of all tables, but drops only the plain tables that have properties.
+    let with_properties = found.iter().flatten().filter(|found| context.has_properties(found.database.id));
+    let plain: Vec<_> = with_properties
+        .filter_map(|found| found.relation().ok())
+        .filter(|table| !table.is_time_series())
+        .cloned()
+        .collect();
     let mut dropped = DropSet::default();
     for (name, found) in names.iter().zip(&found) {
         let Some(found) = found else { continue };
@@ -436,19 +458,23 @@ pub(super) async fn drop_tables(
             _ => dropped.add_name(&found.database, &name.name),
         }
     }
+
     if let Err(error) = dropped.execute(context, behavior).await {
         // Start again if another session has dropped or renamed a table while this one waited for its lock.
         let catalog = context.plane().catalog();
-        let is_gone = |old: &Relation| catalog.relation(old.suid).is_none_or(|(_, now)| now.name != old.name);
+        let is_gone = |old: &Relation| catalog.relation(old.suid).is_none_or(|(_, current)| current.name != old.name);
         if error.state() == SqlState::UndefinedTable && plain.iter().any(|old| is_gone(old)) {
             return Box::pin(drop_tables(context, names, if_exists, stable, behavior)).await;
         }
         return Err(error);
     }
+
     for (name, _) in names.iter().zip(&found).filter(|(_, found)| found.is_none()) {
         await_remote_wal(context, name).await?;
         notice_skipped(context, "00000", &format!("table \"{}\" does not exist", name.name));
     }
+
+    // Drop the other relations, and then the child tables whose super table stays.
     let mut children = BTreeMap::<_, BTreeSet<&str>>::new();
     let mut parents = BTreeSet::new();
     for found in found.iter().flatten() {

@@ -45,8 +45,8 @@ pub(crate) async fn rename_database(context: &mut StatementContext, old: &str, n
 /// Fails if another session has a transaction open in the database. Once the old name is reused, such a transaction
 /// would read from one database and write to another.
 async fn reject_open_transactions(context: &StatementContext, name: &str) -> Result<()> {
-    let Reply::Connections(all) = context.plane().admin(Command::Connections).await? else { return Ok(()) };
-    match all.iter().find(|other| other.database == name && other.state == State::InTransaction) {
+    let Reply::Connections(connections) = context.plane().admin(Command::Connections).await? else { return Ok(()) };
+    match connections.iter().find(|other| other.database == name && other.state == State::InTransaction) {
         None => Ok(()),
         Some(other) => Err(error!(ObjectInUse, "database \"{name}\" is being accessed by other users")
             .with_detail(format!("A session of user \"{}\" has a transaction open in it.", other.user))

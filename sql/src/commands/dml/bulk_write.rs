@@ -70,55 +70,65 @@ async fn try_stage_query(
     staged.finish().await
 }
 
-/// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open
-/// transaction. `replaced` is true for an UPDATE, whose rows are checked already.
-/// Returns the row count, which for an UPDATE excludes rows that
-/// were deleted in the meantime.
-pub(crate) async fn write_staged(context: &mut StatementContext, mut whole: StagedRows, replaced: bool) -> Result<u64> {
-    if !replaced && context.authorizer().has_insert_condition(whole.relations())? {
-        context.authorizer().check_inserted_tags(whole.memory_batches()).await?;
-        let mut reader = whole.read_spilled();
+/// Checks the constraints on a statement's collected rows, and then writes them or adds them to the open transaction.
+/// The rows of an UPDATE are checked already. Returns the row count, which for an UPDATE excludes rows that were
+/// deleted in the meantime.
+pub(crate) async fn write_staged(
+    context: &mut StatementContext,
+    mut staged: StagedRows,
+    is_update: bool,
+) -> Result<u64> {
+    if !is_update && context.authorizer().has_insert_condition(staged.relations())? {
+        context.authorizer().check_inserted_tags(staged.memory_batches()).await?;
+        let mut reader = staged.read_spilled();
         while let Some(batches) = reader.next().await? {
             context.authorizer().check_inserted_tags(&batches).await?;
         }
     }
-    if !replaced && whole.relations().any(|suid| is_plain_table(context, suid)) {
-        Box::pin(check_new_rows(context, whole.memory_batches(), Some(whole.read_spilled()))).await?;
+
+    if !is_update && staged.relations().any(|suid| is_plain_table(context, suid)) {
+        Box::pin(check_new_rows(context, staged.memory_batches(), Some(staged.read_spilled()))).await?;
     }
+
     context.partial_write_guards = None;
     if !context.transaction.is_open() && context.locks.is_in_use() {
         context.check_keys(CheckTime::Commit).await?;
     }
-    let mut twice = (!replaced && !whole.is_ordered()).then(|| duplicate_counter(context, whole.memory_batches()));
-    if whole.is_in_memory() {
-        let effective = write_checked(context, whole.take_memory_batches()).await?;
-        report_duplicates(context, twice);
+
+    let mut duplicates =
+        (!is_update && !staged.is_ordered()).then(|| duplicate_counter(context, staged.memory_batches()));
+    if staged.is_in_memory() {
+        let effective = write_checked(context, staged.take_memory_batches()).await?;
+        report_duplicates(context, duplicates);
         return Ok(effective);
     }
-    let checks_tags_first = !replaced
+
+    let checks_tags_first = !is_update
         && context.settings().has_safe_defaults()
-        && !whole.relations().all(|suid| is_plain_table(context, suid));
+        && !staged.relations().all(|suid| is_plain_table(context, suid));
     if checks_tags_first {
         // A refusal must come before the first group is written.
-        let mut reader = whole.read_spilled();
+        let mut reader = staged.read_spilled();
         while let Some(batches) = reader.next().await? {
             Box::pin(ignored_input::check_tags(context, &batches)).await?;
         }
     }
-    let mut reader = whole.read_spilled();
+
+    // Each group is written while the next one is read from the temporary file.
+    let mut reader = staged.read_spilled();
     let mut group = reader.next().await?;
     let mut written = 0;
     let mut effective = 0;
     while let Some(batches) = group {
         let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
-        twice.iter_mut().for_each(|twice| twice.add(&batches));
-        let (done, next) = futures::join!(write_batches(context, batches, !checks_tags_first), reader.next());
-        let partly = |error| partial_write_error(context, error, written, whole.rows());
-        effective += done.map_err(partly)?;
+        duplicates.iter_mut().for_each(|duplicates| duplicates.add(&batches));
+        let (outcome, next) = futures::join!(write_batches(context, batches, !checks_tags_first), reader.next());
+        effective += outcome.map_err(|error| partial_write_error(context, error, written, staged.rows()))?;
         written += rows;
-        group = next.map_err(|error| partial_write_error(context, error, written, whole.rows()))?;
+        group = next.map_err(|error| partial_write_error(context, error, written, staged.rows()))?;
     }
-    report_duplicates(context, twice);
+
+    report_duplicates(context, duplicates);
     Ok(effective)
 }
 
@@ -150,6 +160,7 @@ async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>
     if checks_tags && batches.iter().any(ignored_input::has_tags) {
         Box::pin(ignored_input::check_tags(context, &batches)).await?;
     }
+
     let mut written = 0;
     for write in group_by_database(batches) {
         written += context.write(write).await?.written;

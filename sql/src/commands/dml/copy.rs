@@ -24,6 +24,7 @@ pub(crate) async fn begin_copy(context: &mut StatementContext, copy: CopyStateme
         let target = CopyTarget::Database(Box::new(begin_lines_copy(context, database, &input).await?));
         return Ok(Outcome::CopyIn(Box::new(CopyIn { target, encoding })));
     }
+
     if !is_from {
         let query = match (query, &table) {
             (Some(query), _) => query,
@@ -33,15 +34,17 @@ pub(crate) async fn begin_copy(context: &mut StatementContext, copy: CopyStateme
         let rows = context.run_client_query(&query, Vec::new(), &[]).await?;
         return Ok(Outcome::CopyOut(rows, format, encoding));
     }
+
     let Some(table) = table else { fail!(SyntaxError, "COPY FROM needs a table") };
     let found =
         context.lock_by_name(&table, model::lock::LockMode::Intent, true, Need::Any(Privileges::INSERT)).await?;
     let columns = columns.or_else(|| found.plain_table()?.copied_columns());
-    let resolve::TableOrView::Table(what) = found.object else {
+    let resolve::TableOrView::Table(relation) = found.object else {
         return Err(error!(WrongObjectType, "cannot copy to view \"{}\"", table.name).at(table.position));
     };
+
     // COPY data is not subject to the dialect's rules for literals.
-    let resolved = ResolvedTable { rules: Default::default(), ..table_with_rules(context, &found.database, what) };
+    let resolved = ResolvedTable { rules: Default::default(), ..table_with_rules(context, &found.database, relation) };
     let literals = context.literal_context();
     let staged = staging_buffer(context, "COPY");
     let copy = TableCopy::new(&table.name, &resolved, columns.as_deref(), format, &input, literals, staged)?;
@@ -85,16 +88,18 @@ pub(crate) async fn finish_copy(context: &mut StatementContext, copy: CopyIn) ->
 async fn write_copied_rows(context: &mut StatementContext, copy: TableCopy) -> Result<u64> {
     let needs_defaults = copy.needs_defaults();
     let warning = copy.header_warning();
-    let (mut whole, notices) = copy.finish().await?;
+    let (mut staged, notices) = copy.finish().await?;
+
     if let Some(warning) = warning {
         context.warn("01000", &warning);
     }
     notices.into_iter().for_each(|notice| context.notice("00000", notice));
+
     if needs_defaults {
-        whole = fill_staged_defaults(context, whole, "COPY").await?;
+        staged = fill_staged_defaults(context, staged, "COPY").await?;
     }
-    let rows = whole.rows();
-    write_staged(context, whole, false).await?;
+    let rows = staged.rows();
+    write_staged(context, staged, false).await?;
     Ok(rows)
 }
 
@@ -108,6 +113,7 @@ async fn write_copied_lines(context: &mut StatementContext, mut copy: LinesCopy)
     let mut writer = LineWriter::new(points, copy.unit_ns);
     writer.feed(context, &copy.data).await?;
     writer.finish(context).await?;
+
     let report = &writer.points.report;
     let accepted = match (&mut copy.skipped, report.errors.first()) {
         (_, None) => Ok(()),
@@ -117,6 +123,7 @@ async fn write_copied_lines(context: &mut StatementContext, mut copy: LinesCopy)
     };
     let counts = format!("Lines written: {}, rejected: {}", report.written, report.rejected);
     accepted.map_err(|error| error.add_detail(&counts))?;
+
     copy.skipped.into_iter().flat_map(SkippedRows::into_notices).for_each(|notice| context.notice("00000", notice));
     if report.truncated_times > 0 {
         context.warn("01000", &format!("timestamps cut to the precision of the database: {}", report.truncated_times));

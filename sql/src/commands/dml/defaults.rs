@@ -58,6 +58,7 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
     if relation.kind == RelationKind::Plain && matches!(batch.rows.keys, Keys::Given(_)) || rows == 0 {
         return Ok(batch);
     }
+
     let mut filled = Vec::new();
     for column in relation.columns.iter().filter(|column| column.default.is_some()) {
         let given = batch.rows.columns.iter_mut().find(|given| given.id == column.id);
@@ -76,6 +77,7 @@ pub(super) async fn fill_defaults(context: &StatementContext, mut batch: InsertB
         }
         filled.push(column);
     }
+
     check_call_order(context, database, relation, &filled)?;
     if let Some(table) = PlainTable::new(database, relation).filter(|_| relation.generated_columns().count() > 0) {
         Box::pin(add_generated_columns(context, &table, &mut batch.rows)).await?;
@@ -115,14 +117,14 @@ fn check_call_order(
 /// because its parser does not evaluate defaults. `what` names the statement in errors.
 pub(super) async fn fill_staged_defaults(
     context: &StatementContext,
-    mut whole: StagedRows,
+    mut source: StagedRows,
     what: &'static str,
 ) -> Result<StagedRows> {
     let mut staged = staging_buffer(context, what);
-    for batch in whole.take_memory_batches() {
+    for batch in source.take_memory_batches() {
         staged.push(fill_defaults(context, batch).await?).await?;
     }
-    let mut reader = whole.read_spilled();
+    let mut reader = source.read_spilled();
     while let Some(batches) = reader.next().await? {
         for batch in batches {
             staged.push(fill_defaults(context, batch).await?).await?;
@@ -165,6 +167,7 @@ pub(crate) async fn evaluate_default(
         let numbers = context.engine.serial_keys.take(&*context.engine.plane, database.id, relation.suid, rows).await?;
         return Ok(Arc::new(Int64Array::from(numbers)));
     }
+
     let precision = database.options.precision;
     if let Some(sequence) = default_sequence(database, relation, column)? {
         if relation.identity(column.id).is_none() {
@@ -174,19 +177,28 @@ pub(crate) async fn evaluate_default(
             Arc::new(Int64Array::from(context.sequences.take(&sequence, rows, &|| context.plan_context()).await?));
         return context.coerce_to_column(&numbers, column, precision);
     }
+
     let expr = default_expression(database, relation, column)?;
-    let reading = context.literal_context();
-    if let Some(constant) = insert::constant_array(&expr, column, precision, &reading)? {
-        let all = UInt32Array::from(vec![0; rows]);
-        return take(&constant, &all, None).map_err(model::Error::internal);
+    let literal_context = context.literal_context();
+    if let Some(constant) = insert::constant_array(&expr, column, precision, &literal_context)? {
+        let indices = UInt32Array::from(vec![0; rows]);
+        return take(&constant, &indices, None).map_err(model::Error::internal);
     }
+
+    // One row can often do without a query. Otherwise a query evaluates the expression once for each row.
     let projection = vec![ast::SelectItem::UnnamedExpr(expr)];
     let settings = Arc::new(context.value_settings());
     if rows == 1
         && let Some(values) = evaluate_list(context, &projection, &BoundParameters { values: &[], types: &[] }).await
     {
-        return insert::cells_to_array(&[scalar_to_cell(&values[0], column, &settings)?], column, precision, &reading);
+        return insert::cells_to_array(
+            &[scalar_to_cell(&values[0], column, &settings)?],
+            column,
+            precision,
+            &literal_context,
+        );
     }
+
     let select = ast::Select { projection, ..internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))? };
     let mut cells = Vec::with_capacity(rows);
     for batch in Box::pin(compute_assigned_values(context, select)).await? {
@@ -195,7 +207,7 @@ pub(crate) async fn evaluate_default(
             cells.push(scalar_to_cell(&value, column, &settings)?);
         }
     }
-    insert::cells_to_array(&cells, column, precision, &reading)
+    insert::cells_to_array(&cells, column, precision, &literal_context)
 }
 
 /// Returns the column `given` with the rows flagged in `absent` filled in. `defaults` has one value for each such row,
@@ -224,25 +236,29 @@ pub(super) fn expand_sequence_defaults(
     else {
         return Ok(());
     };
+
+    // List the columns that the rows give or that have a sequence as their default, in the order of the table.
     let width = target.columns.as_ref().map_or(rows[0].values.len(), Vec::len);
     let mut columns = Vec::new();
     for (at, column) in relation.columns.iter().enumerate() {
-        let given = target
+        let position = target
             .columns
             .as_ref()
             .map_or((at < width).then_some(at), |names| names.iter().position(|name| name.name == column.name));
         let sequence = default_sequence(&table.database, relation, column)?;
         let default = sequence.map(|_| default_expression(&table.database, relation, column)).transpose()?;
-        columns.extend((given.is_some() || default.is_some()).then_some((&column.name, given, default)));
+        columns.extend((position.is_some() || default.is_some()).then_some((&column.name, position, default)));
     }
+
     // An invalid statement stays as it is, for its error.
-    if columns.iter().filter(|(_, given, _)| given.is_some()).count() != width
+    if columns.iter().filter(|(_, position, _)| position.is_some()).count() != width
         || rows.iter().any(|row| row.values.len() != width)
     {
         return Ok(());
     }
+
     for row in rows {
-        let cells = columns.iter().filter_map(|(_, given, default)| match *given {
+        let cells = columns.iter().filter_map(|(_, position, default)| match *position {
             Some(at) if default.is_none() || !is_default_keyword(&row.values[at]) => {
                 Some((row.values[at].clone(), row.positions[at]))
             }
@@ -250,6 +266,7 @@ pub(super) fn expand_sequence_defaults(
         });
         (row.values, row.positions) = cells.unzip();
     }
+
     target.columns = Some(
         columns
             .into_iter()

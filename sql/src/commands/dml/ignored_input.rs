@@ -40,6 +40,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
     if !context.literal_context().checks_tags && !context.settings().search_path().listed.iter().all(String::is_empty) {
         return Ok(());
     }
+
     let mut different = BTreeSet::new();
     let mut missing = Vec::new();
     for batch in batches.iter().filter(|batch| has_tags(batch)) {
@@ -53,6 +54,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
         }
         missing.push((batch, compare_tags(context, batch, &mut different).await?));
     }
+
     // Another session may create the same child with other tags. Creating it before the rows are written settles that.
     for (batch, tables) in missing {
         let count = tables.len() as u64;
@@ -65,6 +67,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
             }
         }
     }
+
     if let Some(name) = different.pop_first() {
         if context.settings().has_safe_defaults() {
             return Err(ignored_tags_error(&name));

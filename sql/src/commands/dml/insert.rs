@@ -52,21 +52,21 @@ impl InsertTables {
     }
 
     fn insert(&mut self, name: &TableName, resolved: ResolvedTable) {
-        let same = match self.tables.get_mut(&name.name) {
-            Some(same) => same,
+        let prefixes = match self.tables.get_mut(&name.name) {
+            Some(prefixes) => prefixes,
             None => self.tables.entry(name.name.clone()).or_default(),
         };
-        match same.iter_mut().find(|(qualifier, _)| *qualifier == name.qualifier) {
+        match prefixes.iter_mut().find(|(qualifier, _)| *qualifier == name.qualifier) {
             Some((_, known)) => *known = resolved,
-            None => same.push((name.qualifier.clone(), resolved)),
+            None => prefixes.push((name.qualifier.clone(), resolved)),
         }
     }
 }
 
 impl TableResolver for InsertTables {
     fn resolve(&self, name: &TableName) -> Option<&ResolvedTable> {
-        let same = self.tables.get(&name.name)?;
-        same.iter().find(|(qualifier, _)| *qualifier == name.qualifier).map(|(_, resolved)| resolved)
+        let prefixes = self.tables.get(&name.name)?;
+        prefixes.iter().find(|(qualifier, _)| *qualifier == name.qualifier).map(|(_, resolved)| resolved)
     }
 
     fn database_of(&self, name: &TableName) -> Option<DatabaseId> {
@@ -85,24 +85,29 @@ pub(crate) async fn insert_text(context: &mut StatementContext, text: &str) -> R
 /// Converts the text of an INSERT … VALUES directly into rows, without an AST. Returns `None` if it needs one.
 pub(crate) async fn parse_fast_insert(context: &StatementContext, text: &str) -> Result<Option<Vec<InsertBatch>>> {
     let Some(mut parser) = FastInsertParser::begin(text, &context.literal_context()) else { return Ok(None) };
+
+    // Only the first target is known so far. If the statement is not for this parser, the general parser reports the
+    // error.
     let mut tables = match resolve_insert_tables(context, &parser.tables()).await {
         Err(_) if parser.all_tables().is_none() => return Ok(None),
         resolved => resolved?,
     };
+
     let Some(has_more) = parser.read_rows(&tables)? else { return Ok(None) };
     if has_more {
         let Some(names) = parser.all_tables() else { return Ok(None) };
         tables = resolve_insert_tables(context, &names).await?;
     }
+
     let Some(batches) = parser.finish(&tables)? else { return Ok(None) };
     identity::check_batches(&context.plane().catalog(), &batches).map(|()| Some(batches))
 }
 
 /// Runs an INSERT … VALUES that the fast parser does not recognize.
 pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str) -> Result<Outcome> {
-    let general = syntax::parser::parse_insert(text, &context.parser_options())?;
+    let insert = syntax::parser::parse_insert(text, &context.parser_options())?;
     context.text = Arc::from(text);
-    Box::pin(run_insert(context, general, &BoundParameters { values: &[], types: &[] })).await
+    Box::pin(run_insert(context, insert, &BoundParameters { values: &[], types: &[] })).await
 }
 
 /// Runs an INSERT from its AST.
@@ -118,10 +123,12 @@ pub(crate) async fn run_insert(
     if context.settings().has_safe_defaults() {
         insert.targets.iter().try_for_each(check_row_lengths)?;
     }
+
     insert.targets.iter_mut().try_for_each(values_to_select)?;
     for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {
         using.hidden_tags = hidden_tags(context, using)?;
     }
+
     let names: Vec<TableName> = table_names(&insert);
     let tables = resolve_insert_tables(context, &names).await?;
     identity::check_insert(&mut insert, &tables)?;
@@ -129,27 +136,33 @@ pub(crate) async fn run_insert(
         expand_sequence_defaults(&context.plane().catalog(), target, &tables)?;
     }
     let has_conflict_clause = upsert::is_needed(&insert, &tables);
+
+    // INSERT … SELECT stages its rows, because they may not fit in memory.
     if let [target] = insert.targets.as_slice()
         && let InsertSource::Query(query) = &target.source
     {
         let values = context.parameter_values(bound)?;
-        let whole = Box::pin(stage_query(context, target, &tables, query, values, bound.types)).await?;
+        let staged = Box::pin(stage_query(context, target, &tables, query, values, bound.types)).await?;
         if has_conflict_clause {
             let reserved = context.planner.memory().query_reservation("the rows of ON CONFLICT");
-            let batches = super::inserted_rows::load_staged_rows(&whole, &reserved).await?;
-            drop(whole);
+            let batches = super::inserted_rows::load_staged_rows(&staged, &reserved).await?;
+            drop(staged);
             return upsert::run(context, &insert, batches, bound).await;
         }
-        let rows = whole.rows();
-        let returned = Box::pin(return_staged_rows(context, &insert, &whole, bound)).await?;
-        write_staged(context, whole, false).await?;
+
+        let rows = staged.rows();
+        let returned = Box::pin(return_staged_rows(context, &insert, &staged, bound)).await?;
+        write_staged(context, staged, false).await?;
         return Ok(returned.map_or_else(|| Outcome::Command(format!("INSERT 0 {rows}")), Outcome::Rows));
     }
+
+    // The rest is INSERT … VALUES. Queries evaluate its expressions first, because `from_ast` cannot wait for them.
     let evaluated = evaluate_cells(context, &insert, bound).await?;
     let settings = Arc::new(context.value_settings());
     let warnings = context.warnings.clone();
+
     let mut evaluate = |expr: &Expr, column: &model::schema::Column| match parameter_number(expr) {
-        Some(n) => bound.cell(n, column, &settings),
+        Some(number) => bound.cell(number, column, &settings),
         None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
             Some(value) => {
                 if column.data_type == model::DataType::Date && value.data_type().is_integer() && !value.is_null() {
@@ -162,12 +175,14 @@ pub(crate) async fn run_insert(
             }
         },
     };
-    let reading = context.literal_context();
-    let batches = insert::from_ast(&insert, &tables, &reading, &mut evaluate)?;
+
+    let literal_context = context.literal_context();
+    let batches = insert::from_ast(&insert, &tables, &literal_context, &mut evaluate)?;
     let batches = fill_all_defaults(context, batches).await?;
     if has_conflict_clause {
         return upsert::run(context, &insert, batches, bound).await;
     }
+
     if insert.returning.is_empty() {
         return write_complete_rows(context, batches).await;
     }
@@ -222,6 +237,7 @@ pub(super) async fn resolve_insert_tables(context: &StatementContext, names: &[T
             }
             continue;
         };
+
         if found.plain_table().is_some() {
             found = Box::pin(context.lock_by_name(
                 name,
@@ -231,6 +247,7 @@ pub(super) async fn resolve_insert_tables(context: &StatementContext, names: &[T
             ))
             .await?;
         }
+
         let TableOrView::Table(table) = found.object else {
             return Err(resolve::view_write_error(&name.name).at(name.position));
         };
@@ -275,10 +292,10 @@ pub(crate) async fn write_rows(context: &mut StatementContext, batches: Vec<Inse
 /// Checks the constraints of rows that have their defaults, and then writes or buffers them.
 pub(super) async fn write_complete_rows(context: &mut StatementContext, batches: Vec<InsertBatch>) -> Result<Outcome> {
     let rows: usize = batches.iter().map(|batch| batch.rows.rows()).sum();
-    let replaced =
+    let duplicates =
         TimeOrderTracker::from_batches(&batches).may_have_duplicates().then(|| duplicate_counter(context, &batches));
     write_batches(context, batches).await?;
-    report_duplicates(context, replaced);
+    report_duplicates(context, duplicates);
     Ok(Outcome::Command(format!("INSERT 0 {rows}")))
 }
 
@@ -306,15 +323,18 @@ async fn evaluate_cells(
             cells.extend(using.values.iter().filter(|expr| !is_literal(expr)));
         }
     }
+
     let items: Vec<_> = cells.iter().map(|expr| ast::SelectItem::UnnamedExpr((*expr).clone())).collect();
     if let Some(values) = evaluate_list(context, &items, bound).await {
         return Ok(cells.into_iter().map(|expr| std::ptr::from_ref(expr) as usize).zip(values).collect());
     }
+
+    // The list cannot be compiled, so queries without FROM evaluate it.
     let mut values = HashMap::with_capacity(cells.len());
-    for some in cells.chunks(CELLS_PER_QUERY) {
+    for chunk in cells.chunks(CELLS_PER_QUERY) {
         let mut select = internal_select("SELECT 1")?;
-        let mut items = Vec::with_capacity(some.len());
-        for expr in some {
+        let mut items = Vec::with_capacity(chunk.len());
+        for expr in chunk {
             items.push(ast::SelectItem::UnnamedExpr(inline_parameters(context, (*expr).clone(), bound)?));
         }
         select.projection = items;
@@ -322,7 +342,8 @@ async fn evaluate_cells(
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else {
             return Err(model::Error::internal("a SELECT without FROM returned no row"));
         };
-        for (expr, array) in some.iter().zip(batch.columns()) {
+
+        for (expr, array) in chunk.iter().zip(batch.columns()) {
             let value = ScalarValue::try_from_array(array, 0).map_err(model::Error::internal)?;
             values.insert(std::ptr::from_ref(*expr) as usize, value);
         }

@@ -135,11 +135,14 @@ async fn add_series_rows(
             locations.entry(name).or_default().insert(key, None);
         }
     }
+
     let changes = batches.iter().map(|rows| Change::Rows(RowBatch::clone(rows))).collect();
     let write = WriteBatch { database: table.database.id, changes };
     let user = context.current_user();
     let tables_max = context.authorizer().tables_max();
     sql_context::access::tags::check_returned_rows(context.plane(), &user, &write, tables_max).await?;
+
+    // The query is not needed if no key repeats and RETURNING reads only values that the INSERT gives.
     if let [rows] = batches
         && locations.values().map(HashMap::len).sum::<usize>() == rows.rows()
         && let Some(compiled) = returning.compile(context, types).await
@@ -148,36 +151,43 @@ async fn add_series_rows(
     {
         return returning.push(&columns);
     }
+
+    // The new rows enter the query as an overlay, like the uncommitted writes of a transaction.
     let mut planning = crate::statement::internal_queries::without_warnings(context.plan_context());
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database.name, relation, batches);
     let mut stream = Box::pin(context.stream_in_context(select, Vec::new(), planning)).await?;
-    let mut found = Vec::new();
+
+    // The query covers a whole time range, so keep only the rows that the INSERT names.
+    let mut merged_batches = Vec::new();
     while let Some(batch) = stream.try_next().await? {
         let keys = to_ticks(batch.column(0))?;
         let names = to_strings(batch.column(batch.num_columns() - 1))?;
+
         let mut is_new = vec![false; batch.num_rows()];
         let mut kept = 0;
         let second_keys = relation.second_key().map_or(SecondKeys::Absent, |_| SecondKeys::new(batch.column(1)));
         for (row, name) in names.iter().enumerate() {
             let key = (keys.value(row), second_keys.get(row).into_owned());
             if let Some(location) = locations.get_mut(name.as_str()).and_then(|table| table.get_mut(&key)) {
-                (*location, is_new[row]) = (Some((found.len(), kept)), true);
+                (*location, is_new[row]) = (Some((merged_batches.len(), kept)), true);
                 kept += 1;
             }
         }
         if kept > 0 {
             let batch = filter_record_batch(&batch, &BooleanArray::from(is_new)).map_err(Error::internal)?;
             reserve(&reserved, model::scan::cell_bytes(&batch))?;
-            found.push(batch);
+            merged_batches.push(batch);
         }
     }
-    let found: Vec<&RecordBatch> = found.iter().collect();
+
+    // RETURNING gets the rows in the order of the INSERT.
+    let merged_batches: Vec<&RecordBatch> = merged_batches.iter().collect();
     for rows in batches {
         let order: Option<Vec<_>> = row_keys(rows).map(|(name, key)| locations[name][&key]).collect();
         let order = order.ok_or_else(|| concurrent_change(relation))?;
-        returning.push(interleave_record_batch(&found, &order).map_err(Error::internal)?.columns())?;
+        returning.push(interleave_record_batch(&merged_batches, &order).map_err(Error::internal)?.columns())?;
     }
     Ok(())
 }

@@ -62,6 +62,7 @@ pub(crate) async fn run(
     if has_ties(query) && query.locks.iter().any(|clause| clause.nonblock == Some(NonBlock::SkipLocked)) {
         fail!(SyntaxError, "SKIP LOCKED cannot be combined with WITH TIES");
     }
+
     let first_lock = context.locks.next_number();
     let mut extended = Box::new(Query { locks: Vec::new(), ..query.clone() });
     let (tables, select) = match &mut *extended.body {
@@ -73,16 +74,20 @@ pub(crate) async fn run(
     if tables.is_empty() {
         return Ok(None);
     }
+
+    // The row ids follow the client's columns, and are removed again before the result is returned.
     let row_ids = tables.iter().map(|locked| build::qualified(&locked.qualifier, "_rowid")).collect();
     select.projection.extend(numbered_items(row_ids));
     let reserved = context.planner.memory().query_reservation("the rows of FOR UPDATE");
     let mut locking = LockingQuery { context, bound, query: extended, tables, reserved, cell: PlanCell::default() };
+
     // The query has been planned before, so it fails here only if it aggregates or depends on an outer query.
     let Ok(planned) = locking.plan().await else {
         // Two sessions that kept their intent locks would deadlock.
         context.locks.release_since(first_lock).await;
         return lock_whole_tables(context, query, locking.tables[0].options).await.map(|()| None);
     };
+
     let columns = &planned.describe().columns;
     let columns: Arc<[_]> = columns[..columns.len() - locking.tables.len()].into();
     let batch = match locking.tables.iter().any(|locked| locked.options.nonblock == Some(NonBlock::SkipLocked)) {
@@ -95,6 +100,7 @@ pub(crate) async fn run(
             Box::pin(KeyConstraint::lock_referenced_keys(context, &locked.table, &ids)).await?;
         }
     }
+
     let batch = batch.project(&Vec::from_iter(0..columns.len())).map_err(Error::internal)?;
     let schema = batch.schema();
     let stream = futures::stream::iter([Ok(batch)]).boxed();
@@ -121,39 +127,44 @@ async fn lock_from_items(
     from: &[TableWithJoins],
     clauses: &[ast::LockClause],
 ) -> Result<Vec<LockedTable>> {
-    let known: Vec<String> = from.iter().flat_map(qualifiers).collect();
+    let all_qualifiers: Vec<String> = from.iter().flat_map(qualifiers).collect();
     let list_tables = |clause: &ast::LockClause| {
         let names: Vec<_> =
             clause.of.iter().flat_map(build::fold_name_parts).filter(|name| name != NO_KEY_MARKER).collect();
         (!names.is_empty()).then_some(names)
     };
-    let listed: Vec<_> = clauses.iter().map(list_tables).collect();
-    if let Some(name) = listed.iter().flatten().flatten().find(|name| !known.contains(name)) {
+    // A clause without OF, which is `None` here, applies to all tables.
+    let tables_by_clause: Vec<_> = clauses.iter().map(list_tables).collect();
+    if let Some(name) = tables_by_clause.iter().flatten().flatten().find(|name| !all_qualifiers.contains(name)) {
         fail!(UndefinedTable, "relation \"{name}\" in FOR UPDATE clause not found in FROM clause");
     }
-    let (factors, mut tables): (Vec<_>, _) = (from.iter().flat_map(list_factors).collect(), Vec::new());
+
+    let factors: Vec<_> = from.iter().flat_map(list_factors).collect();
+    let mut tables = Vec::new();
     for factor in factors {
         let from = build::from(factor.clone());
         let qualifier = qualifiers(&from[0]).concat();
+        // If several clauses apply, the strongest wins.
         let applying = clauses
             .iter()
-            .zip(&listed)
+            .zip(&tables_by_clause)
             .filter(|(_, names)| names.as_ref().is_none_or(|names| names.contains(&qualifier)));
         let Some(options) =
             applying.map(|(clause, _)| options_of(clause)).max_by_key(|options| (options.mode, options.locks_keys))
         else {
             continue;
         };
-        let alone = Box::new(build::query(ast::Select { from, ..build::empty_select() }));
-        let mut found = find_plain_table(context, factor, &alone).await?;
+
+        let factor_query = Box::new(build::query(ast::Select { from, ..build::empty_select() }));
+        let mut found = find_plain_table(context, factor, &factor_query).await?;
         while let Some(table) = &found
             && context.locks.lock_table(table, LockMode::Intent, options.nonblock != Some(NonBlock::Nowait)).await?
         {
-            found = find_plain_table(context, factor, &alone).await?;
+            found = find_plain_table(context, factor, &factor_query).await?;
         }
         match found {
             Some(table) => tables.push(LockedTable { table, qualifier, options }),
-            None => lock_whole_tables(context, &alone, options).await?,
+            None => lock_whole_tables(context, &factor_query, options).await?,
         }
     }
     Ok(tables)
@@ -246,9 +257,9 @@ impl LockingQuery<'_> {
     /// Runs the query with SKIP LOCKED. It reads more rows than its LIMIT, and more again if too many are locked.
     async fn read_unlocked_rows(&mut self) -> Result<RecordBatch> {
         let (offset, limit) = self.take_limits().await?;
-        let wanted = offset.saturating_add(limit);
+        let needed = offset.saturating_add(limit);
         let first_lock = self.context.locks.next_number();
-        let mut window = wanted.saturating_add(SPARE_ROWS);
+        let mut window = needed.saturating_add(SPARE_ROWS);
         let mut reads = 1;
         loop {
             let limit = i64::try_from(window).ok().map(build::number);
@@ -256,26 +267,26 @@ impl LockingQuery<'_> {
             self.cell = PlanCell::default();
             let lockers = self.create_lockers().await?;
             let batch = self.read(self.plan().await?).await?;
-            let (chosen, is_stale) = self.lock_first_rows(&lockers, &batch, wanted).await?;
-            if chosen.len() >= wanted || (batch.num_rows() < window && (!is_stale || reads >= STALE_READS_MAX)) {
-                return take_rows(&batch, chosen.into_iter().take(wanted).skip(offset).collect());
+            let (chosen, is_stale) = self.lock_first_rows(&lockers, &batch, needed).await?;
+            if chosen.len() >= needed || (batch.num_rows() < window && (!is_stale || reads >= STALE_READS_MAX)) {
+                return take_rows(&batch, chosen.into_iter().take(needed).skip(offset).collect());
             }
             self.context.locks.release_since(first_lock).await;
             (window, reads) = (window.saturating_mul(4), reads + 1);
         }
     }
 
-    /// Locks the first `wanted` available rows of `batch`. Returns their positions, and whether any row had changed.
+    /// Locks the first `needed` available rows of `batch`. Returns their positions, and whether any row had changed.
     async fn lock_first_rows(
         &self,
         lockers: &[RowLocker],
         batch: &RecordBatch,
-        wanted: usize,
+        needed: usize,
     ) -> Result<(Vec<usize>, bool)> {
         let mut chosen = Vec::new();
         let mut pending = Vec::from_iter(0..batch.num_rows());
         let mut is_stale = false;
-        while chosen.len() < wanted && !pending.is_empty() {
+        while chosen.len() < needed && !pending.is_empty() {
             let mut rows = pending.clone();
             for (index, locker) in lockers.iter().enumerate() {
                 let column = to_ticks(batch.column(batch.num_columns() - lockers.len() + index))?;
@@ -284,7 +295,7 @@ impl LockingQuery<'_> {
                 let mut listed = HashSet::new();
                 let ids = rows.iter().filter_map(|row| id(*row)).filter(|id| listed.insert(*id)).collect();
                 // The first table determines how many rows are tried.
-                let count = if index == 0 { wanted - chosen.len() } else { usize::MAX };
+                let count = if index == 0 { needed - chosen.len() } else { usize::MAX };
                 let grant = locker.lock(self.context, ids, WaitPolicy::Skip(count)).await?;
                 let is_ours = |row: &usize| id(*row).is_none_or(|id| grant.ids.binary_search(&id).is_ok());
                 rows.retain(is_ours);

@@ -86,6 +86,7 @@ pub(crate) fn run<'a>(
                 break changes;
             }
         };
+
         context.transaction.begin_single_statement();
         let mut rows = 0;
         for editor in editors {
@@ -138,7 +139,9 @@ impl<'a> ResolvedMerge<'a> {
     fn build_query(&self) -> Result<ast::Query> {
         let Merge { table, source, condition, clauses } = self.statement;
         let row_id = build::qualified(table.qualifier(), "_rowid");
-        let in_scope = |expr: &Expr, is_matched: bool| {
+
+        // A clause for unmatched rows sees only the source, so a name that both tables have means the source's column.
+        let resolve_names = |expr: &Expr, is_matched: bool| {
             let mut expr = expr.clone();
             if let (false, [source]) = (is_matched, qualifiers(source).as_slice()) {
                 let _: ControlFlow<()> = visit_own_expressions_mut(&mut expr, |part| {
@@ -152,27 +155,35 @@ impl<'a> ResolvedMerge<'a> {
             }
             expr
         };
-        let mut chosen = build::null();
+
+        // The first clause that applies wins, so the CASE is nested from the last clause outwards.
+        let mut clause_number = build::null();
         for (number, clause) in clauses.iter().enumerate().rev() {
             let test = if clause.is_matched { Expr::IsNotNull } else { Expr::IsNull };
             let mut applies = test(Box::new(row_id.clone()));
             if let Some(condition) = &clause.condition {
-                applies = build::case(applies, in_scope(condition, clause.is_matched), build::boolean(false));
+                applies = build::case(applies, resolve_names(condition, clause.is_matched), build::boolean(false));
             }
             let does_nothing = matches!(clause.action, MergeAction::Nothing);
-            chosen =
-                build::case(applies, if does_nothing { build::null() } else { build::number(number as i64) }, chosen);
+            clause_number = build::case(
+                applies,
+                if does_nothing { build::null() } else { build::number(number as i64) },
+                clause_number,
+            );
         }
-        let mut values = vec![chosen.clone(), row_id];
+
+        // A value is computed only for the rows of its own clause, because it might fail for the others.
+        let mut values = vec![clause_number.clone(), row_id];
         values
             .extend(self.table.relation.columns.iter().map(|column| build::qualified(table.qualifier(), &column.name)));
         for (number, (clause, assignments)) in clauses.iter().zip(&self.assignments).enumerate() {
-            let is_chosen = build::binary(chosen.clone(), BinaryOperator::Eq, build::number(number as i64));
-            values.extend(assignments.iter().map(|(_, value)| match in_scope(value, clause.is_matched) {
+            let is_chosen = build::binary(clause_number.clone(), BinaryOperator::Eq, build::number(number as i64));
+            values.extend(assignments.iter().map(|(_, value)| match resolve_names(value, clause.is_matched) {
                 simple @ (Expr::Value(_) | Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => simple,
                 computed => build::case(is_chosen.clone(), computed, build::null()),
             }));
         }
+
         let mut select = internal_select(&format!("SELECT 1 FROM {}", format_target_table(table)))?;
         let relation = std::mem::replace(&mut select.from[0], source.clone()).relation;
         let join_operator = JoinOperator::LeftOuter(JoinConstraint::On(condition.clone()));
@@ -196,6 +207,7 @@ impl<'a> ResolvedMerge<'a> {
         let mut changes = MergeChanges { editors: editors.collect(), inserted: staging_buffer(context, "MERGE") };
         let mut seen = HashSet::new();
         let reserved = context.planner.memory().query_reservation("the rows of MERGE");
+
         while let Some(batch) = batches.try_next().await? {
             let chosen = to_ticks(batch.column(0))?;
             reserve(&reserved, (chosen.len() - chosen.null_count()) * SEEN_BYTES)?;
@@ -235,8 +247,8 @@ impl<'a> ResolvedMerge<'a> {
 
 /// Pairs the values of an INSERT clause with their columns, and leaves out those that are DEFAULT.
 fn pair_with_columns(table: &PlainTable, names: &[String], values: &[Expr]) -> Result<Vec<(String, Expr)>> {
-    let all = table.relation.columns.iter().map(|column| column.name.clone());
-    let names = if names.is_empty() { all.take(values.len()).collect() } else { names.to_vec() };
+    let all_names = table.relation.columns.iter().map(|column| column.name.clone());
+    let names = if names.is_empty() { all_names.take(values.len()).collect() } else { names.to_vec() };
     if names.len() != values.len() {
         fail!(SyntaxError, "INSERT has {} expressions for {} target columns", values.len(), names.len());
     }

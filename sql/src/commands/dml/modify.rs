@@ -58,15 +58,22 @@ pub(crate) async fn run_modification(
     context.authorizer().check_modification(statement, &mut table).await?;
     let target = TargetQuery::build(context, statement, table)?;
     let command = statement.command();
+
     if let Some(rows) = try_range_delete(context, &target, cell, bound).await? {
         return Ok(Outcome::Command(format!("{command} {rows}")));
     }
+
+    // A plain table has row locks. A time series has only an optimistic lock on this dnode, which a transaction does
+    // not take.
     let engine = Arc::clone(&context.engine);
     let mut lock = engine.row_locks.optimistic_lock(target.relation.suid);
     let mut locker = match target.table.plain_table() {
         Some(table) => Some(RowLocker::new(context, table).await?),
         None => None,
     };
+
+    // Read the rows and then lock them. The read is repeated if they may have changed in between, or if its scan was
+    // interrupted.
     let mut retries = ScanRetries::default();
     let mut changes = loop {
         if locker.is_none() {
@@ -85,6 +92,8 @@ pub(crate) async fn run_modification(
             break changes;
         }
     };
+
+    // RETURNING is evaluated before the write, so that an error in it leaves the table unchanged.
     let returned = match changes.returning.take() {
         Some(returning) => Some(returning.evaluate(context, bound, command).await?),
         None => None,
@@ -131,6 +140,7 @@ impl<'a> RowChanges<'a> {
             RowAction::Delete => "the rows to delete",
         };
         let query = GeneratedQuery::prepare(context, &target.query, target.context(context), bound.types, cell).await?;
+
         let mut changes = Self {
             target,
             editor: target
@@ -146,8 +156,10 @@ impl<'a> RowChanges<'a> {
             returning: target.returning(context, query.describe())?,
             reserved: context.planner.memory().query_reservation(purpose),
         };
+
         let mut batches = query.run(context, bound).await?.stream;
         while let Some(batch) = batches.try_next().await? {
+            // A join may return a row twice, and the locker may leave rows out of a repeated read.
             let mut batch = changes.remove_repeated_rows(batch)?;
             if let Some(locker) = &mut locker {
                 batch = locker.admit(&batch, 0)?;

@@ -17,9 +17,9 @@ use syntax::visit::for_each_expr;
 pub(crate) async fn infer_insert_parameters(
     context: &StatementContext,
     insert: &Insert,
-    given: &[Option<PgType>],
+    declared_types: &[Option<PgType>],
 ) -> Result<Vec<Option<PgType>>> {
-    let mut types: Vec<Option<PgType>> = given.to_vec();
+    let mut types: Vec<Option<PgType>> = declared_types.to_vec();
     let mut cells = Vec::new();
     for target in &insert.targets {
         let stable = target.using.as_ref().map(|using| &using.stable);
@@ -31,40 +31,46 @@ pub(crate) async fn infer_insert_parameters(
         )
         .await?;
         let relation = found.relation()?.clone();
+
+        // In INSERT … SELECT, the planner infers what the target columns leave open.
         if let InsertSource::Query(query) = &target.source {
-            let place = |at: usize| match &target.columns {
+            let find_column = |at: usize| match &target.columns {
                 Some(names) => relation.column(&names.get(at)?.name).or_else(|| relation.tag(&names[at].name)),
                 None => relation.columns.get(at),
             };
             infer_selected_parameters(
                 &query.body,
-                &|at| place(at).map(|column| column_type(column.data_type)),
+                &|at| find_column(at).map(|column| column_type(column.data_type)),
                 &mut types,
             );
             return Ok(context.plan(query, &types).await?.parameters.into_iter().map(Some).collect());
         }
+
+        // Otherwise collect the cells of TAGS and VALUES, each with the type of its tag or column.
         if let Some(using) = &target.using {
-            for (i, expr) in using.values.iter().enumerate() {
+            for (index, expr) in using.values.iter().enumerate() {
                 let tag = match &using.tags {
-                    Some(names) => names.get(i).and_then(|name| relation.tag(&name.name)),
-                    None => relation.tags.get(i),
+                    Some(names) => names.get(index).and_then(|name| relation.tag(&name.name)),
+                    None => relation.tags.get(index),
                 };
                 cells.push((expr, tag.map(|tag| column_type(tag.data_type))));
             }
         }
+
         let InsertSource::Values(rows) = &target.source else { continue };
         for row in rows {
-            for (i, expr) in row.values.iter().enumerate() {
+            for (index, expr) in row.values.iter().enumerate() {
                 let column = match &target.columns {
-                    Some(names) => {
-                        names.get(i).and_then(|name| relation.column(&name.name).or_else(|| relation.tag(&name.name)))
-                    }
-                    None => relation.columns.get(i),
+                    Some(names) => names
+                        .get(index)
+                        .and_then(|name| relation.column(&name.name).or_else(|| relation.tag(&name.name))),
+                    None => relation.columns.get(index),
                 };
                 cells.push((expr, column.map(|column| column_type(column.data_type))));
             }
         }
     }
+
     infer_from_cells(context, cells, &mut types).await;
     Ok(types)
 }
@@ -163,12 +169,12 @@ fn find_open_parameters(expr: &ast::Expr) -> Option<Vec<usize>> {
 /// target column.
 fn infer_selected_parameters(
     body: &ast::SetExpr,
-    place: &dyn Fn(usize) -> Option<PgType>,
+    find_type: &dyn Fn(usize) -> Option<PgType>,
     types: &mut Vec<Option<PgType>>,
 ) {
     let mut note = |at: usize, expr: &ast::Expr| {
         if matches!(expr, ast::Expr::Value(value) if matches!(value.value, ast::Value::Placeholder(_))) {
-            infer_parameter_types(expr, place(at), types);
+            infer_parameter_types(expr, find_type(at), types);
         }
     };
     match body {
@@ -183,10 +189,10 @@ fn infer_selected_parameters(
         ast::SetExpr::Values(values) => {
             values.rows.iter().for_each(|row| row.iter().enumerate().for_each(|(at, expr)| note(at, expr)));
         }
-        ast::SetExpr::Query(query) => infer_selected_parameters(&query.body, place, types),
+        ast::SetExpr::Query(query) => infer_selected_parameters(&query.body, find_type, types),
         ast::SetExpr::SetOperation { left, right, .. } => {
-            infer_selected_parameters(left, place, types);
-            infer_selected_parameters(right, place, types);
+            infer_selected_parameters(left, find_type, types);
+            infer_selected_parameters(right, find_type, types);
         }
         _ => {}
     }

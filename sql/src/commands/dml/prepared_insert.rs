@@ -36,6 +36,8 @@ pub(crate) async fn insert_template(
     bound: &BoundParameters<'_>,
 ) -> Result<Option<Outcome>> {
     let Some(computed) = evaluate_list(context, &template.expressions, bound).await else { return Ok(None) };
+
+    // Pending rows were resolved with one version of the catalog, and cannot be continued with another.
     let catalog = context.plane().catalog();
     if context.pending_rows.as_ref().is_some_and(|pending| !pending.buffer.matches_catalog(&catalog)) {
         flush_pending_rows(context).await?;
@@ -46,18 +48,23 @@ pub(crate) async fn insert_template(
         Box::new(PendingRows { buffer, inserts: Vec::new(), settings: context.shared_value_settings() })
     });
     pending.buffer.set_context(context.literal_context());
-    let at = match pending.buffer.find_template(template) {
+
+    // The first execution resolves the statement's table, and later ones find it in the buffer.
+    let index = match pending.buffer.find_template(template) {
         None => Box::pin(register_insert(context, &mut pending, insert, template, bound)).await?,
         known => known,
     };
     let PendingRows { buffer, inserts, settings } = &mut *pending;
-    let Some((at, resolved)) = at.and_then(|at| Some((at, inserts[at].as_ref()?))) else {
+    let Some((index, resolved)) = index.and_then(|index| Some((index, inserts[index].as_ref()?))) else {
         context.pending_rows = Some(pending);
         return Ok(None);
     };
-    append_rows(buffer, at, bound, &computed, settings)?;
+
+    append_rows(buffer, index, bound, &computed, settings)?;
     let outcome = match &resolved.plain_table {
         Some(table) => {
+            // The rows of a plain table leave the buffer after each statement, because their constraints must be
+            // checked now.
             let mut batches = Vec::new();
             let mut columns = Vec::new();
             for batch in buffer.take() {
@@ -72,7 +79,7 @@ pub(crate) async fn insert_template(
             outcome
         }
         None => {
-            let outcome = build_outcome(template, resolved, &|column| buffer.copy_last_value(at, column))?;
+            let outcome = build_outcome(template, resolved, &|column| buffer.copy_last_value(index, column))?;
             if !context.transaction.is_open() {
                 write_complete_rows(context, buffer.take()).await?;
                 return Ok(Some(outcome));
@@ -80,6 +87,7 @@ pub(crate) async fn insert_template(
             outcome
         }
     };
+
     if pending.buffer.is_large() || pending.inserts.len() > TEMPLATES_MAX || context.transaction.is_single_statement() {
         write_batches(context, pending.buffer.take()).await?;
     } else if context.transaction.is_open() {
@@ -97,10 +105,11 @@ pub(crate) fn try_insert_sync(
 ) -> Option<Result<Outcome>> {
     let pending = context.pending_rows.as_ref()?;
     let catalog = context.plane().catalog();
-    let at = pending.buffer.find_template(template).filter(|_| pending.buffer.matches_catalog(&catalog))?;
-    if pending.inserts[at].as_ref()?.plain_table.is_some() {
+    let index = pending.buffer.find_template(template).filter(|_| pending.buffer.matches_catalog(&catalog))?;
+    if pending.inserts[index].as_ref()?.plain_table.is_some() {
         return None;
     }
+
     let computed = match &template.expressions[..] {
         [] => Vec::new(),
         items => {
@@ -109,9 +118,10 @@ pub(crate) fn try_insert_sync(
         }
     };
     let PendingRows { buffer, inserts, settings } = &mut **context.pending_rows.as_mut()?;
-    let resolved = inserts[at].as_ref().filter(|_| !buffer.is_large())?;
-    let outcome = append_rows(buffer, at, bound, &computed, settings)
-        .and_then(|()| build_outcome(template, resolved, &|column| buffer.copy_last_value(at, column)));
+    let resolved = inserts[index].as_ref().filter(|_| !buffer.is_large())?;
+
+    let outcome = append_rows(buffer, index, bound, &computed, settings)
+        .and_then(|()| build_outcome(template, resolved, &|column| buffer.copy_last_value(index, column)));
     Some(outcome.inspect_err(|_| context.pending_rows = None))
 }
 
@@ -134,6 +144,7 @@ async fn register_insert(
     let tables = resolve_insert_tables(context, &super::insert::table_names(insert)).await?;
     let Some(table) = template.resolve_table(&tables) else { return Ok(None) };
     identity::check_template(template, table)?;
+
     let returning = match insert.returning.is_empty() {
         true => None,
         false => match Box::pin(find_returned_columns(context, insert, bound)).await? {
@@ -141,6 +152,7 @@ async fn register_insert(
             found => found,
         },
     };
+
     // The table may have been altered during the wait for its lock. The rows of a stream's target need checks at once.
     let catalog = context.plane().catalog();
     let relation = match &table.table {
@@ -152,6 +164,7 @@ async fn register_insert(
     if !pending.buffer.matches_catalog(&catalog) || relation.stream().is_some() || has_serial_key {
         return Ok(None);
     }
+
     let Some(at) = pending.buffer.add_template(template, table) else { return Ok(None) };
     let plain_table = PlainTable::find(&catalog, relation.suid);
     // In a time series, an omitted value may come from a stored row, and two rows of a statement may merge.

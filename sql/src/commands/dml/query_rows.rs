@@ -33,24 +33,24 @@ pub(super) fn convert_query_rows(
     batches: Vec<RecordBatch>,
 ) -> Result<Vec<InsertBatch>> {
     let (resolved, relation) = resolve_target(target, tables)?;
-    let places = resolve_destinations(target, resolved, relation)?;
-    let mut all = Vec::new();
+    let destinations = resolve_destinations(target, resolved, relation)?;
+    let mut converted = Vec::new();
     for batch in batches.into_iter().filter(|batch| batch.num_rows() > 0) {
         // Without a column list, a plain table accepts fewer values than it has columns, as it does with VALUES.
-        let first = target.columns.is_none() && relation.kind == RelationKind::Plain;
-        if batch.num_columns() > places.len() || (batch.num_columns() < places.len() && !first) {
-            let what = if batch.num_columns() > places.len() { "more" } else { "fewer" };
+        let accepts_fewer = target.columns.is_none() && relation.kind == RelationKind::Plain;
+        if batch.num_columns() > destinations.len() || (batch.num_columns() < destinations.len() && !accepts_fewer) {
+            let what = if batch.num_columns() > destinations.len() { "more" } else { "fewer" };
             fail!(SyntaxError, "INSERT has {what} expressions than target columns");
         }
-        all.push(convert_batch(context, &batch, &places, target.overriding, resolved, relation)?);
+        converted.push(convert_batch(context, &batch, &destinations, target.overriding, resolved, relation)?);
     }
-    Ok(all)
+    Ok(converted)
 }
 
 fn convert_batch(
     context: &StatementContext,
     batch: &RecordBatch,
-    places: &[Destination<'_>],
+    destinations: &[Destination<'_>],
     overriding: Option<Overriding>,
     resolved: &ResolvedTable,
     relation: &Relation,
@@ -59,8 +59,8 @@ fn convert_batch(
     let mut columns = Vec::new();
     let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
     let mut names = None;
-    for (place, values) in places.iter().zip(batch.columns()) {
-        match place {
+    for (destination, values) in destinations.iter().zip(batch.columns()) {
+        match destination {
             Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
                 let values = context.coerce_to_column(values, column, resolved.precision)?;
                 keys = Keys::Given(checked_keys(&values, column, resolved)?);
@@ -74,9 +74,12 @@ fn convert_batch(
             Destination::TableName => names = Some(values.clone()),
         }
     }
+
     if relation.is_time_series() && matches!(keys, Keys::Assigned(_)) {
         return Err(not_null_violation(&relation.columns[0].name, &relation.name));
     }
+
+    // In a super table, each row chooses its child table by `tbname`, or else by its tags.
     let mut losses = InputLosses::default();
     let (tables, ordinals) = match (&resolved.table, names) {
         (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
@@ -88,6 +91,7 @@ fn convert_batch(
             distinct_tables(&names, &tags, &context.literal_context(), &mut losses)?
         }
     };
+
     let rows = RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns };
     Ok(InsertBatch { database: resolved.database, rows, losses })
 }
@@ -118,7 +122,7 @@ pub(super) fn list_target_columns<'t>(
     tables: &'t InsertTables,
 ) -> Result<impl Iterator<Item = Option<&'t Column>>> {
     let (resolved, relation) = resolve_target(target, tables)?;
-    Ok(resolve_destinations(target, resolved, relation)?.into_iter().map(|place| match place {
+    Ok(resolve_destinations(target, resolved, relation)?.into_iter().map(|destination| match destination {
         Destination::Column(column) | Destination::Tag(column) => Some(column),
         Destination::TableName => None,
     }))
@@ -130,18 +134,19 @@ fn resolve_destinations<'a>(
     relation: &'a Relation,
 ) -> Result<Vec<Destination<'a>>> {
     let is_super = matches!(&resolved.table, Table::Relation(table) if table.kind == RelationKind::Super);
-    let Some(named) = &target.columns else {
+    let Some(names) = &target.columns else {
         if is_super {
             return Err(missing_tbname(relation).at(target.table.position));
         }
         return Ok(relation.columns.iter().map(Destination::Column).collect());
     };
-    let mut places: Vec<Destination<'a>> = Vec::with_capacity(named.len());
-    for (i, name) in named.iter().enumerate() {
-        if named[..i].iter().any(|before| before.name == name.name) {
+
+    let mut destinations: Vec<Destination<'a>> = Vec::with_capacity(names.len());
+    for (index, name) in names.iter().enumerate() {
+        if names[..index].iter().any(|earlier| earlier.name == name.name) {
             return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", name.name).at(name.position));
         }
-        places.push(if let Some(column) = relation.column(&name.name) {
+        destinations.push(if let Some(column) = relation.column(&name.name) {
             Destination::Column(column)
         } else if is_super && name.name == "tbname" {
             Destination::TableName
@@ -155,15 +160,17 @@ fn resolve_destinations<'a>(
             .at(name.position));
         });
     }
-    let names_table = |place: &Destination<'_>| match place {
+
+    // A row of a super table needs a child table. Tags can choose it too, except with `functions = 'tdengine'`.
+    let chooses_child = |destination: &Destination<'_>| match destination {
         Destination::TableName => true,
         Destination::Tag(_) => !resolved.rules.is_lenient,
         Destination::Column(_) => false,
     };
-    if is_super && !places.iter().any(names_table) {
+    if is_super && !destinations.iter().any(chooses_child) {
         return Err(missing_tbname(relation).at(target.table.position));
     }
-    Ok(places)
+    Ok(destinations)
 }
 
 fn missing_tbname(relation: &Relation) -> model::Error {

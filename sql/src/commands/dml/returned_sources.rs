@@ -43,9 +43,9 @@ impl ReturnedSources {
 
     /// Returns the select list that reads the columns of each copy, after a [`SEPARATOR`] with its name.
     pub(super) fn select_items(&self) -> impl Iterator<Item = SelectItem> {
-        let all = (ALL_TABLES.to_owned(), SelectItem::Wildcard(ast::WildcardAdditionalOptions::default()));
+        let star = (ALL_TABLES.to_owned(), SelectItem::Wildcard(ast::WildcardAdditionalOptions::default()));
         let copies = self.names.iter().map(|name| (name.join("#"), select_all_of(name)));
-        let copies = copies.chain(self.has_merged_star.then_some(all));
+        let copies = copies.chain(self.has_merged_star.then_some(star));
         copies.flat_map(|(name, columns)| {
             [build::aliased_item(build::boolean(true), format!("{SEPARATOR}{name}")), columns]
         })

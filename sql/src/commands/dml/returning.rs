@@ -200,6 +200,7 @@ impl<'a> Returning<'a> {
         {
             return Ok(batch_to_rows(&compiled, batch, tag));
         }
+
         let planned = self.plan(context, bound.types).await?;
         let rows = context.run_planned(&planned, context.parameter_values(bound)?).await?;
         buffer_rows(Rows { tag, ..rows }, self.reserved.new_empty()).await

@@ -96,10 +96,12 @@ impl RowLocker {
         if ids.iter().all(|id| self.holds(*id)) || (is_partial && ids.iter().any(|id| self.holds(*id))) {
             return Ok(true);
         }
+
         // Statements that wait without row locks cannot deadlock.
         if let Some(Grant { number, .. }) = self.held.take() {
             context.locks.release(number..number + 1).await;
         }
+
         ids.sort_unstable();
         ids.dedup();
         let grant = self.lock(context, ids, self.policy).await?;

@@ -63,11 +63,13 @@ impl<'a> TargetQuery<'a> {
             RowAction::Update(written) => resolve_assignments(written, &table)?,
             RowAction::Delete => Vec::new(),
         };
+
         let returns_sets = assignments.iter().any(|(_, value)| contains_set_returning(value));
         if returns_sets && context.settings().has_safe_defaults() {
             fail!(FeatureNotSupported, "set-returning functions are not allowed in UPDATE");
         }
         let repeats_rows = returns_sets || !statement.sources.is_empty();
+
         let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
         values.extend(assignments.iter().map(|(_, value)| value.clone()));
         if !statement.returning.is_empty() {
@@ -79,6 +81,7 @@ impl<'a> TargetQuery<'a> {
                 false => build::null(),
             }));
         }
+
         let mut select = select_from_tables(statement);
         select.projection = numbered_items(values);
         if !statement.returning.is_empty() {
@@ -136,12 +139,15 @@ pub(crate) async fn describe_modification(
             .await?;
     context.authorizer().check_modification(statement, &mut table).await?;
     let target = TargetQuery::build(context, statement, table)?;
+
     let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
     infer_assigned_parameters(&target.assignments, &mut types);
+
+    // A plan that sessions share describes the statement without planning, if all parameter types are known.
     if let Some(types) = types.iter().copied().collect::<Option<Vec<_>>>()
-        && let Some(known) = GeneratedQuery::find_shared(context, &target.query, &target.context(context), &types)
+        && let Some(shared) = GeneratedQuery::find_shared(context, &target.query, &target.context(context), &types)
     {
-        let Some(mut returning) = target.returning(context, known.template.planned())? else {
+        let Some(mut returning) = target.returning(context, shared.template.planned())? else {
             return Ok((types, None));
         };
         return match returning.compile(context, &types).await.filter(|_| !context.text.contains('$')) {
@@ -149,9 +155,11 @@ pub(crate) async fn describe_modification(
             None => returning.describe(context, &types).await,
         };
     }
+
     for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
         reject_multi_row_value(context, &target, value, &types).await?;
     }
+
     let planned = context.planner.plan_query(&target.query, target.context(context), &types).await?;
     cell.store_if_reusable(&planned);
     match target.returning(context, &planned)? {

@@ -23,21 +23,23 @@ pub(crate) async fn truncate_tables(
     restart_identity: bool,
     cascade: bool,
 ) -> Result<String> {
-    let mut plain = Vec::new();
-    let mut others = Vec::new();
+    let mut plain_tables = Vec::new();
+    let mut time_series = Vec::new();
     for name in &names {
         match context
             .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
             .await?
             .plain_table()
         {
-            Some(table) => plain.push(table),
-            None => others.push(name.clone()),
+            Some(table) => plain_tables.push(table),
+            None => time_series.push(name.clone()),
         }
     }
-    let listed = plain.len();
-    add_referencing_tables(context, &mut plain, cascade).await?;
-    for PlainTable { database, relation } in &plain[listed..] {
+
+    // The tables that CASCADE adds follow the listed ones.
+    let listed_count = plain_tables.len();
+    add_referencing_tables(context, &mut plain_tables, cascade).await?;
+    for PlainTable { database, relation } in &plain_tables[listed_count..] {
         let (schema, name) = split_name(&relation.name);
         context.notice("00000", format!("truncate cascades to table \"{name}\""));
         names.push(TableName {
@@ -46,7 +48,9 @@ pub(crate) async fn truncate_tables(
             position: 0,
         });
     }
-    for name in others {
+
+    // A time series is emptied by a DELETE without a condition.
+    for name in time_series {
         let bound = BoundParameters { values: &[], types: &[] };
         Box::pin(run_modification(
             context,
@@ -57,11 +61,14 @@ pub(crate) async fn truncate_tables(
         ))
         .await?;
     }
+
+    // One transaction holds the deletions from all plain tables, so that they are committed together.
     context.transaction.begin_single_statement();
     if restart_identity {
         objects::sequences::restart_owned(context, &names).await?;
     }
-    for PlainTable { database, relation } in plain {
+
+    for PlainTable { database, relation } in plain_tables {
         context.lock_table_exclusive(&relation).await?;
         let tables = Tables::Named(vec![relation.series().to_owned()]);
         let change = Change::DeleteRange { suid: relation.suid, tables, range: TimeRange::ALL };

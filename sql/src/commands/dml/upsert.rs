@@ -222,12 +222,15 @@ impl<'a> Upsert<'a> {
             hashes.push(keys.hashes);
             sets.push(set);
         }
+
         let first_lock = context.locks.next_number();
         'attempt: loop {
             let decision = match self.assignments.is_empty() {
                 true => self.skip_conflicts(context, proposed, &hashes, &sets).await?,
                 false => self.lock_conflicts(context, &hashes[0], &sets[0]).await?,
             };
+
+            // Lock the keys that will be inserted. If another transaction has stored one in the meantime, decide again.
             for ((arbiter, hashes), set) in self.arbiters.iter().zip(&hashes).zip(&sets) {
                 let mut new = set.subset(decision.inserted.iter().filter_map(|row| hashes[*row]).collect());
                 new.sort();
@@ -270,6 +273,8 @@ impl<'a> Upsert<'a> {
             context.locks.release_since(first_lock).await;
             taken.extend(remaining.hashes.iter().map(|hash| (index, *hash)));
         }
+
+        // A proposed row also conflicts with the earlier rows of the statement.
         for row in 0..proposed.num_rows() {
             let keys = hashes.iter().enumerate().filter_map(|(index, hashes)| Some((index, hashes[row]?)));
             if !keys.clone().any(|key| taken.contains(&key)) {
@@ -302,6 +307,7 @@ impl<'a> Upsert<'a> {
                 break (batches, found);
             }
         };
+
         let partners: HashMap<Option<u128>, usize> = found.into_iter().zip(0..).collect();
         let mut inserted = Vec::new();
         let mut conflicts = Vec::new();
@@ -329,9 +335,10 @@ impl<'a> Upsert<'a> {
         if self.assignments.is_empty() {
             return Ok((proposed.slice(0, 0), Vec::new()));
         }
-        let (origins, partners) = decision.conflicts.iter().copied().unzip();
-        let excluded = take_rows(proposed, origins)?;
+        let (proposed_rows, partners) = decision.conflicts.iter().copied().unzip();
+        let excluded = take_rows(proposed, proposed_rows)?;
         let old = take_rows(&decision.existing, partners)?;
+
         let values = match self.evaluate_compiled(context, &old, &excluded, bound).await {
             Some(values) => values,
             None => {
@@ -346,6 +353,8 @@ impl<'a> Upsert<'a> {
                     .to_vec()
             }
         };
+
+        // After the assigned values comes a column with the numbers of the conflicts that satisfy the WHERE clause.
         let accepted = to_ticks(&values[self.assignments.len()])?;
         if accepted.is_empty() {
             return Ok((old.slice(0, 0), Vec::new()));
@@ -355,6 +364,7 @@ impl<'a> Upsert<'a> {
         if partners.iter().collect::<HashSet<_>>().len() < partners.len() {
             return Err(affected_twice());
         }
+
         let assigned = assigned_values(context, &self.assignments, &values, self.table.precision())?;
         Ok((editor.change(context, &take_rows(&decision.existing, partners)?, &assigned).await?, origins))
     }
@@ -373,8 +383,11 @@ impl<'a> Upsert<'a> {
     ) -> Option<Vec<ArrayRef>> {
         let query =
             RowQuery::over_whole_rows(context, &self.table, &[(self.qualifier, old), (EXCLUDED, excluded)]).ok()?;
-        let (mut values, mut parameters, mut types): (Vec<_>, _, _) =
-            (self.list_values().collect(), bound.values.to_vec(), bound.types.to_vec());
+        let mut values: Vec<_> = self.list_values().collect();
+        let mut parameters = bound.values.to_vec();
+        let mut types = bound.types.to_vec();
+
+        // Literals become parameters, so that statements that differ only in them share the compiled list.
         for (value, (column, _)) in values
             .iter_mut()
             .zip(&self.assignments)
@@ -394,6 +407,7 @@ impl<'a> Upsert<'a> {
                 *literal = Expr::value(sqlparser::ast::Value::Placeholder(format!("${}", types.len())));
             });
         }
+
         let bound = &BoundParameters { values: &parameters, types: &types };
         let items = numbered_items(values.into_iter().chain(self.condition.clone()).collect());
         let list =

@@ -16,16 +16,23 @@ impl Converter {
     /// Returns the value of a field in the type of `column`.
     pub(super) fn convert_field(&self, field: &Field<'_>, column: &Column) -> Result<Value> {
         let name = &column.name;
-        let wanted = column.data_type;
-        let is_numeric = wanted.is_integer() || wanted.is_float() || matches!(wanted, DataType::Decimal(..));
+        let column_type = column.data_type;
+        let is_numeric =
+            column_type.is_integer() || column_type.is_float() || matches!(column_type, DataType::Decimal(..));
         let digits = match &field.value {
             Value::Null => return Ok(Value::Null),
-            Value::Text(text) if !is_numeric && wanted != DataType::Bool => return self.convert_text(text, column),
-            Value::Int(ticks) if wanted == DataType::Timestamp => return self.convert(Literal::Ticks(*ticks), column),
-            Value::Int(value) if wanted == DataType::Double && value.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS => {
+            Value::Text(text) if !is_numeric && column_type != DataType::Bool => {
+                return self.convert_text(text, column);
+            }
+            Value::Int(ticks) if column_type == DataType::Timestamp => {
+                return self.convert(Literal::Ticks(*ticks), column);
+            }
+            Value::Int(value)
+                if column_type == DataType::Double && value.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS =>
+            {
                 return Ok(Value::Float(*value as f64));
             }
-            Value::Float(value) if wanted.is_float() && (value.is_nan() || f64::from(*value as f32) == *value) => {
+            Value::Float(value) if column_type.is_float() && (value.is_nan() || f64::from(*value as f32) == *value) => {
                 return Ok(Value::Float(*value));
             }
             Value::Int(value) if is_numeric => value.to_string(),
@@ -35,13 +42,13 @@ impl Converter {
                 let given = field.data_type;
                 return Err(error!(
                     DatatypeMismatch,
-                    "field type conflict: column \"{name}\" is {wanted}, not {given}"
+                    "field type conflict: column \"{name}\" is {column_type}, not {given}"
                 ));
             }
         };
         let converted = self.convert(Literal::Number(&digits), column)?;
         let decimals = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-        let is_exact = match (&converted, wanted) {
+        let is_exact = match (&converted, column_type) {
             (Value::Float(value), DataType::Double) => format!("{value:.0}") == digits,
             (Value::Float(value), _) => (*value as f32).to_string() == digits || format!("{value:.0}") == digits,
             (_, DataType::Decimal(_, scale)) => decimals <= usize::from(scale.unsigned_abs()),
@@ -49,7 +56,10 @@ impl Converter {
             _ => decimals == 0 && !matches!(field.value, Value::Float(value) if value.abs() >= 2_f64.powi(53)),
         };
         is_exact.then_some(converted).ok_or_else(|| {
-            error!(DatatypeMismatch, "field type conflict: column \"{name}\" is {wanted}, which cannot hold {digits}")
+            error!(
+                DatatypeMismatch,
+                "field type conflict: column \"{name}\" is {column_type}, which cannot hold {digits}"
+            )
         })
     }
 

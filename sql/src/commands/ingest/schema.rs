@@ -55,12 +55,14 @@ impl Refusals {
         if round.tables.iter().all(|table| !table.is_changed() && may_insert(table).is_ok()) {
             return Ok(true);
         }
+
         // A privilege may just have been granted through another dnode.
         context.plane().refresh().await?;
         let may_create = match round.tables.iter().any(|table| table.stored.is_none()) {
             true => objects::authorize_creation(context, database, PUBLIC).await,
             false => Ok(()),
         };
+
         let mut room = DefinitionRoom::measure(database);
         let known = self.tables.len() + self.changes.len();
         for table in &round.tables {

@@ -270,22 +270,26 @@ impl PointStage {
         if let Some(pair) = tags.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             fail!(DuplicateColumn, "tag {} is given twice", quote_input(pair[0].0));
         }
+
         if table.draft.kind != RelationKind::Super {
             if !tags.is_empty() {
                 fail!(WrongObjectType, "\"{}\" is not a super table and cannot have tags", table.draft.name);
             }
             return Ok(TableRef { name: table.draft.series().into(), create: None });
         }
-        let find_tag = |wanted: &str| tags.iter().find(|(name, _)| *name == wanted);
-        let given = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
-        let given =
-            given
+
+        // A tag may give the child's name. Otherwise the name is derived from the measurement and the tags.
+        let find_tag = |tag_name: &str| tags.iter().find(|(name, _)| *name == tag_name);
+        let naming_tag = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
+        let given_name =
+            naming_tag
                 .filter(|(tag, value)| *tag != "tbname" || !value.starts_with('.'))
                 .map(|(tag, value)| {
                     if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value, options) }
                 })
                 .transpose()?;
-        let is_derived = given.is_none();
+        let is_derived = given_name.is_none();
+
         // Another measurement can be sent with the suffix, and must not replace these rows.
         let measurement = table
             .draft
@@ -293,7 +297,9 @@ impl PointStage {
             .strip_suffix(MEASUREMENT_SUFFIX)
             .filter(|sent| *sent == series.measurement)
             .unwrap_or(&table.draft.name);
-        let mut key = (table.draft.suid, Name::from(given.unwrap_or_else(|| child_table_name(measurement, &tags))));
+        let mut key =
+            (table.draft.suid, Name::from(given_name.unwrap_or_else(|| child_table_name(measurement, &tags))));
+
         tags.retain(|(name, _)| *name != "tbname");
         let values = table.bind_tags(&tags, &self.context.converter)?;
         let refused = &self.context.refusals.children;

@@ -117,9 +117,9 @@ impl TableStage {
             self.add_tag(PLACEHOLDER_TAG)?;
         }
         let bind = |(name, text): &(&str, &str)| {
-            let wanted = abbreviate(name);
-            let known = self.draft.tags.iter().position(|tag| original_name(tag) == wanted);
-            let index = known.map_or_else(|| self.add_tag(name), Ok)?;
+            let short_name = abbreviate(name);
+            let position = self.draft.tags.iter().position(|tag| original_name(tag) == short_name);
+            let index = position.map_or_else(|| self.add_tag(name), Ok)?;
             let tag = &self.draft.tags[index];
             Ok((tag.id, converter.convert_text(text, tag)?))
         };
@@ -140,26 +140,32 @@ impl TableStage {
         let mut conflicts = Vec::new();
         let mut bytes = (self.builder_count + 2) * CELL_BYTES;
         let mut highest = 0;
+
         for field in fields.iter_mut() {
             // Fields mostly come in the order of the columns.
             let next = self.targets.last().map_or(1, |previous| previous + 1);
             let is_next = self.draft.columns.get(next).is_some_and(|column| original_name(column) == field.name);
             let index = if is_next { next } else { self.find_or_add_column(field, as_double)? };
+            // If a point has a field twice, the later value wins.
             if index <= highest
                 && let Some(earlier) = self.targets.iter_mut().find(|earlier| **earlier == index)
             {
                 *earlier = NO_COLUMN;
             }
+
             let column = &self.draft.columns[index];
             if column.data_type != field.data_type {
                 match converter.convert_field(field, column) {
                     Ok(value) => field.value = value,
+                    // These are collected, so that all integer columns that need widening are found at once.
                     Err(error) if field.data_type.is_float() && column.data_type.is_integer() => {
                         conflicts.push((column.id, error))
                     }
                     Err(error) => return Err(error),
                 }
             }
+
+            // The first value of a column also pays for its gaps in the earlier rows.
             if let Value::Text(text) = &field.value {
                 bytes += text.len();
             }
@@ -169,6 +175,7 @@ impl TableStage {
             highest = highest.max(index);
             self.targets.push(index);
         }
+
         let is_set = |index| {
             self.targets.iter().zip(&*fields).any(|(target, field)| target == index && field.value != Value::Null)
         };

@@ -104,25 +104,31 @@ impl PointWriter {
         let bytes_max =
             source.bytes().saturating_mul(8).clamp(ROUND_BYTES.0, ROUND_BYTES.1).min(shared.rows.capacity / 2);
         let _memory = shared.rows.reserve(context.planner.memory(), bytes_max).await?;
+
+        // An attempt that changes the schema or learns of a refusal starts over, so only a settled round is written.
         let mut refusals = Refusals::default();
         let mut schema_lock = None;
         let mut is_fresh = false;
         let mut failure = error!(SerializationFailure, "other sessions keep changing the tables of this write");
         for _ in 0..ATTEMPTS_MAX {
-            let index = context.plane().catalog().index;
+            let catalog_index = context.plane().catalog().index;
             let round = self.stage_round(context, source, refusals.clone(), bytes_max).await?;
             refusals.end = round.is_full.then_some(round.end);
+
             let has_changes = round.tables.iter().any(|table| table.is_changed());
             // No point is rejected on the basis of a catalog that another dnode has already replaced.
             if (has_changes || round.report.rejected > 0)
                 && !std::mem::replace(&mut is_fresh, true)
-                && context.plane().refresh().await?.index != index
+                && context.plane().refresh().await?.index != catalog_index
             {
                 continue;
             }
+
             if !refusals.check_tables(context, &round).await? {
                 continue;
             }
+
+            // The lock is kept for the next attempt, and released once a round needs no more changes.
             if has_changes {
                 if schema_lock.is_none() {
                     schema_lock = Some(shared.schema_lock.lock().await);
@@ -130,6 +136,7 @@ impl PointWriter {
                 Box::pin(change_schema(context, &round, &mut refusals)).await?;
                 continue;
             }
+
             schema_lock = None;
             if !round.narrow_columns.is_empty()
                 && context.plane().catalog().database_has_safe_defaults(&round.database.name)
@@ -140,6 +147,7 @@ impl PointWriter {
             if !refusals.check_children(context, &round).await? {
                 continue;
             }
+
             let end = round.end;
             let is_full = round.is_full;
             match store_rows(context, round).await {

@@ -40,6 +40,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: DefinitionSta
     context.plane().refresh().await?;
     let database = resolve::database(context.plane(), &context.database).await?;
     let name = &names[0].0;
+
     match action {
         Action::CreateFunction(function) => Box::pin(create_function(context, name, function, is_tolerant)).await?,
         Action::CreateExtension => create_extension(context, &database, &name.name, is_tolerant).await?,
@@ -61,6 +62,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: DefinitionSta
                     found => dropped.add(&database, &SchemaObject::Table(found?)),
                 }
             }
+
             dropped.execute(context, behavior).await?;
         }
         // Dumps of PostgreSQL describe each extension.
@@ -192,11 +194,14 @@ async fn create_function(
     if context.text.len() > FUNCTION_BYTES_MAX {
         fail!(ProgramLimitExceeded, "a function can be defined by at most 64 KiB of text");
     }
+
     let (database, stored) = place_new(context, name).await?;
     for text in function.parameters.iter_mut().map(|parameter| &mut parameter.data_type).chain([&mut function.returns])
     {
         *text = resolve_type(context, &database, text)?;
     }
+
+    // Check the body, and bind it and the defaults so that later sessions read them in the same way.
     check_body(context, &name.name, &function).await.map_err(|error| error.at(name.position))?;
     function.body =
         super::binding::bind_own_sequences(context, &database, &bind_times(context, &name.name, &function).await?)?;
@@ -205,11 +210,14 @@ async fn create_function(
         parameter.default =
             parameter.default.as_ref().map(|text| bind_default(context, text, time_type)).transpose()?;
     }
+
     function.is_shadowed = context.planner.has_function(&name.name);
     if function.is_shadowed {
         let (schema, name) = split_name(&stored);
         context.warn("01000", &format!("{name} is a built-in function, so this one must be called as {schema}.{name}"));
     }
+
+    // A function is stored under its name and its number of parameters. The rest is for one that exists already.
     let stored = function_record(&stored, function.parameters.len());
     let Some((record, old)) = database.relations.get(&stored).and_then(|record| Some((record, record.function()?)))
     else {
@@ -223,6 +231,8 @@ async fn create_function(
         fail!(InvalidFunctionDefinition, "cannot change return type of existing function");
     }
     context.authorizer().require(Need::Alter, &database, Object::Relation(record.suid), &name.name).await?;
+
+    // Results of the old body may be stored. That is refused for streams, and causes a warning for tables.
     if *old != function {
         check_unused_by_streams(&database, record)?;
         let stores_results = |table: &&Arc<Relation>| {
@@ -241,6 +251,7 @@ async fn create_function(
             );
         }
     }
+
     let mut edit = RelationEdit::default();
     for property in
         bind_dialect(context, &database).into_iter().chain([Property::Definition(Definition::Function(function))])
@@ -320,13 +331,14 @@ async fn alter(
 ) -> Result<()> {
     let mut record = Relation::clone(old);
     let mut labels = old.enum_type().map(|enum_type| enum_type.labels.clone()).unwrap_or_default();
-    let locate = |labels: &[String], label: &String| {
+    let find_label = |labels: &[String], label: &String| {
         labels
             .iter()
-            .position(|known| known == label)
+            .position(|other| other == label)
             .ok_or_else(|| error!(InvalidParameterValue, "\"{label}\" is not an existing enum label"))
     };
     let mut rename = None;
+
     match action {
         Action::SetOwner(owner) => {
             return crate::commands::admin::grants::owners::set_record_owner(context, database, old, &owner).await;
@@ -337,10 +349,10 @@ async fn alter(
         }
         Action::AddLabel(label, None) => labels.push(label),
         Action::AddLabel(label, Some((neighbor, is_after))) => {
-            labels.insert(locate(&labels, &neighbor)? + usize::from(is_after), label)
+            labels.insert(find_label(&labels, &neighbor)? + usize::from(is_after), label)
         }
         Action::RenameLabel(from, to) => {
-            let at = locate(&labels, &from)?;
+            let at = find_label(&labels, &from)?;
             labels[at].clone_from(&to);
             rename.insert(LabelRename { from, to }).check_unused(database, old)?;
         }
@@ -355,6 +367,7 @@ async fn alter(
         }
         other => fail!(InternalError, "{other:?} does not alter an object"),
     }
+
     if old.enum_type().is_some() {
         check_labels(&labels)?;
         record.replace_property(Property::Definition(Definition::Enum(labels)));

@@ -35,6 +35,8 @@ pub(crate) async fn create(
     if reads_temporary || view.name.is_temporary() {
         fail!(FeatureNotSupported, "materialized views must not use temporary tables or views");
     }
+
+    // The view is an empty plain table at first, whose properties hold the query and the settings that it needs.
     let name = resolve::full_name(&database, &stored);
     let query = parse_internal_query(&text)?;
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &database, &text)).await? } else { None };
@@ -54,22 +56,26 @@ pub(crate) async fn create(
         .chain(super::binding::bind_dialect(context, &database));
     let constraints =
         properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))).collect();
+
     let create =
         CreateTable { table: name.clone(), if_not_exists: view.if_not_exists, constraints, ..CreateTable::default() };
     let names = view.columns.into_iter().map(|name| ColumnName { name, position: view.name.position }).collect();
     Box::pin(create_table_as(context, CreateTableAs { create, names, query, no_data: true })).await?;
+
     let Some(table) = find(context, &name).await?.filter(|_| view.waits && !database.has_object(&stored)) else {
         return Ok(());
     };
-    let filled = refresh(context, &table, None).await;
-    if filled.is_err() && !context.has_created(table.relation.suid) {
+
+    // If the first refresh fails, the table is dropped again, unless a rollback will remove it.
+    let outcome = refresh(context, &table, None).await;
+    if outcome.is_err() && !context.has_created(table.relation.suid) {
         context
             .engine
             .plane
             .change_catalog(model::catalog::CatalogChange::DropRelation { suid: table.relation.suid })
             .await?;
     }
-    filled
+    outcome
 }
 
 /// Version 1.0.0 promises the results of the last refresh.

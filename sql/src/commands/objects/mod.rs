@@ -207,6 +207,8 @@ pub(crate) async fn alter(
     };
     authorize_creation(context, database, split_name(&new_name).0).await?;
     check_name_free(database, &new_name)?;
+
+    // The views that name the object are updated in the same edit, where that is possible.
     let mut dependents = view_updates::ViewUpdates::default();
     dependents.follow_rename(context, database, object.name(), &new_name);
     let mut edit = dependents.take_edit(context, database)?;
@@ -222,6 +224,7 @@ pub(crate) async fn alter(
             edited(&mut edit, &sequence.relation).put_sequence(definition);
         }
     }
+
     apply_edit(context, database, edit).await?;
     let is_deferred = context.defers_ddl();
     Box::pin(dependents.finish(context, database, is_deferred)).await

@@ -140,7 +140,7 @@ async fn resolve_owner(
 pub(super) fn resolve_options(old: Option<SequenceOptions>, clauses: &SequenceClauses) -> Result<SequenceOptions> {
     let base = old.unwrap_or(SequenceOptions::ascending(model::DataType::BigInt));
     let data_type = clauses.data_type.unwrap_or(base.data_type);
-    let Some((least, most)) = SequenceOptions::type_bounds(data_type) else {
+    let Some((type_min, type_max)) = SequenceOptions::type_bounds(data_type) else {
         fail!(InvalidParameterValue, "the type of a sequence or identity column must be smallint, integer or bigint");
     };
     let increment = clauses.increment.unwrap_or(base.increment);
@@ -152,13 +152,16 @@ pub(super) fn resolve_options(old: Option<SequenceOptions>, clauses: &SequenceCl
         fail!(InvalidParameterValue, "CACHE ({cache}) must be greater than zero");
     }
     // A bound that was the limit of the old type becomes the limit of the new one.
-    let (old_least, old_most) = SequenceOptions::type_bounds(base.data_type).unwrap_or((least, most));
-    let min = clauses.min.unwrap_or(old.map(|old| if old.min == old_least { least } else { old.min }));
-    let max = clauses.max.unwrap_or(old.map(|old| if old.max == old_most { most } else { old.max }));
-    let (min, max) =
-        if increment > 0 { (min.unwrap_or(1), max.unwrap_or(most)) } else { (min.unwrap_or(least), max.unwrap_or(-1)) };
+    let (old_least, old_most) = SequenceOptions::type_bounds(base.data_type).unwrap_or((type_min, type_max));
+    let min = clauses.min.unwrap_or(old.map(|old| if old.min == old_least { type_min } else { old.min }));
+    let max = clauses.max.unwrap_or(old.map(|old| if old.max == old_most { type_max } else { old.max }));
+    let (min, max) = if increment > 0 {
+        (min.unwrap_or(1), max.unwrap_or(type_max))
+    } else {
+        (min.unwrap_or(type_min), max.unwrap_or(-1))
+    };
     for (option, bound) in [("MAXVALUE", max), ("MINVALUE", min)] {
-        if !(least..=most).contains(&bound) {
+        if !(type_min..=type_max).contains(&bound) {
             fail!(InvalidParameterValue, "{option} ({bound}) is out of range for sequence data type {data_type}");
         }
     }

@@ -53,20 +53,24 @@ impl ViewUpdates {
         after: &Relation,
         cascaded: &[String],
     ) -> Result<Self> {
-        let mut all = Self::default();
+        let mut view_updates = Self::default();
         let Some(change) = ColumnChange::between(before, after) else {
-            all.follow_rename(context, database, &before.name, &after.name);
-            return Ok(all);
+            view_updates.follow_rename(context, database, &before.name, &after.name);
+            return Ok(view_updates);
         };
+
         // A view can read a super table by the names of its children.
         let name = (before.kind != RelationKind::Super).then_some(before.name.as_str());
         for (owner, view) in list_candidates(&*context.plane().refresh().await?, database, name) {
             let planning = view_context(context, &owner, &view);
             let adapted = Box::pin(context.planner.adapt_view(&view, &change, planning)).await;
-            all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
+            view_updates.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
             let Ok(Some(rewritten)) = adapted else { continue };
-            let lost = &rewritten.lost_columns;
-            if let Some(column) = lost.iter().find(|column| cascaded.contains(column)).or(lost.first()) {
+
+            // A view that reads a dropped column is dropped, makes the statement fail, or only causes a warning.
+            let lost_columns = &rewritten.lost_columns;
+            if let Some(column) = lost_columns.iter().find(|column| cascaded.contains(column)).or(lost_columns.first())
+            {
                 let source = format!("column {column} of table {}", before.name);
                 let dependent = format!("view {}", view.name);
                 let cascade = cascaded.contains(column);
@@ -75,19 +79,21 @@ impl ViewUpdates {
                     && (cascade || is_materialized || context.settings.snapshot().postgres_tables())
                 {
                     context.notice("00000", check_cascade(&source, &dependent, cascade)?);
-                    all.dropped.push(view);
+                    view_updates.dropped.push(view);
                     continue;
                 }
-                all.warnings.push(format!("{dependent} depends on {source}, and changes or fails without it"));
+                view_updates.warnings.push(format!("{dependent} depends on {source}, and changes or fails without it"));
             }
+
             let is_stored = rewritten.query == view.query;
-            if !is_stored || lost.is_empty() {
+            if !is_stored || lost_columns.is_empty() {
                 let view = View { query: rewritten.query, ..View::clone(&view) };
-                all.updates.push(ViewUpdate { database: owner, view, is_stored });
+                view_updates.updates.push(ViewUpdate { database: owner, view, is_stored });
             }
         }
-        all.follow_rename(context, database, &before.name, &after.name);
-        Ok(all)
+
+        view_updates.follow_rename(context, database, &before.name, &after.name);
+        Ok(view_updates)
     }
 
     /// Computes the updates for a view that is about to be replaced by one with these `columns`.
@@ -97,34 +103,38 @@ impl ViewUpdates {
         replaced: &View,
         columns: &[String],
     ) -> Result<Self> {
-        let mut all = Self::default();
+        let mut view_updates = Self::default();
         let mut candidates = list_candidates(&context.plane().catalog(), database, Some(&replaced.name));
         candidates.retain(|(_, view)| view.suid != replaced.suid);
         if candidates.is_empty() {
-            return Ok(all);
+            return Ok(view_updates);
         }
 
         // Users replace a view that no longer works in order to repair it.
         let query = parse_view(replaced)?;
         let planning = view_context(context, database, replaced);
-        let Ok(planned) = Box::pin(context.planner.plan_query(&query, planning, &[])).await else { return Ok(all) };
+        let Ok(planned) = Box::pin(context.planner.plan_query(&query, planning, &[])).await else {
+            return Ok(view_updates);
+        };
         let old_columns = planned.columns.iter().map(|column| column.name.clone()).collect();
-        let Some(change) = ColumnChange::of_view(replaced.suid, old_columns, columns) else { return Ok(all) };
+        let Some(change) = ColumnChange::of_view(replaced.suid, old_columns, columns) else { return Ok(view_updates) };
 
         for (owner, view) in candidates {
             let planning = view_context(context, &owner, &view);
             let adapted = Box::pin(context.planner.adapt_view(&view, &change, planning)).await;
-            all.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
+            view_updates.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
             let Ok(Some(rewritten)) = adapted else { continue };
             if let Some(column) = rewritten.lost_columns.first() {
                 let source = format!("column {column} of view {}", replaced.name);
-                all.warnings.push(format!("view {} depends on {source}, and changes or fails without it", view.name));
+                view_updates
+                    .warnings
+                    .push(format!("view {} depends on {source}, and changes or fails without it", view.name));
             } else if rewritten.query != view.query {
                 let view = View { query: rewritten.query, ..View::clone(&view) };
-                all.updates.push(ViewUpdate { database: owner, view, is_stored: false });
+                view_updates.updates.push(ViewUpdate { database: owner, view, is_stored: false });
             }
         }
-        Ok(all)
+        Ok(view_updates)
     }
 
     /// Adds the updates for a table or view whose stored name changes. Without `defaults = 2`, views keep the old name.

@@ -54,11 +54,13 @@ async fn resolve_show(context: &StatementContext, statement: &Statement) -> Resu
         Statement::Show(show) => show,
         other => fail!(InternalError, "{other:?} is not a SHOW statement"),
     };
+
     let writer = DefinitionWriter {
         postgres_tables: context.settings().postgres_tables(),
         parser_options: context.parser_options(),
         tdengine_results: context.settings.snapshot().tdengine_results(),
     };
+
     Ok(ShowSource::Rows(match show {
         Show::CreateTable(name) => {
             let mut found =

@@ -60,7 +60,10 @@ impl Adoption<'_> {
             let open = self.shape.find_window_start(self.context, precision.ms_to_ticks(now_ms()), precision).await?;
             warn_if_frozen(self.context, self.definition.since, open, precision);
         }
+
         self.definition.query.annotate(Annotation::NeedsBorder, false);
+
+        // The target is an existing table if one has its name, and otherwise a new one.
         let mut target = match database.relations.get(&self.schema.table.name) {
             Some(existing) => self.adopt(existing).await?,
             None if database.options.single_stable
@@ -74,6 +77,8 @@ impl Adoption<'_> {
             }
             None => objects::check_name_free(database, &self.schema.table.name).map(|()| self.schema.table)?,
         };
+
+        // A materialized view also has a view on that table, which is created or updated.
         let name = self.definition.name.clone();
         let query = self.schema.view;
         match database.views.get(&name).filter(|_| target.suid != Suid::NEW) {
@@ -87,11 +92,13 @@ impl Adoption<'_> {
                 edit.views.push(View { suid: Suid::NEW, name, query, created_ms: 0 });
             }
         }
+
         if self.definition.kind == StreamKind::View && !self.schema.totals.is_empty() {
             let words =
                 target.columns.iter().map(|column| Total::encode(self.schema.totals.get(&column.name).copied()));
             self.definition.query.annotate(Annotation::Totals, words.collect::<Vec<_>>().join(" "));
         }
+
         target.set_stream(Some(self.definition));
         edit.relations.push(target);
         Ok(edit)
@@ -177,7 +184,7 @@ impl Adoption<'_> {
     fn replace_stream(&mut self, old: &StreamDefinition, target: &mut Relation) -> Result<()> {
         check_stream_state(self.context)?;
         let definition = &mut self.definition;
-        let wanted = &self.schema.table;
+        let new_table = &self.schema.table;
         let setting = |query: &SourceQuery| query.settings.iter().find(|(name, _)| name == "TimeZone").cloned();
         if definition.window != old.window
             || (old.window.length != old.window.step && setting(&definition.query) != setting(&old.query))
@@ -186,11 +193,11 @@ impl Adoption<'_> {
                 .with_hint("Use the same width, in a session with the same time zone."));
         }
         if definition.kind == StreamKind::View {
-            let is_kept = |column: &&Column| wanted.column(&column.name).or(wanted.tag(&column.name)).is_some();
+            let is_kept = |column: &&Column| new_table.column(&column.name).or(new_table.tag(&column.name)).is_some();
             if let Some(lost) = target.columns.iter().chain(&target.tags).find(|column| !is_kept(column)) {
                 fail!(InvalidTableDefinition, "cannot drop or rename column \"{}\" of a materialized view", lost.name);
             }
-            for column in &wanted.columns {
+            for column in &new_table.columns {
                 if target.column(&column.name).is_none() {
                     target.columns.push(Column { id: target.next_column, ..column.clone() });
                     target.next_column = target.next_column.next();

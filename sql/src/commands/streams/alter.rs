@@ -28,6 +28,7 @@ pub(super) async fn set_since(
     let mut definition = StreamDefinition::clone(&stream.definition);
     let precision = stream.database.options.precision;
     definition.since = evaluate_time(context, Some(time), precision).await?;
+
     if is_forced {
         definition.expired_before = definition.expired_before.min(definition.since);
         super::zone_rules::accept_shift(&mut definition.query, &context.plane().catalog());
@@ -37,6 +38,8 @@ pub(super) async fn set_since(
             "windows beyond the source's former KEEP, or adopted without their rows, stay final; FORCE recomputes them",
         );
     }
+
+    // An earlier border reopens final windows, and a later one makes more of them final.
     if let Some(former) = stream.definition.final_before().filter(|former| definition.final_before() < Some(*former)) {
         let former = format_ticks(former, precision);
         context.warn(
@@ -49,11 +52,13 @@ pub(super) async fn set_since(
     if definition.final_before() > stream.definition.final_before() {
         warn_if_outdated(context, stream, definition.since).await;
     }
+
     // A stream that cannot be analyzed can still be altered.
     let Ok((owner, shape)) = analyze_as_owner(context, stream).await else { return Ok(definition) };
     if let Ok(open) = shape.find_window_start(&owner, precision.ms_to_ticks(now_ms()), precision).await {
         warn_if_frozen(context, definition.since, open, precision);
     }
+
     if let Some(since) = definition.since.filter(|_| shape.row_window.is_some()) {
         let tables = Box::pin(FinalEnds { context: &owner, stream, shape: &shape }.record(since)).await?;
         if tables > 0 {

@@ -44,14 +44,16 @@ pub(super) async fn read_without(
 ) -> Result<BatchRead> {
     let keys = list_rows(consumer, batch).await?;
     let query = consumer.load_query()?;
+
+    // Bisect the rows until each bad one stands alone. The earlier half is tried first, so `bad` is in ascending order.
     let mut suspects = vec![&keys[..]];
-    let mut bad = Vec::<&RowKey>::new();
+    let mut bad_rows = Vec::<&RowKey>::new();
     while let Some(rows) = suspects.pop() {
         let Some((first, last)) = rows.first().zip(rows.last()) else { continue };
-        if bad.len() > BAD_ROWS_MAX {
+        if bad_rows.len() > BAD_ROWS_MAX {
             return Err(error);
         }
-        if let Some((time, _)) = bad.get(BAD_ROWS_PER_BATCH - 1).filter(|(time, _)| *time < first.0) {
+        if let Some((time, _)) = bad_rows.get(BAD_ROWS_PER_BATCH - 1).filter(|(time, _)| *time < first.0) {
             return Ok(BatchRead::EndAt(*time));
         }
         let mut probe =
@@ -59,23 +61,30 @@ pub(super) async fn read_without(
         limit_times(&mut probe, TimeRange { min: first.0, max: last.0 });
         match drain(consumer.read(batch, probe).await).await {
             Err(error) if !is_data_error(&error) => return Err(error),
-            Err(_) if rows.len() == 1 => bad.push(first),
+            Err(_) if rows.len() == 1 => bad_rows.push(first),
             Err(_) => suspects.extend([&rows[rows.len() / 2..], &rows[..rows.len() / 2]]),
             Ok(()) => {}
         }
     }
-    let Some((time, table)) = bad.first() else { return Err(error) };
+
+    let Some((time, table)) = bad_rows.first() else { return Err(error) };
     let time = format_ticks(*time, consumer.topic.database.options.precision);
-    let message =
-        format!("{}; rows set aside: {}, the first in table \"{table}\" at {time}", error.fields().message, bad.len());
+    let message = format!(
+        "{}; rows set aside: {}, the first in table \"{table}\" at {time}",
+        error.fields().message,
+        bad_rows.len()
+    );
     context.warn("01000", &message);
+
+    // The group's stored error also covers the rows that earlier batches have set aside.
     let earlier = state.failure.as_ref().and_then(RunnerFailure::set_aside).unwrap_or(TimeRange::NONE);
     let error = RunnerFailure::attach_set_aside(
         Error::new(error.state(), message),
-        earlier.hull(TimeRange::covering(bad.iter().map(|row| row.0))),
+        earlier.hull(TimeRange::covering(bad_rows.iter().map(|row| row.0))),
     );
     consumer.group.send(&[batch.hashes], WatchAction::Report(Some(error.into()))).await?;
-    let remaining = exclude(query, bad.into_iter().map(|row| compare_row(BinaryOperator::Eq, row)).collect());
+
+    let remaining = exclude(query, bad_rows.into_iter().map(|row| compare_row(BinaryOperator::Eq, row)).collect());
     consumer.read(batch, remaining).await.map(BatchRead::Rows)
 }
 

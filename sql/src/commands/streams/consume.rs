@@ -38,14 +38,17 @@ const GROUP_NAME_BYTES_MAX: usize = 192;
 pub(crate) async fn describe(
     context: &StatementContext,
     consume: &Consume,
-    mut given: Vec<Option<PgType>>,
+    mut declared_types: Vec<Option<PgType>>,
 ) -> Result<Description> {
     for argument in [&consume.group, &consume.after] {
         if let TextArgument::Parameter(number) = argument {
-            given.resize(given.len().max((*number).into()), None);
+            declared_types.resize(declared_types.len().max((*number).into()), None);
         }
     }
-    Ok((declared_or_text(&given), Some(Consumer::open(context, consume, "").await?.plan_columns().await?.columns)))
+    Ok((
+        declared_or_text(&declared_types),
+        Some(Consumer::open(context, consume, "").await?.plan_columns().await?.columns),
+    ))
 }
 
 pub(crate) async fn run(
@@ -57,6 +60,7 @@ pub(crate) async fn run(
         return Err(error!(ActiveSqlTransaction, "CONSUME cannot run inside a transaction block")
             .with_hint("Turn on the driver's autocommit."));
     }
+
     let values = context.parameter_values(bound)?;
     let [group, after] = [&consume.group, &consume.after].map(|argument| match argument {
         TextArgument::Literal(text) => text.clone(),
@@ -69,6 +73,7 @@ pub(crate) async fn run(
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
         fail!(InvalidParameterValue, "the name of a consumer group must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
     }
+
     let consumer = Consumer::open(context, consume, &group).await?;
     let invalid = || error!(InvalidParameterValue, "AFTER needs a value of the column _batch");
     let after = (!after.is_empty()).then(|| BatchId::parse(&after).ok_or_else(invalid)).transpose()?;
@@ -162,6 +167,9 @@ impl Consumer {
     /// Waits for a batch with rows. An empty result means that all older rows are confirmed or lent to a consumer.
     async fn fetch(&self, context: &mut StatementContext, consume: &Consume) -> Result<Rows> {
         let deadline_ms = now_ms() + consume.wait_ms;
+
+        // `drained` has the vgroups that are skipped until the next poll interval, and `shortened` has the limits for
+        // batches that had too many bad rows.
         let mut drained = Vec::new();
         let mut shortened = BTreeMap::new();
         loop {
@@ -188,6 +196,8 @@ impl Consumer {
                 drained.clear();
                 continue;
             };
+
+            // Take a lease on the batch in a new round, unless another consumer is faster.
             let number = wall_clock_us().unsigned_abs().max(state.round.number + 1);
             let batch = BatchId { hashes, round: Round { generation: 0, number } };
             let slice =
@@ -199,6 +209,7 @@ impl Consumer {
                 drained.push(hashes);
                 continue;
             }
+
             match self.read_or_return(context, batch, &state).await? {
                 BatchRead::Rows(Some(rows)) => return Ok(rows),
                 BatchRead::Rows(None) => drained.extend((slice == TimeRange::ALL).then_some(hashes)),
@@ -219,20 +230,27 @@ impl Consumer {
         let from = consume.from.as_deref().map(build::text);
         let precision = self.topic.database.options.precision;
         let from = super::evaluate_time(context, from.as_ref(), precision).await?;
+
         let plane = &self.group.plane;
         let topic = &self.topic;
         let user = context.current_user();
+
+        // Whoever creates the group owns it.
         let vgroups = self.group.poll(HashRange::ALL, PollOptions::default()).await?;
-        let missing = vgroups.iter().filter(|(_, state)| state.is_none()).count();
-        let catalog = if missing > 0 { plane.refresh().await? } else { plane.catalog() };
-        let known = groups::find(&catalog, topic, name);
-        let owner = known.as_ref().map_or((missing > 0).then(|| user.clone()), |group| group.owner.clone());
+        let missing_count = vgroups.iter().filter(|(_, state)| state.is_none()).count();
+        let catalog = if missing_count > 0 { plane.refresh().await? } else { plane.catalog() };
+        let stored_group = groups::find(&catalog, topic, name);
+        let owner =
+            stored_group.as_ref().map_or((missing_count > 0).then(|| user.clone()), |group| group.owner.clone());
         groups::authorize(&catalog, &user, topic, name, owner.as_deref())?;
-        if missing == vgroups.len() {
+
+        if missing_count == vgroups.len() {
             topics::check_watcher_limit(plane, &topic.database, topic.source()?).await?;
         }
-        if missing > 0 {
-            let is_resumed = has_consumed || known.is_some();
+
+        // The vgroups without a position start to record changes for the group.
+        if missing_count > 0 {
+            let is_resumed = has_consumed || stored_group.is_some();
             if is_resumed {
                 context.notice(
                     "00000",
@@ -247,11 +265,13 @@ impl Consumer {
                 )
                 .await?;
         }
+
         // Until the group is stored, a repeated statement does this again.
-        if let (Some(min), None) = (from, &known) {
+        if let (Some(min), None) = (from, &stored_group) {
             self.group.send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, ..TimeRange::ALL })).await?;
         }
-        if known.is_some_and(|group| !group.is_remote) {
+
+        if stored_group.is_some_and(|group| !group.is_remote) {
             return Ok(());
         }
         // This comes last, because it also waits until a remote WAL has the position.

@@ -57,6 +57,7 @@ pub(super) async fn run(
             }
         }
     }
+
     // The later streams of a chain are dropped first.
     streams.sort_by_key(|stream| std::cmp::Reverse(stream.target.suid));
     streams.dedup_by_key(|stream| stream.target.suid);
@@ -119,6 +120,7 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
     let plane = Arc::clone(&context.engine.plane);
     let precision = stream.database.options.precision;
     let mut definition = StreamDefinition::clone(&stream.definition);
+
     match action {
         StreamAction::Drop(behavior) => return drop(context, stream, *behavior).await,
         StreamAction::Empty => fail!(FeatureNotSupported, "REFRESH … WITH NO DATA is not supported for a stream"),
@@ -147,7 +149,7 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
             if stream.check_source(&plane.catalog()).is_ok() {
                 return Ok(());
             }
-            // The catalog records the present one.
+            // The catalog records the owner's present condition instead.
             definition.query.remove_annotation(Annotation::OwnerCondition);
         }
         StreamAction::Rename(name) => return Box::pin(alter::rename(context, stream, name)).await,
@@ -168,9 +170,9 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
             }
             definition.is_paused = false;
             if stream.source(&catalog).is_ok()
-                && let Err(why) = stream.check_source(&catalog)
+                && let Err(cause) = stream.check_source(&catalog)
             {
-                context.warn("01000", &why.to_string());
+                context.warn("01000", &cause.to_string());
             }
         }
         StreamAction::SetSince(time, is_forced) => {
@@ -230,7 +232,8 @@ pub(crate) async fn refresh(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Resu
     for mut stream in upstream.into_iter().rev().chain([stream.clone()]) {
         // The runner itself alters a stream when it settles its definition.
         while let Err(error) = wait_for_runner(plane, &stream).await {
-            let altered = plane.catalog().stream(stream.target.suid).filter(|now| now.definition != stream.definition);
+            let altered =
+                plane.catalog().stream(stream.target.suid).filter(|current| current.definition != stream.definition);
             stream = altered.filter(|_| error.state() == model::SqlState::SerializationFailure).ok_or(error)?;
         }
     }
@@ -244,11 +247,14 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
             error!(ObjectNotInPrerequisiteState, "{} is paused", stream.describe()).with_hint("Run RESUME STREAM.")
         );
     }
+
     let due = match definition.trigger {
         Trigger::WindowClose => super::grid::Grid::of_stream(stream)?
             .closed_at(stream.database.options.precision.ms_to_ticks(now_ms() - definition.watermark_ms))?,
         _ => TimeRange::ALL,
     };
+
+    // Ask the runner for a round. It includes the windows that were set aside, which may have been corrected.
     let source = stream.begin(plane).await?.swap_remove(0);
     if let Some(span) = stream.last_failure(plane).await?.and_then(|failure| failure.set_aside()) {
         source.send(&[HashRange::ALL], WatchAction::Invalidate(span)).await?;
@@ -257,6 +263,8 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
     whole_rows::invalidate_if_outdated(plane, stream).await?;
     source.send(&[HashRange::ALL], WatchAction::Request).await?;
     let earlier_failure = stream.last_failure(plane).await?;
+
+    // Wait until no requested change is due any more, or until the runner reports a new failure.
     loop {
         let vgroups = source.poll(HashRange::ALL, PollOptions::default()).await;
         stream.check_current(&plane.catalog())?;
@@ -273,6 +281,7 @@ async fn wait_for_runner(plane: &Arc<dyn DataPlane>, stream: &Stream) -> Result<
                 }
             }
         }
+
         // A round that only sets windows aside goes on to confirm its changes.
         let failure = stream
             .last_failure(plane)

@@ -23,6 +23,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         create.target.qualifier =
             if create.name.qualifier.is_empty() { vec![PUBLIC.to_owned()] } else { create.name.qualifier.clone() };
     }
+
     let (database, stored) = objects::place_new(context, &create.target).await?;
     let catalog = context.engine.plane.catalog();
     check_feature_level(&catalog, &database)?;
@@ -31,6 +32,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         StreamKind::View => (stored.clone(), adoption::choose_view_table(&database, &stored)),
         _ => objects::check_time_series_schema(split_name(&stored).0).map(|()| (create.name.name.clone(), stored))?,
     };
+
     if let Some(other) =
         catalog.streams().iter().find(|other| other.database.id == database.id && other.definition.name == name)
         && !adoption::may_replace(&create, &table, other)
@@ -39,12 +41,14 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         let exists = model::Error::new(state, format!("{} \"{name}\" already exists", other.definition.kind.noun()));
         return control::skip_or_fail(context, create.if_not_exists, exists);
     }
+
     if create.is_recursive {
         inherit_functions(context, &mut create).await?;
     }
     if create.includes_end {
         extend_windows(context, &mut create.query.text, database.options.precision)?;
     }
+
     let source = bind_source(context, &create).await?;
     let shape = QueryShape::analyze(context, &source.query, &source.database, &source.table).await?;
     let definition = StreamDefinition {
@@ -62,17 +66,20 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         created_ms: now_ms(),
         ..StreamDefinition::default()
     };
+
     check_definition(&definition, &database, &source, &shape)?;
     check_subtable(&create, &database, &source, &shape)?;
     check_shape_level(&create, &shape, catalog.database_level(database.id))?;
     if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
         topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
     }
+
     let schema = TargetSchema::derive(context, &create, &source, &shape, &table).await?;
     let edit =
         Box::pin(Adoption { context, database: &database, shape: &shape, schema, definition }.plan_edit()).await?;
     let is_new = edit.relations[0].suid == Suid::NEW;
     context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
+
     let mut streams = context.engine.plane.catalog().streams().into_iter();
     let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);
     let stream = stream.ok_or_else(|| error!(SerializationFailure, "the stream was dropped"))?;

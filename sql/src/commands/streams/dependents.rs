@@ -33,33 +33,25 @@ impl Dependents {
         behavior: Option<DropBehavior>,
     ) -> Result<()> {
         let catalog = context.engine.plane.catalog();
+        let cascade = behavior == Some(DropBehavior::Cascade);
+
+        // Streams and topics that read a single child table depend on its name.
         for stream in catalog.streams() {
             let child = stream.definition.query.child.as_ref().filter(|child| names.contains_key(*child));
             if let Some(child) = child.filter(|_| database.relations.get_by_suid(stream.definition.source).is_some()) {
-                context.notice(
-                    "00000",
-                    check_cascade(
-                        &format!("table {child}"),
-                        &stream.describe(),
-                        behavior == Some(DropBehavior::Cascade),
-                    )?,
-                );
+                context.notice("00000", check_cascade(&format!("table {child}"), &stream.describe(), cascade)?);
                 self.targets.insert(stream.target.suid);
             }
         }
         for topic in catalog.topics().iter().filter(|topic| topic.database.id == database.id) {
             if let Some(child) = topic.query.child.as_ref().filter(|child| names.contains_key(*child)) {
-                context.notice(
-                    "00000",
-                    check_cascade(
-                        &format!("table {child}"),
-                        &format!("topic {}", topic.record.name),
-                        behavior == Some(DropBehavior::Cascade),
-                    )?,
-                );
+                let dependent = format!("topic {}", topic.record.name);
+                context.notice("00000", check_cascade(&format!("table {child}"), &dependent, cascade)?);
                 self.topics.insert(topic.record.suid);
             }
         }
+
+        // The readers of a time series depend on it. So does the stream that writes it, unless that is dropped too.
         for (name, noun) in names {
             let table = if *noun == "view" { database.materialized_table(name) } else { database.relations.get(name) };
             let Some(table) = table.filter(|table| table.is_time_series() && self.dropped.insert(table.suid)) else {
@@ -68,17 +60,19 @@ impl Dependents {
             if *noun == "view" && !names.contains_key(&table.name) {
                 edit.dropped.push(table.suid);
             }
+
             let dropped_stream = catalog.stream(table.suid).filter(|_| edit.dropped.contains(&table.suid));
             let object = dropped_stream.as_ref().map_or_else(|| format!("{noun} {name}"), Stream::describe);
             let (readers, topics) = catalog.readers(table.suid);
             let writer = catalog.stream(table.suid).filter(|_| dropped_stream.is_none());
             let streams = readers.iter().chain(&writer).map(Stream::describe);
             for dependent in streams.chain(topics.iter().map(|topic| format!("topic {}", topic.record.name))) {
-                context.notice("00000", check_cascade(&object, &dependent, behavior == Some(DropBehavior::Cascade))?);
+                context.notice("00000", check_cascade(&object, &dependent, cascade)?);
             }
             self.targets.extend(readers.iter().map(|stream| stream.target.suid));
             self.topics.extend(topics.iter().map(|topic| topic.record.suid));
         }
+
         let streams = self.targets.iter().filter_map(|suid| Some(catalog.stream(*suid)?.definition.name.clone()));
         let topics = self.topics.iter().filter_map(|suid| Some(catalog.relation(*suid)?.1.name.clone()));
         context.note_implied_objects(streams.chain(topics));

@@ -121,10 +121,14 @@ impl Grid {
             }
             _ => return Err(refuse("a bucket without a time")),
         };
+
+        // The bucket of a fixed time gives the alignment of all buckets. If another argument reads a column, it cannot
+        // be evaluated.
         let anchor = match evaluate_time(context, Some(&Expr::Function(call)), precision).await {
             Err(error) if error.state() != model::SqlState::UndefinedColumn => return Err(error),
             anchor => anchor.ok().flatten().ok_or_else(|| refuse("buckets whose width or origin is not constant"))?,
         };
+
         let width = match build::as_string_literal(&width).filter(|_| name == "date_trunc") {
             Some(unit) if unit.to_ascii_lowercase().starts_with('q') => build::text("3 months"),
             Some(unit) => build::text(&format!("1 {unit}")),
@@ -140,16 +144,19 @@ impl Grid {
         let step = precision
             .ms_to_ticks(days.saturating_mul(DAY_MS))
             .saturating_add(width.nanoseconds / precision.nanos_per_tick());
+
         let is_local = match name.as_str() {
             "date_trunc" => has_options || context.settings().zone() != TimeZone::UTC,
             other => other == "time_bucket" && has_options,
         };
+        // Buckets of months or in local time vary in length, so they get no exact bounds.
         let windows = match is_local || width.months != 0 {
             true => None,
             false => {
                 Some(IntervalWindows::parse(&step.to_string(), "", "", "UTC", precision.unit())?.align_to(anchor)?)
             }
         };
+
         // Below a day, `date_trunc` only subtracts less than its unit.
         let slack =
             if is_local && (days > 0 || name != "date_trunc") { precision.ms_to_ticks(CLOCK_CHANGE_MS) } else { 0 };

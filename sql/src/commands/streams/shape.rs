@@ -62,6 +62,8 @@ impl QueryShape {
         let precision = database.options.precision;
         expand_wildcards(&mut select, query, source);
         bind_hidden_aliases(&mut select, query, source);
+
+        // Collect the grouping keys from PARTITION BY and GROUP BY.
         let mut unmarked = select.clone();
         let clauses = Markers::take(&mut unmarked).unwrap_or_default();
         let GroupByExpr::Expressions(grouped, _) = &unmarked.group_by else { return Err(refuse("GROUP BY ALL")) };
@@ -72,8 +74,11 @@ impl QueryShape {
             .flat_map(list_keys)
             .map(|key| resolve_key(key, &select, source))
             .collect();
+
         let has_derived_bucket = !clauses.has_window() && add_derived_bucket(&mut select, &mut keys, source);
         let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| !clauses.has_window());
+
+        // The kind of window determines the expression for its start.
         let (windowing, start, grid) = match (clauses.interval, bucket.clone()) {
             _ if let Some(window) = &clauses.row_window => {
                 check_row_windows(window, &keys, query, source)?;
@@ -93,6 +98,8 @@ impl QueryShape {
                 (Windowing::None, build::column(&source.columns[0].name), Grid::of_rows(precision))
             }
         };
+
+        // The start and the keys must be selected. The keys become the target's tags, of which it needs at least one.
         let written_columns = select.projection.len();
         let start = find_or_append(&mut select, start);
         let mut tags = Vec::new();
@@ -106,15 +113,20 @@ impl QueryShape {
             tags.push(select.projection.len());
             select.projection.push(build::aliased_item(build::number(0), CONSTANT_TAG));
         }
+
+        // The other results become columns, after the start and the second key.
         let second_key = source.second_key().filter(|_| windowing == Windowing::None);
         let second_key = second_key.map(|key| find_or_append(&mut select, build::column(&key.name)));
         let values = (0..written_columns).filter(|at| *at != start && !tags.contains(at) && Some(*at) != second_key);
         let mut columns: Vec<usize> = [start].into_iter().chain(second_key).chain(values).collect();
+
+        // An adopted target may have them in another order.
         if let Some(order) = query.annotation::<String>(Annotation::ColumnOrder) {
             let derived = [columns.clone(), tags.clone()].concat();
             let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
             columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
         }
+
         let row_window = clauses.row_window;
         Ok(Self { select, written_columns, columns, tags, windowing, row_window, grid, bucket, has_derived_bucket })
     }
@@ -244,12 +256,14 @@ fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Rela
 }
 
 /// Returns the position of an expression in the select list, to which it is appended if necessary.
-fn find_or_append(select: &mut ast::Select, wanted: Expr) -> usize {
+fn find_or_append(select: &mut ast::Select, expression: Expr) -> usize {
     let spell = |expr: &Expr| column_name(expr).ok_or_else(|| expr.to_string());
-    select.projection.iter().position(|item| item_expr(item).map(spell) == Some(spell(&wanted))).unwrap_or_else(|| {
-        select.projection.push(SelectItem::UnnamedExpr(wanted));
-        select.projection.len() - 1
-    })
+    select.projection.iter().position(|item| item_expr(item).map(spell) == Some(spell(&expression))).unwrap_or_else(
+        || {
+            select.projection.push(SelectItem::UnnamedExpr(expression));
+            select.projection.len() - 1
+        },
+    )
 }
 
 /// Returns the keys in one item of GROUP BY, which may be in parentheses.

@@ -90,6 +90,7 @@ impl BoundSource {
                 (found.database.materialized_table(&view.name).ok_or_else(|| refuse("a view"))?, None)
             }
         };
+
         let settings = context.settings();
         let mut query = SourceQuery {
             statement: context.text.trim().to_owned(),
@@ -108,6 +109,8 @@ impl BoundSource {
         if zone_rules::are_outdated(&query, &catalog) {
             zone_rules::record(&mut query, &catalog, None);
         }
+
+        // A window must get the same result whenever it is computed.
         let planned = plan(context, select.clone()).await?;
         let is_volatile = |node: &LogicalPlan| Ok(node.expressions().iter().any(|expr| expr.is_volatile()));
         if planned.context.embeds_now() || planned.plan.exists(is_volatile).unwrap_or(true) {

@@ -154,15 +154,15 @@ async fn derive_target(
     let columns = stream.target.columns.iter().chain(&stream.target.tags);
     for (column, at) in columns.zip(shape.columns.iter().chain(&shape.tags)) {
         let stored = column.data_type;
-        let wanted = choose_type(&planned, *at, &shape, source)?;
-        if matches!(wanted, DataType::Array(_)) {
+        let new_type = choose_type(&planned, *at, &shape, source)?;
+        if matches!(new_type, DataType::Array(_)) {
             let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
             let cast = format!("CAST({} AS {name})", syntax::parser::quote_if_needed(&column.name));
             if stream.database.views.get(&definition.name).is_some_and(|view| !view.query.contains(&cast)) {
-                fail!(DatatypeMismatch, "column \"{}\" would need type {wanted}", column.name);
+                fail!(DatatypeMismatch, "column \"{}\" would need type {new_type}", column.name);
             }
-        } else if stored != wanted && !stored.is_text() && !wanted.widens_to(stored) {
-            widen_column(&mut target, column, wanted)?;
+        } else if stored != new_type && !stored.is_text() && !new_type.widens_to(stored) {
+            widen_column(&mut target, column, new_type)?;
         }
     }
     check_stored_values(&*session.engine.plane, &stream.database, &stream.target, &target).await?;

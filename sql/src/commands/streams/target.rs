@@ -98,20 +98,24 @@ impl TargetSchema {
     /// Checks that an existing table can be the target. Returns the index among the derived ones for each of its
     /// columns and tags. They are matched by name if the table has all the names, and otherwise by position.
     pub(super) fn match_columns(&self, existing: &Relation) -> Result<Vec<usize>> {
-        let wanted: Vec<&Column> = self.table.columns.iter().chain(&self.table.tags).collect();
+        let derived_columns: Vec<&Column> = self.table.columns.iter().chain(&self.table.tags).collect();
         let arrange = |found: &[Column], indices: std::ops::Range<usize>| {
-            let by_name = found.iter().map(|column| indices.clone().find(|at| wanted[*at].name == column.name));
+            let by_name =
+                found.iter().map(|column| indices.clone().find(|at| derived_columns[*at].name == column.name));
             by_name.collect::<Option<Vec<_>>>().unwrap_or_else(|| indices.collect())
         };
         let is_same = |a: DataType, b: DataType| a == b || b.widens_to(a) || (a.is_plain_text() && b.is_plain_text());
         let count = self.table.columns.len();
         if (count, self.table.tags.len()) == (existing.columns.len(), existing.tags.len()) {
-            let order =
-                [vec![0], arrange(&existing.columns[1..], 1..count), arrange(&existing.tags, count..wanted.len())]
-                    .concat();
+            let order = [
+                vec![0],
+                arrange(&existing.columns[1..], 1..count),
+                arrange(&existing.tags, count..derived_columns.len()),
+            ]
+            .concat();
             if existing.columns.iter().chain(&existing.tags).zip(&order).all(|(found, at)| {
-                is_same(found.data_type, wanted[*at].data_type)
-                    && (found.id == ColumnId::SECOND_KEY) == (wanted[*at].id == ColumnId::SECOND_KEY)
+                is_same(found.data_type, derived_columns[*at].data_type)
+                    && (found.id == ColumnId::SECOND_KEY) == (derived_columns[*at].id == ColumnId::SECOND_KEY)
             }) {
                 return Ok(order);
             }

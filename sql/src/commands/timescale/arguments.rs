@@ -25,21 +25,27 @@ impl Arguments {
     pub(super) fn bind(Procedure { name, parameters, .. }: Procedure, call: &Function) -> Result<Self> {
         let listed = list_arguments(call).filter(|_| call.over.is_none());
         let listed = listed.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
-        let (mut positions, mut arguments): (Vec<_>, _) = (parameters.split(' ').collect(), BTreeMap::new());
-        for (at, (given, mut value)) in listed.into_iter().enumerate() {
-            let parameter = match given.as_deref() {
+
+        let mut positions: Vec<_> = parameters.split(' ').collect();
+        let mut arguments = BTreeMap::new();
+        for (at, (given_name, mut value)) in listed.into_iter().enumerate() {
+            let parameter = match given_name.as_deref() {
                 None => positions.get(at).copied(),
+                // These are other names for the first two parameters.
                 Some("hypertable" | "continuous_aggregate" | "uncompressed_chunk") => positions.first().copied(),
                 Some("dimension") => positions.get(1).copied(),
-                Some(given) => parameters.split(' ').find(|known| *known == given),
+                Some(given_name) => parameters.split(' ').find(|parameter| *parameter == given_name),
             };
             let Some(parameter) = parameter else {
                 fail!(
                     FeatureNotSupported,
                     "argument {} of {name} is not supported",
-                    given.unwrap_or_else(|| (at + 1).to_string())
+                    given_name.unwrap_or_else(|| (at + 1).to_string())
                 )
             };
+
+            // A dimension such as `by_range('time', size)` stands for its column and its size. The parameters that it
+            // replaces no longer have a position.
             if let Expr::Function(dimension) = &value
                 && let Some(kind @ ("by_range" | "by_hash")) = build::fold_name_parts(&dimension.name).pop().as_deref()
                 && let Some([(_, column), size @ ..]) = list_arguments(dimension).as_deref()
@@ -47,20 +53,19 @@ impl Arguments {
                 let parameter = if kind == "by_hash" { "number_partitions" } else { "chunk_time_interval" };
                 let size = size.first().filter(|(name, _)| name.as_deref() != Some("partition_func"));
                 arguments.extend(size.map(|(_, size)| (parameter, size.clone())));
-                positions.retain(|known| {
-                    !matches!(*known, "partitioning_column" | "number_partitions" | "chunk_time_interval")
+                positions.retain(|other| {
+                    !matches!(*other, "partitioning_column" | "number_partitions" | "chunk_time_interval")
                 });
                 value = column.clone();
             }
-            arguments.insert(
-                parameter,
-                match (parameter, value) {
-                    // A chunk is not a table.
-                    ("chunk", Expr::Cast { expr, data_type: DataType::Regclass, .. }) => *expr,
-                    ("job_id" | "max_retries", value) => build::cast(value, DataType::Int(None)),
-                    (_, value) => value,
-                },
-            );
+
+            let value = match (parameter, value) {
+                // A chunk is not a table.
+                ("chunk", Expr::Cast { expr, data_type: DataType::Regclass, .. }) => *expr,
+                ("job_id" | "max_retries", value) => build::cast(value, DataType::Int(None)),
+                (_, value) => value,
+            };
+            arguments.insert(parameter, value);
         }
         Ok(Self(arguments))
     }

@@ -70,14 +70,16 @@ async fn call(context: &mut StatementContext, procedure: Procedure, arguments: A
     let Some((database, object)) = find_target(context, &arguments).await? else {
         return Ok(vec![vec![None; list_columns(procedure).len()]]);
     };
+
     context.note_implied_objects([object.name().to_owned()]);
-    object
-        .authorize(context, if procedure.writes() { Need::Alter } else { Need::Any(Privileges::SELECT) }, &database)
-        .await?;
+    let need = if procedure.writes() { Need::Alter } else { Need::Any(Privileges::SELECT) };
+    object.authorize(context, need, &database).await?;
+
     let table = Arc::clone(match &object {
         SchemaObject::Table(table) => table,
         other => database.materialized_table(other.name()).ok_or_else(|| not_a_hypertable(other.name()))?,
     });
+
     for ignored in IGNORED_PARAMETERS.iter().filter(|parameter| arguments.0.contains_key(*parameter)) {
         context.notice("00000", format!("argument {ignored} has no effect"));
     }
@@ -86,9 +88,11 @@ async fn call(context: &mut StatementContext, procedure: Procedure, arguments: A
             fail!(FeatureNotSupported, "argument {refused} of {name} is not supported");
         }
     }
+
     let mut call = ProcedureCall { context, arguments, database, table, chunks: Vec::new() };
     let has_changed = Box::pin(call.execute(procedure)).await?;
     super::completion::finish_statement(call.context).await?;
+
     let table = &call.table;
     let row = match procedure.kind {
         ProcedureKind::AlterJob => return call.describe_job().await,
@@ -101,6 +105,7 @@ async fn call(context: &mut StatementContext, procedure: Procedure, arguments: A
         _ if procedure.returns_set() || !call.chunks.is_empty() => {
             return Ok(call.chunks.iter().map(|chunk| vec![Some(format!("{CHUNK_SCHEMA}.{chunk}"))]).collect());
         }
+        // TimescaleDB returns -1 as the job id of a policy that it has not added.
         ProcedureKind::AddPolicy(_) if !has_changed => vec!["-1".to_owned()],
         ProcedureKind::AddPolicy(PolicyKind::Job(kind)) => vec![kind.job_id(table.suid).to_string()],
         ProcedureKind::AddPolicy(_) | ProcedureKind::AddDimension => vec![storage_policy_id(table.suid).to_string()],
@@ -384,6 +389,7 @@ impl ProcedureCall<'_> {
             .acl(self.database.id, &model::access::Object::Relation(old.suid))
             .is_some_and(|acl| !acl.grants.is_empty());
         let has_readers = catalog.streams().iter().any(|stream| stream.definition.source == old.suid);
+
         if has_rows || has_grants || has_readers || old.kind == RelationKind::Super || old.second_key().is_some() {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
@@ -394,6 +400,8 @@ impl ProcedureCall<'_> {
                  SET postgres_tables = on.",
             ));
         }
+
+        // Build a plain table with the same columns.
         let mut table = Relation { comment: old.comment.clone(), ..Relation::new(&old.name, RelationKind::Plain) };
         for column in &old.columns {
             let data_type =
@@ -404,12 +412,15 @@ impl ProcedureCall<'_> {
         if let Some(column) = old.columns.iter().find(|column| column.data_type == DataType::Float) {
             self.context.notice("00000", format!("column \"{}\" has single precision", column.name));
         }
+
         let hypertable =
             Hypertable { time: table.column(time).map_or(ColumnId::KEY, |column| column.id), ..Hypertable::default() };
         table.properties = vec![
             Property::Series(self.database.choose_series(&old.name, Placement::Home)),
             Property::Hypertable(hypertable),
         ];
+
+        // One catalog change drops the old table and creates the new one.
         declarations::set_chunk_options(self.context, &self.database, &mut table, options).await?;
         let edit = RelationEdit { relations: vec![table], dropped: vec![old.suid], ..RelationEdit::default() };
         self.context.create_objects(CatalogChange::PutRelations { database: self.database.id, edit }).await.map(drop)

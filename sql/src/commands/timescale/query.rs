@@ -58,7 +58,7 @@ struct CallResolver<'a> {
 }
 
 impl CallResolver<'_> {
-    async fn resolve(&mut self, mut whole: Query) -> Result<Query> {
+    async fn resolve(&mut self, mut statement: Query) -> Result<Query> {
         let catalog = self.context.plane().catalog();
         let path = self.context.search_path();
         let is_user_defined = |called: &Procedure| {
@@ -66,12 +66,12 @@ impl CallResolver<'_> {
                 .database(&self.context.database)
                 .is_some_and(|database| !database.find_called_functions(&path, &[called.name.to_owned()]).is_empty())
         };
-        if list_procedures(&whole).iter().all(is_user_defined) {
-            return Ok(whole);
+        if list_procedures(&statement).iter().all(is_user_defined) {
+            return Ok(statement);
         }
         loop {
             let mut finder = CallFinder::default();
-            let Some(mut query) = whole.visit(&mut finder).break_value() else { return Ok(whole) };
+            let Some(mut query) = statement.visit(&mut finder).break_value() else { return Ok(statement) };
             // The query around a subquery might not need its result.
             if let Some(procedure) =
                 list_procedures(&query).into_iter().find(|called| called.writes() && !finder.scopes.is_empty())
@@ -85,10 +85,11 @@ impl CallResolver<'_> {
                 let select = query.body.as_select().ok_or_else(|| misplaced_call(procedure))?;
                 query = Query { with, ..self.resolve_select_list(SplitSelect::new(&query, select.clone())?).await? };
             }
-            let _ = whole.visit(&mut CallFinder { replacement: Some(query), scopes: Vec::new() });
+            let _ = statement.visit(&mut CallFinder { replacement: Some(query), scopes: Vec::new() });
         }
     }
 
+    /// Makes the calls in FROM, and replaces each with a subquery that returns its rows as literals.
     async fn resolve_tables(&mut self, query: &mut Query) -> Result<()> {
         let SetExpr::Select(select) = &mut *query.body else { return Ok(()) };
         let tables: Vec<_> = select
@@ -100,6 +101,7 @@ impl CallResolver<'_> {
             .collect();
         let is_always_read =
             tables.len() == 1 && select.selection.is_none() && query.limit_clause.is_none() && query.fetch.is_none();
+
         for table in tables {
             let (
                 Some(procedure),
@@ -114,9 +116,13 @@ impl CallResolver<'_> {
             else {
                 continue;
             };
+
+            // The call is made before the query runs, so one that writes is allowed only where the query would always
+            // make it.
             if procedure.writes() && !is_always_read {
                 return Err(misplaced_call(procedure));
             }
+
             let args = ast::FunctionArguments::List(ast::FunctionArgumentList {
                 duplicate_treatment: None,
                 args: std::mem::take(args),
@@ -126,10 +132,12 @@ impl CallResolver<'_> {
                 Arguments::bind(procedure, &ast::Function { args, ..build::function(procedure.name, Vec::new()) })?;
             let alias = alias.take().unwrap_or_else(|| build::alias(procedure.name));
             let mut result = LiteralRows::new(self.context, list_columns(procedure));
+            // As in PostgreSQL, the only column of a function takes the name of its table.
             if let [only] = &mut result.columns[..] {
                 only.name = build::fold_ident(&alias.name);
             }
             result.extend(self.call(procedure, arguments).await?)?;
+
             *table = TableFactor::Derived {
                 lateral: false,
                 subquery: Box::new(result.to_query()),

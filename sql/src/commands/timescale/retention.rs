@@ -129,21 +129,21 @@ impl RangeDeleter<'_> {
 
     /// Deletes the matching rows of a chunk, and then the chunk itself if nothing is left.
     async fn cut_chunk(&mut self, vgroup: VgroupId, number: u32) -> Result<()> {
-        let all = chunk_ids(number);
+        let chunk_range = chunk_ids(number);
         let rows_before = self.deleted.rows;
         let matching = ColumnFilter::within(self.time, self.times);
-        let mut unread = all;
+        let mut unread = chunk_range;
         while let Some(min) = self.find_first(vgroup, unread, Some(&matching)).await? {
             self.lock_table().await?;
-            let batches = self.read(vgroup, TimeRange { min, ..all }, None, BATCH_ROWS).await?;
-            unread.min = batches.iter().flat_map(row_ids).next_back().unwrap_or(&all.max) + 1;
+            let batches = self.read(vgroup, TimeRange { min, ..chunk_range }, None, BATCH_ROWS).await?;
+            unread.min = batches.iter().flat_map(row_ids).next_back().unwrap_or(&chunk_range.max) + 1;
             let changes = self.delete_matches(vgroup, &batches)?;
             self.write(changes).await?;
         }
-        if self.find_first(vgroup, all, None).await?.is_none() {
+        if self.find_first(vgroup, chunk_range, None).await?.is_none() {
             self.lock_table().await?;
             let mut changes = Vec::new();
-            if self.find_first(vgroup, all, None).await?.is_none() {
+            if self.find_first(vgroup, chunk_range, None).await?.is_none() {
                 self.deleted.rows = rows_before;
                 changes.push(self.drop_chunk(vgroup, number)?);
             }
@@ -247,7 +247,7 @@ impl RangeDeleter<'_> {
         condition: Option<&ColumnFilter>,
         rows: usize,
     ) -> Result<Vec<RecordBatch>> {
-        let all = self
+        let request = self
             .table
             .request_rows(&[self.time, ColumnId::KEY], self.context.transaction.overlay(self.table.relation.suid));
         let request = RowsRequest {
@@ -255,7 +255,7 @@ impl RangeDeleter<'_> {
             conditions: Vec::from_iter(condition.cloned()),
             order: Order::TimeAscending,
             limit: Some(rows),
-            ..all
+            ..request
         };
         self.context.plane().scan(vgroup, ScanRequest::Rows(request)).await?.try_collect().await
     }

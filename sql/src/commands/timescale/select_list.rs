@@ -48,6 +48,8 @@ impl SplitSelect {
         let mut extractor = CallExtractor { has_tables: !select.from.is_empty(), ..Default::default() };
         let mut items = Vec::new();
         let mut sorts_results = false;
+
+        // Each item with a call leaves a placeholder in the input query, and is computed in the output query.
         for (item, number) in
             select.projection.iter_mut().zip(1..).filter(|(item, _)| !list_procedures(&**item).is_empty())
         {
@@ -61,6 +63,8 @@ impl SplitSelect {
             *item = build::aliased_item(build::number(0), format!("#item{number}"));
             items.push((format!("#item{number}"), build::aliased_item(expr, name)));
         }
+
+        // The input query gets all other clauses, and further columns for the arguments of the calls.
         let CallExtractor { inputs, calls, combines_rows, .. } = extractor;
         let has_groups = select.having.is_some() || select.group_by != GroupByExpr::Expressions(Vec::new(), Vec::new());
         let order_follows_calls = sorts_results || combines_rows || select.distinct.is_some();
@@ -68,12 +72,15 @@ impl SplitSelect {
         let hidden_columns = inputs.len();
         select.projection.extend(inputs);
         let mut input = Query { body: Box::new(SetExpr::Select(Box::new(select))), ..query.clone() };
+
         if let Some(procedure) = list_procedures(&input)
             .pop()
             .or(calls.first().filter(|_| combines_rows && has_groups).map(|call| call.procedure))
         {
             return Err(misplaced_call(procedure));
         }
+
+        // ORDER BY and LIMIT move to the output query if they depend on the results of the calls.
         output.order_by = input.order_by.take_if(|_| order_follows_calls);
         if order_follows_calls || calls.iter().any(|call| call.procedure.returns_set()) {
             (output.limit_clause, output.fetch) = (input.limit_clause.take(), input.fetch.take());

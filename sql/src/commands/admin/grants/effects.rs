@@ -54,9 +54,9 @@ fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Ca
     for (id, object) in
         after.access.databases.iter().flat_map(|(id, access)| access.acls.keys().map(move |object| (*id, object)))
     {
-        let is_narrowed = |wanted| {
-            old.granted_permission(wanted, id, object) == Permission::Full
-                && matches!(new.permission(wanted, id, object), Permission::Conditional(_))
+        let is_narrowed = |privileges| {
+            old.granted_permission(privileges, id, object) == Permission::Full
+                && matches!(new.permission(privileges, id, object), Permission::Conditional(_))
         };
         if let Object::Relation(suid) = object
             && [Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE]

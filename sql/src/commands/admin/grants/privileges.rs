@@ -249,7 +249,7 @@ impl GrantPlanner<'_> {
     fn resolve_privileges(&self, object: &Object) -> Result<Privileges> {
         use Privileges as P;
         // The meanings of ALL and WRITE, and the valid privileges that ALL does not include.
-        let (noun, all, write, further) = match object {
+        let (noun, all_privileges, write, further) = match object {
             _ if self.statement.condition.is_some() => {
                 ("a condition on tags", ON_ROWS, P::WRITE.within(ON_ROWS), P::NONE)
             }
@@ -265,11 +265,11 @@ impl GrantPlanner<'_> {
         };
         self.statement.privileges.iter().try_fold(P::NONE, |sum, name| {
             let named = match *name {
-                PrivilegeName::All if self.statement.grants => all,
+                PrivilegeName::All if self.statement.grants => all_privileges,
                 PrivilegeName::All => P::ALL,
                 PrivilegeName::Write => write,
                 PrivilegeName::Execute => P::NONE,
-                PrivilegeName::Single(privilege) => privilege.within(all.with(further)),
+                PrivilegeName::Single(privilege) => privilege.within(all_privileges.with(further)),
             };
             if named == P::NONE {
                 fail!(InvalidGrantOperation, "invalid privilege type {} for {noun}", name.keyword());

@@ -202,6 +202,7 @@ impl TableEditor<'_> {
     /// Runs ALTER COLUMN.
     pub(super) async fn alter_column(&mut self, name: &str, change: AlterColumn) -> Result<()> {
         let id = self.column(name)?.id;
+
         match change {
             AlterColumn::Type(data_type, using) => {
                 self.change_type(name, data_type, using).await?;

@@ -96,6 +96,7 @@ impl TableEditor<'_> {
             ConstraintKind::ForeignKey(_) => 2,
             _ => 1,
         });
+
         for Constraint { name, kind, deferral, validated, .. } in constraints {
             let validated = validated || self.table.suid == Suid::NEW;
             let key = |primary| Index { unique: true, primary, is_constraint: true, deferral, ..Index::default() };
@@ -104,6 +105,7 @@ impl TableEditor<'_> {
                     let keys = resolve_columns(&self.table, &columns)?.into_iter().map(IndexKey::Column).collect();
                     let index = Index { keys, included: resolve_columns(&self.table, &included)?, ..key(primary) };
                     let is_same = |old: &Index| old.is_constraint && old.keys == index.keys && old.deferral == deferral;
+                    // In a new table, an unnamed UNIQUE constraint that repeats an earlier key is left out.
                     if self.table.suid != Suid::NEW || primary || name.is_some() || !self.table.indexes().any(is_same) {
                         self.add_index(name, index)?;
                     }
@@ -113,11 +115,12 @@ impl TableEditor<'_> {
                 }
                 ConstraintKind::Property(property) => self.table.properties.push(*property),
                 ConstraintKind::EnumType(column, name) => self.set_enum(&column, Some(&name))?,
+                // A dump carries the properties of a hypertable in a CHECK constraint.
                 ConstraintKind::Check(text)
                     if name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
-                        && let Some((dumped, _)) = decode_hypertable(&text) =>
+                        && let Some((properties, _)) = decode_hypertable(&text) =>
                 {
-                    dumped.into_iter().for_each(|property| self.table.replace_property(property));
+                    properties.into_iter().for_each(|property| self.table.replace_property(property));
                     crate::commands::timescale::declarations::omit_impossible_tiering(
                         self.context,
                         &self.database,
@@ -212,14 +215,16 @@ impl TableEditor<'_> {
         validated: bool,
     ) -> Result<()> {
         let parent = self.lock_parent(&reference).await?;
+
         if self.context.temporary.is_emptied_on_commit(parent.suid) && !self.is_cleared_on_commit {
             fail!(FeatureNotSupported, "a table that keeps its rows cannot reference one with ON COMMIT DELETE ROWS");
         }
-        if let Some(away) = [&self.table, &parent].into_iter().find(|table| !table.is_at_home()) {
-            return Err(error!(FeatureNotSupported, "table \"{}\" cannot be part of a foreign key", away.name)
+        if let Some(table) = [&self.table, &parent].into_iter().find(|table| !table.is_at_home()) {
+            return Err(error!(FeatureNotSupported, "table \"{}\" cannot be part of a foreign key", table.name)
                 .with_detail("It was created by an earlier release, or with placement = 'spread' or 'sharded'.")
                 .with_hint("Copy it into a table made by CREATE TABLE … (LIKE … INCLUDING ALL), and rename that."));
         }
+
         let columns = resolve_columns(&self.table, &reference.columns)?;
         let referenced = match reference.parent_columns.as_slice() {
             [] => parent.primary_key.clone(),
@@ -229,6 +234,7 @@ impl TableEditor<'_> {
         if columns.len() != referenced.len() {
             fail!(InvalidForeignKey, "number of referencing and referenced columns for foreign key disagree");
         }
+
         let (id, name) = self.choose_label(name, &column_names(&self.table, &columns), "fkey")?;
         let Reference { match_full, on_delete, on_update, .. } = reference;
         let parent_series = parent.series().to_owned();
@@ -246,6 +252,7 @@ impl TableEditor<'_> {
             validated,
             comment: None,
         };
+
         check_key_types(&self.table, &key, &parent, &referenced)?;
         self.unchecked_constraints.insert(id);
         self.table.properties.push(Property::ForeignKey(key));

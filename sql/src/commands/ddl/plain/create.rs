@@ -60,26 +60,31 @@ pub(in crate::commands::ddl) async fn create_table(
     let mut editor = TableEditor::new(context, Arc::clone(database), table);
     editor.is_cleared_on_commit = create.on_commit.is_some_and(|action| action != OnCommit::PreserveRows);
     editor.check_table_name(&name.name)?;
+
     let with_defaults: Vec<_> =
         columns.iter().filter(|column| column.default.is_some()).map(|column| column.name.clone()).collect();
+
+    // A LIKE clause inserts its columns at its place among the declared ones.
     let mut columns = columns.into_iter();
-    let mut done = 0;
+    let mut added = 0;
     for like in &likes {
-        columns.by_ref().take(like.position - done).try_for_each(|column| editor.push_column(column).map(drop))?;
+        columns.by_ref().take(like.position - added).try_for_each(|column| editor.push_column(column).map(drop))?;
         editor.copy_table(like).await?;
-        done = like.position;
+        added = like.position;
     }
     columns.try_for_each(|column| editor.push_column(column).map(drop))?;
     for column in with_defaults {
         let declared = sequences.iter().find(|(name, _)| *name == column).map(|(_, sequence)| sequence);
         editor.sequence_binder(&column)?.define(declared)?;
     }
+
     if !editor.context.settings.snapshot().postgres_tables() {
         editor.relax_primary_key(&mut constraints);
     } else if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
         model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
     }
     editor.add_constraints(constraints).await?;
+
     if create.is_hypertable {
         declarations::declare_hypertable(
             editor.context,
@@ -89,7 +94,9 @@ pub(in crate::commands::ddl) async fn create_table(
         )?;
     }
     declarations::set_chunk_options(editor.context, database, &mut editor.table, &create.chunk_options).await?;
+
     match editor.finish().await {
+        // Another session may have created the table in the meantime.
         Err(error) if if_not_exists && error.state() == SqlState::DuplicateTable && !context.defers_ddl() => {
             resolve::table(context.plane(), &context.name_scope(), &name, Need::Nothing)
                 .await

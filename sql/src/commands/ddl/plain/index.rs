@@ -72,6 +72,7 @@ pub(super) fn skip_missing(context: &mut StatementContext, index: &TableName) {
 async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Result<()> {
     let CreateIndex { name, table, unique, if_not_exists, method, keys, included, predicate } = create;
     let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Alter).await?;
+
     if let TableOrView::View(view) = &found.object
         && found.database.materialized_table(&view.name).is_some()
     {
@@ -82,6 +83,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
         context.notice("00000", format!("a stream writes \"{}\", so the index is not stored or enforced", table.name));
         return Ok(());
     }
+
     if !unique && check_editable(context, &found.database, found.relation()?).is_err() {
         notice_skipped(context, "00000", &format!("an index on \"{}\" would have no effect", table.name));
         return Ok(());
@@ -93,6 +95,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
         None | Some("hash") => {}
         Some(method) => context.notice("00000", format!("a {method} index speeds up only comparisons for equality")),
     }
+
     // Earlier releases accepted the same CREATE INDEX any number of times.
     let may_exist = if_not_exists || !(unique || context.settings.snapshot().postgres_tables());
     let mut editor = TableEditor::open(context, &found.database, found.relation()?).await?;
@@ -100,6 +103,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
         notice_skipped(context, "42P07", &format!("relation \"{name}\" already exists"));
         return Ok(());
     }
+
     let mut index = Index { unique, method, included: resolve_columns(&editor.table, &included)?, ..Index::default() };
     for (text, _) in &keys {
         index.keys.push(match parse_expression(text)? {
@@ -113,6 +117,7 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
     if let Some(text) = predicate {
         index.predicate = Some(editor.check_expression(&text, ExpressionRole::IndexPredicate).await?);
     }
+
     editor.add_index(name, index)?;
     editor.finish().await.map(drop)
 }

@@ -122,17 +122,20 @@ impl<'a> TableEditor<'a> {
         if self.context.defers_ddl() && self.stored_table()?.has_original_nullability() {
             self.update_stored_table(None).await?;
         }
+
         let mut expiries = Vec::new();
         let cascaded = super::alter::list_cascaded_columns(&actions);
         for action in actions {
             self.apply(action, &mut expiries).await?;
         }
+
         let mut views =
             ViewUpdates::prepare(self.context, &self.database, &self.before, &self.table, &cascaded).await?;
         let edit = views.take_edit(self.context, &self.database)?;
         let is_deferred = self.context.defers_ddl();
         self.finish_with(edit).await?;
         views.finish(self.context, &self.database, is_deferred).await?;
+
         for expiry in expiries {
             set_lifetime(self.context, &self.database, self.table.suid, self.table.kind, expiry).await?;
         }
