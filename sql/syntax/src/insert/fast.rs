@@ -222,8 +222,9 @@ impl<'a> InsertReader<'a> {
             }
             _ => {
                 let word = self.peek_word();
-                let prefix = matches!(self.bytes.get(self.at + word.len()), Some(b'\'' | b'&'));
-                if word.is_empty() || prefix {
+                // A word directly before `'` or `&` may be the prefix of a literal, as in `E'…'` or `U&"…"`.
+                let is_prefix = matches!(self.bytes.get(self.at + word.len()), Some(b'\'' | b'&'));
+                if word.is_empty() || is_prefix {
                     return Err(FastPathError::Unrecognized);
                 }
                 self.at += word.len();
@@ -283,8 +284,9 @@ impl<'a> InsertReader<'a> {
                 b'(' => depth += 1,
                 b')' => depth -= 1,
                 quote @ (b'\'' | b'"' | b'`') => {
-                    let escapes = quote == b'\'' && self.at > 0 && matches!(self.bytes[self.at - 1], b'e' | b'E');
-                    if escapes {
+                    // In `E'…'`, a backslash can escape a quote, so the string's end is left to the general parser.
+                    let has_escapes = quote == b'\'' && self.at > 0 && matches!(self.bytes[self.at - 1], b'e' | b'E');
+                    if has_escapes {
                         return Err(FastPathError::Unrecognized);
                     }
                     self.at = scan::skip_quoted(self.bytes, self.at).ok_or(FastPathError::Unrecognized)?;
@@ -347,19 +349,23 @@ impl<'a> InsertReader<'a> {
         if ["ON", "RETURNING"].iter().any(|word| self.peek_word().eq_ignore_ascii_case(word)) {
             return Err(FastPathError::Unrecognized);
         }
+
         let table = self.table()?;
         let mut columns = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
+
         let mut using = None;
         if self.eat("USING") {
             self.skip_blank()?;
             let stable = self.table()?;
             let tags = if self.peek() == Some(b'(') { Some(self.names()?) } else { None };
             self.expect_keyword("TAGS")?;
-            let values = self.at;
+            // The tag values cannot be converted until the super table is resolved, so only their offset is kept.
+            let values_offset = self.at;
             self.skip_group()?;
             self.skip_blank()?;
-            using = Some(UsingText { stable, tags, values_offset: values });
+            using = Some(UsingText { stable, tags, values_offset });
         }
+
         if columns.is_none() && self.peek() == Some(b'(') {
             columns = Some(self.names()?);
         }
@@ -374,7 +380,9 @@ impl<'a> InsertReader<'a> {
     fn rows(&mut self, target: &RowTarget, stage: &mut RowStage) -> FastResult<()> {
         let rest = &self.bytes[self.at..];
         // Estimate the row count, assuming that the rest of the text consists of rows as long as this one.
-        stage.reserve_rows(target, rest.len() / memchr::memchr(b')', rest).map_or(rest.len(), |end| end + 1).max(1));
+        let row_bytes = memchr::memchr(b')', rest).map_or(rest.len(), |end| end + 1).max(1);
+        stage.reserve_rows(target, rest.len() / row_bytes);
+
         loop {
             self.row(target, stage)?;
             if !self.row_follows()? {
@@ -400,9 +408,11 @@ impl<'a> InsertReader<'a> {
                     tags::resolve_stable(resolver, &head.table, &using.stable).map_err(FastPathError::Failed)?;
                 let Table::Relation(relation) = &stable.table else { return Err(FastPathError::Unrecognized) };
                 let tag_slots = tags::tag_indices(relation, using.tags.as_deref()).map_err(FastPathError::Failed)?;
-                let back = std::mem::replace(&mut self.at, using.values_offset);
+
+                // Go back to the tag values that `head` skipped, and then return to the rows.
+                let rows_offset = std::mem::replace(&mut self.at, using.values_offset);
                 let values = self.tag_values(relation, &tag_slots, stable, &stage.context)?;
-                self.at = back;
+                self.at = rows_offset;
                 stage.add_target(&head.table, stable, Some((&head.table.name, values)), columns)
             }
         };
@@ -416,22 +426,24 @@ impl<'a> InsertReader<'a> {
         stable: &ResolvedTable,
         reading: &LiteralContext,
     ) -> FastResult<Vec<(model::ColumnId, Value)>> {
-        let opens = self.at;
+        let start = self.at;
         self.expect_byte(b'(')?;
+
         let mut values = Vec::new();
         for count in 0.. {
             self.skip_blank()?;
             let at = self.at;
-            let read = self.literal()?;
+            let raw = self.literal()?;
             let Some(tag) = slots.get(count).map(|slot| &relation.tags[*slot]) else {
                 return self.fail(tags::too_many_tags(), at);
             };
-            let literal = self.resolve_literal(&read, Some(tag.data_type), stable.precision, reading)?;
+            let literal = self.resolve_literal(&raw, Some(tag.data_type), stable.precision, reading)?;
             match stable.rules.read_value(literal, tag.data_type, stable.precision, reading) {
                 Ok(Value::Null) => {}
                 Ok(value) => values.push((tag.id, value)),
                 Err(error) => return self.fail(error, at),
             }
+
             self.skip_blank()?;
             if self.peek() == Some(b',') {
                 self.at += 1;
@@ -439,7 +451,7 @@ impl<'a> InsertReader<'a> {
             }
             self.expect_byte(b')')?;
             if count + 1 < slots.len() {
-                return self.fail(tags::too_few_tags(), opens);
+                return self.fail(tags::too_few_tags(), start);
             }
             break;
         }
@@ -447,15 +459,17 @@ impl<'a> InsertReader<'a> {
     }
 
     fn row(&mut self, target: &RowTarget, stage: &mut RowStage) -> FastResult<()> {
-        let opens = self.at;
+        let start = self.at;
         self.expect_byte(b'(')?;
         stage.begin_row(target);
+
+        // Add as many plain values at a time as possible, and parse a literal only where that fails.
         let mut count = 0;
         loop {
             self.skip_blank()?;
-            let (taken, length) = stage.put_plain(target, count, &self.text[self.at..]);
-            if taken > 0 {
-                count += taken;
+            let (plain_count, length) = stage.put_plain(target, count, &self.text[self.at..]);
+            if plain_count > 0 {
+                count += plain_count;
                 self.at += length;
             } else {
                 self.stage_value(target, target.slots.get(count).copied(), stage)?;
@@ -468,17 +482,19 @@ impl<'a> InsertReader<'a> {
             self.expect_byte(b')')?;
             break;
         }
+
         if count < target.slots.len() {
             if !target.has_column_list && !stage.relation(target).is_time_series() {
                 // PostgreSQL fills the remaining columns of a plain table with defaults, which the general path
                 // handles.
                 return Err(FastPathError::Unrecognized);
             }
-            return self.fail(super::too_few_values(), opens);
+            return self.fail(super::too_few_values(), start);
         }
+
         match stage.end_row(target) {
             Ok(()) => Ok(()),
-            Err(error) => self.fail(error, opens),
+            Err(error) => self.fail(error, start),
         }
     }
 
@@ -486,14 +502,16 @@ impl<'a> InsertReader<'a> {
     /// `slot` is `None`, which means that the row has too many values.
     fn stage_value(&mut self, target: &RowTarget, slot: Option<Slot>, stage: &mut RowStage) -> FastResult<()> {
         let at = self.at;
-        let read = self.literal()?;
+        let raw = self.literal()?;
         let Some(slot) = slot else { return self.fail(super::too_many_values(), at) };
+
         let data_type = stage.data_type(target, slot);
         let precision = stage.precision(target);
-        let literal = self.resolve_literal(&read, data_type, precision, &stage.context)?;
+        let literal = self.resolve_literal(&raw, data_type, precision, &stage.context)?;
         if slot == Slot::TableName && !matches!(literal, Literal::Text(_) | Literal::Null) {
             return Err(FastPathError::Unrecognized);
         }
+
         match stage.put(target, slot, literal) {
             Ok(()) => Ok(()),
             Err(error) => self.fail(error, at),
@@ -503,7 +521,7 @@ impl<'a> InsertReader<'a> {
     // ---- Values ----
 
     fn literal(&mut self) -> FastResult<RawLiteral<'a>> {
-        let read = match self.peek() {
+        let raw = match self.peek() {
             Some(b'0'..=b'9' | b'.' | b'+' | b'-') => self.number()?,
             Some(quote @ (b'\'' | b'"')) => self.string(quote)?,
             _ => {
@@ -525,20 +543,21 @@ impl<'a> InsertReader<'a> {
         };
         self.skip_blank()?;
         // If anything else follows the literal, it is part of an expression.
-        if matches!(self.peek(), Some(b',' | b')')) { Ok(read) } else { Err(FastPathError::Unrecognized) }
+        if matches!(self.peek(), Some(b',' | b')')) { Ok(raw) } else { Err(FastPathError::Unrecognized) }
     }
 
     fn number(&mut self) -> FastResult<RawLiteral<'a>> {
         let start = self.at;
         self.at += usize::from(matches!(self.bytes[start], b'+' | b'-'));
-        let mut seen = self.digits();
+        let mut digit_count = self.digits();
         if self.peek() == Some(b'.') {
             self.at += 1;
-            seen += self.digits();
+            digit_count += self.digits();
         }
-        if seen == 0 {
+        if digit_count == 0 {
             return Err(FastPathError::Unrecognized);
         }
+
         if matches!(self.peek(), Some(b'e' | b'E')) {
             self.at += 1;
             self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
@@ -592,12 +611,12 @@ impl<'a> InsertReader<'a> {
 
     fn resolve_literal<'r>(
         &self,
-        read: &'r RawLiteral<'a>,
+        raw: &'r RawLiteral<'a>,
         data_type: Option<DataType>,
         precision: Precision,
         reading: &LiteralContext,
     ) -> FastResult<Literal<'r>> {
-        Ok(match read {
+        Ok(match raw {
             RawLiteral::Null => Literal::Null,
             RawLiteral::Text(text) => Literal::Text(text),
             RawLiteral::Number(digits) => Literal::Number(digits),

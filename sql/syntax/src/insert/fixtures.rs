@@ -57,6 +57,7 @@ impl Tables {
         p.columns[0].nullable = false;
         p.columns[1].default = Some("'none'".to_owned());
         p.columns[2].default = Some("now()".to_owned());
+
         let keep = TimeRange { min: 0, max: precision.max_ticks() };
         let st = Arc::new(st);
         let child = |name: &str| {
@@ -71,6 +72,7 @@ impl Tables {
                 created_ms: 0,
             })
         };
+
         let mut tables = HashMap::new();
         let mut put = |name: &str, table| {
             tables.insert(

@@ -45,6 +45,7 @@ fn resolve_target(
         let resolved = tags::resolve_table(resolver, &part.table)?;
         return stage.add_target(&part.table, resolved, None, columns);
     };
+
     let stable = tags::resolve_stable(resolver, &part.table, &using.stable)?;
     let Table::Relation(relation) = &stable.table else {
         return Err(error!(WrongObjectType, "\"{}\" is not a super table", using.stable.name));
@@ -75,6 +76,7 @@ fn tag_values(
             values.push((tag.id, value));
         }
     }
+
     if using.values.len() < slots.len() {
         // Point at the parenthesis that opens the tag values.
         return Err(tags::too_few_tags().at(using.values_position));
@@ -95,31 +97,36 @@ impl RowStager<'_, '_> {
         self.stage.begin_row(self.target);
         let precision = self.stage.precision(self.target);
         let reader = ConstantReader { precision, context: self.stage.context, rules: self.stage.rules(self.target) };
+
         for (count, (expr, position)) in row.values.iter().zip(&row.positions).enumerate() {
             let Some(slot) = self.target.slots.get(count).copied() else {
                 return Err(super::too_many_values().at(*position));
             };
             let data_type = self.stage.data_type(self.target, slot);
             let mut scratch = String::new();
-            let put = if is_default(expr) {
+            let result = if is_default(expr) {
                 self.stage.put(self.target, slot, Literal::Absent)
             } else if let Some(literal) = reader.find_literal(expr, data_type, &mut scratch) {
                 self.stage.put(self.target, slot, literal)
             } else {
                 self.put_evaluated(expr, slot)
             };
-            put.map_err(|error| error.or_at(*position))?;
+            result.map_err(|error| error.or_at(*position))?;
         }
-        let given = row.values.len();
-        if given < self.target.slots.len() {
+
+        // As in PostgreSQL, the remaining columns of a plain table get their defaults, unless the statement lists its
+        // columns.
+        let value_count = row.values.len();
+        if value_count < self.target.slots.len() {
             if self.target.has_column_list || self.stage.relation(self.target).is_time_series() {
                 return Err(super::too_few_values().at(row.position));
             }
-            for slot in self.target.slots[given..].iter().copied() {
-                let put = self.stage.put(self.target, slot, Literal::Absent);
-                put.map_err(|error| error.or_at(row.position))?;
+            for slot in self.target.slots[value_count..].iter().copied() {
+                let result = self.stage.put(self.target, slot, Literal::Absent);
+                result.map_err(|error| error.or_at(row.position))?;
             }
         }
+
         self.stage.end_row(self.target).map_err(|error| error.or_at(row.position))
     }
 

@@ -91,15 +91,17 @@ impl InsertTemplate {
         let [target] = insert.targets.as_slice() else { return None };
         let (InsertSource::Values(values), None) = (&target.source, target.overriding) else { return None };
         let using = target.using.as_ref();
-        let has_options = using.is_some_and(|using| {
+        let needs_general_path = using.is_some_and(|using| {
             using.ttl_days > 0
                 || !using.comment.is_empty()
                 || !insert.returning.is_empty()
                 || !using.values.iter().all(super::is_literal)
         });
-        if has_options {
+        if needs_general_path {
             return None;
         }
+
+        // With USING, each row starts with the child table's name and tags, as in an INSERT into the super table.
         let name = crate::build::text(&target.table.name);
         let prefix: Vec<_> = using
             .iter()
@@ -107,12 +109,15 @@ impl InsertTemplate {
                 [(&name, &target.table.position)].into_iter().chain(using.values.iter().zip(&using.positions))
             })
             .collect();
+
         let width = prefix.len() + values.first()?.values.len();
         let mut rows = Vec::with_capacity(values.len());
         let mut expressions = Vec::new();
         for row in values {
             let items = prefix.iter().copied().chain(row.values.iter().zip(&row.positions));
             let items = items.map(|(expr, position)| {
+                // The caller evaluates expressions. Any other unrecognized value leaves the statement to the general
+                // path.
                 let value = match TemplateValue::from_expr(expr) {
                     None if !super::is_literal(expr) => {
                         expressions.push(SelectItem::UnnamedExpr(expr.clone()));
@@ -125,6 +130,7 @@ impl InsertTemplate {
             let items = items.collect::<Option<Vec<TemplateItem>>>().filter(|items| items.len() == width)?;
             rows.push(TemplateRow { position: row.position, items });
         }
+
         let returning = (insert.returning.clone(), target.alias.clone());
         let using = using.map(|using| (using.stable.clone(), using.tags.clone(), using.values.len()));
         Some(Self {
@@ -323,11 +329,11 @@ fn put_item<'a>(
     stage: &mut RowStage,
     target: &RowTarget,
     slot: Slot,
-    what: &TemplateValue,
+    value: &TemplateValue,
     given: &mut dyn FnMut(usize, &Column) -> Result<BoundValue<'a>>,
     computed: &dyn Fn(usize, &Column) -> Result<CellValue>,
 ) -> Result<()> {
-    let literal = match what {
+    let literal = match value {
         TemplateValue::Parameter(at) => {
             let given = match stage.column(target, slot) {
                 Some(column) => given(*at, column)?,

@@ -21,45 +21,48 @@ const EPOCH_DAYS: i64 = 10_957;
 /// 22P03 for a wrong length or format, 22021 for text that is not UTF-8, and 22003 or 22008 for a value that is out of
 /// range.
 pub(super) fn decode_value(bytes: &[u8], data_type: DataType, precision: Precision) -> Result<Value> {
-    let bad =
+    let invalid =
         || error!(InvalidBinaryRepresentation, "incorrect binary data format for type {}", pg_type_name(data_type));
+
     Ok(match data_type {
         DataType::Bool => match bytes {
             [0] => Value::Bool(false),
             [1] => Value::Bool(true),
-            _ => return Err(bad()),
+            _ => return Err(invalid()),
         },
         DataType::Float | DataType::Double => Value::Float(match bytes.len() {
-            4 => f32::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
-            8 if data_type == DataType::Double => f64::from_be_bytes(to_array(bytes).ok_or_else(bad)?),
+            4 => f32::from_be_bytes(to_array(bytes).ok_or_else(invalid)?).into(),
+            8 if data_type == DataType::Double => f64::from_be_bytes(to_array(bytes).ok_or_else(invalid)?),
             8 => {
-                let value = f64::from_be_bytes(to_array(bytes).ok_or_else(bad)?);
+                let value = f64::from_be_bytes(to_array(bytes).ok_or_else(invalid)?);
                 if value.is_finite() && !(value as f32).is_finite() {
                     return Err(error!(NumericValueOutOfRange, "\"{value}\" is out of range for type real"));
                 }
                 value
             }
-            _ => return Err(bad()),
+            _ => return Err(invalid()),
         }),
         DataType::Timestamp => Value::Int(timestamp(bytes, precision)?),
         DataType::Date => {
-            let days = i32::from_be_bytes(to_array(bytes).ok_or_else(bad)?);
+            let days = i32::from_be_bytes(to_array(bytes).ok_or_else(invalid)?);
             let is_infinite = matches!(days, i32::MIN | i32::MAX);
             Value::Int(i64::from(days) + if is_infinite { 0 } else { EPOCH_DAYS })
         }
         DataType::Varbinary(_) | DataType::Geometry(_) => Value::Bytes(bytes.to_vec()),
+        // A leading 1 is the version number of jsonb's binary format.
         DataType::Json | DataType::Jsonb if bytes.first() == Some(&1) => decode_text(&bytes[1..])?,
         _ if data_type.is_text() => decode_text(bytes)?,
         DataType::Decimal(_, scale) => {
-            let exact = data_type == DataType::NUMERIC;
-            Value::Decimal(decode_numeric(bytes, scale, exact).ok_or_else(bad)??)
+            let is_exact = data_type == DataType::NUMERIC;
+            Value::Decimal(decode_numeric(bytes, scale, is_exact).ok_or_else(invalid)??)
         }
-        DataType::UBigInt => Value::Decimal(decode_numeric(bytes, 0, false).ok_or_else(bad)??),
+        // PostgreSQL has no unsigned 64-bit integer, so clients see such a column as a numeric.
+        DataType::UBigInt => Value::Decimal(decode_numeric(bytes, 0, false).ok_or_else(invalid)??),
         _ => Value::Int(match bytes.len() {
-            2 => i16::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
-            4 => i32::from_be_bytes(to_array(bytes).ok_or_else(bad)?).into(),
-            8 => i64::from_be_bytes(to_array(bytes).ok_or_else(bad)?),
-            _ => return Err(bad()),
+            2 => i16::from_be_bytes(to_array(bytes).ok_or_else(invalid)?).into(),
+            4 => i32::from_be_bytes(to_array(bytes).ok_or_else(invalid)?).into(),
+            8 => i64::from_be_bytes(to_array(bytes).ok_or_else(invalid)?),
+            _ => return Err(invalid()),
         }),
     })
 }

@@ -57,28 +57,30 @@ impl InList {
     /// Parses `[NOT] IN (…)` at token index `start`. Returns `None` unless it follows a name and lists at least
     /// [`LONG_LIST_MIN`] literals of one type, either integers or strings.
     fn parse_at(tokens: &[TokenWithSpan], start: usize) -> Option<Self> {
-        let is = |at: usize, keyword| matches!(&tokens[at].token, Token::Word(word) if word.keyword == keyword);
-        let negated = is(start, Keyword::NOT);
+        let is_keyword = |at: usize, keyword| matches!(&tokens[at].token, Token::Word(word) if word.keyword == keyword);
+        let negated = is_keyword(start, Keyword::NOT);
         let open = start + 1 + usize::from(negated);
-        let named = matches!(tokens[start - 1].token, Token::Word(_)) && !is(start - 1, Keyword::NOT);
-        if !named || !is(open - 1, Keyword::IN) || tokens[open].token != Token::LParen {
+        let follows_name = matches!(tokens[start - 1].token, Token::Word(_)) && !is_keyword(start - 1, Keyword::NOT);
+        if !follows_name || !is_keyword(open - 1, Keyword::IN) || tokens[open].token != Token::LParen {
             return None;
         }
+
+        // Write the values as an array literal. Anything but an integer, a string or NULL ends the attempt.
         let mut list =
             Self { start, end: open + 1, span: tokens[start].span, negated, values: "{".to_owned(), is_integer: false };
         let mut count = 0;
-        let mut texts = false;
+        let mut has_strings = false;
         loop {
-            let negative = tokens.get(list.end)?.token == Token::Minus;
-            list.end += usize::from(negative);
+            let is_negative = tokens.get(list.end)?.token == Token::Minus;
+            list.end += usize::from(is_negative);
             match &tokens.get(list.end)?.token {
                 Token::Number(digits, false) if digits.parse::<i64>().is_ok() => {
                     list.is_integer = true;
-                    list.values.push_str(if negative { "-" } else { "" });
+                    list.values.push_str(if is_negative { "-" } else { "" });
                     list.values.push_str(digits);
                 }
-                Token::SingleQuotedString(text) if !negative => {
-                    texts = true;
+                Token::SingleQuotedString(text) if !is_negative => {
+                    has_strings = true;
                     list.values.push('"');
                     for letter in text.chars() {
                         if matches!(letter, '"' | '\\') {
@@ -88,9 +90,10 @@ impl InList {
                     }
                     list.values.push('"');
                 }
-                Token::Word(word) if word.keyword == Keyword::NULL && !negative => list.values.push_str("NULL"),
+                Token::Word(word) if word.keyword == Keyword::NULL && !is_negative => list.values.push_str("NULL"),
                 _ => return None,
             }
+
             count += 1;
             list.end += 2;
             match tokens.get(list.end - 1)?.token {
@@ -100,7 +103,8 @@ impl InList {
             }
         }
         list.values.push('}');
-        (count >= LONG_LIST_MIN && list.is_integer != texts).then_some(list)
+
+        (count >= LONG_LIST_MIN && list.is_integer != has_strings).then_some(list)
     }
 
     /// Returns the tokens of the replacement: `= ANY('{…}'::bigint[])` or `<> ALL(…)`.

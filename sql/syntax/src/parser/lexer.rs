@@ -416,16 +416,18 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
     let mut rest = body;
     while let Some(at) = rest.find(['\\', '\'']) {
         value.push_str(&rest[..at]);
+        // A quote in the body is always doubled.
         if rest.as_bytes()[at] == b'\'' {
             value.push('\'');
             rest = &rest[at + 2..];
             continue;
         }
+
         let mut letters = rest[at + 1..].chars();
         let letter = letters.next().unwrap_or('\\');
         let after = letters.as_str();
         rest = after;
-        let (digits, radix, least) = match letter {
+        let (max_digits, radix, min_digits) = match letter {
             'x' => (2, 16, 1),
             'u' => (4, 16, 4),
             'U' => (8, 16, 8),
@@ -442,23 +444,27 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
                 continue;
             }
         };
-        let from = if radix == 8 { &body[body.len() - after.len() - 1..] } else { after };
-        let count = from.chars().take(digits).take_while(|c| c.is_digit(radix)).count();
-        if count < least {
+
+        // The character after the backslash is itself the first digit of an octal escape.
+        let number_text = if radix == 8 { &body[body.len() - after.len() - 1..] } else { after };
+        let count = number_text.chars().take(max_digits).take_while(|c| c.is_digit(radix)).count();
+        if count < min_digits {
+            // As in PostgreSQL, `\x` without digits is just the letter.
             if letter == 'x' {
                 value.push('x');
                 continue;
             }
             fail!(SyntaxError, "invalid Unicode escape");
         }
-        let code = u32::from_str_radix(&from[..count], radix).unwrap_or(0);
+
+        let code = u32::from_str_radix(&number_text[..count], radix).unwrap_or(0);
         // A single byte above 0x7f is not valid UTF-8, so PostgreSQL rejects the whole string.
-        let one_byte = letter != 'u' && letter != 'U';
+        let is_one_byte = letter != 'u' && letter != 'U';
         match char::from_u32(code) {
-            Some(c) if c != '\0' && !(one_byte && code > 0x7f) => value.push(c),
+            Some(c) if c != '\0' && !(is_one_byte && code > 0x7f) => value.push(c),
             _ => fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""),
         }
-        rest = &from[count..];
+        rest = &number_text[count..];
     }
     value.push_str(rest);
     Ok(())

@@ -454,6 +454,7 @@ impl WindowClauses {
     fn decode_marker(&mut self, key: &Expr) -> Option<()> {
         let (name, arguments) = as_marker_call(key)?;
         let argument = |at: usize| arguments.get(at).copied();
+
         match name {
             name::PARTITION => self.partition = arguments.into_iter().cloned().collect(),
             name::INTERVAL => {
@@ -500,6 +501,8 @@ impl WindowClauses {
             name::TAGS => self.tags = true,
             _ => return None,
         }
+
+        // Count the window clauses, and remember where the first clause was written.
         let windows =
             [name::INTERVAL, name::SESSION, name::STATE_WINDOW, name::EVENT_WINDOW, name::COUNT_WINDOW, name::RANGE];
         self.window_count = self.window_count.saturating_add(windows.contains(&name).into());

@@ -22,8 +22,9 @@ pub fn qualify(text: &str, mut visit: impl FnMut(DefinitionKind, &[String]) -> O
         _ => None,
     };
     let is_token = |at: usize, expected: Token| tokens.get(at).is_some_and(|token| token.token == expected);
-    // For each open parenthesis, whether it belongs to CAST.
+
     let mut edits = Vec::new();
+    // For each open parenthesis, whether it belongs to CAST.
     let mut casts = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         let before = at.wrapping_sub(1);
@@ -33,9 +34,12 @@ pub fn qualify(text: &str, mut visit: impl FnMut(DefinitionKind, &[String]) -> O
             Token::RParen => _ = casts.pop(),
             _ => {}
         }
+
+        // Read a name with its schema, if it has one.
         let Some(first) = read_name(at).filter(|_| !is_token(before, Token::Period)) else { continue };
         let parts: Vec<_> =
             [first].into_iter().chain(read_name(at + 2).filter(|_| is_token(at + 1, Token::Period))).collect();
+        // A name before a parenthesis is a call, unless it is an alias or a common table expression with a column list.
         let kind = if is_token(before, Token::DoubleColon) || follows("AS") && casts.last() == Some(&true) {
             DefinitionKind::Type
         } else if is_token(at + 2 * parts.len() - 1, Token::LParen)
@@ -47,12 +51,10 @@ pub fn qualify(text: &str, mut visit: impl FnMut(DefinitionKind, &[String]) -> O
         } else {
             continue;
         };
+
         if let Some(schema) = visit(kind, &parts).filter(|_| parts.len() == 1) {
-            edits.push((
-                token.span.start.column - 1,
-                token.span.start.column - 1,
-                format!("{}.", quote_if_needed(&schema)),
-            ));
+            let offset = token.span.start.column - 1;
+            edits.push((offset, offset, format!("{}.", quote_if_needed(&schema))));
         }
     }
     Ok(apply_edits(text, edits))

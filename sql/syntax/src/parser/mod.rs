@@ -99,17 +99,21 @@ pub fn parse_expression(text: &str) -> Result<sqlparser::ast::Expr> {
 
 fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cursor<'_>) -> Result<T>) -> Result<T> {
     let mut tokens = lexer::lex(text, *options)?;
-    let rows_are_long = preprocess::check_depth(&tokens)? >= chains::LONG_CHAIN_MIN;
+    let has_long_chains = preprocess::check_depth(&tokens)? >= chains::LONG_CHAIN_MIN;
     preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
+
     if grammar::is_stream_statement(&tokens) {
         // These keep their queries as text, so none of the rewrites applies.
         let dialect = MarigraphDialect::new(tokens.len());
-        let mut cursor = Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels::Labels::default());
+        let mut cursor = Cursor::new(text, &dialect, tokens, has_long_chains, *options, labels::Labels::default());
         cursor.compound_command = None;
         return stack::with_large_stack(|| read(&mut cursor));
     }
+
+    // Labels record what the client wrote, so they are taken before the rewrites.
     let labels =
         if options.written_names { labels::Labels::from_tokens(text, &tokens) } else { labels::Labels::default() };
+
     locking::simplify_locking_clauses(&mut tokens);
     preprocess::strip_user_parentheses(&mut tokens);
     preprocess::unreserve_top(&mut tokens);
@@ -119,9 +123,11 @@ fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cu
     let tokens = standard_clauses::rewrite(tokens);
     let tokens = select_clauses::rewrite(text, in_lists::rewrite_in_lists(tokens))?;
     let tokens = token_edits::rewrite(tokens);
+
     let dialect = MarigraphDialect::new(tokens.len());
-    let read = || read(&mut Cursor::new(text, &dialect, tokens, rows_are_long, *options, labels));
-    if rows_are_long { stack::with_large_stack(read) } else { read() }
+    let read = || read(&mut Cursor::new(text, &dialect, tokens, has_long_chains, *options, labels));
+    // sqlparser builds a chain as a tree that is as deep as the chain is long, until it is rebalanced.
+    if has_long_chains { stack::with_large_stack(read) } else { read() }
 }
 
 pub use grammar::list_arguments;

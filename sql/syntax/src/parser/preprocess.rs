@@ -328,24 +328,29 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             .with_hint("split the expression, or use IN (…) or a join with a VALUES list instead of long chains")
             .at(token.span.start.column as u32))
     };
+
     let mut levels = vec![NestingLevel::default()];
-    let mut run = 0;
+    let mut parens = 0;
     let mut set_operations = 0;
     let mut set_depth = 0;
-    let mut kind = None;
+    let mut set_kind = None;
     let mut longest = 0;
     // Until a query starts, the parenthesized rows, tags and child tables of INSERT and CREATE do not nest.
-    let mut beside = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));
+    let mut is_flat = tokens.first().is_some_and(|first| ["INSERT", "CREATE"].iter().any(|word| is_word(first, word)));
     for (at, token) in tokens.iter().enumerate() {
-        beside = beside && reset_top_level(token, &mut levels);
-        run = match token.token {
-            Token::LParen if run > 0 || at > 0 && precedes_table(&tokens[at - 1]) => run + 1,
+        is_flat = is_flat && reset_top_level(token, &mut levels);
+
+        // Count the opening parentheses that directly follow each other where a table may start.
+        parens = match token.token {
+            Token::LParen if parens > 0 || at > 0 && precedes_table(&tokens[at - 1]) => parens + 1,
             _ => 0,
         };
-        let subquery = tokens.get(at + 1).is_some_and(starts_query);
-        if run > PARENTHESES_MAX && !subquery {
+        let precedes_query = tokens.get(at + 1).is_some_and(starts_query);
+        if parens > PARENTHESES_MAX && !precedes_query {
             return refuse("consecutive opening parentheses", PARENTHESES_MAX, token);
         }
+
+        // A closed level is an operand of the level around it.
         let nesting = nesting_effect(&token.token);
         if let NestingEffect::Closes = nesting
             && levels.len() > 1
@@ -356,10 +361,11 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
                 level.nested_depth = level.nested_depth.max(inner);
             }
         }
-        let open = levels.len();
+
+        let depth = levels.len();
         let Some(level) = levels.last_mut() else { continue };
         match nesting {
-            NestingEffect::Opens if open == NESTING_MAX => return refuse("levels of parentheses", NESTING_MAX, token),
+            NestingEffect::Opens if depth == NESTING_MAX => return refuse("levels of parentheses", NESTING_MAX, token),
             NestingEffect::Opens => levels.push(NestingLevel::default()),
             NestingEffect::Item => *level = NestingLevel::default(),
             NestingEffect::SetOperation if set_operations == SET_OPERATIONS_MAX => {
@@ -368,9 +374,11 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             NestingEffect::SetOperation => {
                 set_operations += 1;
                 longest = longest.max(set_operations);
+                // A run of equal set operations can be rebalanced, so only a change of kind adds depth. EXCEPT always
+                // does, because it is not associative.
                 let is_all = tokens.get(at + 1).is_some_and(|next| is_word(next, "ALL"));
-                let before = kind.replace((token.token.clone(), is_all));
-                if is_word(token, "EXCEPT") || before != kind {
+                let before = set_kind.replace((token.token.clone(), is_all));
+                if is_word(token, "EXCEPT") || before != set_kind {
                     set_depth += 1;
                 }
                 if set_depth > DEPTH_MAX {
@@ -389,6 +397,7 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
             NestingEffect::Operator => level.operators += 1,
             NestingEffect::Closes | NestingEffect::Neutral => {}
         }
+
         if levels.last().is_some_and(|level| level.depth() > DEPTH_MAX) {
             return refuse("nested operators", DEPTH_MAX, token);
         }

@@ -107,14 +107,17 @@ impl WindowQuery<'_> {
         tokens.retain(|token| token.token != Token::EOF);
         let words: Vec<String> = tokens.iter().map(|token| token.token.to_string().to_ascii_lowercase()).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let start = words.iter().rposition(|word| *word == "where").unwrap_or(words.len());
-        let table = words[..start].iter().rposition(|word| *word == "from").map_or(start, |from| from + 1);
+        let where_at = words.iter().rposition(|word| *word == "where").unwrap_or(words.len());
+        let table_at = words[..where_at].iter().rposition(|word| *word == "from").map_or(where_at, |from| from + 1);
+
+        // A query that does not read `%%trows` must select the same rows with its FROM and WHERE. Those parts are
+        // replaced with `%%trows`.
         let mut edits = Vec::new();
-        let mut bounded = None;
-        let mut rest = words.get(start + 1..).unwrap_or_default();
+        let mut bounded_column = None;
+        let mut rest = words.get(where_at + 1..).unwrap_or_default();
         if !words.windows(2).any(|pair| pair == ["%%", "trows"]) {
-            create.bounded_table = self.find_source(&tokens[table..start]);
-            let reads_group = match words[table..start] {
+            create.bounded_table = self.find_source(&tokens[table_at..where_at]);
+            let reads_group = match words[table_at..where_at] {
                 ["%%", "tbname"] => self.keys.iter().any(|key| key == "tbname"),
                 _ => self.keys.is_empty() && create.bounded_table.is_some(),
             };
@@ -125,17 +128,21 @@ impl WindowQuery<'_> {
                         "Without PRE_FILTER, it can also read FROM %%tbname WHERE _c0 >= _twstart AND _c0 {end} _twend."
                     ))
             })?;
+
+            // A window that includes its end is lengthened by a tick, which its end and duration must not show.
             create.includes_end = self.is_interval && !rest[..length].contains(&"<");
-            let ends = if create.includes_end { subtract_added_tick(&words) } else { Vec::new() };
+            let replacements = if create.includes_end { subtract_added_tick(&words) } else { Vec::new() };
             edits.extend(
-                ends.into_iter()
-                    .filter(|(at, _)| !(table..=start + length).contains(at))
+                replacements
+                    .into_iter()
+                    .filter(|(at, _)| !(table_at..=where_at + length).contains(at))
                     .map(|(at, new)| replace(&tokens[at], &tokens[at], &new)),
             );
-            edits.push(replace(&tokens[table], &tokens[start + length], "%%trows WHERE true"));
+            edits.push(replace(&tokens[table_at], &tokens[where_at + length], "%%trows WHERE true"));
             edits.sort();
-            (bounded, rest) = (Some(column.trim_matches(['"', '`']).to_owned()), &rest[length..]);
+            (bounded_column, rest) = (Some(column.trim_matches(['"', '`']).to_owned()), &rest[length..]);
         }
+
         // WHERE would also decide where the windows start and end.
         if !rest.is_empty() && (!self.is_interval || self.filter.is_some()) {
             fail!(
@@ -143,9 +150,10 @@ impl WindowQuery<'_> {
                 "this stream cannot have a WHERE condition: use PRE_FILTER, or FILTER in its aggregates"
             );
         }
+
         let filter = self.filter.as_ref().map(|condition| format!("\nWHERE {condition}")).unwrap_or_default();
         create.query.text = expand_placeholders(&(apply_edits(text, edits) + &filter), Some(self.source), self.keys)?;
-        create.bounded_column = bounded;
+        create.bounded_column = bounded_column;
         Ok(())
     }
 

@@ -49,7 +49,7 @@ pub(super) fn invalid_text(pg_type: PgType, text: &str) -> Error {
 }
 
 fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<ScalarValue> {
-    let word = text.trim();
+    let trimmed = text.trim();
     Ok(match pg_type {
         PgType::BOOL => ScalarValue::Boolean(Some(InputRules::CAST.parse_bool(text)?)),
         PgType::INT2 => ScalarValue::Int16(Some(parse_integer(pg_type, text)?)),
@@ -58,9 +58,9 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::OID | PgType::XID => ScalarValue::Int64(Some(i64::from(parse_oid(pg_type, text)?))),
         PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
             let number = match &settings.oid_names {
-                _ if word == "-" => 0,
+                _ if trimmed == "-" => 0,
                 // Anything that is not a number is an object name.
-                Some(names) if !word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
+                Some(names) if !trimmed.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
                     names.oid(pg_type, text)?
                 }
                 _ => parse_oid(pg_type, text)?,
@@ -69,7 +69,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         }
         PgType::FLOAT4 => ScalarValue::Float32(Some(InputRules::CAST.parse_float(text, "real")?)),
         PgType::FLOAT8 => ScalarValue::Float64(Some(InputRules::CAST.parse_float(text, "double precision")?)),
-        PgType::NUMERIC => parse_numeric(word).ok_or_else(|| numeric_error(word, text))?,
+        PgType::NUMERIC => parse_numeric(trimmed).ok_or_else(|| numeric_error(trimmed, text))?,
         PgType::BYTEA => ScalarValue::Binary(Some(parse_bytea(text)?)),
         PgType::DATE => ScalarValue::Date32(Some(when::parse_date(text, settings)?)),
         PgType::TIME => ScalarValue::Time64Microsecond(Some(when::parse_time(text)?)),
@@ -78,8 +78,8 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::INTERVAL => {
             ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.parse(text, settings.interval_style)?))
         }
-        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(parse_uuid(word)?))),
-        PgType::INET => Inet::parse(word)?.to_string().into(),
+        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(parse_uuid(trimmed)?))),
+        PgType::INET => Inet::parse(trimmed)?.to_string().into(),
         PgType::JSON => from_json(text)?,
         PgType::JSONB => ScalarValue::Utf8(Some(super::json::normalize(text)?)),
         vector if vector.vector_element().is_some() => {
@@ -155,7 +155,8 @@ fn numeric_from_digits(negative: bool, digits: &str, scale: i32) -> Option<Scala
 
 /// Parses a bytea value in hex format (`\x…`) or escape format.
 pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
-    let bad = || error!(InvalidTextRepresentation, "invalid input syntax for type bytea");
+    let invalid = || error!(InvalidTextRepresentation, "invalid input syntax for type bytea");
+
     if let Some(hex) = text.strip_prefix("\\x") {
         let mut bytes = Vec::with_capacity(hex.len() / 2);
         let mut high = None;
@@ -174,6 +175,8 @@ pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
             None => Ok(bytes),
         };
     }
+
+    // In the escape format, a backslash precedes another backslash or three octal digits.
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
@@ -191,7 +194,7 @@ pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
                 bytes.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
                 rest = &rest[3..];
             }
-            _ => return Err(bad()),
+            _ => return Err(invalid()),
         }
     }
     Ok(bytes)
@@ -317,41 +320,42 @@ impl ArrayReader<'_> {
     }
 
     fn value(&mut self) -> Result<ScalarValue, ArrayError> {
-        let quoted = self.eat('"');
+        let is_quoted = self.eat('"');
         let mut has_escape = false;
         let mut text = String::new();
         // Trailing white space in an unquoted element is dropped, unless it is escaped with a backslash.
-        let mut kept = 0;
+        let mut kept_length = 0;
         loop {
             let mut characters = self.rest.chars();
             let next = characters.next().ok_or(ArrayError::Malformed("Unexpected end of input."))?;
             match next {
-                '"' if quoted => {
+                '"' if is_quoted => {
                     self.rest = characters.as_str();
-                    kept = text.len();
+                    kept_length = text.len();
                     break;
                 }
-                ',' | '}' if !quoted => break,
-                '"' | '{' if !quoted => return Err(ArrayError::Malformed("Unexpected array element.")),
+                ',' | '}' if !is_quoted => break,
+                '"' | '{' if !is_quoted => return Err(ArrayError::Malformed("Unexpected array element.")),
                 '\\' => {
                     has_escape = true;
                     text.push(characters.next().ok_or(ArrayError::Malformed("Unexpected end of input."))?);
-                    kept = text.len();
+                    kept_length = text.len();
                 }
                 other => {
                     text.push(other);
                     if !other.is_ascii_whitespace() {
-                        kept = text.len();
+                        kept_length = text.len();
                     }
                 }
             }
             self.rest = characters.as_str();
         }
-        text.truncate(kept);
-        if !quoted && text.is_empty() {
+
+        text.truncate(kept_length);
+        if !is_quoted && text.is_empty() {
             return Err(ArrayError::Malformed("Unexpected \",\" or \"}\" character."));
         }
-        if !quoted && !has_escape && text.eq_ignore_ascii_case("null") {
+        if !is_quoted && !has_escape && text.eq_ignore_ascii_case("null") {
             return Ok(ScalarValue::Null);
         }
         from_text(self.element, &text, self.settings).map_err(ArrayError::Element)
@@ -404,6 +408,7 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE => {
             ScalarValue::Int32(Some(i32::from_be_bytes(fixed_bytes(pg_type, bytes)?)))
         }
+        // Every NaN gets the same bits, because Arrow compares their sign and payload.
         PgType::FLOAT4 => {
             let value = f32::from_be_bytes(fixed_bytes(pg_type, bytes)?);
             ScalarValue::from(if value.is_nan() { f32::NAN } else { value })
@@ -417,6 +422,7 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         PgType::DATE => {
             let days = i32::from_be_bytes(fixed_bytes(pg_type, bytes)?);
             ScalarValue::Date32(Some(match days {
+                // The extreme values stand for the infinities in both epochs.
                 i32::MIN | i32::MAX => days,
                 _ => {
                     days.checked_add(PG_EPOCH_DAYS).ok_or_else(|| error!(DatetimeFieldOverflow, "date out of range"))?
@@ -434,6 +440,7 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         PgType::INTERVAL => decode_interval(&fixed_bytes(pg_type, bytes)?)?,
         PgType::UUID => ScalarValue::Utf8(Some(format_uuid(fixed_bytes(pg_type, bytes)?))),
         PgType::INET => Inet::decode(bytes).ok_or_else(|| invalid_binary(pg_type))?.to_string().into(),
+        // The first byte is the version of the format.
         PgType::JSONB => match bytes.split_first() {
             Some((1, text)) => ScalarValue::Utf8(Some(super::json::normalize(utf8(text)?)?)),
             _ => return Err(invalid_binary(pg_type)),
@@ -495,43 +502,48 @@ fn decode_numeric(bytes: &[u8]) -> Result<ScalarValue> {
 /// Decodes a binary array. Its header has the number of dimensions, flags and the element type, followed by the length
 /// and lower bound of each dimension.
 fn decode_array(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
-    let bad = || invalid_binary(pg_type);
+    let invalid = || invalid_binary(pg_type);
     let mut rest = bytes;
-    let word = |rest: &mut &[u8]| -> Result<i32> {
-        let (head, tail) = rest.split_first_chunk::<4>().ok_or_else(bad)?;
+    let read_i32 = |rest: &mut &[u8]| -> Result<i32> {
+        let (head, tail) = rest.split_first_chunk::<4>().ok_or_else(invalid)?;
         *rest = tail;
         Ok(i32::from_be_bytes(*head))
     };
-    let dimensions = usize::try_from(word(&mut rest)?).ok().filter(|count| *count <= 6).ok_or_else(bad)?;
-    word(&mut rest)?;
-    let element = PgType::from_oid(word(&mut rest)?.cast_unsigned()).ok_or_else(bad)?;
+
+    // Read the header. The flags and the lower bounds are ignored.
+    let dimensions = usize::try_from(read_i32(&mut rest)?).ok().filter(|count| *count <= 6).ok_or_else(invalid)?;
+    read_i32(&mut rest)?;
+    let element = PgType::from_oid(read_i32(&mut rest)?.cast_unsigned()).ok_or_else(invalid)?;
     let mut lengths = Vec::with_capacity(dimensions);
-    let mut total = 1usize;
+    let mut element_count = 1usize;
     for _ in 0..dimensions {
-        let length = usize::try_from(word(&mut rest)?).map_err(|_| bad())?;
-        word(&mut rest)?;
-        total = total.checked_mul(length).ok_or_else(bad)?;
+        let length = usize::try_from(read_i32(&mut rest)?).map_err(|_| invalid())?;
+        read_i32(&mut rest)?;
+        element_count = element_count.checked_mul(length).ok_or_else(invalid)?;
         lengths.push(length);
     }
-    // Every element takes at least four bytes, which bounds the allocation below.
     if dimensions == 0 {
-        total = 0;
+        element_count = 0;
     }
-    if total.checked_mul(4).is_none_or(|needed| needed > rest.len()) {
-        return Err(bad());
+
+    // Every element takes at least four bytes, which bounds the allocation below.
+    if element_count.checked_mul(4).is_none_or(|needed| needed > rest.len()) {
+        return Err(invalid());
     }
-    let mut values = Vec::with_capacity(total);
-    for _ in 0..total {
-        let length = word(&mut rest)?;
+    let mut values = Vec::with_capacity(element_count);
+    for _ in 0..element_count {
+        let length = read_i32(&mut rest)?;
         if length == -1 {
             values.push(ScalarValue::Null);
             continue;
         }
-        let length = usize::try_from(length).ok().filter(|length| *length <= rest.len()).ok_or_else(bad)?;
+        let length = usize::try_from(length).ok().filter(|length| *length <= rest.len()).ok_or_else(invalid)?;
         let (value, tail) = rest.split_at(length);
         values.push(from_binary(element, value)?);
         rest = tail;
     }
+
+    // Nest the elements, from the innermost dimension outward.
     for length in lengths.iter().skip(1).rev() {
         let mut lists = Vec::new();
         for chunk in values.chunks(*length.max(&1)) {
@@ -539,5 +551,5 @@ fn decode_array(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
         }
         values = lists;
     }
-    if rest.is_empty() { build_list(values, element) } else { Err(bad()) }
+    if rest.is_empty() { build_list(values, element) } else { Err(invalid()) }
 }

@@ -128,9 +128,10 @@ fn cast_array(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
 }
 
 fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
-    if let Some(better) = required_cast(array.data_type(), target.pg_type) {
-        return cell_writer(&cast_array(array, &better)?, target);
+    if let Some(cast_type) = required_cast(array.data_type(), target.pg_type) {
+        return cell_writer(&cast_array(array, &cast_type)?, target);
     }
+
     match array.data_type() {
         DataType::Null => Ok(Box::new(|_, _| Ok(()))),
         DataType::Boolean => Ok(bool_writer(array, target)),
@@ -239,6 +240,7 @@ where
             })
         };
     }
+
     if pg_type.is_oid_alias() && !target.binary {
         return Ok(Box::new(move |row, out| {
             let oid = u32::try_from(array.value(row).into()).map_err(|_| out_of_range())?;
@@ -246,6 +248,7 @@ where
             Ok(())
         }));
     }
+    // A "char" is the same single byte in both formats.
     if pg_type == PgType::CHAR {
         return Ok(Box::new(move |row, out| {
             out.put_u8(array.value(row).into() as u8);
@@ -258,6 +261,8 @@ where
             Ok(())
         }));
     }
+
+    // In the binary format, the value is converted to the type that the client expects.
     Ok(match pg_type {
         PgType::INT2 => binary!(i16),
         PgType::INT4 => binary!(i32),
@@ -378,10 +383,12 @@ fn text_writer<A: Send + Sync + 'static>(
     target: &ColumnFormat,
     value: fn(&A, usize) -> &str,
 ) -> Result<CellWriter> {
+    // These types are stored as text, but their binary format is not the text itself.
     if target.binary {
         match target.pg_type {
             PgType::JSONB => {
                 return Ok(Box::new(move |row, out| {
+                    // The version of the format.
                     out.put_u8(1);
                     out.put_slice(value(&array, row).as_bytes());
                     Ok(())
@@ -420,17 +427,18 @@ fn text_writer<A: Send + Sync + 'static>(
             _ => {}
         }
     }
-    let one_byte = target.pg_type == PgType::CHAR;
-    let binary = target.binary;
+
+    let is_char = target.pg_type == PgType::CHAR;
+    let is_binary = target.binary;
     Ok(Box::new(move |row, out| {
         let text = value(&array, row).as_bytes();
         // "char" holds one byte. An empty string represents the zero byte, which prints as nothing.
-        match (one_byte, text.len()) {
+        match (is_char, text.len()) {
             (false, _) | (true, 1) => out.put_slice(text),
-            (true, 0) if binary => out.put_u8(0),
+            (true, 0) if is_binary => out.put_u8(0),
             (true, 0) => {}
             // A byte above 127 is stored as `\ooo`.
-            (true, 4) if text[0] == b'\\' => match binary {
+            (true, 4) if text[0] == b'\\' => match is_binary {
                 true => out.put_u8(text[1..].iter().fold(0, |byte, digit| (byte << 3) | (digit & 7))),
                 false => out.put_slice(text),
             },
@@ -542,23 +550,27 @@ fn timestamp_writer(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Colu
         TimeUnit::Microsecond => array.as_primitive::<datatypes::TimestampMicrosecondType>().values().clone(),
         TimeUnit::Nanosecond => array.as_primitive::<datatypes::TimestampNanosecondType>().values().clone(),
     };
-    let tick = unit_nanos(unit);
-    let per_second = 1_000_000_000 / tick;
+    let tick_nanos = unit_nanos(unit);
+    let per_second = 1_000_000_000 / tick_nanos;
     // In microseconds, the extreme values represent PostgreSQL's infinities.
-    let infinite = move |value: i64| unit == TimeUnit::Microsecond && (value == i64::MAX || value == i64::MIN);
+    let is_infinite = move |value: i64| unit == TimeUnit::Microsecond && (value == i64::MAX || value == i64::MIN);
+
+    // The binary format counts microseconds since 2000-01-01.
     if target.binary && !is_text(target.pg_type) {
         return Box::new(move |row, out| {
             let value = values[row];
-            if infinite(value) {
+            if is_infinite(value) {
                 out.put_i64(value);
                 return Ok(());
             }
-            let micros = if tick >= 1000 { value.checked_mul(tick / 1000) } else { Some(round_div(value, 1000)) };
+            let micros =
+                if tick_nanos >= 1000 { value.checked_mul(tick_nanos / 1000) } else { Some(round_div(value, 1000)) };
             let micros = micros.and_then(|micros| micros.checked_sub(PG_EPOCH_US));
             out.put_i64(micros.ok_or_else(|| error!(DatetimeFieldOverflow, "timestamp out of range"))?);
             Ok(())
         });
     }
+
     let settings = Arc::clone(&target.settings);
     let zone = match target.pg_type {
         PgType::TIMESTAMP => None,
@@ -568,11 +580,11 @@ fn timestamp_writer(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Colu
     let zone = zone.map(|zone| if zone == TimeZone::UTC { TimeZone::UTC } else { zone });
     Box::new(move |row, out| {
         let value = values[row];
-        if infinite(value) {
+        if is_infinite(value) {
             out.put_slice(if value > 0 { b"infinity" } else { b"-infinity" });
             return Ok(());
         }
-        let nanos = value.rem_euclid(per_second) * tick;
+        let nanos = value.rem_euclid(per_second) * tick_nanos;
         time::put_timestamp(out, value.div_euclid(per_second), nanos as u32, zone, &settings);
         Ok(())
     })

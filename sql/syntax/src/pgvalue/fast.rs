@@ -257,6 +257,7 @@ impl TimestampEncoder {
         let fraction = fraction * self.tick_nanos;
         let day = local.div_euclid(DAY_S) - self.first_day;
         let seconds = local.rem_euclid(DAY_S) as u32;
+
         // `2016-01-01 00:00:00.123456789+00`
         cell[4..14].copy_from_slice(&self.dates[day as usize]);
         cell[14] = b' ';
@@ -265,6 +266,8 @@ impl TimestampEncoder {
         write_two_digits(&mut cell[18..20], seconds / 60 % 60);
         cell[20] = b':';
         write_two_digits(&mut cell[21..23], seconds % 60);
+
+        // The fraction has no trailing zeros.
         let mut end = 23;
         if fraction > 0 {
             cell[end] = b'.';
@@ -278,11 +281,13 @@ impl TimestampEncoder {
                 end += 1;
             }
         }
+
         if self.zoned {
             cell[end] = if self.east_s < 0 { b'-' } else { b'+' };
             write_two_digits(&mut cell[end + 1..end + 3], (self.east_s.unsigned_abs() / 3600) as u32);
             end += 3;
         }
+
         cell[..PREFIX_BYTES].copy_from_slice(&((end - PREFIX_BYTES) as u32).to_be_bytes());
         end
     }

@@ -75,9 +75,10 @@ fn parse_value(rest: &mut &str, depth: usize, budget: &mut ExpansionBudget) -> R
     if depth > DEPTH_MAX {
         fail!(StatementTooComplex, "json value is nested more than {DEPTH_MAX} levels deep");
     }
+
     *rest = rest.trim_start();
-    let broken = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
-    match rest.bytes().next().ok_or_else(broken)? {
+    let invalid = || error!(InvalidTextRepresentation, "invalid input syntax for type json");
+    match rest.bytes().next().ok_or_else(invalid)? {
         b'"' => parse_string(rest).map(Json::Text),
         b'[' => {
             let mut items = Vec::new();
@@ -94,7 +95,7 @@ fn parse_value(rest: &mut &str, depth: usize, budget: &mut ExpansionBudget) -> R
             *rest = rest[1..].trim_start();
             while !rest.starts_with('}') {
                 let name = parse_string(rest)?;
-                *rest = rest.trim_start().strip_prefix(':').ok_or_else(broken)?;
+                *rest = rest.trim_start().strip_prefix(':').ok_or_else(invalid)?;
                 fields.push((name, parse_value(rest, depth + 1, budget)?));
                 skip_separator(rest);
             }
@@ -111,6 +112,7 @@ fn parse_value(rest: &mut &str, depth: usize, budget: &mut ExpansionBudget) -> R
                 "false" => Json::Bool(false),
                 number => {
                     let digits = normalize_number(number)?;
+                    // An exponent is written out as zeros, so a short text can become a very long one.
                     budget.charge(digits.len().saturating_sub(number.len()), "the zeros of a JSON value's numbers")?;
                     Json::Number(digits)
                 }

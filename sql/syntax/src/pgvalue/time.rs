@@ -188,9 +188,11 @@ pub(super) fn put_timestamp(
     let days = local.div_euclid(DAY_S);
     let seconds = local.rem_euclid(DAY_S) as u32;
     let (year, month, day) = civil_from_days(days);
-    let (year, before_christ) = split_era(year);
+    let (year, is_before_christ) = split_era(year);
+
     let mut text = StackBuffer::new();
     if settings.date_style == DateStyle::Postgres {
+        // Day 0, 1970-01-01, was a Thursday.
         text.push_str(WEEKDAYS[(days + 4).rem_euclid(7) as usize]);
         text.push(b' ');
         if settings.date_order == DateOrder::Dmy {
@@ -211,6 +213,7 @@ pub(super) fn put_timestamp(
         text.push(b' ');
         text.push_time(seconds, nanos);
     }
+
     match zone {
         Some(_) if settings.date_style == DateStyle::Iso => text.push_offset(offset),
         Some(zone) => {
@@ -219,7 +222,7 @@ pub(super) fn put_timestamp(
         }
         None => {}
     }
-    if before_christ {
+    if is_before_christ {
         text.push_str(" BC");
     }
     text.flush(out);

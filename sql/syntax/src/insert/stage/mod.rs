@@ -127,13 +127,13 @@ impl TableNameIndex {
         (self.state.hash_one(name) >> 32) as u32
     }
 
-    /// Looks up a table's index by the hash of its name. `is` checks each candidate index, to rule out collisions.
-    fn find(&self, hash: u32, is: impl Fn(u32) -> bool) -> Option<u32> {
+    /// Looks up a table's index by the hash of its name. `has_name` checks each candidate, to rule out collisions.
+    fn find(&self, hash: u32, has_name: impl Fn(u32) -> bool) -> Option<u32> {
         let mask = self.slots.len().checked_sub(1)?;
         let mut at = hash as usize & mask;
         loop {
             let ordinal = self.slots[at].checked_sub(1)?;
-            if self.hashes[ordinal as usize] == hash && is(ordinal) {
+            if self.hashes[ordinal as usize] == hash && has_name(ordinal) {
                 return Some(ordinal);
             }
             at = (at + 1) & mask;
@@ -194,9 +194,10 @@ impl StagedRows {
     fn predict_table(&self, name: &[u8]) -> Option<u32> {
         let next = if self.last_table as usize + 1 < self.tables.len() { self.last_table + 1 } else { 0 };
         // Similar names tend to differ at the end, so compare the last byte first.
-        let same = |known: &[u8]| known.last() == name.last() && known == name;
-        let is = |ordinal: &u32| self.tables.get(*ordinal as usize).is_some_and(|table| same(table.name.as_bytes()));
-        [next, self.last_table].into_iter().find(is)
+        let is_same = |known: &[u8]| known.last() == name.last() && known == name;
+        let has_name =
+            |ordinal: &u32| self.tables.get(*ordinal as usize).is_some_and(|table| is_same(table.name.as_bytes()));
+        [next, self.last_table].into_iter().find(has_name)
     }
 
     /// Finds or adds the table with this name. Returns its index and whether it was added.
@@ -204,11 +205,13 @@ impl StagedRows {
         if let Some(ordinal) = self.predict_table(name.as_bytes()) {
             return (ordinal, false);
         }
-        let is = |ordinal: u32| self.tables.get(ordinal as usize).is_some_and(|table| table.name == name);
+
+        let has_name = |ordinal: u32| self.tables.get(ordinal as usize).is_some_and(|table| table.name == name);
         let hash = self.by_name.hash(name);
-        if let Some(ordinal) = self.by_name.find(hash, is) {
+        if let Some(ordinal) = self.by_name.find(hash, has_name) {
             return (ordinal, false);
         }
+
         self.by_name.push(hash);
         if self.tables.len() == self.tables.capacity() {
             // Grow aggressively, since many tables suggest that more will follow. Unused capacity is cheap, but moving
@@ -257,8 +260,8 @@ impl StagedRows {
     /// delimiters `ends` follows it. Returns its length in bytes.
     fn push_tick(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
         let (tick, length) = crate::literal::leading_integer(text)?;
-        let ended = text.get(length).is_some_and(|byte| ends.contains(byte));
-        if !ended || is_in_1970(tick, self.precision) || check_key(tick, self.precision, self.keep).is_err() {
+        let is_delimited = text.get(length).is_some_and(|byte| ends.contains(byte));
+        if !is_delimited || is_in_1970(tick, self.precision) || check_key(tick, self.precision, self.keep).is_err() {
             return None;
         }
         self.keys.push(tick);
@@ -284,6 +287,7 @@ impl StagedRows {
             Literal::Binary(bytes) => return crate::literal::binary_timestamp(bytes, self.precision).map(Some),
             _ => {}
         }
+
         self.key.clear();
         self.rules.append(&mut self.key, literal, reading)?;
         let tick = self.key.integer(0);
@@ -332,20 +336,25 @@ impl RowStage {
         child: Option<(&str, Vec<(ColumnId, Value)>)>,
         columns: Option<&[ColumnName]>,
     ) -> Result<RowTarget> {
+        // The name is `None` if the rows go to a super table, and each names its own child table.
         let (relation, name) = match (&resolved.table, &child) {
             (Table::Relation(relation), Some((name, _))) => (relation, Some((*name).to_owned())),
             (Table::Relation(relation), None) if relation.kind == RelationKind::Super => (relation, None),
             (Table::Relation(relation), None) => (relation, Some(relation.series().to_owned())),
             (Table::Child(child), _) => (&child.parent, Some(child.name.clone())),
         };
-        let slots =
-            slots::map_slots(relation, columns, name.is_none(), !resolved.rules.is_lenient && !self.needs_tags, table)?;
-        let at = *self.positions.entry(relation.suid).or_insert_with(|| {
+        let tags_suffice = !resolved.rules.is_lenient && !self.needs_tags;
+        let slots = slots::map_slots(relation, columns, name.is_none(), tags_suffice, table)?;
+
+        // All targets of one relation share a buffer.
+        let relation_index = *self.positions.entry(relation.suid).or_insert_with(|| {
             self.relations.push(StagedRows::new(resolved, relation));
             self.relations.len() - 1
         });
-        let rows = &mut self.relations[at];
+        let rows = &mut self.relations[relation_index];
         rows.keeps_tables |= name.is_some();
+
+        // The first USING clause for a child table supplies its tags. Those of later ones are compared with them.
         let ordinal = name
             .map(|name| -> Result<u32> {
                 let ordinal = rows.intern_table(&name).0;
@@ -358,17 +367,20 @@ impl RowStage {
                 Ok(ordinal)
             })
             .transpose()?;
-        let given = |index: usize, column: &Column| {
+
+        // An omitted NOT NULL column is only noted here. `end_row` reports it for each row.
+        let is_given = |index: usize, column: &Column| {
             slots.contains(&Slot::Column(index)) || (column.id == ColumnId::KEY && slots.contains(&Slot::Key))
         };
-        let required = |(index, column): (usize, &Column)| {
-            let key = relation.is_time_series() && column.id == ColumnId::KEY;
-            (key || (!column.nullable && !super::has_default(relation, column))) && !given(index, column)
+        let is_missing = |(index, column): (usize, &Column)| {
+            let is_key = relation.is_time_series() && column.id == ColumnId::KEY;
+            (is_key || (!column.nullable && !super::has_default(relation, column))) && !is_given(index, column)
         };
-        let missing = relation.columns.iter().enumerate().find(|pair| required(*pair));
+        let missing = relation.columns.iter().enumerate().find(|pair| is_missing(*pair));
         let missing = missing.map(|(_, column)| column.name.clone());
+
         Ok(RowTarget {
-            relation: at,
+            relation: relation_index,
             table: ordinal,
             slots,
             missing_not_null: missing,
@@ -442,19 +454,19 @@ impl RowStage {
     /// and the byte offset of the comma or parenthesis after the last one.
     pub fn put_plain(&mut self, target: &RowTarget, from: usize, text: &str) -> (usize, usize) {
         let rows = &mut self.relations[target.relation];
-        let mut taken = 0;
+        let mut count = 0;
         let mut end = 0;
         let mut at = 0;
         for slot in target.slots.get(from..).unwrap_or_default() {
             let Some(length) = rows.push_plain(*slot, &text[at..]) else { break };
-            taken += 1;
+            count += 1;
             end = at + length;
             if text.as_bytes().get(end) != Some(&b',') {
                 break;
             }
             at = end + 1;
         }
-        (taken, end)
+        (count, end)
     }
 
     /// Adds one value in PostgreSQL's binary format to the current row.
@@ -498,12 +510,13 @@ impl RowStage {
     /// outside the retention period (KEEP).
     pub fn put(&mut self, target: &RowTarget, slot: Slot, literal: Literal<'_>) -> Result<()> {
         let rows = &mut self.relations[target.relation];
-        let null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
-        let absent = matches!(literal, Literal::Absent);
+        let is_null = matches!(literal, Literal::Null | Literal::Value(Value::Null));
+        let is_absent = matches!(literal, Literal::Absent);
         let rules = rows.rules;
+
         match slot {
             Slot::Key => {
-                if null || absent {
+                if is_null || is_absent {
                     return Err(not_null_violation(&rows.relation.columns[0].name, &rows.relation.name));
                 }
                 let Some(tick) = rows.key_ticks(literal, &self.context)? else {
@@ -516,7 +529,7 @@ impl RowStage {
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
                 // An absent value is replaced with the column's default later.
-                let is_missing = null || absent && !super::has_default(&rows.relation, column);
+                let is_missing = is_null || is_absent && !super::has_default(&rows.relation, column);
                 if !column.nullable && (is_missing || rules.is_null_text(literal, column.data_type)) {
                     return Err(not_null_violation(&column.name, &rows.relation.name));
                 }
@@ -540,10 +553,13 @@ impl RowStage {
         if target.table.is_none() && matches!(self.relations[target.relation].name, RowTable::Missing) {
             self.put_name_from_tags(target);
         }
+
         let rows = &mut self.relations[target.relation];
         if let Some(column) = &target.missing_not_null {
             return Err(not_null_violation(column, &rows.relation.name));
         }
+
+        // The first row of a child table supplies its tags. Those of later rows are compared with them.
         let ordinal = match (target.table, rows.name) {
             (Some(ordinal), _) => ordinal,
             (None, RowTable::Existing(ordinal)) => rows.compare_row_tags(ordinal, &self.context).map(|()| ordinal)?,
@@ -553,6 +569,7 @@ impl RowStage {
             }
             (None, RowTable::Missing) => return Err(not_null_violation("tbname", &rows.relation.name)),
         };
+
         rows.last_table = ordinal;
         rows.ordinals.push(ordinal);
         rows.rows += 1;
@@ -585,6 +602,8 @@ impl StagedRows {
         let count = std::mem::take(&mut self.rows);
         // The next batch will probably have a similar size.
         self.expected_rows = count.min(RESERVED_ROWS_MAX);
+
+        // A column that no row has given is left out. The others are padded to the last row.
         let builders = self.columns.iter_mut().map(Option::take);
         let columns = self.relation.columns.iter().zip(builders).filter_map(|(column, builder)| {
             let mut builder = builder?;
@@ -594,8 +613,10 @@ impl StagedRows {
             Some(WriteColumn { id: column.id, data_type, values, absent })
         });
         let columns = columns.collect();
+
         let keys = std::mem::take(&mut self.keys);
         let keys = if self.relation.is_time_series() { Keys::Given(keys) } else { Keys::Assigned(count) };
+
         let tables = if self.keeps_tables {
             self.tables.clone()
         } else {
@@ -605,6 +626,7 @@ impl StagedRows {
         };
         let ordinals = std::mem::take(&mut self.ordinals);
         let ordinals = if tables.len() > 1 { ordinals } else { Vec::new() };
+
         let suid = self.relation.suid;
         let version = self.relation.version;
         InsertBatch {

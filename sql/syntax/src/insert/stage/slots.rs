@@ -7,6 +7,9 @@ use super::Slot;
 use crate::statement::{ColumnName, TableName};
 
 /// Resolves a statement's column list to the destination of each value in a row. No list means all columns.
+///
+/// `by_name` is set for an insert into a super table, in which each row identifies its child table. That takes the
+/// column `tbname`, or any tag if `tags_suffice` is set.
 pub(super) fn map_slots(
     relation: &Relation,
     columns: Option<&[ColumnName]>,
@@ -21,10 +24,12 @@ pub(super) fn map_slots(
         }
         return Ok((0..relation.columns.len()).map(column).collect());
     };
+
     let mut slots = Vec::with_capacity(columns.len());
     for name in columns {
         let found = relation.columns.iter().position(|column| column.name == name.name).map(column);
         let tag = || relation.tags.iter().position(|tag| tag.name == name.name).map(Slot::Tag);
+        // A column takes precedence over `tbname` and the tags.
         let slot = match found {
             Some(slot) => slot,
             None if by_name && name.name == "tbname" => Slot::TableName,
@@ -55,6 +60,7 @@ pub(super) fn map_slots(
         }
         slots.push(slot);
     }
+
     let names_table = |slot: &Slot| *slot == Slot::TableName || tags_suffice && matches!(slot, Slot::Tag(_));
     if by_name && !slots.iter().any(names_table) {
         return Err(missing_tbname(relation, table));

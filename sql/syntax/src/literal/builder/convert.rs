@@ -13,8 +13,8 @@ impl ColumnBuilder {
     pub(super) fn append_text(&mut self, text: &str, reading: &LiteralContext) -> Result<()> {
         match self.data_type {
             DataType::Timestamp => {
-                let read = if self.is_key { time::parse_timestamp } else { time::parse_non_key_timestamp };
-                let ticks = read(text, self.precision, reading)?;
+                let parse = if self.is_key { time::parse_timestamp } else { time::parse_non_key_timestamp };
+                let ticks = parse(text, self.precision, reading)?;
                 self.push_integer(i128::from(ticks));
             }
             DataType::Date => {
@@ -49,6 +49,7 @@ impl ColumnBuilder {
                 }
                 self.push_bytes(text.as_bytes())?;
             }
+            // Only integer types remain.
             _ => {
                 let (min, max) = self.bounds();
                 let value = number::parse_integer(text, min, max, pg_type_name(self.data_type))?;
@@ -71,13 +72,18 @@ impl ColumnBuilder {
 
     /// Stores a number literal.
     pub(super) fn append_number(&mut self, digits: &str) -> Result<()> {
-        let whole = digits.bytes().skip(usize::from(digits.starts_with(['-', '+']))).all(|byte| byte.is_ascii_digit());
+        let is_integer =
+            digits.bytes().skip(usize::from(digits.starts_with(['-', '+']))).all(|byte| byte.is_ascii_digit());
+
         match self.data_type {
             DataType::Float => self.push_float4(InputRules::COLUMN.parse_float(digits, "real")?),
             DataType::Double => self.push_float(InputRules::COLUMN.parse_float(digits, "double precision")?),
             DataType::Decimal(..) => self.append_decimal(digits)?,
-            DataType::Bool if whole => self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9')))),
-            DataType::Timestamp if whole => {
+            // Any integer other than zero is true.
+            DataType::Bool if is_integer => {
+                self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9'))))
+            }
+            DataType::Timestamp if is_integer => {
                 let ticks = number::parse_integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone");
                 self.push_integer(ticks.map_err(|_| {
                     error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", value_excerpt(digits))
@@ -92,13 +98,14 @@ impl ColumnBuilder {
                 self.push_bytes(text.as_bytes())?;
             }
             DataType::Bool | DataType::Timestamp | DataType::Date | DataType::Json | DataType::Jsonb => {
-                return Err(self.type_mismatch(if whole { "integer" } else { "numeric" }));
+                return Err(self.type_mismatch(if is_integer { "integer" } else { "numeric" }));
             }
             DataType::Varbinary(_) | DataType::Geometry(_) => return Err(self.type_mismatch("integer")),
+            // Only integer types remain. A fraction is rounded.
             _ => {
                 let (min, max) = self.bounds();
                 let name = pg_type_name(self.data_type);
-                let value = if whole {
+                let value = if is_integer {
                     number::parse_integer(digits, min, max, name)?
                 } else {
                     let value = number::parse_decimal(digits, 0, name)?;

@@ -171,10 +171,13 @@ impl ColumnBuilder {
             self.finish_row();
             return Ok(());
         }
+
         if reading.has_safe_defaults {
             self.check_epoch_number(literal, reading)?;
         }
+
         match literal {
+            // `push_empty` and `append_value` finish the row themselves.
             Literal::Null => self.push_empty(true, false),
             Literal::Absent => self.push_empty(true, true),
             _ if postgres_types::includes(self.data_type) => {
@@ -226,20 +229,20 @@ impl ColumnBuilder {
     /// Appends the number at the start of `text` to a numeric column, if it fits the type and one of the delimiters
     /// `ends` follows. Returns its length in bytes, or `None` if nothing was appended.
     pub fn push_number(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
-        let ended = |length: usize| text.get(length).is_some_and(|byte| ends.contains(byte));
+        let is_delimited = |length: usize| text.get(length).is_some_and(|byte| ends.contains(byte));
         let length = match &mut self.store {
             Store::F64(v) => {
                 let (value, length) = fast_float2::parse_partial::<f64, _>(text).ok()?;
-                v.push(Some(value).filter(|value| value.is_finite() && ended(length))?);
+                v.push(Some(value).filter(|value| value.is_finite() && is_delimited(length))?);
                 length
             }
             Store::F32(v) => {
                 let (value, length) = fast_float2::parse_partial::<f32, _>(text).ok()?;
-                v.push(Some(value).filter(|value| value.is_finite() && ended(length))?);
+                v.push(Some(value).filter(|value| value.is_finite() && is_delimited(length))?);
                 length
             }
             _ => {
-                let (value, length) = number::leading_integer(text).filter(|(_, length)| ended(*length))?;
+                let (value, length) = number::leading_integer(text).filter(|(_, length)| is_delimited(*length))?;
                 self.push_if_fits(value)?;
                 length
             }
@@ -396,11 +399,12 @@ impl ColumnBuilder {
     /// Does not panic, because every value was validated when it was appended.
     #[must_use]
     pub fn finish(self) -> (ArrayRef, Option<BooleanBuffer>) {
-        let nulls = self.valid.map(|mut valid| NullBuffer::new(valid.finish()));
-        let absent = self.absent.map(|mut absent| absent.finish());
         fn primitive<T: ArrowPrimitiveType>(values: Vec<T::Native>, nulls: Option<NullBuffer>) -> ArrayRef {
             Arc::new(PrimitiveArray::<T>::new(ScalarBuffer::from(values), nulls))
         }
+
+        let nulls = self.valid.map(|mut valid| NullBuffer::new(valid.finish()));
+        let absent = self.absent.map(|mut absent| absent.finish());
         let array: ArrayRef = match (self.store, self.data_type) {
             (Store::Bool(v), _) => Arc::new(BooleanArray::new(BooleanBuffer::from(v), nulls)),
             (Store::I8(v), _) => primitive::<Int8Type>(v, nulls),
@@ -524,19 +528,21 @@ impl ColumnBuilder {
         }
     }
 
-    fn push_empty(&mut self, null: bool, absent: bool) {
+    fn push_empty(&mut self, is_null: bool, is_absent: bool) {
         each!(&mut self.store, v => v.push(Default::default()), offsets, data => offsets.push(data.len() as i32));
+
+        // A bitmap is allocated when a row first needs it, and is then filled in for the earlier rows.
         let rows = self.rows;
         let new_bitmap = |value| {
             let mut bits = BooleanBufferBuilder::new(rows + 1);
             bits.append_n(rows, value);
             bits
         };
-        if null || self.valid.is_some() {
-            self.valid.get_or_insert_with(|| new_bitmap(true)).append(!null);
+        if is_null || self.valid.is_some() {
+            self.valid.get_or_insert_with(|| new_bitmap(true)).append(!is_null);
         }
-        if absent || self.absent.is_some() {
-            self.absent.get_or_insert_with(|| new_bitmap(false)).append(absent);
+        if is_absent || self.absent.is_some() {
+            self.absent.get_or_insert_with(|| new_bitmap(false)).append(is_absent);
         }
         self.rows += 1;
     }
@@ -595,7 +601,10 @@ impl ColumnBuilder {
             }
             _ => bytes,
         };
-        let too_long = |what: String| Err(error!(StringDataRightTruncation, "value too long for type {what}"));
+
+        // `Varchar` and the binary types limit bytes. The other types limit characters.
+        let too_long =
+            |type_name: String| Err(error!(StringDataRightTruncation, "value too long for type {type_name}"));
         match self.data_type {
             DataType::Varchar(max) if bytes.len() > max as usize => {
                 return too_long(format!("character varying({max})"));
@@ -613,6 +622,7 @@ impl ColumnBuilder {
             DataType::Geometry(max) if bytes.len() > max as usize => return too_long(format!("geometry({max})")),
             _ => {}
         }
+
         if let Store::Bytes { offsets, data } = &mut self.store {
             if data.len() + bytes.len() > TEXT_BYTES_MAX {
                 return Err(error!(

@@ -171,8 +171,11 @@ impl BlockParser<'_> {
         if self.cursor.is_token(&Token::SemiColon) {
             return Ok(Step::RaiseAgain);
         }
+
         let severity =
             self.cursor.eat_any(&["EXCEPTION", "WARNING", "NOTICE", "INFO", "LOG", "DEBUG"]).unwrap_or("EXCEPTION");
+
+        // A format with its values, or a condition, which is short for `USING ERRCODE = condition`.
         let mut format = String::new();
         let mut options = Vec::new();
         let mut values = Vec::new();
@@ -188,23 +191,24 @@ impl BlockParser<'_> {
             options.push("ERRCODE");
             values.push(self.parse(format!("SELECT {}", quote_literal(&condition)), 0)?);
         }
+
+        // `%%` is a literal percent sign. A NUL stands in for it while the format is split at its placeholders.
         let pieces: Vec<_> = format.replace("%%", "\0").split('%').map(|piece| piece.replace('\0', "%")).collect();
         if pieces.len() - 1 + options.len() != values.len() {
             fail!(SyntaxError, "RAISE needs one value for each % in its message");
         }
+
         let mut has_option = self.cursor.eat("USING");
         while has_option {
-            options.push(
-                self.cursor
-                    .eat_any(&["MESSAGE", "DETAIL", "HINT", "ERRCODE"])
-                    .ok_or_else(|| self.refuse("this option of RAISE"))?,
-            );
+            let option = self.cursor.eat_any(&["MESSAGE", "DETAIL", "HINT", "ERRCODE"]);
+            options.push(option.ok_or_else(|| self.refuse("this option of RAISE"))?);
             if !self.cursor.eat_token(&Token::Assignment) {
                 self.cursor.expect_token(&Token::Eq)?;
             }
             values.push(self.sql("SELECT ", ends_value)?);
             has_option = self.cursor.eat_token(&Token::Comma);
         }
+
         Ok(Step::Raise(Raise { severity, pieces, options, values }))
     }
 

@@ -25,10 +25,12 @@ pub(super) fn table_constraint(cursor: &mut Cursor<'_>) -> Result<Constraint> {
 pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Result<Option<Constraint>> {
     let name = cursor.eat("CONSTRAINT").then(|| cursor.identifier()).transpose()?;
     let position = cursor.position();
+    // A column's constraint has no column list.
     let columns = |cursor: &mut Cursor<'_>| match column {
         Some(name) => Ok(vec![ColumnName { name: name.to_owned(), position }]),
         None => cursor.parenthesized(Cursor::column),
     };
+
     let is_composite = cursor.is(0, "COMPOSITE");
     let kind = if let Some(word) = cursor.eat_any(&["PRIMARY", "COMPOSITE", "UNIQUE"]) {
         let primary = word != "UNIQUE";
@@ -54,9 +56,11 @@ pub(super) fn constraint(cursor: &mut Cursor<'_>, column: Option<&str>) -> Resul
     } else {
         return Ok(None);
     };
-    let not_valid = cursor.eat_all(&["NOT", "VALID"]);
+
+    // NOT VALID may come before or after the deferral clauses.
+    let is_not_valid = cursor.eat_all(&["NOT", "VALID"]);
     let deferral = deferral(cursor)?;
-    let validated = !not_valid && !cursor.eat_all(&["NOT", "VALID"]);
+    let validated = !is_not_valid && !cursor.eat_all(&["NOT", "VALID"]);
     match kind {
         ConstraintKind::Check(_) if deferral != Deferral::NotDeferrable => {
             Err(cursor.unsupported("a deferrable CHECK"))

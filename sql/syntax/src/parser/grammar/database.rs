@@ -270,6 +270,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
     if let Some((_, accepted)) = UNSUPPORTED_OPTIONS.iter().find(|(known, _)| *known == name) {
         return unsupported_option(cursor, name, accepted);
     }
+
     if let Some(option) = NUMBER_OPTIONS.iter().find(|option| option.name == name) {
         if alter && !option.alterable {
             return Err(immutable_option(cursor, &name));
@@ -277,17 +278,20 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         cursor.skip();
         cursor.eat_token(&Token::Eq);
         let value = integer_in_range(cursor, &name, &option.range)?;
+        // The number of hours may be written with its unit.
         if name == "KEEP_TIME_OFFSET" {
             cursor.eat("H");
         }
         return Ok((option.make)(value));
     }
+
     if !OTHER_OPTIONS.contains(&name.as_str()) && !IGNORED_OPTIONS.contains(&name.as_str()) {
         return Err(cursor.unexpected());
     }
     if alter && matches!(name.as_str(), "PRECISION" | "DURATION" | "DAYS") {
         return Err(immutable_option(cursor, &name));
     }
+
     cursor.skip();
     cursor.eat_token(&Token::Eq);
     match name.as_str() {
@@ -312,6 +316,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
         }
         "ENCODING" => encoding(cursor),
         "CONNECTION" | "ALLOW_CONNECTIONS" | "MAX_TABLES" | "DROP_EMPTY_TABLES" => attribute(cursor, &name),
+        // The option is one of `IGNORED_OPTIONS`. Its value is a number, a string or a name.
         _ => {
             if !matches!(cursor.peek(0).token, Token::Number(..)) && !cursor.is_string() {
                 cursor.identifier()?;

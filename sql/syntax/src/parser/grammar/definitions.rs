@@ -15,11 +15,13 @@ use crate::statement::definitions::{
 /// Parses a statement that starts with `verb`. Returns `None`, and consumes nothing, if it is about another kind of
 /// object.
 pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Option<Statement>> {
+    // The kind of object follows the verb, or `CREATE OR REPLACE`, or `COMMENT ON`.
     let or_replace = verb == "CREATE" && cursor.is(1, "OR") && cursor.is(2, "REPLACE") && cursor.is(3, "FUNCTION");
-    let start = if or_replace { 3 } else { 1 + usize::from(verb == "COMMENT") };
+    let kind_offset = if or_replace { 3 } else { 1 + usize::from(verb == "COMMENT") };
     let kinds = [("FUNCTION", Kind::Function), ("TYPE", Kind::Type), ("EXTENSION", Kind::Extension)];
-    let Some((_, kind)) = kinds.into_iter().find(|(word, _)| cursor.is(start, word)) else { return Ok(None) };
-    (0..=start).for_each(|_| cursor.skip());
+    let Some((_, kind)) = kinds.into_iter().find(|(word, _)| cursor.is(kind_offset, word)) else { return Ok(None) };
+    (0..=kind_offset).for_each(|_| cursor.skip());
+
     let mut is_tolerant =
         or_replace || verb == "DROP" && cursor.if_exists() || kind == Kind::Extension && cursor.if_not_exists();
     let names = match verb {
@@ -27,6 +29,7 @@ pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Option<St
         "DROP" => cursor.list(name)?,
         _ => vec![name(cursor)?],
     };
+
     let action = match (verb, kind) {
         ("CREATE", Kind::Function) => Action::CreateFunction(function(cursor)?),
         ("CREATE", Kind::Type) if cursor.eat_all(&["AS", "ENUM"]) => {
@@ -43,6 +46,7 @@ pub(super) fn statement(cursor: &mut Cursor<'_>, verb: &str) -> Result<Option<St
             cursor.expect("IS")?;
             Action::Comment((!cursor.eat("NULL")).then(|| cursor.string()).transpose()?)
         }
+        // Only ALTER remains.
         _ if cursor.eat_all(&["OWNER", "TO"]) => Action::SetOwner(grant::role_name(cursor)?),
         (_, Kind::Function | Kind::Type) if cursor.eat_all(&["RENAME", "TO"]) => Action::Rename(cursor.identifier()?),
         (_, Kind::Type) if cursor.eat_all(&["RENAME", "VALUE"]) => {
@@ -114,6 +118,7 @@ fn function(cursor: &mut Cursor<'_>) -> Result<SqlFunction> {
     if !cursor.is_token(&Token::LParen) {
         return Err(refuse("a function from a library"));
     }
+
     let parameters = optional_list(cursor, parameter)?;
     let mut body = None;
     cursor.expect("RETURNS")?;
@@ -123,6 +128,8 @@ fn function(cursor: &mut Cursor<'_>) -> Result<SqlFunction> {
         volatility: "VOLATILE".to_owned(),
         ..SqlFunction::default()
     };
+
+    // The clauses may come in any order. Those that are not stored have no effect.
     while !cursor.at_end() {
         if let Some(word) = cursor.eat_any(&["IMMUTABLE", "STABLE", "VOLATILE"]) {
             word.clone_into(&mut function.volatility);
@@ -148,6 +155,8 @@ fn function(cursor: &mut Cursor<'_>) -> Result<SqlFunction> {
                 .map_or_else(|| cursor.unexpected(), |word| refuse(&format!("a function with {word}"))));
         }
     }
+
+    // The body must consist of one expression.
     let body = mentions::extract_expression(&body.ok_or_else(|| cursor.unexpected())?).ok().flatten();
     function.body = body
         .filter(|text| parse_expression(&format!("({text})")).is_ok())

@@ -63,6 +63,8 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
             _ => Err(cursor.unexpected()),
         };
     };
+
+    // Order matters: an arm with a guard takes its statements before the general arm for the same word.
     match word.as_str() {
         "SELECT" | "WITH" | "CALL" if procedure::is_mentioned(cursor) => procedure::statement(cursor),
         "CREATE" | "ALTER" | "DROP" | "COMMENT" if let Some(statement) = definitions::statement(cursor, &word)? => {

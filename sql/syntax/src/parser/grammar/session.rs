@@ -21,11 +21,13 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
             Ok(Statement::SetTransaction { modes, session })
         };
     }
+
     if cursor.eat("CONSTRAINTS") {
         let names = if cursor.eat("ALL") { Vec::new() } else { cursor.list(|cursor| Ok(cursor.table()?.name))? };
         let timing = cursor.eat_any(&["DEFERRED", "IMMEDIATE"]).ok_or_else(|| cursor.unexpected())?;
         return Ok(Statement::SetConstraints(names, timing == "DEFERRED"));
     }
+
     if cursor.is(0, "SESSION") && cursor.is(1, "AUTHORIZATION") {
         if cursor.is(2, "DEFAULT") {
             super::skip_rest(cursor);
@@ -33,10 +35,13 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
         }
         return Err(cursor.unsupported("SET SESSION AUTHORIZATION"));
     }
+
+    // If `=` or TO follows SESSION, SCHEMA or ROLE, that word is the name of a setting.
     let local = cursor.eat("LOCAL");
     if !local && !matches!(cursor.peek(1).token, Token::Eq) && !cursor.is(1, "TO") {
         cursor.eat("SESSION");
     }
+
     let set = |name: &str, values| Ok(Statement::Set { name: name.to_owned(), values, local });
     if cursor.eat_all(&["TIME", "ZONE"]) {
         return set("timezone", time_zone(cursor)?);
@@ -53,6 +58,7 @@ pub(super) fn set(cursor: &mut Cursor<'_>) -> Result<Statement> {
         cursor.skip();
         return set("role", Some(vec![value(cursor)?]));
     }
+
     let name = setting_name(cursor)?;
     if cursor.is(0, "FROM") {
         return Err(cursor

@@ -94,6 +94,7 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
     if cursor.eat("DATABASES") {
         return Ok(Some(Show::Databases));
     }
+
     if cursor.is_any(&["NORMAL", "CHILD"]) {
         let kind = cursor.word_ahead().unwrap_or_default().to_lowercase();
         cursor.skip();
@@ -101,9 +102,10 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         cursor.expect("TABLES")?;
         return tables(cursor, kind, database).map(Some);
     }
+
     if cursor.eat("CREATE") {
-        let what = cursor.eat_any(&["TABLE", "STABLE", "DATABASE", "VIEW", "STREAM"]);
-        return match what {
+        let object_kind = cursor.eat_any(&["TABLE", "STABLE", "DATABASE", "VIEW", "STREAM"]);
+        return match object_kind {
             Some("STREAM") => Ok(Some(Show::CreateStream(cursor.table()?))),
             Some("DATABASE") => Ok(Some(Show::CreateDatabase(cursor.identifier()?))),
             Some("VIEW") => Ok(Some(Show::CreateView(cursor.table()?))),
@@ -111,6 +113,7 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
             None => Err(cursor.unexpected()),
         };
     }
+
     if cursor.eat_all(&["TABLE", "TAGS"]) {
         let tags = if cursor.is(0, "FROM") { Vec::new() } else { cursor.list(Cursor::identifier)? };
         cursor.expect("FROM")?;
@@ -121,6 +124,7 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
             "Tables share data files, so disk usage is reported per vgroup: see information_schema.ins_disk_usage",
         ));
     }
+    // Before a period, the word is the name of a database.
     if cursor.peek(1).token != Token::Period && cursor.eat("CARDINALITY") {
         return Ok(Some(Show::Cardinality(cursor.eat("FOR").then(|| cursor.table()).transpose()?)));
     }
@@ -134,6 +138,7 @@ fn keyword_form(cursor: &mut Cursor<'_>) -> Result<Option<Show>> {
         cursor.skip();
         return Ok(Some(Show::Compact(cursor.integer()?)));
     }
+
     cluster_form(cursor)
 }
 

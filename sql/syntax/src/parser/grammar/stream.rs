@@ -56,6 +56,7 @@ pub(super) fn stream_kind(cursor: &mut Cursor<'_>) -> Result<StreamKind> {
     }
 }
 
+/// Parses a statement that drops, alters, pauses, resumes or recomputes an existing stream or materialized view.
 fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
     let kind = stream_kind(cursor)?;
     let if_exists = cursor.if_exists();
@@ -66,6 +67,7 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
         cursor.eat("CONCURRENTLY");
     }
     let names = if verb == "DROP" { cursor.list(Cursor::table)? } else { vec![cursor.table()?] };
+
     let action = match verb {
         "DROP" => StreamAction::Drop(alter::drop_behavior(cursor)),
         "PAUSE" | "STOP" => StreamAction::Pause,
@@ -79,12 +81,14 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
             let mut bound = |word| cursor.eat(word).then(|| cursor.expr()).transpose();
             StreamAction::Recalculate(Box::new([bound("FROM")?, bound("TO")?]))
         }
+        // Only ALTER remains.
         _ if kind == StreamKind::View && (cursor.is(0, "OWNER") || cursor.is(1, "SCHEMA")) => {
             return super::objects::alter_action(cursor, ObjectKind::View, names[0].clone(), if_exists);
         }
         _ if cursor.eat_all(&["RENAME", "TO"]) => StreamAction::Rename(cursor.identifier()?),
         _ if cursor.eat_all(&["SET", "SOURCE"]) => StreamAction::SetSource(cursor.table()?),
         _ if kind == StreamKind::View && (cursor.is(2, "TIMESCALEDB") || cursor.is(2, "TSDB")) && cursor.eat("SET") => {
+            // Of TimescaleDB's options, only `materialized_only` has an effect.
             let options = super::constraint::storage_parameters(cursor).unwrap_or_default();
             super::skip_rest(cursor);
             let option = options.iter().rfind(|(option, _)| option.name.ends_with(".materialized_only"));

@@ -147,6 +147,7 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
             .unsupported(&format!("a stream with {clause}"))
             .with_hint("Use INTERVAL, and a topic for notifications."));
     }
+
     cursor.expect("INTO")?;
     create.target = cursor.table()?;
     let mut subtable = None;
@@ -154,12 +155,14 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
         if cursor.eat_any(&["SUBTABLE", "OUTPUT_SUBTABLE"]).is_some() {
             subtable = Some(text_in_parentheses(cursor)?);
         } else if cursor.eat("TAGS") {
-            let mut unnamed = keys.iter();
+            // A tag's `AS` expression must be a key of PARTITION BY: either the one at the tag's position, or the one
+            // with its name. In the latter case, the tags are put in the order of the keys.
+            let mut remaining_keys = keys.iter();
             let mut matches_by_position = true;
             let mut matches_by_name = true;
             create.tags = cursor.parenthesized(|cursor| {
                 let tag = (cursor.identifier()?, type_names::data_type(cursor)?.0);
-                let key = unnamed.next();
+                let key = remaining_keys.next();
                 if cursor.eat("AS") {
                     let value = expand_placeholders(&nested_text(cursor, true)?, None, keys)?;
                     let is_named_key = keys.contains(&value) && quote_if_needed(&tag.0) == value;
@@ -168,6 +171,7 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
                 }
                 Ok(tag)
             })?;
+
             if !matches_by_position && !matches_by_name {
                 return Err(
                     cursor.unsupported("a tag that has neither the place nor the name of a key of PARTITION BY")
@@ -180,6 +184,7 @@ fn target(cursor: &mut Cursor<'_>, create: &mut CreateStream, keys: &[String]) -
             create.columns = cursor.parenthesized(Cursor::identifier)?;
         }
     }
+
     create.query = query_text(cursor)?;
     Ok(subtable)
 }

@@ -26,6 +26,7 @@ pub(super) fn create(cursor: &mut Cursor<'_>, is_temporary: bool) -> Result<Stat
             "List the child tables in one statement: CREATE TABLE t1 USING st TAGS (…) t2 USING st TAGS (…) …",
         ));
     }
+
     let has_quoted_schema = has_quoted_schema(cursor);
     let table = objects::qualify_temporary(cursor.table()?, is_temporary)?;
     if cursor.is(0, "USING") && !stable {
@@ -37,11 +38,15 @@ pub(super) fn create(cursor: &mut Cursor<'_>, is_temporary: bool) -> Result<Stat
     if cursor.is_any(&["PARTITION", "OF"]) {
         return Err(cursor.unsupported("CREATE TABLE with PARTITION OF or OF"));
     }
+
     let mut create = CreateTable { table, if_not_exists, stable, ..CreateTable::default() };
-    let names_alone = cursor.is_token(&Token::LParen) && matches!(cursor.peek(2).token, Token::Comma | Token::RParen);
-    if !stable && (names_alone || cursor.is_any(&["AS", "WITH", "ON"])) {
-        return create_as(cursor, create, names_alone);
+    // Column names without types belong to CREATE TABLE … AS.
+    let has_only_names =
+        cursor.is_token(&Token::LParen) && matches!(cursor.peek(2).token, Token::Comma | Token::RParen);
+    if !stable && (has_only_names || cursor.is_any(&["AS", "WITH", "ON"])) {
+        return create_as(cursor, create, has_only_names);
     }
+
     elements(cursor, &mut create)?;
     create.starts_with_timestamp &= !has_quoted_schema;
     if cursor.eat("TAGS") {
@@ -187,6 +192,7 @@ fn option(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<bool> {
                 .unsupported("the table option VIRTUAL")
                 .with_hint("Instead of a virtual table, use a view that joins the tables: FULL JOIN … USING (ts)"));
         }
+        // SMA has no effect, but its columns must exist.
         "SMA" => {
             cursor.skip();
             for column in cursor.parenthesized(Cursor::column)? {

@@ -52,6 +52,7 @@ pub(super) fn consume(cursor: &mut Cursor<'_>) -> Result<Statement> {
     let topic = cursor.table()?;
     cursor.expect("GROUP")?;
     let group = text_argument(cursor)?;
+
     let after = TextArgument::Literal(String::new());
     let mut consume = Consume {
         topic,
@@ -63,6 +64,8 @@ pub(super) fn consume(cursor: &mut Cursor<'_>) -> Result<Statement> {
         wait_ms: 0,
         timeout_ms: DEFAULT_TIMEOUT_MS,
     };
+
+    // The clauses may come in any order, each at most once.
     let mut clauses = vec!["AFTER", "FROM", "LIMIT", "WAIT", "TIMEOUT"];
     while let Some(clause) = cursor.eat_any(&clauses) {
         clauses.retain(|other| *other != clause);
@@ -73,11 +76,13 @@ pub(super) fn consume(cursor: &mut Cursor<'_>) -> Result<Statement> {
                 consume.from = Some(cursor.option_value()?)
             }
             "FROM" => cursor.expect("LATEST")?,
+            // A number that does not fit becomes 0, which is refused below.
             "LIMIT" => consume.rows = cursor.integer()?.try_into().unwrap_or(0),
             "WAIT" => consume.wait_ms = duration_ms(cursor)?,
             _ => consume.timeout_ms = duration_ms(cursor)?,
         }
     }
+
     if !(1..=BATCH_ROWS_MAX).contains(&consume.rows) {
         fail!(ProgramLimitExceeded, "LIMIT must be between 1 and {BATCH_ROWS_MAX}");
     }

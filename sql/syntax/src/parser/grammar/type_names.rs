@@ -40,7 +40,8 @@ pub(super) fn data_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
 fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
     let position = cursor.position();
     let name = type_name(cursor)?;
-    let mut serial = false;
+
+    let mut is_serial = false;
     let data_type = match name.as_str() {
         "TIMESTAMP" | "TIME" => match (name.as_str(), fractional_digits(cursor)?, has_time_zone(cursor)) {
             ("TIME", _, true) => return Err(error!(FeatureNotSupported, "type timetz is not supported").at(position)),
@@ -61,13 +62,14 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         "INT4" => DataType::Int,
         "INT8" => DataType::BigInt,
         "SMALLSERIAL" | "SERIAL2" | "SERIAL" | "SERIAL4" | "BIGSERIAL" | "SERIAL8" => {
-            serial = true;
+            is_serial = true;
             match name.as_str() {
                 "SMALLSERIAL" | "SERIAL2" => DataType::SmallInt,
                 "SERIAL" | "SERIAL4" => DataType::Int,
                 _ => DataType::BigInt,
             }
         }
+        // The length is a precision in bits, of which a 4-byte float has 24.
         "FLOAT" | "REAL" | "FLOAT4" => match length(cursor)? {
             None if name == "FLOAT" => DataType::UnsizedFloat,
             Some(25..) => DataType::Double,
@@ -96,7 +98,7 @@ fn scalar_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool)> {
         }
     };
 
-    Ok((data_type, serial))
+    Ok((data_type, is_serial))
 }
 
 /// Parses the first word of a type and returns it in upper case. Dumps may quote it, or qualify it with `pg_catalog`.
@@ -157,15 +159,17 @@ fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType
     if name == "NATIONAL" && !cursor.eat("CHARACTER") {
         cursor.expect("CHAR")?;
     }
-    let varying = cursor.eat("VARYING");
+    let is_varying = cursor.eat("VARYING");
     let length = length(cursor)?;
-    let bytes = matches!(name, "VARBINARY" | "GEOMETRY");
-    let characters = matches!(name, "NCHAR" | "NVARCHAR" | "NATIONAL");
-    let max = match (name, varying) {
-        _ if characters => NCHAR_CHARACTERS_MAX,
+
+    let is_binary = matches!(name, "VARBINARY" | "GEOMETRY");
+    let is_national = matches!(name, "NCHAR" | "NVARCHAR" | "NATIONAL");
+    let max = match (name, is_varying) {
+        _ if is_national => NCHAR_CHARACTERS_MAX,
         ("VARCHAR", _) | ("CHAR" | "CHARACTER", true) => VARCHAR_CHARACTERS_MAX,
         _ => DataType::STRING_LENGTH_MAX,
     };
+
     let length = match length {
         Some(n) => match u32::try_from(n) {
             Ok(n) if (1..=max).contains(&n) => n,
@@ -179,16 +183,18 @@ fn string(cursor: &mut Cursor<'_>, name: &str, position: u32) -> Result<DataType
                     .at(position));
             }
         },
-        None if matches!(name, "CHAR" | "CHARACTER" | "NCHAR" | "NATIONAL") && !varying => 1,
-        None if bytes => max,
-        None if !characters && (varying || name == "VARCHAR") => DataType::UNLIMITED,
+        // Without a length, a fixed-length type holds one character, as in standard SQL.
+        None if matches!(name, "CHAR" | "CHARACTER" | "NCHAR" | "NATIONAL") && !is_varying => 1,
+        None if is_binary => max,
+        None if !is_national && (is_varying || name == "VARCHAR") => DataType::UNLIMITED,
         None => return Ok(DataType::Text),
     };
+
     Ok(match name {
         "VARBINARY" => DataType::Varbinary(length),
         "GEOMETRY" => DataType::Geometry(length),
-        _ if characters => DataType::NChar(length),
-        "CHAR" | "CHARACTER" | "BPCHAR" if !varying => DataType::Char(length),
+        _ if is_national => DataType::NChar(length),
+        "CHAR" | "CHARACTER" | "BPCHAR" if !is_varying => DataType::Char(length),
         "BINARY" => DataType::Varchar(length),
         _ => DataType::CharacterVarying(length),
     })

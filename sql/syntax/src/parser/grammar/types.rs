@@ -68,9 +68,11 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
                 definition.constraints.push(constraint);
             }
         }
+        // A parenthesis after `GENERATED ALWAYS AS` starts a generated column. Without it, this is an identity.
         "GENERATED" if cursor.peek(3).token == Token::LParen && cursor.eat_all(&["GENERATED", "ALWAYS", "AS"]) => {
             definition.constraints.push(constraint::generated(cursor, &column.name)?);
         }
+        // The collation is ignored.
         "COLLATE" => {
             cursor.skip();
             cursor.table()?;
@@ -130,21 +132,25 @@ fn default(cursor: &mut Cursor<'_>) -> Result<String> {
         "GENERATED",
         "COMPOSITE",
     ];
+
+    // Find the end of the expression. Its first token is never a modifier, as in `DEFAULT NULL`.
     let start = cursor.position();
     let mut depth = 0_usize;
-    let mut first = true;
+    let mut is_first = true;
     while !cursor.at_end() {
         match &cursor.peek(0).token {
             Token::LParen | Token::LBracket => depth += 1,
             Token::RParen | Token::RBracket if depth > 0 => depth -= 1,
             Token::RParen => break,
             Token::Comma if depth == 0 => break,
-            _ if depth == 0 && !first && cursor.is_any(MODIFIERS) => break,
+            _ if depth == 0 && !is_first && cursor.is_any(MODIFIERS) => break,
             _ => {}
         }
-        first = false;
+        is_first = false;
         cursor.skip();
     }
+
+    // The text is parsed only to check it. An error's position must refer to the whole statement.
     let text = cursor.stored_text(start)?;
     if text.is_empty() {
         return Err(cursor.unexpected());

@@ -60,7 +60,7 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
     Ok(Statement::DropUser { name, if_exists })
 }
 
-fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
+fn options(cursor: &mut Cursor<'_>, is_create: bool) -> Result<UserOptions> {
     let mut options = UserOptions::default();
     while let Some(word) = cursor.word_ahead() {
         let position = cursor.position();
@@ -80,8 +80,8 @@ fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
             "ENABLE" => options.enabled = Some(flag(cursor, &word)?),
             "SYSINFO" => options.sysinfo = Some(flag(cursor, &word)?),
             "CREATEDB" => {
-                let digit = matches!(cursor.peek(0).token, sqlparser::tokenizer::Token::Number(..));
-                options.createdb = Some(if digit { flag(cursor, &word)? } else { true });
+                let has_number = matches!(cursor.peek(0).token, sqlparser::tokenizer::Token::Number(..));
+                options.createdb = Some(if has_number { flag(cursor, &word)? } else { true });
             }
             "NOCREATEDB" => options.createdb = Some(false),
             "CREATEROLE" => options.createrole = Some(true),
@@ -97,7 +97,7 @@ fn options(cursor: &mut Cursor<'_>, creates: bool) -> Result<UserOptions> {
             "NOLOGIN" => options.enabled = Some(false),
             "SUPERUSER" => options.superuser = Some(true),
             "NOSUPERUSER" => options.superuser = Some(false),
-            "IN" if creates && cursor.eat_any(&["ROLE", "GROUP"]).is_some() => {
+            "IN" if is_create && cursor.eat_any(&["ROLE", "GROUP"]).is_some() => {
                 options.in_roles.extend(cursor.list(super::grant::role_name)?)
             }
             // These options describe how every user already behaves.

@@ -52,13 +52,15 @@ pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<
     demote_function_keywords(&mut tokens);
     let mut tokens = aliases::rewrite(text, expand_table_shorthand(tokens))?;
     add_missing_from(&mut tokens);
-    let select = tokens.iter().any(|token| keyword(token) == Keyword::SELECT);
-    if !select || !tokens.iter().any(|token| CLAUSE_WORDS.iter().any(|word| is_word(token, word))) {
+
+    let has_select = tokens.iter().any(|token| keyword(token) == Keyword::SELECT);
+    if !has_select || !tokens.iter().any(|token| CLAUSE_WORDS.iter().any(|word| is_word(token, word))) {
         return joins::rewrite(text, tokens);
     }
-    let pass = ClauseRewriter { text, closes: match_parentheses(&tokens), tokens: &tokens };
+
+    let rewriter = ClauseRewriter { text, closes: match_parentheses(&tokens), tokens: &tokens };
     let mut out = Vec::with_capacity(tokens.len() + 16);
-    pass.emit(0, tokens.len(), &mut out)?;
+    rewriter.emit(0, tokens.len(), &mut out)?;
     joins::rewrite(text, out)
 }
 
@@ -66,10 +68,10 @@ pub(crate) fn rewrite(text: &str, mut tokens: Vec<TokenWithSpan>) -> Result<Vec<
 /// dialect's `SELECT TOP (n)`.
 fn demote_function_keywords(tokens: &mut [TokenWithSpan]) {
     for at in 1..tokens.len().saturating_sub(1) {
-        let before = matches!(keyword(&tokens[at - 1]), Keyword::SELECT | Keyword::DISTINCT | Keyword::ALL);
-        let call = tokens[at + 1].token == Token::LParen;
-        if before
-            && call
+        let starts_select_list = matches!(keyword(&tokens[at - 1]), Keyword::SELECT | Keyword::DISTINCT | Keyword::ALL);
+        let is_call = tokens[at + 1].token == Token::LParen;
+        if starts_select_list
+            && is_call
             && let Token::Word(word) = &mut tokens[at].token
             && Function::lookup(&word.value.to_ascii_lowercase()).is_some_and(Function::returns_rows)
         {
@@ -80,23 +82,26 @@ fn demote_function_keywords(tokens: &mut [TokenWithSpan]) {
 
 /// Rewrites `TABLE t` at the start of a query to `SELECT * FROM t`, because sqlparser drops whatever follows the name.
 fn expand_table_shorthand(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let starts = |at: usize| {
+    let starts_query = |at: usize| {
         let Some(before) = at.checked_sub(1).and_then(|before| tokens.get(before)) else { return true };
-        let set =
+        let is_set_operator =
             |token: &TokenWithSpan| matches!(keyword(token), Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT);
         match keyword(before) {
-            Keyword::ALL | Keyword::DISTINCT => at.checked_sub(2).is_some_and(|before| set(&tokens[before])),
+            Keyword::ALL | Keyword::DISTINCT => {
+                at.checked_sub(2).is_some_and(|before| is_set_operator(&tokens[before]))
+            }
             Keyword::AS | Keyword::EXPLAIN | Keyword::ANALYZE | Keyword::VERBOSE | Keyword::FOR => true,
-            _ => set(before) || matches!(before.token, Token::LParen | Token::RParen | Token::SemiColon),
+            _ => is_set_operator(before) || matches!(before.token, Token::LParen | Token::RParen | Token::SemiColon),
         }
     };
-    let names = |at: usize| match tokens.get(at).map(|token| &token.token) {
+    let is_table_name = |at: usize| match tokens.get(at).map(|token| &token.token) {
         Some(Token::Word(word)) => {
             word.quote_style.is_some() || !matches!(word.keyword, Keyword::FROM | Keyword::WHERE | Keyword::AS)
         }
         _ => false,
     };
-    let is_query = |at: usize| keyword(&tokens[at]) == Keyword::TABLE && starts(at) && names(at + 1);
+    let is_query = |at: usize| keyword(&tokens[at]) == Keyword::TABLE && starts_query(at) && is_table_name(at + 1);
+
     if !(0..tokens.len()).any(is_query) {
         return tokens;
     }
@@ -115,7 +120,7 @@ fn expand_table_shorthand(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 /// Adds a one-row FROM clause to a SELECT with an empty select list, as in `SELECT` or `SELECT WHERE …`. sqlparser
 /// accepts an empty select list only before FROM.
 fn add_missing_from(tokens: &mut Vec<TokenWithSpan>) {
-    let follows = |token: Option<&TokenWithSpan>| match token {
+    let ends_select_list = |token: Option<&TokenWithSpan>| match token {
         None => true,
         Some(next) if matches!(next.token, Token::EOF | Token::RParen) => true,
         Some(next) => matches!(
@@ -134,8 +139,10 @@ fn add_missing_from(tokens: &mut Vec<TokenWithSpan>) {
                 | Keyword::FOR
         ),
     };
+
+    // Work backward, so that an insertion does not move the tokens that remain to be checked.
     for at in (0..tokens.len()).rev() {
-        if keyword(&tokens[at]) != Keyword::SELECT || !follows(tokens.get(at + 1)) {
+        if keyword(&tokens[at]) != Keyword::SELECT || !ends_select_list(tokens.get(at + 1)) {
             continue;
         }
         let word = |word| Token::make_word(word, None);
@@ -231,23 +238,28 @@ impl ClauseRewriter<'_> {
                 |token: Option<TokenWithSpan>| vec![token.unwrap_or(with_span(Token::make_word("NULL", None)))];
             calls.push(markers::call(name::SLIMIT, vec![or_null(slimit), or_null(soffset)], span));
         }
-        let mut insert = Vec::new();
+
+        // The calls go before the keys of an existing GROUP BY, or else form a new one.
+        let mut inserted = Vec::new();
         if select.group_by.is_none() {
-            insert.extend([with_span(Token::make_word("GROUP", None)), with_span(Token::make_word("BY", None))]);
+            inserted.extend([with_span(Token::make_word("GROUP", None)), with_span(Token::make_word("BY", None))]);
         }
         let last = calls.len() - 1;
         for (i, call) in calls.into_iter().enumerate() {
-            insert.extend(call);
+            inserted.extend(call);
             if i < last || select.group_by.is_some() {
-                insert.push(with_span(Token::Comma));
+                inserted.push(with_span(Token::Comma));
             }
         }
+
+        // Copy the tokens between the removed clauses, and insert the calls on the way. The final empty range copies
+        // the tokens after the last clause.
         let place = select.group_by.or(select.insert_at).unwrap_or(select.end);
         let mut at = from;
-        let mut insert = Some(insert);
+        let mut inserted = Some(inserted);
         for (start, end) in select.moved.into_iter().chain([(select.end, select.end)]) {
             if start >= place
-                && let Some(tokens) = insert.take()
+                && let Some(tokens) = inserted.take()
             {
                 self.emit(at, place, out)?;
                 out.extend(tokens);
@@ -299,20 +311,23 @@ impl ClauseRewriter<'_> {
     fn plan_edits(&self, select_at: usize, to: usize) -> Result<SelectEdits> {
         let mut select = SelectEdits { end: self.select_end(select_at, to), ..SelectEdits::default() };
         self.select_tags(select_at + 1, &mut select);
-        let mut from = false;
+
+        // TDengine's clauses can only follow FROM. The FROM of `IS DISTINCT FROM` does not count.
+        let mut is_after_from = false;
         let mut at = select_at + 1;
         while at < select.end {
             let token = &self.tokens[at];
             match keyword(token) {
-                Keyword::FROM if !self.is_word(at - 1, "DISTINCT") => from = true,
-                Keyword::GROUP if from && self.is_word(at + 1, "BY") => {
+                Keyword::FROM if !self.is_word(at - 1, "DISTINCT") => is_after_from = true,
+                Keyword::GROUP if is_after_from && self.is_word(at + 1, "BY") => {
                     select.group_by = select.group_by.or(Some(at + 2))
                 }
-                _ if from && self.follows_grouping(at) => select.insert_at = select.insert_at.or(Some(at)),
+                _ if is_after_from && self.follows_grouping(at) => select.insert_at = select.insert_at.or(Some(at)),
                 _ => {}
             }
-            let clause = if from { self.clause(at, &mut select)? } else { None };
-            match clause {
+
+            let clause_end = if is_after_from { self.clause(at, &mut select)? } else { None };
+            match clause_end {
                 Some(end) => {
                     select.span = select.span.or(Some(token.span));
                     select.insert_at = select.insert_at.or(Some(at));
@@ -330,7 +345,7 @@ impl ClauseRewriter<'_> {
     fn select_tags(&self, at: usize, select: &mut SelectEdits) {
         const OPERATOR_WORDS: [&str; 8] = ["LIKE", "ILIKE", "SIMILAR", "IN", "BETWEEN", "AND", "OR", "COLLATE"];
         let at = if self.is_word(at, "DISTINCT") || self.is_word(at, "ALL") { at + 1 } else { at };
-        let item = match self.token(at + 1).map(|token| &token.token) {
+        let precedes_item = match self.token(at + 1).map(|token| &token.token) {
             Some(Token::Word(word)) if word.quote_style.is_none() => !matches!(
                 word.keyword,
                 Keyword::FROM | Keyword::AS | Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT | Keyword::IS
@@ -341,7 +356,7 @@ impl ClauseRewriter<'_> {
         };
         let operator = at + 1 + usize::from(self.is_word(at + 1, "NOT"));
         let is_operand = OPERATOR_WORDS.iter().any(|word| self.is_word(operator, word));
-        if self.is_word(at, "TAGS") && item && !is_operand && at + 1 < select.end {
+        if self.is_word(at, "TAGS") && precedes_item && !is_operand && at + 1 < select.end {
             let span = self.tokens[at].span;
             select.span = Some(span);
             select.moved.push((at, at + 1));
@@ -383,15 +398,17 @@ impl ClauseRewriter<'_> {
     fn clause(&self, at: usize, select: &mut SelectEdits) -> Result<Option<usize>> {
         let Some(word) = CLAUSE_WORDS.iter().find(|word| self.is_word(at, word)).copied() else { return Ok(None) };
         // Without a preceding clause, such a word is a table alias.
-        let option = options::OPTION_WORDS.contains(&word);
-        if !self.operand_ended(at) || option && (select.calls.is_empty() || !self.is_open_paren(at + 1)) {
+        let is_option = options::OPTION_WORDS.contains(&word);
+        if !self.operand_ended(at) || is_option && (select.calls.is_empty() || !self.is_open_paren(at + 1)) {
             return Ok(None);
         }
+
         let span = self.tokens[at].span;
         if !matches!(word, "SLIMIT" | "SOFFSET") && select.words.contains(&word) {
             return self.unexpected(at);
         }
         select.words.push(word);
+
         match word {
             "PARTITION" if self.is_word(at + 1, "BY") => {
                 let end = self.expression_end(at + 2, select.end);
@@ -417,15 +434,19 @@ impl ClauseRewriter<'_> {
     fn parenthesized(&self, word: &str, at: usize, close: usize, select: &mut SelectEdits) -> Result<usize> {
         let span = self.tokens[at].span;
         let arguments = self.split_arguments(at + 2, close)?;
-        let whole = || vec![self.argument(at + 2, close)];
+        let argument_list = || vec![self.argument(at + 2, close)];
+
         let (call, end) = match word {
             "INTERVAL" => {
-                let (first, offset) = self.one_or_two(&arguments, close)?;
+                let (width, offset) = self.one_or_two(&arguments, close)?;
                 let offset = match offset {
                     Some((from, to)) if to == from + 1 && self.is_word(from, "AUTO") => "auto".to_owned(),
                     Some(range) => self.duration(range)?,
                     None => String::new(),
                 };
+
+                // SLIDING becomes the third argument of INTERVAL's marker. An empty string stands for an omitted
+                // argument.
                 let mut end = close + 1;
                 let mut sliding = String::new();
                 if self.is_word(end, "SLIDING") && self.is_open_paren(end + 1) {
@@ -433,15 +454,10 @@ impl ClauseRewriter<'_> {
                     sliding = self.duration((end + 2, sliding_close))?;
                     end = sliding_close + 1;
                 }
-                let texts = [self.duration(first)?, offset, sliding];
-                (
-                    markers::call(
-                        name::INTERVAL,
-                        texts.into_iter().map(|text| string_tokens(text, span)).collect(),
-                        span,
-                    ),
-                    end,
-                )
+
+                let texts = [self.duration(width)?, offset, sliding];
+                let literals = texts.into_iter().map(|text| string_tokens(text, span)).collect();
+                (markers::call(name::INTERVAL, literals, span), end)
             }
             "FILL" => (self.fill(&arguments, close, span, select.words.contains(&"RANGE"))?, close + 1),
             "SESSION" => {
@@ -454,11 +470,12 @@ impl ClauseRewriter<'_> {
                 let texts = vec![string_tokens(self.duration((at + 2, close))?, span)];
                 (markers::call(name::EVERY, texts, span), close + 1)
             }
-            "STATE_WINDOW" => (markers::call(name::STATE_WINDOW, collect(whole())?, span), close + 1),
-            "COUNT_WINDOW" => (markers::call(name::COUNT_WINDOW, collect(whole())?, span), close + 1),
+            "STATE_WINDOW" => (markers::call(name::STATE_WINDOW, collect(argument_list())?, span), close + 1),
+            "COUNT_WINDOW" => (markers::call(name::COUNT_WINDOW, collect(argument_list())?, span), close + 1),
             "RANGE" => (self.range(&arguments, span, select)?, close + 1),
             _ => (self.option(word, &arguments, span)?, close + 1),
         };
+
         select.calls.push(call);
         Ok(end)
     }
@@ -468,19 +485,21 @@ impl ClauseRewriter<'_> {
         arguments: &[(usize, usize)],
         close: usize,
         span: Span,
-        of_points: bool,
+        has_range: bool,
     ) -> Result<Vec<TokenWithSpan>> {
         let Some(&(from, to)) = arguments.first() else { return self.unexpected(close) };
         let mode = match self.token(from).map(|token| &token.token) {
             Some(Token::Word(word)) if word.quote_style.is_none() && to == from + 1 => word.value.to_ascii_lowercase(),
             _ => return self.unexpected(from),
         };
-        let Some(known) = FillMode::from_word(&mode) else { return self.unexpected(from) };
-        let takes_values = matches!(known, FillMode::Value | FillMode::ValueForced);
-        let may = of_points && matches!(known, FillMode::Prev | FillMode::Next | FillMode::Near);
-        if !may && takes_values != (arguments.len() > 1) {
+        let Some(fill_mode) = FillMode::from_word(&mode) else { return self.unexpected(from) };
+
+        let takes_values = matches!(fill_mode, FillMode::Value | FillMode::ValueForced);
+        let may_take_values = has_range && matches!(fill_mode, FillMode::Prev | FillMode::Next | FillMode::Near);
+        if !may_take_values && takes_values != (arguments.len() > 1) {
             return self.unexpected(if takes_values { close } else { arguments[1].0 });
         }
+
         let mut call_arguments = vec![string_tokens(mode, span)];
         for (from, to) in &arguments[1..] {
             call_arguments.push(self.argument(*from, *to)?);
@@ -493,13 +512,15 @@ impl ClauseRewriter<'_> {
         if !self.is_word(at + 2, "WITH") {
             return self.unexpected(at + 2);
         }
+
+        // The first condition extends to the END that does not close a CASE.
         let start = at + 3;
         let mut end = at + 3;
-        let mut cases = 0_usize;
-        while end < select.end && !(cases == 0 && self.is_word(end, "END")) {
+        let mut open_cases = 0_usize;
+        while end < select.end && !(open_cases == 0 && self.is_word(end, "END")) {
             match keyword(&self.tokens[end]) {
-                Keyword::CASE => cases += 1,
-                Keyword::END => cases -= 1,
+                Keyword::CASE => open_cases += 1,
+                Keyword::END => open_cases -= 1,
                 _ => {}
             }
             end = self.next_sibling(end);
@@ -507,6 +528,7 @@ impl ClauseRewriter<'_> {
         if !self.is_word(end, "END") || !self.is_word(end + 1, "WITH") {
             return self.unexpected(end);
         }
+
         let last = self.expression_end(end + 2, select.end);
         let conditions = vec![self.argument(start, end)?, self.argument(end + 2, last)?];
         select.calls.push(markers::call(name::EVENT_WINDOW, conditions, span));

@@ -32,6 +32,7 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.is(0, "DATABASE") && cursor.is(2, "FROM") {
         return copy_database(cursor);
     }
+
     let mut options = RawCopyOptions::default();
     let mut table = None;
     let mut columns = None;
@@ -40,6 +41,7 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
         query = Some(query::select(cursor)?);
         cursor.expect_token(&Token::RParen)?;
     } else {
+        // The old syntax `COPY BINARY t`. In `COPY binary FROM …`, the word is a table name.
         if cursor.is(0, "BINARY") && matches!(cursor.peek(1).token, Token::Word(_)) && !cursor.is(1, "FROM") {
             cursor.skip();
             options.format = Some("binary".to_owned());
@@ -49,15 +51,18 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
             columns = Some(cursor.parenthesized(Cursor::column)?);
         }
     }
-    let from = cursor.is(0, "FROM");
-    if from && query.is_some() {
+
+    let is_from = cursor.is(0, "FROM");
+    if is_from && query.is_some() {
         return Err(cursor.unexpected());
     }
-    if !from && !cursor.is(0, "TO") {
+    if !is_from && !cursor.is(0, "TO") {
         return Err(cursor.unexpected());
     }
     cursor.skip();
-    let stream = if from { "STDIN" } else { "STDOUT" };
+
+    // Data can only travel over the client's connection.
+    let stream = if is_from { "STDIN" } else { "STDOUT" };
     if cursor.is_string() || cursor.is(0, "PROGRAM") {
         return Err(cursor
             .unsupported("COPY to or from a file or program on the server")
@@ -66,6 +71,7 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if cursor.eat_any(&["STDIN", "STDOUT"]).is_none() {
         return Err(cursor.unexpected());
     }
+
     read_options(cursor, &mut options)?;
     if cursor.is(0, "WHERE") {
         return Err(cursor.unsupported("COPY … WHERE"));
@@ -73,7 +79,7 @@ pub(super) fn copy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     if options.format.as_deref() == Some("lines") {
         return Err(error!(InvalidParameterValue, "COPY format \"lines\" is available only in COPY DATABASE … FROM"));
     }
-    Ok(Statement::Copy(Box::new(CopyStatement { table, columns, query, ..options.into_statement(from)? })))
+    Ok(Statement::Copy(Box::new(CopyStatement { table, columns, query, ..options.into_statement(is_from)? })))
 }
 
 /// Parses the rest of `COPY DATABASE name FROM STDIN (FORMAT lines, …)`.
@@ -119,28 +125,33 @@ fn read_options(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result
 fn parenthesized_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Result<()> {
     let position = cursor.position();
     let name = cursor.identifier()?.to_ascii_lowercase();
-    let place = cursor.position();
+    let value_position = cursor.position();
+
     let is_repeated = options.names.contains(&name);
     options.names.push(name.clone());
     if input::read_option(cursor, &name, &mut options.input)? {
         return reject_repeated(is_repeated, position);
     }
+
     match name.as_str() {
         "format" => {
             let format = if cursor.is_string() { cursor.string()? } else { cursor.identifier()? };
             if !matches!(format.to_ascii_lowercase().as_str(), "text" | "csv" | "binary" | "lines") {
-                return Err(error!(InvalidParameterValue, "COPY format \"{format}\" not recognized").at(place));
+                return Err(error!(InvalidParameterValue, "COPY format \"{format}\" not recognized").at(value_position));
             }
             reject_repeated(options.format.replace(format.to_ascii_lowercase()).is_some(), position)
         }
-        "delimiter" => reject_repeated(options.delimiter.replace((cursor.string()?, place)).is_some(), position),
+        "delimiter" => {
+            reject_repeated(options.delimiter.replace((cursor.string()?, value_position)).is_some(), position)
+        }
         "null" => reject_repeated(options.null.replace(cursor.string()?).is_some(), position),
-        "quote" => reject_repeated(options.quote.replace((cursor.string()?, place)).is_some(), position),
-        "escape" => reject_repeated(options.escape.replace((cursor.string()?, place)).is_some(), position),
+        "quote" => reject_repeated(options.quote.replace((cursor.string()?, value_position)).is_some(), position),
+        "escape" => reject_repeated(options.escape.replace((cursor.string()?, value_position)).is_some(), position),
         "header" => {
             options.header = flag(cursor, "header")?;
             Ok(())
         }
+        // FREEZE is accepted and has no effect.
         "freeze" => flag(cursor, "freeze").map(|_| ()),
         "encoding" => reject_repeated(options.encoding.replace(encoding(cursor)?).is_some(), position),
         "force_quote" => {
@@ -183,13 +194,13 @@ fn legacy_option(cursor: &mut Cursor<'_>, options: &mut RawCopyOptions) -> Resul
         "DELIMITER" | "NULL" | "QUOTE" | "ESCAPE" => {
             cursor.skip();
             cursor.eat("AS");
-            let place = cursor.position();
+            let value_position = cursor.position();
             let text = cursor.string()?;
             match word.as_str() {
-                "DELIMITER" => options.delimiter = Some((text, place)),
+                "DELIMITER" => options.delimiter = Some((text, value_position)),
                 "NULL" => options.null = Some(text),
-                "QUOTE" => options.quote = Some((text, place)),
-                _ => options.escape = Some((text, place)),
+                "QUOTE" => options.quote = Some((text, value_position)),
+                _ => options.escape = Some((text, value_position)),
             }
             Ok(())
         }
@@ -245,9 +256,11 @@ impl RawCopyOptions {
     }
 
     /// Validates the options as PostgreSQL does, fills in the defaults, and returns the format.
-    fn into_format(self, from: bool) -> Result<CopyFormat> {
+    fn into_format(self, is_from: bool) -> Result<CopyFormat> {
         let format = self.format.as_deref().unwrap_or("text");
-        let refuse = |what: &str| Err(error!(FeatureNotSupported, "COPY {what}"));
+        let refuse = |reason: &str| Err(error!(FeatureNotSupported, "COPY {reason}"));
+
+        // Refuse the options that the format does not have.
         if format == "binary" {
             if self.delimiter.is_some() {
                 return Err(error!(SyntaxError, "cannot specify DELIMITER in BINARY mode"));
@@ -259,27 +272,29 @@ impl RawCopyOptions {
                 return refuse("HEADER available only in CSV and text mode");
             }
         }
-        let csv = format == "csv";
-        if !csv && self.quote.is_some() {
+        let is_csv = format == "csv";
+        if !is_csv && self.quote.is_some() {
             return refuse("quote available only in CSV mode");
         }
-        if !csv && self.escape.is_some() {
+        if !is_csv && self.escape.is_some() {
             return refuse("escape available only in CSV mode");
         }
-        if self.force_quote.is_some() && (!csv || from) {
+        if self.force_quote.is_some() && (!is_csv || is_from) {
             return refuse("force quote only available in CSV mode and using COPY TO");
         }
         if format == "binary" {
             return Ok(CopyFormat::Binary);
         }
-        let null = self.null.unwrap_or_else(|| if csv { String::new() } else { "\\N".to_owned() });
+
+        // The text and CSV formats must be able to tell a NULL, a delimiter and the end of a line apart.
+        let null = self.null.unwrap_or_else(|| if is_csv { String::new() } else { "\\N".to_owned() });
         if null.contains(['\r', '\n']) {
             return Err(error!(
                 InvalidParameterValue,
                 "COPY null representation cannot use newline or carriage return"
             ));
         }
-        let delimiter = single_byte_option(self.delimiter, if csv { b',' } else { b'\t' }, "delimiter")?;
+        let delimiter = single_byte_option(self.delimiter, if is_csv { b',' } else { b'\t' }, "delimiter")?;
         if matches!(delimiter, b'\r' | b'\n') {
             return Err(error!(InvalidParameterValue, "COPY delimiter cannot be newline or carriage return"));
         }
@@ -289,12 +304,15 @@ impl RawCopyOptions {
                 "COPY delimiter character must not appear in the NULL specification"
             ));
         }
-        if !csv {
+
+        // The text format escapes the delimiter with a backslash, but these characters are reserved for other escapes.
+        if !is_csv {
             if b"\\.abcdefghijklmnopqrstuvwxyz0123456789".contains(&delimiter) {
                 return Err(error!(InvalidParameterValue, "COPY delimiter cannot be \"{}\"", delimiter as char));
             }
             return Ok(CopyFormat::Text { delimiter, null, header: self.header });
         }
+
         let quote = single_byte_option(self.quote, b'"', "quote")?;
         let escape = single_byte_option(self.escape, quote, "escape")?;
         if delimiter == quote {
