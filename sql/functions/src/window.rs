@@ -158,6 +158,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
         let DataType::Timestamp(unit, _) = first.data_type().clone() else {
             return Err(to_datafusion(error!(DatatypeMismatch, "a time window requires a TIMESTAMP column")));
         };
+
+        // These functions do not depend on any windows.
         if matches!(self.kind, TimeWindowKind::QueryStart | TimeWindowKind::QueryEnd) {
             let bound = query_bound(self.kind == TimeWindowKind::QueryStart, &args.args[1..], unit)?;
             let ticks = Int64Array::from(vec![bound; first.len()]);
@@ -178,6 +180,8 @@ impl ScalarUDFImpl for TimeWindowFunction {
             let ticks = |(first, last): (Option<i64>, Option<i64>)| last?.checked_sub(first?)?.checked_add(1);
             return Ok(ColumnarValue::Array(Arc::new(pairs.map(ticks).collect::<Int64Array>())));
         }
+
+        // For the others, all arguments after the timestamp are constants.
         let constants = args.args[1..].iter().map(constant_argument).collect::<Result<Vec<_>>>()?;
         let ticks = &to_numbers::<Int64Type>(&first)?;
         if self.kind == TimeWindowKind::Shifted {
@@ -185,11 +189,13 @@ impl ScalarUDFImpl for TimeWindowFunction {
             let shifted: Int64Array = ticks.unary(|tick| tick.saturating_add(length));
             return Ok(ColumnarValue::Array(cast(&shifted, first.data_type())?));
         }
+
         let windows = parse_windows(&constants, unit).map_err(to_datafusion)?;
         if self.kind == TimeWindowKind::Starts {
             return Ok(ColumnarValue::Array(window_start_lists(ticks, &windows, first.data_type())?));
         }
         let result = self.evaluate(&windows, ticks, interp_range(&constants)).map_err(to_datafusion)?;
+        // A window's length is an integer. All other results are timestamps.
         let result = match self.kind {
             TimeWindowKind::Ticks => result,
             _ => cast(&result, first.data_type())?,

@@ -129,19 +129,25 @@ impl PointsBySeries {
     fn emit(&mut self, emit: EmitTo, has_names: bool) -> [ArrayRef; 2] {
         let Self { points, mut runs, names, groups, .. } = std::mem::take(self);
         let count = if let EmitTo::First(count) = emit { count } else { groups };
+
+        // Order the runs by group and series name. Each name is ranked once, so that the runs sort by an integer.
         let mut by_name = Vec::from_iter(0..names.len());
         let mut ranks = vec![0_u32; names.len()];
         by_name.sort_unstable_by_key(|series| &names[*series]);
         by_name.into_iter().zip(0..).for_each(|(series, rank)| ranks[series] = rank);
         runs.sort_by_key(|run| u64::from(run.group) << 32 | u64::from(ranks[run.series as usize]));
+
+        // Preallocate the lists. Each run needs room for its points, and at most one pair for its series' length.
         let emitted = &runs[..runs.partition_point(|run| run.group < count as u32)];
-        let named = if has_names { emitted } else { &[] };
+        let named_runs = if has_names { emitted } else { &[] };
         let mut name_lists = ListBuilder::new(StringBuilder::with_capacity(
-            named.len(),
-            named.iter().map(|run| names[run.series as usize].len()).sum(),
+            named_runs.len(),
+            named_runs.iter().map(|run| names[run.series as usize].len()).sum(),
         ));
         let mut point_lists =
             ListBuilder::new(Float64Builder::with_capacity(emitted.iter().map(|run| 2 * run.points.len() + 2).sum()));
+
+        // Join the runs of each series. Points that arrived in the order of `x` need no sorting.
         let mut series_runs =
             runs.chunk_by(|run, next| (run.group, run.series) == (next.group, next.series)).peekable();
         let mut sorted = Vec::<Point>::new();
@@ -161,11 +167,14 @@ impl PointsBySeries {
             name_lists.append(true);
             point_lists.append(true);
         }
+
+        // Keep the remaining groups, renumbered from zero.
         self.groups = groups - count;
         for run in series_runs.flatten() {
             let series = self.number_series(&names[run.series as usize]);
             self.add(run.group as usize - count, series, points[run.points.clone()].iter().copied());
         }
+
         [Arc::new(name_lists.finish()), Arc::new(point_lists.finish())]
     }
 }
@@ -182,19 +191,21 @@ impl GroupsAccumulator for PointsBySeries {
         let xs = to_doubles(&arguments[1])?;
         let names = cast(&arguments[2], &DataType::Utf8)?;
         self.groups = total;
+
+        // Divide the batch where the series changes, so that each name is looked up once for many rows.
         let mut borders = vec![0];
         add_changes(&names, &mut borders)?;
         borders.push(names.len() as u32);
         borders.dedup();
+
         let times = xs.values();
         let values = ys.values();
         let has_gaps = filter.is_some() || xs.null_count() + ys.null_count() > 0;
-        for table in
-            borders.windows(2).map(|pair| pair[0] as usize..pair[1] as usize).filter(|rows| names.is_valid(rows.start))
-        {
-            let series = self.number_series(names.as_string::<i32>().value(table.start));
-            let mut start = table.start;
-            for run in groups[table].chunk_by(|group, next| group == next) {
+        let series_ranges = borders.windows(2).map(|pair| pair[0] as usize..pair[1] as usize);
+        for series_rows in series_ranges.filter(|rows| names.is_valid(rows.start)) {
+            let series = self.number_series(names.as_string::<i32>().value(series_rows.start));
+            let mut start = series_rows.start;
+            for run in groups[series_rows].chunk_by(|group, next| group == next) {
                 let rows = start..start + run.len();
                 let to_point = |row: usize| [times[row], values[row]];
                 start = rows.end;

@@ -65,21 +65,23 @@ pub fn flatten_chain(
     is_step: impl Fn(&ScalarUDF) -> bool,
     type_of: impl Fn(&Expr) -> Option<DataType>,
 ) -> Expr {
-    let top = |expr: &Expr| match expr {
+    let top_step = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) if is_step(&call.func) => Some(Arc::clone(&call.func)),
         Expr::BinaryExpr(binary) => operators::function(binary.op).map(Arc::clone),
         _ => None,
     };
-    if !is_long(&expr, |expr| top(expr).is_some()) {
+    if !is_long(&expr, |expr| top_step(expr).is_some()) {
         return expr;
     }
-    let Some(returns) = type_of(&expr).filter(|data_type| data_type.is_numeric() || data_type.is_string()) else {
+    let Some(return_type) = type_of(&expr).filter(|data_type| data_type.is_numeric() || data_type.is_string()) else {
         return expr;
     };
+
+    // Take the expression apart along its left side, which yields the steps from last to first.
     let mut last_steps = Vec::new();
     let mut last_args = Vec::new();
     let mut first = expr;
-    while let Some(step) = top(&first) {
+    while let Some(step) = top_step(&first) {
         let (left, right) = match first {
             Expr::BinaryExpr(BinaryExpr { left, right, .. }) => (*left, *right),
             Expr::ScalarFunction(mut call) if call.args.len() == 2 => (call.args.remove(0), call.args.remove(0)),
@@ -92,13 +94,15 @@ pub fn flatten_chain(
         last_args.push(right);
         first = left;
     }
+
+    // If the leftmost operand is already a chain, extend it instead of nesting it.
     let (mut steps, mut args) = match first {
         Expr::ScalarFunction(call) if as_chain(&call).is_some() => (steps_of(&call).unwrap_or_default(), call.args),
         first => (Vec::new(), vec![first]),
     };
     steps.extend(last_steps.into_iter().rev());
     args.extend(last_args.into_iter().rev());
-    assemble(steps, returns).call(args)
+    assemble(steps, return_type).call(args)
 }
 
 /// Returns whether `expr` should be flattened into one function call. This holds for a chain `a + b - c …` of at least

@@ -110,6 +110,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
         BatchFunction::udf(INTEGER_ARGUMENT, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(EXACT_DIVISOR, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
+        // As in PostgreSQL, an empty array has no dimensions, so its length and its bounds are NULL.
         BatchFunction::udf("array_length", int4_type, |_, args, count, _| {
             map_lengths(args, count, |n| (n > 0).then_some(n))
         }),

@@ -85,28 +85,33 @@ impl Conversion {
     /// Casts all values of `array` to the target type.
     pub(crate) fn convert(&self, call: &Call<'_>, array: &ArrayRef) -> Result<ArrayRef> {
         let from = array.data_type();
+
+        // An array is converted through its elements.
         if let (Some(lists), DataType::List(item)) = (array.as_list_opt::<i32>(), &self.arrow) {
             let element = Self::new(PgType::from_oid(self.to.element).unwrap_or(self.to), item.data_type().clone());
             let offsets = lists.offsets().clone();
             let values = element.convert(call, lists.values())?;
             return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, lists.nulls().cloned())?));
         }
+
+        // JSON, UUID and INET values are stored as text, so they must be parsed even if the Arrow types are equal.
         if from.is_null()
             || *from == self.arrow && !matches!(self.to, PgType::JSON | PgType::JSONB | PgType::UUID | PgType::INET)
         {
             return Ok(cast(array, &self.arrow)?);
         }
+
+        // Other values become a type that is stored as text by being printed first.
         if self.arrow.is_string() && !from.is_string() {
             let fields = [Arc::new(Field::new("element", from.clone(), true))];
             let call = Call { fields: &fields, ..*call };
-            return self.convert(
-                &call,
-                &crate::pg::arrays::to_text(&call, std::slice::from_ref(array), array.len(), &fields[0])?,
-            );
+            let texts = crate::pg::arrays::to_text(&call, std::slice::from_ref(array), array.len(), &fields[0])?;
+            return self.convert(&call, &texts);
         }
         if from.is_string() {
             return self.parse_text(call, array);
         }
+
         if self.arrow.is_integer() && from.is_numeric() {
             return self.round_to_integer(array);
         }
@@ -116,6 +121,7 @@ impl Conversion {
         if self.arrow.is_floating() {
             return floats::cast_nearest(array, &self.arrow);
         }
+
         match (from, &self.arrow) {
             (DataType::Time32(_) | DataType::Time64(_), DataType::Interval(_)) => {
                 let nanos = cast(&cast(array, &DataType::Time64(TimeUnit::Nanosecond))?, &DataType::Int64)?;

@@ -74,20 +74,22 @@ impl TimeFields {
         Ok(out)
     }
 
+    /// Prints the field of a numeric keyword. Returns `None` for other keywords, or if the field needs a missing date.
     fn print_number(&self, keyword: &Keyword) -> Option<String> {
         if let Some(digits) = keyword.fraction_digits() {
             return Some(format!("{:01$}", self.nanos % SECOND_NS / 10_i64.pow(9 - digits), digits as usize));
         }
+
         let seconds = self.nanos / SECOND_NS;
         let day_of_year = || self.date.map_or((self.year * 12 + self.month) * 30 + self.day, Date::day_of_year);
+        // A minus sign does not count toward the width of a field.
         let two_digits = |value: i64| (value, 2 + usize::from(value < 0));
         let year_digits = |year: i64| {
             let digits = keyword.name.len();
-            (
-                if digits < 4 { year % 10_i64.pow(digits as u32) } else { year },
-                digits + usize::from(year < 0 && digits > 1),
-            )
+            let value = if digits < 4 { year % 10_i64.pow(digits as u32) } else { year };
+            (value, digits + usize::from(year < 0 && digits > 1))
         };
+
         let (value, width) = match keyword.name {
             "HH24" => two_digits(seconds / 3600),
             "HH" | "HH12" => two_digits(if seconds / 3600 % 12 == 0 { 12 } else { seconds / 3600 % 12 }),
@@ -112,6 +114,7 @@ impl TimeFields {
             "J" => (self.date?.days + EPOCH_JULIAN_DAY, 1),
             _ => return None,
         };
+
         Some(if keyword.compact { value.to_string() } else { format!("{value:0width$}") })
     }
 

@@ -63,13 +63,14 @@ impl ParsedFields {
                      not both.",
             ));
         }
+
         self.has_twelve_hours |= matches!(name, "HH" | "HH12");
         let field = match name {
             _ if let Some(digits) = keyword.fraction_digits() => {
-                let rounds = name.starts_with("FF");
-                self.precision = rounds.then_some(digits).or(self.precision);
-                value *= 10_i64.pow(9 - length.min(if rounds { 9 } else { digits as usize }) as u32);
-                &mut self.fractions[if rounds { 1 } else { digits as usize / 3 - 1 }]
+                let is_rounded = name.starts_with("FF");
+                self.precision = is_rounded.then_some(digits).or(self.precision);
+                value *= 10_i64.pow(9 - length.min(if is_rounded { 9 } else { digits as usize }) as u32);
+                &mut self.fractions[if is_rounded { 1 } else { digits as usize / 3 - 1 }]
             }
             "Y,YYY" | "YYYY" | "YYY" | "YY" | "Y" | "IYYY" | "IYY" | "IY" | "I" => {
                 self.has_long_year = name.len() > 2;
@@ -100,6 +101,7 @@ impl ParsedFields {
             // A quarter and a Gregorian weekday do not affect the date.
             _ => return Ok(()),
         };
+
         if *field != 0 && *field != value {
             fail!(InvalidDatetimeFormat, "conflicting values for \"{name}\" field in formatting string");
         }

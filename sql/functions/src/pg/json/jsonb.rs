@@ -103,6 +103,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         })
         .aliased_as(&["json_array_length"]),
     ];
+
     let operators = operators().iter().map(|operator| operator.as_ref().clone());
     scalars.into_iter().map(RowFunction::udf).chain(operators).collect()
 }

@@ -29,6 +29,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             let Some(value) = record_field(args)?.and_then(|value| format_value(value, true)) else {
                 return Ok(Cell::Null);
             };
+            // Trailing spaces do not count toward the limit.
             if let Some(length) = args.get(2).map(int).transpose()?
                 && value.trim_end_matches(' ').chars().count() as i64 > length
             {
@@ -45,6 +46,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             })
         }),
     ];
+
     let lists = [
         BatchFunction::udf("pg_json_elements", json_list, |_, args, _, _| split_documents(&args[0], elements, false)),
         BatchFunction::udf("pg_json_elements_text", text_list, |_, args, _, _| {
@@ -60,6 +62,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             split_documents(&args[0], |document| Ok(entries(document)?.1), true)
         }),
     ];
+
     columns.into_iter().map(RowFunction::udf).chain(lists).collect()
 }
 

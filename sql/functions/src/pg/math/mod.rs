@@ -222,6 +222,7 @@ fn double_functions() -> Vec<RowFunction> {
             check_finite(number.exp(), &[number])
         }),
         RowFunction::new("ln", "f", PgType::FLOAT8, |_, args| Ok(Cell::Float(logarithm(float(&args[0])?)?))),
+        // Where its result is unused, `logarithm` only rejects zero and negative numbers.
         RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
             let number = float(&args[0])?;
             logarithm(number)?;
@@ -348,12 +349,14 @@ impl RoundingFunction {
     }
 
     fn round_numerics(&self, values: &ArrayRef, digits: Option<&Int64Array>, to: &DataType) -> Result<ArrayRef> {
-        let (Some(from), Some(to_shape)) = (NumericShape::from_arrow(values.data_type()), NumericShape::from_arrow(to))
+        let (Some(from_shape), Some(to_shape)) =
+            (NumericShape::from_arrow(values.data_type()), NumericShape::from_arrow(to))
         else {
             return internal_err!("{} was evaluated as a numeric function for a non-numeric type", self.name);
         };
         let unscaled = to_unscaled(values)?;
         let too_long = || to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"));
+
         let round = |row: usize| -> Result<Option<i256>> {
             if unscaled.is_null(row) || digits.is_some_and(|digits| digits.is_null(row)) {
                 return Ok(None);
@@ -363,24 +366,27 @@ impl RoundingFunction {
             if self.kind == RoundingKind::Sign {
                 return Ok(Some(i256::from_i128(value.cmp(&i256::ZERO) as i128)));
             }
+
             // Count the digits to drop, then round to the corresponding power of ten.
-            let dropped = i64::from(from.scale) - places;
+            let dropped = i64::from(from_shape.scale) - places;
             let kept = if dropped <= 0 {
                 value
             } else {
                 match numeric::power_of_ten(dropped as u32) {
                     None => i256::ZERO,
                     Some(power) => {
-                        let cut = self.divide_rounded(value, power).ok_or_else(too_long)?;
+                        let quotient = self.divide_rounded(value, power).ok_or_else(too_long)?;
+                        // The quotient already has the result's scale.
                         if places == i64::from(to_shape.scale) {
-                            return Ok(Some(cut));
+                            return Ok(Some(quotient));
                         }
-                        cut.checked_mul(power).ok_or_else(too_long)?
+                        quotient.checked_mul(power).ok_or_else(too_long)?
                     }
                 }
             };
-            numeric::rescale_value(kept, from.scale, to_shape.scale).map(Some).ok_or_else(too_long)
+            numeric::rescale_value(kept, from_shape.scale, to_shape.scale).map(Some).ok_or_else(too_long)
         };
+
         let values: Result<Vec<_>> = (0..unscaled.len()).map(round).collect();
         let values = values?;
         if to_shape.scale > 0

@@ -31,10 +31,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 fn row_functions() -> Vec<RowFunction> {
     vec![
         RowFunction::new("regexp_replace", "ttt?aaa", PgType::TEXT, |call, args| {
-            let numbered = call.fields.get(3).is_some_and(|argument| argument.data_type().is_integer());
+            // The fourth argument is either the start position or the flags.
+            let has_start = call.fields.get(3).is_some_and(|argument| argument.data_type().is_integer());
             let (start, nth, flags) =
-                if numbered { (args.get(3), args.get(4), args.get(5)) } else { (None, None, args.get(3)) };
+                if has_start { (args.get(3), args.get(4), args.get(5)) } else { (None, None, args.get(3)) };
             let flags = flags.map_or(Ok(""), text)?;
+            // Match number 0 stands for all matches.
             let nth = if nth.is_none() && flags.contains('g') { 0 } else { integer_parameter(nth, "n", 1)? };
             let regex = compile_regex(text(&args[1])?, &flags.replace('g', "")).map_err(to_datafusion)?;
             Ok(Cell::Text(replace_matches(
@@ -47,34 +49,34 @@ fn row_functions() -> Vec<RowFunction> {
         }),
         RowFunction::new("regexp_count", "tt?at", PgType::INT4, |_, args| {
             let regex = compile_argument("regexp_count", &args[1], args.get(3))?;
-            let given = text(&args[0])?;
-            Ok(Cell::Int(
-                find_matches(&regex, given, byte_offset(given, integer_parameter(args.get(2), "start", 1)?)).count()
-                    as i64,
-            ))
+            let subject = text(&args[0])?;
+            let start = byte_offset(subject, integer_parameter(args.get(2), "start", 1)?);
+            Ok(Cell::Int(find_matches(&regex, subject, start).count() as i64))
         }),
         RowFunction::new("regexp_instr", "tt?aaata", PgType::INT4, |_, args| {
-            let given = text(&args[0])?;
+            let subject = text(&args[0])?;
             let found = find_nth_match(
                 &*compile_argument("regexp_instr", &args[1], args.get(5))?,
-                given,
+                subject,
                 [args.get(2), args.get(3), args.get(6)],
             )?;
-            let end = integer_parameter(args.get(4), "endoption", 0)?;
-            let at = |(from, to): (usize, usize)| given[..if end == 0 { from } else { to }].chars().count() as i64 + 1;
-            Ok(Cell::Int(found.map_or(0, at)))
+            let end_option = integer_parameter(args.get(4), "endoption", 0)?;
+            let position = |(from, to): (usize, usize)| {
+                subject[..if end_option == 0 { from } else { to }].chars().count() as i64 + 1
+            };
+            Ok(Cell::Int(found.map_or(0, position)))
         }),
         RowFunction::new("regexp_substr", "tt?aata", PgType::TEXT, |_, args| {
-            let given = text(&args[0])?;
+            let subject = text(&args[0])?;
             let regex = compile_argument("regexp_substr", &args[1], args.get(4))?;
-            let found = find_nth_match(&regex, given, [args.get(2), args.get(3), args.get(5)])?;
-            Ok(found.map_or(Cell::Null, |(from, to)| given[from..to].into()))
+            let found = find_nth_match(&regex, subject, [args.get(2), args.get(3), args.get(5)])?;
+            Ok(found.map_or(Cell::Null, |(from, to)| subject[from..to].into()))
         }),
         RowFunction::new("pg_substring", "tt", PgType::TEXT, |_, args| {
-            let given = text(&args[0])?;
+            let subject = text(&args[0])?;
             let regex = compile_regex(text(&args[1])?, "").map_err(to_datafusion)?;
             // Use the first capture group if the pattern has one.
-            let found = regex.captures(given).and_then(|found| found.get(usize::from(found.len() > 1)));
+            let found = regex.captures(subject).and_then(|found| found.get(usize::from(found.len() > 1)));
             Ok(found.map_or(Cell::Null, |found| found.as_str().into()))
         }),
     ]

@@ -202,6 +202,7 @@ fn push_literal(c: char, out: &mut String) {
 /// Translates a bracket expression. The opening `[` has already been consumed.
 fn translate_bracket(chars: &mut Chars<'_>, options: RegexOptions, out: &mut String) -> Result<()> {
     let unbalanced = || error!(InvalidRegularExpression, "invalid regular expression: brackets [] not balanced");
+
     out.push('[');
     if next_if(chars, |c| c == '^').is_some() {
         out.push('^');
@@ -209,11 +210,14 @@ fn translate_bracket(chars: &mut Chars<'_>, options: RegexOptions, out: &mut Str
             out.push_str(r"\n");
         }
     }
-    let mut first = true;
+
+    // In the first position, `]` and `-` are ordinary characters.
+    let mut is_first = true;
     loop {
         let c = chars.next().ok_or_else(unbalanced)?;
         match c {
-            ']' if !first => break,
+            ']' if !is_first => break,
+            // A class such as `[:alpha:]`, or one character written as `[.a.]` or `[=a=]`.
             '[' if chars.as_str().starts_with([':', '.', '=']) => {
                 let kind = chars.next().ok_or_else(unbalanced)?;
                 let mut name = String::new();
@@ -233,11 +237,12 @@ fn translate_bracket(chars: &mut Chars<'_>, options: RegexOptions, out: &mut Str
                 c => push_literal(parse_character_escape(c, chars)?, out),
             },
             // A hyphen between two characters forms a range.
-            '-' if !first && !chars.as_str().starts_with(']') => out.push('-'),
+            '-' if !is_first && !chars.as_str().starts_with(']') => out.push('-'),
             c => push_literal(c, out),
         }
-        first = false;
+        is_first = false;
     }
+
     out.push(']');
     Ok(())
 }

@@ -72,20 +72,22 @@ fn compile_pattern(pattern: &str, escape: Option<&str>) -> Result<Regex> {
 /// Translates a SIMILAR TO pattern like PostgreSQL's `similar_to_escape`, but into the syntax of the `regex` crate.
 fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<String> {
     let mut escape = escape.unwrap_or("\\").chars();
-    let (escape, more) = (escape.next(), escape.next());
-    if more.is_some() {
+    let (escape, second_character) = (escape.next(), escape.next());
+    if second_character.is_some() {
         return Err(error!(InvalidEscapeSequence, "invalid escape string")
             .with_hint("Escape string must be empty or one character."));
     }
+
+    // The pattern must match the whole text, and its wildcards also match newlines.
     let mut out = String::from("(?s)^(?:");
-    let mut escaped = false;
-    let mut in_class = false;
-    let mut class_start = false;
+    let mut is_escaped = false;
+    let mut is_in_class = false;
+    let mut is_class_start = false;
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
-        if escaped {
-            escaped = false;
-            if c == '"' && !in_class {
+        if is_escaped {
+            is_escaped = false;
+            if c == '"' && !is_in_class {
                 return Err(error!(
                     InvalidUseOfEscapeCharacter,
                     "a double quote after the escape character is not supported in a SIMILAR TO pattern"
@@ -93,24 +95,24 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
             }
             push_escaped(c, &mut out);
         } else if Some(c) == escape {
-            escaped = true;
-        } else if in_class {
+            is_escaped = true;
+        } else if is_in_class {
             match c {
-                ']' if !class_start => {
+                ']' if !is_class_start => {
                     out.push(']');
-                    in_class = false;
+                    is_in_class = false;
                 }
                 '[' if matches!(chars.peek(), Some(':')) => copy_posix_class(&mut chars, &mut out),
-                '^' if class_start => out.push('^'),
+                '^' if is_class_start => out.push('^'),
                 '\\' | '[' | ']' | '&' | '~' => out.extend(['\\', c]),
                 other => out.push(other),
             }
-            class_start = class_start && c == '^';
+            is_class_start = is_class_start && c == '^';
         } else {
             match c {
                 '[' => {
                     out.push('[');
-                    (in_class, class_start) = (true, true);
+                    (is_in_class, is_class_start) = (true, true);
                 }
                 '%' => out.push_str(".*"),
                 '_' => out.push('.'),
@@ -120,7 +122,8 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
             }
         }
     }
-    if escaped {
+
+    if is_escaped {
         // PostgreSQL copies a trailing escape character into the regular expression, which makes it invalid.
         out.push('\\');
     }

@@ -138,6 +138,7 @@ fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &Fi
     let DataType::List(item) = result.data_type() else {
         return exec_err!("the result of generate_series must have a list type");
     };
+
     match item.data_type().clone() {
         DataType::Int32 | DataType::Int64 => {
             let numbers = cast_arguments(args, &DataType::Int64)?;
@@ -148,9 +149,10 @@ fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &Fi
                     now.checked_add(*step)
                 })
             })?;
-            let narrow = *item.data_type() == DataType::Int32;
+
+            let is_narrow = *item.data_type() == DataType::Int32;
             build_list_array(item, &lists, |values| {
-                if narrow {
+                if is_narrow {
                     // Both bounds fit this type, so all values between them do too.
                     Arc::new(values.into_iter().map(|n| n as i32).collect::<Int32Array>())
                 } else {
@@ -168,6 +170,8 @@ fn generate_series(call: &Call<'_>, args: &[ArrayRef], count: usize, result: &Fi
                     now.checked_add(*step)
                 })
             })?;
+
+            // Check the precision and scale with an empty array, because the closure below cannot return an error.
             let array = |values| Decimal128Array::from(values).with_precision_and_scale(precision, scale);
             array(Vec::new())?;
             build_list_array(item, &lists, |values| {

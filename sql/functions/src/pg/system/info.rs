@@ -217,10 +217,9 @@ fn object_functions() -> Vec<RowFunction> {
             let oid = oid(&args[0])?;
             let databases = call.context()?.catalog.databases.values();
             let database = databases.into_iter().find(|database| names::database_oid(database.id) == oid);
-            Ok(database
-                .filter(|_| args[1] == "pg_database".into())
-                .and_then(|database| database.options.comment.clone())
-                .into())
+            // Of the objects that all databases share, only databases have comments.
+            let database = database.filter(|_| args[1] == "pg_database".into());
+            Ok(database.and_then(|database| database.options.comment.clone()).into())
         }),
     ]
 }

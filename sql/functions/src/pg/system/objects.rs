@@ -48,6 +48,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             let mut columns = find_table(call, oid(&args[0])?)?.into_iter().flat_map(names::numbered_columns);
             Ok(columns.find(|(at, _)| i64::from(*at) == number).and_then(|(_, column)| column.comment.clone()).into())
         }),
+        // The name is qualified only if the search path does not find the relation.
         RowFunction::new("pg_table_is_visible", "i", PgType::BOOL, |call, args| {
             let name = names::relation_name_by_oid(call.context()?, oid(&args[0])?);
             Ok(name.and_then(|name| names::parse_ident(&name)).map(|parts| parts.len() == 1).into())
@@ -65,6 +66,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         RowFunction::new("pg_relation_is_publishable", "i", PgType::BOOL, |call, args| {
             Ok(find_table(call, oid(&args[0])?)?.is_some().into())
         }),
+        // The result is a bit mask of UPDATE (4), INSERT (8) and DELETE (16).
         RowFunction::new("pg_relation_is_updatable", "ib", PgType::INT4, |call, args| {
             Ok(if find_table(call, oid(&args[0])?)?.is_some() { 28 } else { 0 }.into())
         }),
@@ -81,6 +83,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         }),
         RowFunction::new("pg_database_size", "o", PgType::INT8, database_size),
     ];
+
     functions.map(RowFunction::udf).into()
 }
 

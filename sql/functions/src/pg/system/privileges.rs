@@ -56,6 +56,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             .into())
         }),
     ];
+
     functions.map(RowFunction::udf).into()
 }
 

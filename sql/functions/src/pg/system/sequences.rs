@@ -58,6 +58,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             with_sequence(call, &args[0], Privileges::SELECT, |_, values, sequence| Ok(values.state(sequence).last))
         }),
     ];
+
     functions.into_iter().map(|function| function.volatile().udf()).collect()
 }
 

@@ -50,6 +50,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             Ok(if bool(&args[3]) { rest.trim_end_matches(part) } else { rest }.to_owned().into())
         }),
     ];
+
     let batch_functions = [
         as_double(),
         BatchFunction::udf(
@@ -59,10 +60,11 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
         ),
         // Returns the list, or NULL if any of its elements is NULL.
         BatchFunction::udf("__complete", list_type, |_, args, _, _| {
-            let lacks = args[0].as_list::<i32>().iter().map(|list| list.map(|list| list.logical_null_count() > 0));
-            Ok(nullif(&args[0], &lacks.collect::<BooleanArray>())?)
+            let has_nulls = args[0].as_list::<i32>().iter().map(|list| list.map(|list| list.logical_null_count() > 0));
+            Ok(nullif(&args[0], &has_nulls.collect::<BooleanArray>())?)
         }),
     ];
+
     let markers =
         cast_markers::ALL.map(|name| BatchFunction::udf(name, operand_type, |_, args, _, _| Ok(Arc::clone(&args[0]))));
     scalars.into_iter().map(RowFunction::udf).chain(batch_functions).chain(markers).collect()

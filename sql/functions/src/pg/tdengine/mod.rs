@@ -56,9 +56,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         RowFunction::new("__rand", "i?z", PgType::FLOAT8, |_, args| {
             let mut hasher = DefaultHasher::new();
             args.iter().try_for_each(|arg| int(arg).map(|number| hasher.write_i64(number)))?;
+            // The top 53 bits of the hash fill a double's mantissa, which gives a number in [0, 1).
             Ok(Cell::Float((hasher.finish() >> 11) as f64 / (1_u64 << 53) as f64))
         }),
     ];
+
     let batch_functions = vec![
         iso8601_function(TimeUnit::Millisecond),
         BatchFunction::udf("timediff", difference_type, |call, args, count, _| {
@@ -68,6 +70,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             evaluate_runs(args, 1, count, |args, _| timetruncate(call, args, result))
         }),
     ];
+
     scalars.into_iter().map(RowFunction::udf).chain(batch_functions).collect()
 }
 

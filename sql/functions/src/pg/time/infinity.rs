@@ -44,31 +44,36 @@ pub(crate) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64A
 
 /// Casts between dates and timestamps without a time zone conversion, and preserves infinite values.
 pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
-    let plain = |array: &dyn Array| Ok(arrow::compute::cast(array, to)?);
+    let arrow_cast = |array: &dyn Array| Ok(arrow::compute::cast(array, to)?);
     let unit = match (array.data_type(), to) {
         (DataType::Date32, DataType::Timestamp(unit, _)) => {
-            return plain(&dates_to_ticks(array, per_second(*unit))?);
+            return arrow_cast(&dates_to_ticks(array, per_second(*unit))?);
         }
         (DataType::Timestamp(unit, _), _) => *unit,
-        _ => return plain(array),
+        _ => return arrow_cast(array),
     };
+
+    // Arrow's cast suffices if all values are finite.
     let ticks = arrow::compute::cast(array, &DataType::Int64)?;
     let ticks = ticks.as_primitive::<Int64Type>();
     if !ticks.iter().flatten().any(is_infinite) {
-        return plain(array);
+        return arrow_cast(array);
     }
+
     let from_per_second = per_second(unit);
-    let outside = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
+    let out_of_range = || to_datafusion(error!(DatetimeFieldOverflow, "timestamp out of range"));
     match to {
         DataType::Timestamp(unit, _) => {
-            let other = per_second(*unit);
+            let to_per_second = per_second(*unit);
             let scaled = |ticks: i64| match is_infinite(ticks) {
                 true => Ok(ticks),
-                false if other >= from_per_second => ticks.checked_mul(other / from_per_second).ok_or_else(outside),
-                false => Ok(ticks.div_euclid(from_per_second / other)),
+                false if to_per_second >= from_per_second => {
+                    ticks.checked_mul(to_per_second / from_per_second).ok_or_else(out_of_range)
+                }
+                false => Ok(ticks.div_euclid(from_per_second / to_per_second)),
             };
             let scaled = ticks.iter().map(|ticks| ticks.map(scaled).transpose()).collect::<Result<Int64Array>>()?;
-            plain(&scaled)
+            arrow_cast(&scaled)
         }
         DataType::Date32 => {
             let day = |ticks: i64| match ticks {
@@ -76,12 +81,12 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
                 i64::MIN => i32::MIN,
                 ticks => ticks.div_euclid(from_per_second * DAY_S) as i32,
             };
-            plain(&ticks.unary::<_, Int32Type>(day) as &Int32Array)
+            arrow_cast(&ticks.unary::<_, Int32Type>(day) as &Int32Array)
         }
         // Infinity has no time of day.
         _ => {
             let finite = ticks.unary_opt::<_, Int64Type>(|ticks| (!is_infinite(ticks)).then_some(ticks));
-            plain(&arrow::compute::cast(&finite, array.data_type())?)
+            arrow_cast(&arrow::compute::cast(&finite, array.data_type())?)
         }
     }
 }

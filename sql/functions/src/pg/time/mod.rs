@@ -71,6 +71,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             Ok(Cell::Int(zone.local_to_epoch(local_s - local_s.rem_euclid(86_400)) * 1_000_000))
         }),
     ];
+
     let batch_functions = vec![
         truncate::function(),
         BatchFunction::udf("age", age_type, age),
@@ -82,6 +83,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("isfinite", finite_type, is_finite),
         zone_function().as_ref().clone(),
     ];
+
     let others = extract::functions().into_iter().chain(buckets::functions()).chain(constructors::functions());
     scalars.into_iter().map(RowFunction::udf).chain(batch_functions).chain(others).collect()
 }

@@ -102,15 +102,19 @@ impl<'a> TimeSteps<'a> {
         let every = |nanos: i64, zone, returns_start| {
             Some(LocalSteps { borders: Borders::every(nanos.into())?, zone, returns_start })
         };
+
         if let Some(time) = cast_operand(expr)
             && expr.data_type(self.schema).ok()? == DataType::Date32
         {
             return Some((time, every(DAY_NS, TimeZone::UTC, false)?));
         }
+
         let call = as_call(expr)?;
         Some(match (call.name(), call.args()) {
             ("date_trunc", [unit, time, zone @ ..]) => {
                 let zone = zone.first().map_or_else(|| self.zone_of(call, time), as_zone)?;
+                // Days and longer units can change only at midnight. For a longer unit, the result is not always the
+                // last midnight.
                 match Unit::parse(as_text(unit)?)? {
                     Unit::Nanos(length) => (time, every(length, zone, true)?),
                     unit => (time, every(DAY_NS, zone, unit == Unit::DAY)?),
@@ -119,23 +123,18 @@ impl<'a> TimeSteps<'a> {
             ("pg_extract" | "date_part", [field, time]) => {
                 (time, every(extract::find_resolution(as_text(field)?)?, self.zone_of(call, time)?, false)?)
             }
-            ("to_char", [time, format]) => (
-                time,
-                every(pattern::find_resolution(as_text(format)?)? * SECOND_NS, self.zone_of(call, time)?, false)?,
-            ),
+            ("to_char", [time, format]) => {
+                let resolution = pattern::find_resolution(as_text(format)?)? * SECOND_NS;
+                (time, every(resolution, self.zone_of(call, time)?, false)?)
+            }
             (name @ ("date_bin" | "time_bucket"), [width, time, rest @ ..]) => {
+                // All arguments but the time must be constants. A NULL of the time's type takes its place.
                 let constants = [width].into_iter().chain(rest).map(|arg| as_literal(arg)?.to_array().ok());
                 let mut args = constants.collect::<Option<Vec<_>>>()?;
                 let options = call.config_options();
                 args.insert(1, new_null_array(&time.data_type(self.schema).ok()?, 1));
-                (
-                    time,
-                    buckets::find_steps(
-                        &Call { session: scalar::session(options), options, fields: &[] },
-                        name,
-                        &args,
-                    )?,
-                )
+                let bucket_call = Call { session: scalar::session(options), options, fields: &[] };
+                (time, buckets::find_steps(&bucket_call, name, &args)?)
             }
             _ => return None,
         })
