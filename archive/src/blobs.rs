@@ -36,8 +36,8 @@ pub struct Blob {
 }
 
 /// Returns the total stored size of the given blobs.
-pub fn total_blob_bytes<'a>(pieces: impl IntoIterator<Item = &'a Blob>) -> u64 {
-    pieces.into_iter().map(|piece| piece.bytes).sum()
+pub fn total_blob_bytes<'a>(blobs: impl IntoIterator<Item = &'a Blob>) -> u64 {
+    blobs.into_iter().map(|blob| blob.bytes).sum()
 }
 
 /// An index of the blobs that were in the object store when it was listed, with a count of the bytes uploaded since.
@@ -50,8 +50,8 @@ pub struct BlobIndex {
 impl BlobIndex {
     /// Returns whether the listing contained this blob with the expected size.
     #[must_use]
-    pub fn contains(&self, piece: &Blob) -> bool {
-        self.sizes.get(&piece.name) == Some(&piece.bytes)
+    pub fn contains(&self, blob: &Blob) -> bool {
+        self.sizes.get(&blob.name) == Some(&blob.bytes)
     }
 
     /// Returns the number of bytes uploaded since the listing.
@@ -141,28 +141,28 @@ impl Archive {
     ) -> Result<Blob> {
         let key = self.key.clone();
         let (hash, content) = run_blocking(move || Ok((content_hash(key.as_deref(), &content), content))).await?;
-        let piece = Blob { name: name(hash), bytes: self.sealed_bytes(content.len()) as u64 };
-        if !known.contains(&piece) {
+        let blob = Blob { name: name(hash), bytes: self.sealed_bytes(content.len()) as u64 };
+        if !known.contains(&blob) {
             let archive = self.clone();
-            let name = piece.name.clone();
+            let name = blob.name.clone();
             let sealed = run_blocking(move || Ok(archive.seal(&name, &content))).await?;
-            match self.topic().filter(|_| crate::timeline::is_log_object(&piece.name)) {
-                Some(topic) => drop(topic.append(self, &piece.name, &sealed).await?),
-                None => self.write_checked(crate::protected::put_or_keep(&*self.objects, &piece.name, sealed)).await?,
+            match self.topic().filter(|_| crate::timeline::is_log_object(&blob.name)) {
+                Some(topic) => drop(topic.append(self, &blob.name, &sealed).await?),
+                None => self.write_checked(crate::protected::put_or_keep(&*self.objects, &blob.name, sealed)).await?,
             }
-            known.uploaded_bytes.fetch_add(piece.bytes, Ordering::Relaxed);
+            known.uploaded_bytes.fetch_add(blob.bytes, Ordering::Relaxed);
         }
-        Ok(piece)
+        Ok(blob)
     }
 
-    /// Splits a file into blobs and uploads those that `known` does not list. Adds the bytes processed to `done`.
+    /// Splits a file into blobs and uploads those that `known` does not list. Adds the bytes processed to `done_bytes`.
     pub async fn put_file(
         &self,
         path: &Path,
         chunking: Chunking,
         known: &BlobIndex,
         throttle: &Throttle,
-        done: &AtomicU64,
+        done_bytes: &AtomicU64,
     ) -> Result<Vec<Blob>> {
         let file = &Arc::new(File::open(path).map_err(local_io_error(path))?);
         let length = file.metadata().map_err(local_io_error(path))?.len();
@@ -178,23 +178,23 @@ impl Archive {
             let mut content = vec![0; bytes as usize];
             let content =
                 run_blocking(move || file.read_exact_at(&mut content, offset).map(|()| content).map_err(failed));
-            let piece = self.put_blob(content.await?, known).await?;
-            done.fetch_add(bytes, Ordering::Relaxed);
-            Ok(piece)
+            let blob = self.put_blob(content.await?, known).await?;
+            done_bytes.fetch_add(bytes, Ordering::Relaxed);
+            Ok(blob)
         };
         stream::iter(ranges).map(put).buffered(throttle.concurrency).try_collect().await
     }
 
     /// Reads a blob, and verifies that its content matches the hash in its name.
-    pub async fn read_blob(&self, piece: &Blob) -> Result<Bytes> {
+    pub async fn read_blob(&self, blob: &Blob) -> Result<Bytes> {
         let archive = self.clone();
-        let name = piece.name.clone();
+        let name = blob.name.clone();
         let sealed = self.get(&name).await?.ok_or_else(|| self.corruption_error(&name, "is missing"))?;
         run_blocking(move || {
             // Decryption authenticates the name, so an encrypted blob needs no hash check.
-            let proven = archive.is_encrypted() && archive.has_own_key(&sealed);
+            let is_authenticated = archive.is_encrypted() && archive.has_own_key(&sealed);
             let content = archive.unseal(&name, sealed)?;
-            if proven || name.ends_with(&content_hash(None, &content)) {
+            if is_authenticated || name.ends_with(&content_hash(None, &content)) {
                 Ok(content)
             } else {
                 Err(archive.corruption_error(&name, "is damaged"))

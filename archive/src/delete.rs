@@ -323,7 +323,7 @@ impl Archive {
         removed: Vec<Manifest>,
     ) -> Result<DeletePlan> {
         let (mut backups, leftovers) = self.complete_backups(time.now_ms).await?;
-        let pieces = self.list_blobs().await?;
+        let blobs = self.list_blobs().await?;
         let cold = self.list_cold_runs().await?;
         self.check_all_read(&backups).await?;
         let (pinned, expired_pins) = self.list_pins(time).await?;
@@ -332,7 +332,7 @@ impl Archive {
         sort_newest_first(&mut backups);
 
         // For each timeline, the first segment that a retained backup needs, if there is one.
-        let mut first_cuts: BTreeMap<u64, Option<u64>> = BTreeMap::new();
+        let mut first_segments: BTreeMap<u64, Option<u64>> = BTreeMap::new();
         let mut history: BTreeMap<(DatabaseKey, Option<BTreeSet<String>>), BackupHistory> = BTreeMap::new();
         let mut plan = DeletePlan::default();
         let mut staying = Vec::new();
@@ -354,11 +354,11 @@ impl Archive {
                     || kept.requires(saved, time_ms, newer, time)
                     || self.timeline_extends_past(saved, newer).await?;
                 if let Some(link) = saved.link {
-                    let first = first_cuts.entry(link.timeline).or_default();
+                    let first = first_segments.entry(link.timeline).or_default();
                     *first = first.iter().copied().chain(required.then_some(link.cut)).min();
                 }
                 // A backup with missing blobs cannot replace an older one.
-                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|piece| pieces.contains(piece)) {
+                if saved.parts.iter().flat_map(VgroupBackup::blobs).all(|blob| blobs.contains(blob)) {
                     history.visited.push((time_ms, saved.link.map(|link| link.timeline), missing));
                 }
                 stays |= required;
@@ -373,18 +373,19 @@ impl Archive {
         plan.expired.reverse();
 
         plan.unneeded.extend(leftovers.into_iter().chain(expired_pins).map(|name| (name, 0)));
-        plan.unneeded.extend(unneeded_blobs(pieces, &staying));
+        plan.unneeded.extend(unneeded_blobs(blobs, &staying));
         plan.unneeded.extend(self.find_cold_garbage(&staying, &plan.expired, time).await?);
-        for (timeline, first) in &first_cuts {
+        for (timeline, first) in &first_segments {
             // Keep the segment at which a base backup was taken. It may be the last one, from which the archiver
             // continues.
             let is_old = |name: &str| {
-                first.is_none_or(|first| timeline::parse_segment_number(name).is_some_and(|cut| cut < first))
+                first.is_none_or(|first| timeline::parse_segment_number(name).is_some_and(|number| number < first))
             };
             let objects = self.list(&timeline::folder(*timeline), "").await?;
             plan.unneeded.extend(objects.into_iter().filter(|(name, _)| is_old(name)));
         }
-        plan.unlinked = staying.into_iter().filter_map(|backup| unlink_deleted_segments(backup, &first_cuts)).collect();
+        plan.unlinked =
+            staying.into_iter().filter_map(|backup| unlink_deleted_segments(backup, &first_segments)).collect();
         Ok(plan)
     }
 
@@ -436,18 +437,19 @@ impl Archive {
     }
 }
 
-fn unneeded_blobs(mut pieces: BlobIndex, staying: &[Manifest]) -> impl Iterator<Item = (String, u64)> + use<> {
-    for piece in staying.iter().flat_map(Manifest::blobs) {
-        pieces.sizes.remove(&piece.name);
+fn unneeded_blobs(mut blobs: BlobIndex, staying: &[Manifest]) -> impl Iterator<Item = (String, u64)> + use<> {
+    for blob in staying.iter().flat_map(Manifest::blobs) {
+        blobs.sizes.remove(&blob.name);
     }
-    pieces.sizes.into_iter().collect::<BTreeMap<_, _>>().into_iter()
+    blobs.sizes.into_iter().collect::<BTreeMap<_, _>>().into_iter()
 }
 
 /// Removes a backup's links to archive segments that are about to be deleted. Returns the backup if it changed.
-fn unlink_deleted_segments(mut backup: Manifest, first_cuts: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
+fn unlink_deleted_segments(mut backup: Manifest, first_segments: &BTreeMap<u64, Option<u64>>) -> Option<Manifest> {
     let mut changed = false;
     for saved in &mut backup.databases {
-        changed |= saved.link.take_if(|link| first_cuts[&link.timeline].is_none_or(|first| link.cut < first)).is_some();
+        changed |=
+            saved.link.take_if(|link| first_segments[&link.timeline].is_none_or(|first| link.cut < first)).is_some();
     }
     changed.then_some(backup)
 }

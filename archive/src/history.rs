@@ -44,7 +44,7 @@ impl Archive {
     /// as a row instead.
     pub async fn ddl_log(&self, found: &[ListedBackup], filter: &DdlFilter) -> Result<Vec<ArchivedDdl>> {
         if let Some(closed) =
-            found.iter().filter_map(ListedBackup::error).find(|of| of.state() != SqlState::DataCorrupted)
+            found.iter().filter_map(ListedBackup::error).find(|error| error.state() != SqlState::DataCorrupted)
         {
             return Err(closed.clone());
         }
@@ -96,15 +96,15 @@ impl TimelineHistory<'_> {
     async fn read_from(&mut self, archive: &Archive, base: &BaseBackup<'_>) -> Result<Option<u64>> {
         let mut database = base.saved.slice.database.clone();
         let mut until_ms = base.time_ms();
-        let mut cuts = archive.read_segments(base.link.timeline, archive.segments_after(base.link).await?);
+        let mut segments = archive.read_segments(base.link.timeline, archive.segments_after(base.link).await?);
         let mut number = base.link.cut;
-        while let Some(cut) = cuts.next().await {
+        while let Some(segment) = segments.next().await {
             number += 1;
-            match cut {
-                Ok(cut) => {
-                    until_ms = until_ms.max(cut.moment.began_ms);
-                    self.add_segment(base, &cut, &mut database);
-                    if cut.dropped {
+            match segment {
+                Ok(segment) => {
+                    until_ms = until_ms.max(segment.moment.began_ms);
+                    self.add_segment(base, &segment, &mut database);
+                    if segment.dropped {
                         self.add(until_ms + 1, true, "DROP DATABASE".to_owned());
                         break;
                     }
@@ -119,14 +119,14 @@ impl TimelineHistory<'_> {
         Ok(None)
     }
 
-    /// Collects the DDL statements in the archive segment `cut` that ran after the backup `base`. Also applies them to
+    /// Collects the DDL statements in `segment` that ran after the backup `base`. Also applies them to
     /// `database`, the schema against which the next segment's changes are described.
-    fn add_segment(&mut self, base: &BaseBackup<'_>, cut: &ArchiveSegment, database: &mut Database) {
-        for edit in cut.edits.iter().filter(|edit| edit.number > base.link.edited) {
+    fn add_segment(&mut self, base: &BaseBackup<'_>, segment: &ArchiveSegment, database: &mut Database) {
+        for edit in segment.edits.iter().filter(|edit| edit.number > base.link.edited) {
             describe_edit(edit, database).into_iter().for_each(|statement| self.add(edit.time_ms, true, statement));
             edit.apply(database);
         }
-        for erasure in cut.erasures.iter().filter(|erasure| erasure.time_ms > base.time_ms()) {
+        for erasure in segment.erasures.iter().filter(|erasure| erasure.time_ms > base.time_ms()) {
             self.add(erasure.time_ms, true, erasure.statement.clone());
         }
     }

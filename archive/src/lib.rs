@@ -164,12 +164,12 @@ impl Archive {
         if timeline::is_log_object(folder) {
             self.copy_topic().await?;
         }
-        let mut all = self.objects.list(folder, after).await.map_err(self.store_error("list objects in"))?;
-        if all.is_empty() {
+        let mut objects = self.objects.list(folder, after).await.map_err(self.store_error("list objects in"))?;
+        if objects.is_empty() {
             self.check_present().await?;
         }
-        all.sort_unstable();
-        Ok(all)
+        objects.sort_unstable();
+        Ok(objects)
     }
 
     async fn remove(&self, name: &str) -> Result<()> {

@@ -188,9 +188,9 @@ impl DatabaseBackup {
     pub fn describe_lost_rows(&self) -> Option<String> {
         let lost = self.cold_runs.iter().filter(|run| self.lost_runs.contains(&run.id));
         let (rows, times) =
-            lost.map(|run| (run.rows, run.times)).reduce(|all, next| (all.0 + next.0, all.1.hull(next.1)))?;
-        let all = RunBackup { pieces: Vec::new(), origin: None, rows, times: Some(times) };
-        Some(format!("{} of database \"{}\"", all.describe(self.slice.database.options.precision), self.name()))
+            lost.map(|run| (run.rows, run.times)).reduce(|total, next| (total.0 + next.0, total.1.hull(next.1)))?;
+        let lost_rows = RunBackup { pieces: Vec::new(), origin: None, rows, times: Some(times) };
+        Some(format!("{} of database \"{}\"", lost_rows.describe(self.slice.database.options.precision), self.name()))
     }
 
     /// Returns the name that the database had at the time of the backup.
@@ -257,20 +257,21 @@ impl BackupRank {
     /// Returns the smallest sort keys that place a new backup of `cluster` after all backups in `found`.
     #[must_use]
     pub fn after(found: &[ListedBackup], cluster: u64) -> Self {
-        let all = || found.iter().filter_map(ListedBackup::complete);
-        let index = all().filter(|backup| backup.cluster == cluster).map(|backup| backup.index).max();
-        let order_ms = all().map(Manifest::rank_ms).max();
+        let manifests = || found.iter().filter_map(ListedBackup::complete);
+        let index = manifests().filter(|backup| backup.cluster == cluster).map(|backup| backup.index).max();
+        let order_ms = manifests().map(Manifest::rank_ms).max();
         Self { index: index.unwrap_or(0).saturating_add(1), order_ms: order_ms.unwrap_or(0).saturating_add(1) }
     }
 }
 
 /// Sorts backups newest first, grouped by cluster. The cluster with the most recent backup comes first, and within a
 /// cluster [`Manifest::index`] decides.
-pub(crate) fn sort_newest_first<M: Borrow<Manifest>>(all: &mut [M]) {
-    all.sort_by_key(|of| (of.borrow().index, of.borrow().moment.ended_ms));
-    let last: BTreeMap<u64, i64> = all.iter().map(|of| (of.borrow().cluster, of.borrow().rank_ms())).collect();
-    all.sort_by_key(|of| (last[&of.borrow().cluster], of.borrow().cluster));
-    all.reverse();
+pub(crate) fn sort_newest_first<M: Borrow<Manifest>>(backups: &mut [M]) {
+    backups.sort_by_key(|backup| (backup.borrow().index, backup.borrow().moment.ended_ms));
+    let last: BTreeMap<u64, i64> =
+        backups.iter().map(|backup| (backup.borrow().cluster, backup.borrow().rank_ms())).collect();
+    backups.sort_by_key(|backup| (last[&backup.borrow().cluster], backup.borrow().cluster));
+    backups.reverse();
 }
 
 /// Generates the id of a backup that starts at `now_ms`. Ids sort by time.
@@ -318,27 +319,27 @@ impl Archive {
 
     /// Completes a backup by writing its manifest, after checking that all its blobs exist. Returns the stored
     /// manifest, which may be one that another leader wrote first.
-    pub async fn finish_backup(&self, mut whole: Manifest) -> Result<Manifest> {
+    pub async fn finish_backup(&self, mut manifest: Manifest) -> Result<Manifest> {
         let known = self.list_blobs().await?;
-        if let Some(piece) = whole.blobs().find(|piece| !known.contains(piece)) {
-            fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, piece.name);
+        if let Some(blob) = manifest.blobs().find(|blob| !known.contains(blob)) {
+            fail!(IoError, "blob {}/{} disappeared while the backup was running", self.url, blob.name);
         }
-        if whole.cold_runs().next().is_some() {
+        if manifest.cold_runs().next().is_some() {
             let listing = self.list_readable_cold_runs().await?;
-            for saved in &mut whole.databases {
+            for saved in &mut manifest.databases {
                 let is_lost = |run: &&model::cold::ColdObjects| {
                     saved.lost_runs.contains(&run.id) || self.check_listed(&listing, run).is_err()
                 };
                 saved.lost_runs = saved.cold_runs.iter().filter(is_lost).map(|run| run.id).collect();
             }
         }
-        let name = manifest_name(&whole.id);
-        let writer = self.with_newest_format(whole.needs_newest_format());
-        match writer.write_once(&name, whole.clone()).await {
+        let name = manifest_name(&manifest.id);
+        let writer = self.with_newest_format(manifest.needs_newest_format());
+        match writer.write_once(&name, manifest.clone()).await {
             // Without conditional writes the later leader may overwrite the manifest. Both describe a complete backup.
             Err(error) if error.state() == SqlState::FeatureNotSupported => match self.read(&name).await? {
                 Some(first) => Ok(first),
-                None => writer.write(&name, &whole).await.map(|()| whole),
+                None => writer.write(&name, &manifest).await.map(|()| manifest),
             },
             first => first,
         }
@@ -361,7 +362,8 @@ impl Archive {
         let ids: BTreeSet<String> =
             names.iter().filter_map(|(name, _)| parse_backup_id(name)).map(str::to_owned).collect();
         let read = |id: String| {
-            let known = before.binary_search_by(|of| of.id.cmp(&id)).ok().and_then(|at| before[at].manifest.take());
+            let known =
+                before.binary_search_by(|backup| backup.id.cmp(&id)).ok().and_then(|at| before[at].manifest.take());
             async move {
                 let manifest = match known {
                     Some(Ok(known)) => Ok(Some(known)),

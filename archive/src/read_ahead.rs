@@ -30,8 +30,8 @@ pub struct ReadAhead<'a> {
 
 impl Archive {
     /// Returns a reader for the given blobs. It prefetches at most `bytes_max`, or a single blob if that is larger.
-    pub fn read_ahead<'a>(&'a self, pieces: impl IntoIterator<Item = &'a Blob>, bytes_max: usize) -> ReadAhead<'a> {
-        let waiting = pieces.into_iter().collect();
+    pub fn read_ahead<'a>(&'a self, blobs: impl IntoIterator<Item = &'a Blob>, bytes_max: usize) -> ReadAhead<'a> {
+        let waiting = blobs.into_iter().collect();
         let requests = FuturesOrdered::new();
         ReadAhead { archive: self, waiting, requests, requested_bytes: 0, bytes_max: bytes_max as u64 }
     }
@@ -44,29 +44,29 @@ impl ReadAhead<'_> {
     ///
     /// If all blobs have already been read.
     pub async fn next_blob(&mut self) -> Result<Bytes> {
-        while let Some(&piece) = self.waiting.front()
-            && self.can_prefetch(piece)
+        while let Some(&blob) = self.waiting.front()
+            && self.can_prefetch(blob)
         {
             let archive = self.archive;
             self.waiting.pop_front();
-            self.requested_bytes += piece.bytes;
-            self.requests.push_back(async move { (piece.bytes, read_with_retries(archive, piece).await) }.boxed());
+            self.requested_bytes += blob.bytes;
+            self.requests.push_back(async move { (blob.bytes, read_with_retries(archive, blob).await) }.boxed());
         }
         let (bytes, content) = self.requests.next().await.expect("the caller reads no more blobs than it has listed");
         self.requested_bytes -= bytes;
         content
     }
 
-    fn can_prefetch(&self, piece: &Blob) -> bool {
+    fn can_prefetch(&self, blob: &Blob) -> bool {
         self.requests.is_empty()
-            || self.requests.len() < REQUESTS_MAX && self.requested_bytes.saturating_add(piece.bytes) <= self.bytes_max
+            || self.requests.len() < REQUESTS_MAX && self.requested_bytes.saturating_add(blob.bytes) <= self.bytes_max
     }
 
-    /// Writes the next `count` blobs to a file and adds their size to `done`. After an error, skips the file's
+    /// Writes the next `count` blobs to a file and adds their size to `done_bytes`. After an error, skips the file's
     /// remaining blobs.
-    pub async fn next_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
+    pub async fn next_file(&mut self, count: usize, path: &Path, done_bytes: &AtomicU64) -> Result<()> {
         let left_after = self.requests.len() + self.waiting.len() - count;
-        let written = self.write_file(count, path, done).await;
+        let written = self.write_file(count, path, done_bytes).await;
         let unread = self.requests.len() + self.waiting.len() - left_after;
         let requested = unread.min(self.requests.len());
         self.waiting.drain(..unread - requested);
@@ -76,12 +76,12 @@ impl ReadAhead<'_> {
         written
     }
 
-    async fn write_file(&mut self, count: usize, path: &Path, done: &AtomicU64) -> Result<()> {
+    async fn write_file(&mut self, count: usize, path: &Path, done_bytes: &AtomicU64) -> Result<()> {
         let mut file = File::create(path).map_err(local_io_error(path))?;
         for _ in 0..count {
             let content = self.next_blob().await?;
             let failed = local_io_error(path);
-            done.fetch_add(content.len() as u64, Ordering::Relaxed);
+            done_bytes.fetch_add(content.len() as u64, Ordering::Relaxed);
             file = run_blocking(move || file.write_all(&content).map(|()| file).map_err(failed)).await?;
         }
         Ok(())

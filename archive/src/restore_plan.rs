@@ -36,21 +36,22 @@ pub struct BackupCriteria<'a> {
 ///
 /// 42704 if there is none. If a backup that may be newer is unreadable, returns the error from reading it.
 pub fn choose_base_backups<'a>(
-    all: &'a [ListedBackup],
+    backups: &'a [ListedBackup],
     choice: BackupCriteria<'_>,
 ) -> Result<Vec<(&'a Manifest, &'a DatabaseBackup)>> {
-    let named = || all.iter().filter(|found| choice.backup.is_none_or(|id| found.id == id));
-    let wanted = |saved: &&DatabaseBackup| choice.database.is_none_or(|name| saved.name() == name);
-    let early = |manifest: &&Manifest| choice.time_ms.is_none_or(|time| manifest.moment.ended_ms <= time);
-    let mut usable: Vec<&Manifest> = named().filter_map(ListedBackup::complete).filter(early).collect();
+    let candidates = || backups.iter().filter(|found| choice.backup.is_none_or(|id| found.id == id));
+    let is_requested = |saved: &&DatabaseBackup| choice.database.is_none_or(|name| saved.name() == name);
+    let is_early_enough = |manifest: &&Manifest| choice.time_ms.is_none_or(|time| manifest.moment.ended_ms <= time);
+    let mut usable: Vec<&Manifest> = candidates().filter_map(ListedBackup::complete).filter(is_early_enough).collect();
     sort_newest_first(&mut usable);
+
     let mut chosen = BTreeMap::new();
     let mut cluster = choice.cluster;
     // A database that was renamed counts once, under its newest name.
     let mut seen = BTreeSet::new();
     for manifest in usable {
         for saved in &manifest.databases {
-            if !wanted(&saved) {
+            if !is_requested(&saved) {
                 // With a target time, the name must be the one in use at that time. Do not choose an older backup of
                 // this database by a former name.
                 seen.extend(choice.time_ms.map(|_| manifest.database_key(saved)));
@@ -66,22 +67,25 @@ pub fn choose_base_backups<'a>(
             break;
         }
     }
+
+    // Backup ids sort by time, so this finds the unreadable backups that started after the oldest chosen one.
     let oldest = chosen.values().map(|(manifest, _)| &manifest.id).min();
-    if let Some(error) = named().filter(|of| Some(&of.id) > oldest).find_map(ListedBackup::error) {
+    if let Some(error) = candidates().filter(|backup| Some(&backup.id) > oldest).find_map(ListedBackup::error) {
         return Err(error.clone().with_detail(
             "The unreadable backup may be the newest one to restore. Use WITH (BACKUP = 'id') to choose another.",
         ));
     }
+
     if chosen.is_empty() {
         let id = choice.backup.map(|id| format!(" {id}")).unwrap_or_default();
-        let of = choice.database.map(|name| format!(" of database \"{name}\"")).unwrap_or_default();
+        let database = choice.database.map(|name| format!(" of database \"{name}\"")).unwrap_or_default();
         let before = choice.time_ms.map(|ms| format!(" from before {}", format_time_ms(ms))).unwrap_or_default();
         let is_former_name = |manifest: &Manifest| {
-            manifest.databases.iter().any(|saved| wanted(&saved) && seen.contains(&manifest.database_key(saved)))
+            manifest.databases.iter().any(|saved| is_requested(&saved) && seen.contains(&manifest.database_key(saved)))
         };
-        let was_renamed = named().filter_map(ListedBackup::complete).filter(early).any(is_former_name);
+        let was_renamed = candidates().filter_map(ListedBackup::complete).filter(is_early_enough).any(is_former_name);
         let why = if was_renamed { ": the database with this name was renamed before that time" } else { "" };
-        return Err(error!(UndefinedObject, "the object store has no complete backup{id}{of}{before}{why}")
+        return Err(error!(UndefinedObject, "the object store has no complete backup{id}{database}{before}{why}")
             .with_hint("Run SHOW BACKUPS FROM 'url' to list the available backups"));
     }
     Ok(chosen.into_values().collect())
@@ -166,8 +170,8 @@ impl RestorePlan {
     #[must_use]
     pub fn point(&self) -> RestorePoint {
         let database = self.base.name().to_owned();
-        let cut = self.segments.last().map(|cut| cut.number);
-        RestorePoint { backup: self.backup.clone(), database, cut, time_ms: self.time_ms }
+        let number = self.segments.last().map(|segment| segment.number);
+        RestorePoint { backup: self.backup.clone(), database, cut: number, time_ms: self.time_ms }
     }
 
     /// Returns the time that the plan restores to. It is earlier than the requested time if the WAL archive ends before
@@ -177,7 +181,7 @@ impl RestorePlan {
         let end = self
             .segments
             .last()
-            .map(|cut| cut.moment.began_ms)
+            .map(|segment| segment.moment.began_ms)
             .max(self.idle_ms)
             .unwrap_or(0)
             .max(self.moment.ended_ms);
@@ -187,31 +191,32 @@ impl RestorePlan {
     /// Returns whether the plan ends with the database being dropped.
     #[must_use]
     pub fn is_dropped(&self) -> bool {
-        self.segments.last().is_some_and(|cut| cut.dropped)
+        self.segments.last().is_some_and(|segment| segment.dropped)
     }
 
     /// Returns whether writes after the end of this plan went unarchived, if there were any. That is so if the backup
     /// has no WAL archive, or if archiving was turned off at the plan's last segment.
     #[must_use]
     pub fn is_unarchived(&self) -> bool {
-        self.base.link.is_none() || self.segments.last().is_some_and(|cut| cut.ended)
+        self.base.link.is_none() || self.segments.last().is_some_and(|segment| segment.ended)
     }
 
     /// Returns the user accounts to restore: those in the last fully replayed archive segment, or else those in the
     /// backup. `None` if neither has any.
     #[must_use]
     pub fn users(&self) -> Option<&Vec<User>> {
-        self.last_full_segment().and_then(|cut| cut.users.as_ref()).or(self.users.as_ref())
+        self.last_full_segment().and_then(|segment| segment.users.as_ref()).or(self.users.as_ref())
     }
 
     /// Returns the session defaults and the TTL and KEEP settings to restore: those in the last fully replayed archive
     /// segment, or else those in the backup.
     #[must_use]
     pub fn presets(&self) -> SavedPresets {
-        let of = |cut: Option<&ArchiveSegment>| cut.map_or(&self.base.presets, |cut| &cut.presets).clone();
+        let presets_at =
+            |segment: Option<&ArchiveSegment>| segment.map_or(&self.base.presets, |segment| &segment.presets).clone();
         SavedPresets {
-            users: of(self.last_full_segment().filter(|cut| cut.users.is_some())).users,
-            ..of(self.last_full_segment())
+            users: presets_at(self.last_full_segment().filter(|segment| segment.users.is_some())).users,
+            ..presets_at(self.last_full_segment())
         }
     }
 
@@ -220,13 +225,13 @@ impl RestorePlan {
     #[must_use]
     pub fn access(&self) -> SavedAccess {
         let full = self.last_full_segment();
-        let mut access = full.map_or(&self.base.access, |cut| &cut.access).clone();
-        if self.users.is_some() && full.is_some_and(|cut| cut.users.is_none()) {
+        let mut access = full.map_or(&self.base.access, |segment| &segment.access).clone();
+        if self.users.is_some() && full.is_some_and(|segment| segment.users.is_none()) {
             // The accounts come from the backup, and include those that were dropped since.
             access.cluster.restrict(self.base.access.cluster.restricted_users());
         }
-        if let Some(partial) = self.segments.iter().find(|cut| !self.is_fully_replayed(cut)) {
-            let first_new = full.map_or(self.base.slice.numbers.suid, |cut| cut.numbers.suid);
+        if let Some(partial) = self.segments.iter().find(|segment| !self.is_fully_replayed(segment)) {
+            let first_new = full.map_or(self.base.slice.numbers.suid, |segment| segment.numbers.suid);
             let mut added = partial.access.database.acls.clone();
             added.retain(|object, _| object.translate(|suid| (suid < first_new).then_some(suid)).is_none());
             std::sync::Arc::make_mut(&mut access.database).acls.extend(added);
@@ -237,17 +242,17 @@ impl RestorePlan {
     /// Returns the cold storage options that the database had, and the cold runs of the base backup.
     #[must_use]
     pub fn cold(&self) -> (Option<&model::cold::ColdOptions>, &[model::cold::ColdObjects]) {
-        (self.last_full_segment().map_or(&self.base.cold, |cut| &cut.cold).as_ref(), &self.base.cold_runs)
+        (self.last_full_segment().map_or(&self.base.cold, |segment| &segment.cold).as_ref(), &self.base.cold_runs)
     }
 
     /// Returns the last segment that is newer than the base backup and is replayed in full.
     fn last_full_segment(&self) -> Option<&ArchiveSegment> {
-        let is_newer = |cut: &ArchiveSegment| match self.indexes {
-            (0, bound) => cut.catalog_index > bound || cut.moment.ended_ms > self.moment.ended_ms,
-            _ if cut.catalog_index == 0 => cut.moment.ended_ms > self.moment.ended_ms,
-            (index, _) => cut.catalog_index >= index,
+        let is_newer = |segment: &ArchiveSegment| match self.indexes {
+            (0, bound) => segment.catalog_index > bound || segment.moment.ended_ms > self.moment.ended_ms,
+            _ if segment.catalog_index == 0 => segment.moment.ended_ms > self.moment.ended_ms,
+            (index, _) => segment.catalog_index >= index,
         };
-        self.segments.iter().rfind(|cut| self.is_fully_replayed(cut) && is_newer(cut))
+        self.segments.iter().rfind(|segment| self.is_fully_replayed(segment) && is_newer(segment))
     }
 
     /// Returns the version of the users and privileges that the plan restores.
@@ -257,7 +262,7 @@ impl RestorePlan {
         CatalogVersion {
             index: self
                 .last_full_segment()
-                .map_or(base, |cut| if cut.catalog_index == 0 { base } else { cut.catalog_index }),
+                .map_or(base, |segment| if segment.catalog_index == 0 { base } else { segment.catalog_index }),
             time_ms: self.reached_ms(),
         }
     }
@@ -273,12 +278,12 @@ impl RestorePlan {
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 
-    /// Returns whether all of the archive segment `cut` is replayed, because it ends at or before the target time.
+    /// Returns whether all of `segment` is replayed, because it ends at or before the target time.
     ///
     /// The timestamps of such a segment's entries are not checked. After a clock has run ahead, entry timestamps can
     /// stay too high for a long time.
-    fn is_fully_replayed(&self, cut: &ArchiveSegment) -> bool {
-        self.time_ms.is_none_or(|time| cut.moment.ended_ms <= time)
+    fn is_fully_replayed(&self, segment: &ArchiveSegment) -> bool {
+        self.time_ms.is_none_or(|time| segment.moment.ended_ms <= time)
     }
 
     /// Returns the schema and vgroups that the restored database will have: those in the backup, with the archived
@@ -287,8 +292,9 @@ impl RestorePlan {
     pub fn metadata(&self) -> DatabaseMetadata {
         let mut slice = self.base.slice.clone();
         let edited = self.base.link.map_or(0, |link| link.edited);
-        let edits = self.segments.iter().flat_map(|cut| cut.edits.iter().map(move |edit| (cut, edit)));
-        let due = edits.take_while(|(cut, edit)| self.is_fully_replayed(cut) || Some(edit.time_ms) <= self.time_ms);
+        let edits = self.segments.iter().flat_map(|segment| segment.edits.iter().map(move |edit| (segment, edit)));
+        let due =
+            edits.take_while(|(segment, edit)| self.is_fully_replayed(segment) || Some(edit.time_ms) <= self.time_ms);
         due.filter(|(_, edit)| edit.number > edited).for_each(|(_, edit)| edit.apply(&mut slice.database));
         if let Some(last) = self.segments.last() {
             // The last segment may be older than the base backup.
@@ -308,12 +314,12 @@ impl RestorePlan {
     /// forward, because a restart in it may have come after that time.
     fn counters(&self) -> std::collections::BTreeMap<CounterKey, Counter> {
         let mut counters = Counter::load_all(&self.base.slice.numbers.serials);
-        let whole = self.segments.iter().take_while(|cut| self.is_fully_replayed(cut)).count();
-        for cut in &self.segments[whole.saturating_sub(1)..] {
-            for (key, later) in Counter::load_all(&cut.numbers.serials) {
+        let full_count = self.segments.iter().take_while(|segment| self.is_fully_replayed(segment)).count();
+        for segment in &self.segments[full_count.saturating_sub(1)..] {
+            for (key, later) in Counter::load_all(&segment.numbers.serials) {
                 let known = counters.entry(key).or_insert(later);
                 if later.is_newer_than(*known) {
-                    *known = if self.is_fully_replayed(cut) { later } else { later.skip_past(*known) };
+                    *known = if self.is_fully_replayed(segment) { later } else { later.skip_past(*known) };
                 }
             }
         }
@@ -323,12 +329,17 @@ impl RestorePlan {
     /// Returns the position from which a standby continues after it has restored this plan.
     #[must_use]
     pub fn replay_state(&self) -> ReplayState {
-        let on = |link: TimelinePosition| match self.segments.last() {
+        let advance = |link: TimelinePosition| match self.segments.last() {
             Some(last) => TimelinePosition { cut: last.number, edited: last.edited.max(link.edited), ..link },
             None => link,
         };
         let sources = self.metadata().vgroups.iter().map(|vgroup| vgroup.id).collect();
-        ReplayState { backup: self.backup.clone(), link: self.base.link.map(on), sources, until_ms: self.reached_ms() }
+        ReplayState {
+            backup: self.backup.clone(),
+            link: self.base.link.map(advance),
+            sources,
+            until_ms: self.reached_ms(),
+        }
     }
 
     /// Returns the backup of one vgroup, and the log ranges to replay on top of it. There is at least one range.
@@ -345,38 +356,43 @@ impl RestorePlan {
         let (vgroup, part) =
             found.ok_or_else(|| error!(DataCorrupted, "a vgroup is missing from backup {}", self.backup))?;
         let mut since_ms = self.moment.began_ms;
-        let mut legs = vec![ReplayRange { vgroup, log: &part.log, time_ms: None, since_ms }];
-        for cut in &self.segments {
-            let time_ms = self.time_ms.filter(|_| !self.is_fully_replayed(cut));
-            let stretch = cut.range_continuing(vgroup.id, hash);
-            legs.extend(stretch.map(|of| ReplayRange { vgroup: &of.vgroup, log: &of.log, time_ms, since_ms }));
-            since_ms = since_ms.max(cut.moment.began_ms);
+        let mut ranges = vec![ReplayRange { vgroup, log: &part.log, time_ms: None, since_ms }];
+        for segment in &self.segments {
+            let time_ms = self.time_ms.filter(|_| !self.is_fully_replayed(segment));
+            let stretch = segment.range_continuing(vgroup.id, hash);
+            ranges.extend(stretch.map(|stretch| ReplayRange {
+                vgroup: &stretch.vgroup,
+                log: &stretch.log,
+                time_ms,
+                since_ms,
+            }));
+            since_ms = since_ms.max(segment.moment.began_ms);
         }
-        Ok((part, legs))
+        Ok((part, ranges))
     }
 }
 
 impl Archive {
     /// Adds archive segments to a restore plan. Stops at the plan's target time, at the end of the WAL archive, or at a
     /// damaged segment.
-    pub async fn extend_plan(&self, route: &mut RestorePlan) -> Result<()> {
-        let Some(link) = route.base.link else { return Ok(()) };
-        let mut cuts = match self.segments_after_base(link).await {
+    pub async fn extend_plan(&self, plan: &mut RestorePlan) -> Result<()> {
+        let Some(link) = plan.base.link else { return Ok(()) };
+        let mut segments = match self.segments_after_base(link).await {
             Err(error) if error.state() == SqlState::DataCorrupted => {
-                route.damage = Some(error).filter(|_| route.time_ms != Some(route.reached_ms()));
+                plan.damage = Some(error).filter(|_| plan.time_ms != Some(plan.reached_ms()));
                 return Ok(());
             }
             numbers => self.read_segments(link.timeline, numbers?),
         };
-        while route.time_ms != Some(route.reached_ms()) && route.damage.is_none() {
-            match cuts.next().await {
+        while plan.time_ms != Some(plan.reached_ms()) && plan.damage.is_none() {
+            match segments.next().await {
                 None => break,
-                Some(Err(error)) if error.state() == SqlState::DataCorrupted => route.damage = Some(error),
-                Some(cut) => route.segments.push(cut?),
+                Some(Err(error)) if error.state() == SqlState::DataCorrupted => plan.damage = Some(error),
+                Some(segment) => plan.segments.push(segment?),
             }
         }
-        route.idle_ms =
-            self.idle_until(link.timeline, route.segments.last().map_or(link.cut, |cut| cut.number)).await?;
+        plan.idle_ms =
+            self.idle_until(link.timeline, plan.segments.last().map_or(link.cut, |segment| segment.number)).await?;
         Ok(())
     }
 
@@ -385,12 +401,12 @@ impl Archive {
         let gone = || self.corruption_error(&crate::manifest::manifest_name(&point.backup), "is missing");
         let manifest = self.read_manifest(&point.backup).await?.ok_or_else(gone)?;
         let base = manifest.databases.iter().find(|saved| saved.name() == point.database).ok_or_else(gone)?;
-        let mut route = RestorePlan::new(&manifest, base, point.time_ms);
+        let mut plan = RestorePlan::new(&manifest, base, point.time_ms);
         if let Some(last) = point.cut {
             let deleted = || error!(DataCorrupted, "the WAL archived after backup {} has been deleted", point.backup);
             let link = base.link.ok_or_else(deleted)?;
-            route.segments = self.read_segments(link.timeline, link.cut + 1..=last).try_collect().await?;
+            plan.segments = self.read_segments(link.timeline, link.cut + 1..=last).try_collect().await?;
         }
-        Ok(route)
+        Ok(plan)
     }
 }

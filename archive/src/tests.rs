@@ -105,11 +105,11 @@ async fn delete_keeps_retained_backups_intact_and_leaves_no_orphans() {
     let mut route = RestorePlan::new(&all[3], &all[3].databases[0], None);
     archive.extend_plan(&mut route).await.expect("read");
     assert_eq!(route.reached_ms(), 4097 * DAY);
-    for (cut, reached_ms) in [(4096, 4097 * DAY), (4097, now())] {
-        archive.write_idle_note(TIMELINE, cut, now()).await.expect("written");
+    for (number, reached_ms) in [(4096, 4097 * DAY), (4097, now())] {
+        archive.write_idle_note(TIMELINE, number, now()).await.expect("written");
         let mut route = RestorePlan::new(&all[5], &all[5].databases[0], None);
         archive.extend_plan(&mut route).await.expect("read");
-        assert_eq!(route.reached_ms(), reached_ms, "idle behind cut {cut}");
+        assert_eq!(route.reached_ms(), reached_ms, "idle behind cut {number}");
     }
 
     // A running backup blocks a delete, because it needs blobs that no manifest lists yet. A running delete blocks new
@@ -160,19 +160,19 @@ async fn corrupt_or_substituted_blob_is_detected() {
         let objects = Arc::default();
         let archive = in_memory(&objects, key);
         let known = BlobIndex::default();
-        let piece = archive.put_blob(b"a secret".to_vec(), &known).await.expect("stored");
-        assert_eq!(archive.read_blob(&piece).await.expect("read"), "a secret");
-        let sealed = archive.get(&piece.name).await.expect("read").expect("there");
+        let blob = archive.put_blob(b"a secret".to_vec(), &known).await.expect("stored");
+        assert_eq!(archive.read_blob(&blob).await.expect("read"), "a secret");
+        let sealed = archive.get(&blob.name).await.expect("read").expect("there");
         assert_eq!(sealed.windows(6).any(|bytes| bytes == b"secret"), key.is_none());
         for other in [None, Some(2)].into_iter().filter(|_| key.is_some()) {
-            assert_eq!(error_code(in_memory(&objects, other).read_blob(&piece).await), "55000");
-            assert_eq!(error_code(in_memory(&objects, other).check_shared_object(&piece.name).await), "55000");
+            assert_eq!(error_code(in_memory(&objects, other).read_blob(&blob).await), "55000");
+            assert_eq!(error_code(in_memory(&objects, other).check_shared_object(&blob.name).await), "55000");
         }
         let flipped = (0..sealed.len()).map(|at| [&sealed[..at], &[sealed[at] ^ 1], &sealed[at + 1..]].concat().into());
-        let cut = (0..sealed.len()).map(|at| sealed.slice(..at));
-        for damaged in flipped.chain(cut).chain([archive.seal("another", b"another")]) {
-            objects.put(&piece.name, damaged).await.expect("stored");
-            assert_eq!(error_code(archive.read_blob(&piece).await), "XX001");
+        let truncated = (0..sealed.len()).map(|at| sealed.slice(..at));
+        for damaged in flipped.chain(truncated).chain([archive.seal("another", b"another")]) {
+            objects.put(&blob.name, damaged).await.expect("stored");
+            assert_eq!(error_code(archive.read_blob(&blob).await), "XX001");
         }
     }
 }
@@ -262,15 +262,15 @@ async fn a_pinned_backup_stays_until_its_pin_is_released_or_expires() {
 async fn read_ahead_continues_after_damaged_file() {
     let archive = in_memory(&Arc::default(), None);
     let folder = tempfile::tempdir().expect("a folder");
-    let mut pieces = Vec::new();
+    let mut blobs = Vec::new();
     for byte in b"abcdef" {
-        pieces.push(archive.put_blob(vec![*byte], &BlobIndex::default()).await.expect("stored"));
+        blobs.push(archive.put_blob(vec![*byte], &BlobIndex::default()).await.expect("stored"));
     }
-    archive.remove(&pieces[1].name).await.expect("removed");
+    archive.remove(&blobs[1].name).await.expect("removed");
     let path = folder.path().join("file");
     let done = Default::default();
     for bytes_max in [0, 40, BLOB_BYTES] {
-        let mut files = archive.read_ahead(&pieces, bytes_max);
+        let mut files = archive.read_ahead(&blobs, bytes_max);
         assert_eq!(error_code(files.next_file(4, &path, &done).await), "XX001");
         files.next_file(2, &path, &done).await.expect("it is whole");
         assert_eq!(std::fs::read(&path).expect("read"), b"ef");

@@ -160,36 +160,35 @@ impl Archive {
     }
 
     /// Checks that this is the object store to which another dnode wrote the given segment. Fails with 55000 otherwise.
-    pub async fn join_timeline(&self, timeline: u64, cut: u64) -> Result<()> {
+    pub async fn join_timeline(&self, timeline: u64, number: u64) -> Result<()> {
         if self.topic().is_some_and(crate::WalTopic::has_seen_store) {
             return Ok(());
         }
-        self.check_shared_object(&segment_object_name(timeline, "cut", cut)).await
+        self.check_shared_object(&segment_object_name(timeline, "cut", number)).await
     }
 
     /// Uploads log entries as a blob for a segment that has not been written yet.
-    pub async fn put_entries(&self, timeline: u64, cut: u64, content: Vec<u8>) -> Result<Blob> {
+    pub async fn put_entries(&self, timeline: u64, number: u64, content: Vec<u8>) -> Result<Blob> {
         self.put_named(content, &BlobIndex::default(), |hash| {
-            format!("{}/{hash}", segment_object_name(timeline, "entries", cut))
+            format!("{}/{hash}", segment_object_name(timeline, "entries", number))
         })
         .await
     }
 
-    /// Writes the archive segment `cut`, unless a segment with its number exists. Returns whichever of the two is now
-    /// stored.
-    pub async fn create_segment(&self, timeline: u64, cut: ArchiveSegment) -> Result<ArchiveSegment> {
-        let name = segment_object_name(timeline, "cut", cut.number);
+    /// Writes `segment`, unless a segment with its number exists. Returns whichever of the two is now stored.
+    pub async fn create_segment(&self, timeline: u64, segment: ArchiveSegment) -> Result<ArchiveSegment> {
+        let name = segment_object_name(timeline, "cut", segment.number);
         match self.topic() {
-            Some(topic) => topic.create_segment(self, timeline, &name, cut).await,
-            None => self.write_once(&name, cut).await,
+            Some(topic) => topic.create_segment(self, timeline, &name, segment).await,
+            None => self.write_once(&name, segment).await,
         }
     }
 
     /// Reads one segment of a timeline. Fails with XX001 if it is missing.
     pub async fn read_segment(&self, timeline: u64, number: u64) -> Result<ArchiveSegment> {
         let name = segment_object_name(timeline, "cut", number);
-        let cut = self.read::<ArchiveSegment>(&name).await?.filter(|cut| cut.number == number);
-        cut.ok_or_else(|| self.corruption_error(&name, "is missing"))
+        let segment = self.read::<ArchiveSegment>(&name).await?.filter(|segment| segment.number == number);
+        segment.ok_or_else(|| self.corruption_error(&name, "is missing"))
     }
 
     /// Reads the last written archive segment, `number`, so that archiving can continue after it.
@@ -218,7 +217,7 @@ impl Archive {
         }
         match self.read_segment(timeline, number).await {
             Err(error) if error.state() == SqlState::DataCorrupted => Ok(Err(error.to_string())),
-            cut => cut.map(Ok),
+            segment => segment.map(Ok),
         }
     }
 
@@ -236,9 +235,10 @@ impl Archive {
     /// The result also includes the segment recorded by [`Self::write_idle_note`], even if that segment is missing.
     /// This lets the caller notice that the last segment was lost.
     pub async fn segments_after(&self, link: TimelinePosition) -> Result<RangeInclusive<u64>> {
-        let cuts = format!("{}/cut", folder(link.timeline));
+        let segment_folder = format!("{}/cut", folder(link.timeline));
         let after = segment_object_name(link.timeline, "cut", link.cut);
-        let (names, idle) = tokio::try_join!(biased; self.list(&cuts, &after), self.read_idle_note(link.timeline))?;
+        let (names, idle) =
+            tokio::try_join!(biased; self.list(&segment_folder, &after), self.read_idle_note(link.timeline))?;
         let numbers: Vec<u64> = names.iter().filter_map(|(name, _)| parse_segment_number(name)).collect();
         let gap =
             (link.cut + 1..).zip(&numbers).find(|(expected, found)| expected != *found).map(|(missing, _)| missing);
@@ -247,7 +247,7 @@ impl Archive {
         {
             return Ok(link.cut + 1..=missing - 1);
         }
-        Ok(link.cut + 1..=numbers.into_iter().chain(idle.map(|(cut, _)| cut)).fold(link.cut, u64::max))
+        Ok(link.cut + 1..=numbers.into_iter().chain(idle.map(|(number, _)| number)).fold(link.cut, u64::max))
     }
 
     /// Returns the numbers of the segments that a restore replays on top of a base backup. `link` is that backup's
@@ -264,24 +264,27 @@ impl Archive {
         Ok(numbers)
     }
 
-    /// Records in the object store that the database had no writes from the end of segment number `cut` until
+    /// Records in the object store that the database had no writes from the end of segment `number` until
     /// `until_ms`. Without this note, an idle database would look the same as an archive that has lost segments.
-    pub async fn write_idle_note(&self, timeline: u64, cut: u64, until_ms: i64) -> Result<()> {
+    pub async fn write_idle_note(&self, timeline: u64, number: u64, until_ms: i64) -> Result<()> {
         // Nothing else reads the last segment of an idle database, so its loss would go unnoticed.
-        self.read_segment(timeline, cut).await?;
-        self.write(&format!("{}/idle", folder(timeline)), &(cut, until_ms)).await
+        self.read_segment(timeline, number).await?;
+        self.write(&format!("{}/idle", folder(timeline)), &(number, until_ms)).await
     }
 
     /// Records that the source lacks some of what the timeline held at this segment. A standby that has replayed the
     /// timeline must then keep its copy. The record outlives the timeline.
-    pub async fn record_divergence(&self, timeline: u64, cut: u64) -> Result<()> {
-        self.write(&format!("diverged/{timeline:016x}"), &cut).await
+    pub async fn record_divergence(&self, timeline: u64, number: u64) -> Result<()> {
+        self.write(&format!("diverged/{timeline:016x}"), &number).await
     }
 
     /// Returns whether the source has lost entries of the timeline, and has not continued it since. `end` is its last
     /// segment, which may only mark the end.
     pub async fn has_diverged(&self, end: TimelinePosition) -> Result<bool> {
-        Ok(self.read::<u64>(&format!("diverged/{:016x}", end.timeline)).await?.is_some_and(|cut| end.cut <= cut + 1))
+        Ok(self
+            .read::<u64>(&format!("diverged/{:016x}", end.timeline))
+            .await?
+            .is_some_and(|number| end.cut <= number + 1))
     }
 
     async fn read_idle_note(&self, timeline: u64) -> Result<Option<(u64, i64)>> {
@@ -291,10 +294,14 @@ impl Archive {
         }
     }
 
-    /// Returns the time until which the database had no writes after segment number `cut`, or `None` if the archiver
+    /// Returns the time until which the database had no writes after segment `number`, or `None` if the archiver
     /// has recorded no such time.
-    pub async fn idle_until(&self, timeline: u64, cut: u64) -> Result<Option<i64>> {
-        Ok(self.read_idle_note(timeline).await?.filter(|(of, _)| *of == cut).map(|(_, until_ms)| until_ms))
+    pub async fn idle_until(&self, timeline: u64, number: u64) -> Result<Option<i64>> {
+        Ok(self
+            .read_idle_note(timeline)
+            .await?
+            .filter(|(noted_number, _)| *noted_number == number)
+            .map(|(_, until_ms)| until_ms))
     }
 
     /// Returns the latest time to which a WAL archive can restore, and whether the archive ends with DROP DATABASE.

@@ -12,8 +12,8 @@ use crate::{Archive, BLOB_BYTES, Blob, Manifest, format_time_ms, timeline, total
 /// if the blob is missing or damaged.
 type RequiredBlobs = BTreeMap<String, (Blob, String)>;
 
-fn require_blobs(needed: &mut RequiredBlobs, pieces: &[Blob], what: &str) {
-    needed.extend(pieces.iter().map(|piece| (piece.name.clone(), (piece.clone(), what.to_owned()))));
+fn require_blobs(needed: &mut RequiredBlobs, blobs: &[Blob], what: &str) {
+    needed.extend(blobs.iter().map(|blob| (blob.name.clone(), (blob.clone(), what.to_owned()))));
 }
 
 impl Archive {
@@ -23,17 +23,19 @@ impl Archive {
     pub async fn verify(&self, backups: &[&Manifest], read: bool, progress: impl Fn(u64, u64)) -> Result<Vec<String>> {
         let mut needed = RequiredBlobs::new();
         let mut links = BTreeMap::<u64, (TimelinePosition, &str)>::new();
-        let mut wrong = Vec::new();
-        for (id, saved) in backups.iter().flat_map(|of| of.contents().map(|(saved, _)| (&of.id, saved))) {
+        let mut problems = Vec::new();
+
+        // Collect the blobs of the backups, and the earliest segment from which each timeline is needed.
+        for (id, saved) in backups.iter().flat_map(|backup| backup.contents().map(|(saved, _)| (&backup.id, saved))) {
             for part in &saved.parts {
-                let of = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
-                require_blobs(&mut needed, &part.meta, &format!("the tables of {of}"));
-                require_blobs(&mut needed, &part.log, &format!("the last writes to {of}"));
+                let vgroup = format!("vgroup {} of \"{}\" in backup {id}", part.vgroup.0, saved.name());
+                require_blobs(&mut needed, &part.meta, &format!("the tables of {vgroup}"));
+                require_blobs(&mut needed, &part.log, &format!("the last writes to {vgroup}"));
                 for run in &part.runs {
                     require_blobs(
                         &mut needed,
                         &run.pieces,
-                        &format!("{} in {of}", run.describe(saved.slice.database.options.precision)),
+                        &format!("{} in {vgroup}", run.describe(saved.slice.database.options.precision)),
                     );
                 }
             }
@@ -42,48 +44,57 @@ impl Archive {
                 first.cut = first.cut.min(link.cut);
             }
         }
-        let mut known = self.list_readable_blobs().await?;
-        let mut remote = false;
+
+        // Add the blobs that the archive segments refer to.
+        let mut listed = self.list_readable_blobs().await?;
+        let mut has_remote_wal = false;
         for (link, name) in links.into_values() {
             let numbers = record_damage(
                 self.segments_after_base(link).await,
                 &format!("the WAL archive of \"{name}\""),
-                &mut wrong,
+                &mut problems,
             )?;
             let Some(numbers) = numbers else { continue };
-            let mut cuts = self.read_segments(link.timeline, numbers);
-            while let Some(cut) = cuts.next().await {
-                let Some(cut) = record_damage(cut, &format!("an archive segment of \"{name}\""), &mut wrong)? else {
+            let mut segments = self.read_segments(link.timeline, numbers);
+            while let Some(segment) = segments.next().await {
+                let Some(segment) =
+                    record_damage(segment, &format!("an archive segment of \"{name}\""), &mut problems)?
+                else {
                     continue;
                 };
-                remote |= cut.linger_ms.is_some();
-                let what = format!("writes to \"{name}\" before {}", format_time_ms(cut.moment.ended_ms));
-                cut.stretches.iter().for_each(|stretch| require_blobs(&mut needed, &stretch.log, &what));
+                has_remote_wal |= segment.linger_ms.is_some();
+                let what = format!("writes to \"{name}\" before {}", format_time_ms(segment.moment.ended_ms));
+                segment.stretches.iter().for_each(|stretch| require_blobs(&mut needed, &stretch.log, &what));
             }
             let entries = self.objects.list_readable(&timeline::folder(link.timeline)).await;
-            known.sizes.extend(entries.map_err(self.store_error("list objects in"))?);
+            listed.sizes.extend(entries.map_err(self.store_error("list objects in"))?);
         }
+
         let what = "the owner record of the remote WAL";
-        if record_damage(self.list_owners().await, what, &mut wrong)?.is_some_and(|all| all.is_empty() && remote) {
-            wrong.push(format!("{}: {what}", self.corruption_error("owner", "is missing")));
+        if record_damage(self.list_owners().await, what, &mut problems)?
+            .is_some_and(|owners| owners.is_empty() && has_remote_wal)
+        {
+            problems.push(format!("{}: {what}", self.corruption_error("owner", "is missing")));
         }
-        let mut done = 0;
-        let all = total_blob_bytes(needed.values().map(|(piece, _)| piece));
-        let is_read = |piece: &Blob| read || !known.contains(piece);
-        let pieces: Vec<&Blob> = needed.values().map(|(piece, _)| piece).filter(|piece| is_read(piece)).collect();
-        let mut contents = self.read_ahead(pieces, 4 * BLOB_BYTES);
-        for (piece, what) in needed.values() {
-            if is_read(piece) {
-                record_damage(contents.next_blob().await, what, &mut wrong)?;
+
+        // A blob that is not listed with the right size is always read, and the error says what is wrong with it.
+        let mut done_bytes = 0;
+        let total_bytes = total_blob_bytes(needed.values().map(|(blob, _)| blob));
+        let must_read = |blob: &Blob| read || !listed.contains(blob);
+        let blobs: Vec<&Blob> = needed.values().map(|(blob, _)| blob).filter(|blob| must_read(blob)).collect();
+        let mut contents = self.read_ahead(blobs, 4 * BLOB_BYTES);
+        for (blob, what) in needed.values() {
+            if must_read(blob) {
+                record_damage(contents.next_blob().await, what, &mut problems)?;
             }
-            done += piece.bytes;
-            progress(done, all);
+            done_bytes += blob.bytes;
+            progress(done_bytes, total_bytes);
         }
-        self.verify_cold_runs(backups, read, &mut wrong).await.map(|()| wrong)
+        self.verify_cold_runs(backups, read, &mut problems).await.map(|()| problems)
     }
 
-    /// Adds a line to `wrong` for each cold run of `backups` that is missing or damaged.
-    pub async fn verify_cold_runs(&self, backups: &[&Manifest], read: bool, wrong: &mut Vec<String>) -> Result<()> {
+    /// Adds a line to `problems` for each cold run of `backups` that is missing or damaged.
+    pub async fn verify_cold_runs(&self, backups: &[&Manifest], read: bool, problems: &mut Vec<String>) -> Result<()> {
         let databases = backups.iter().flat_map(|backup| &backup.databases);
         let runs: BTreeMap<_, _> =
             databases.flat_map(|saved| saved.cold_runs.iter().map(move |run| (run.id, (saved, run)))).collect();
@@ -93,7 +104,7 @@ impl Archive {
             record_damage(
                 self.verify_cold_run(&listing, run, read).await,
                 &format!("{rows} of \"{}\"", saved.name()),
-                wrong,
+                problems,
             )?;
         }
         Ok(())
@@ -106,10 +117,10 @@ pub fn is_unreadable_object(error: &model::Error) -> bool {
     error.state() == SqlState::DataCorrupted || error.fields().cause == Some(model::Cause::FrozenObject)
 }
 
-fn record_damage<T>(read: Result<T>, what: &str, wrong: &mut Vec<String>) -> Result<Option<T>> {
+fn record_damage<T>(read: Result<T>, what: &str, problems: &mut Vec<String>) -> Result<Option<T>> {
     match read {
         Err(error) if is_unreadable_object(&error) => {
-            wrong.push(format!("{error}: {what}"));
+            problems.push(format!("{error}: {what}"));
             Ok(None)
         }
         read => read.map(Some),

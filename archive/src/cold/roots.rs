@@ -61,12 +61,12 @@ impl RootRecord {
         delay_ms: i64,
     ) -> Self {
         let known: BTreeMap<ColdRunId, i64> = self.released.iter().copied().collect();
-        let own =
+        let own_runs =
             listing.0.keys().filter(|run| run.root == self.id || self.needed.contains(run) || known.contains_key(run));
         let due_ms =
             if delay_ms == 0 { 0 } else { time.proven_ms.map_or(UNDATED, |now_ms| now_ms.saturating_add(delay_ms)) };
         let release = |run: &ColdRunId| (*run, known.get(run).copied().filter(|ms| *ms != UNDATED).unwrap_or(due_ms));
-        let released = own.filter(|run| !needed.contains(run)).map(release).collect();
+        let released = own_runs.filter(|run| !needed.contains(run)).map(release).collect();
         Self { number: self.number + 1, time_ms: time.now_ms, needed, released, ..self.clone() }
     }
 

@@ -127,8 +127,8 @@ impl WalTopic {
         Ok(attempt)
     }
 
-    /// Reads the topic to its end, or starts there. `own` is the attempt that this process has just appended.
-    async fn advance(&self, store: &Archive, tail: Option<Tail>, own: Option<u64>) -> Result<Tail> {
+    /// Reads the topic to its end, or starts there. `own_attempt` is the attempt that this process has just appended.
+    async fn advance(&self, store: &Archive, tail: Option<Tail>, own_attempt: Option<u64>) -> Result<Tail> {
         let Some(mut tail) = tail else {
             store.check_writable().await?;
             let offset = self.topic.find_offset(OffsetAt::Latest).await?;
@@ -137,14 +137,14 @@ impl WalTopic {
             return Ok(Tail { offset, ..Tail::default() });
         };
         let store_id = self.store_id(store).await?;
-        let mut has_own = own.is_none();
+        let mut has_read_own_attempt = own_attempt.is_none();
         loop {
             let (records, end) = self.topic.fetch(tail.offset).await?;
             tail.offset = records.last().map_or(tail.offset, |last| last.offset + 1);
             for key in records.iter().filter_map(|record| PieceKey::parse(record, store_id)) {
                 self.newest_owner.fetch_max(fencing::parse_owner_number(&key.name).unwrap_or(0), Ordering::AcqRel);
-                if Some(key.attempt) == own {
-                    has_own |= key.index + 1 == key.count;
+                if Some(key.attempt) == own_attempt {
+                    has_read_own_attempt |= key.index + 1 == key.count;
                 } else if let Some((timeline, number)) = timeline::parse_segment_name(&key.name) {
                     tail.contested
                         .entry(timeline)
@@ -156,7 +156,7 @@ impl WalTopic {
             if self.uncopied_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= COPY_BYTES {
                 self.copy_wanted.notify_one();
             }
-            if tail.offset >= end && has_own {
+            if tail.offset >= end && has_read_own_attempt {
                 return Ok(tail);
             } else if records.is_empty() {
                 return Err(self.short_read_error(tail.offset));
@@ -186,7 +186,7 @@ impl WalTopic {
         store: &Archive,
         timeline: u64,
         name: &str,
-        cut: ArchiveSegment,
+        segment: ArchiveSegment,
     ) -> Result<ArchiveSegment> {
         // After an error or a cancellation, the next call starts a new tail.
         let mut kept = self.tail.lock().await;
@@ -194,14 +194,15 @@ impl WalTopic {
             Some(tail) => tail,
             None => self.advance(store, None, None).await?,
         };
-        let attempt = self.append(store, name, &store.encode_json(name, &cut)).await?;
+        let attempt = self.append(store, name, &store.encode_json(name, &segment)).await?;
         let mut tail = self.advance(store, Some(tail), Some(attempt)).await?;
-        let is_first = tail.won.remove(&timeline).is_some_and(|last| last + 1 == cut.number)
-            && tail.contested.get(&timeline) < Some(&cut.number);
+        let is_first = tail.won.remove(&timeline).is_some_and(|last| last + 1 == segment.number)
+            && tail.contested.get(&timeline) < Some(&segment.number);
         // The topic may go out of use after any other segment than that of a running remote WAL.
-        let may_wait = cut.linger_ms.is_some() && !cut.dropped && !cut.ended;
-        let stored = if is_first && may_wait { cut.clone() } else { store.read_segment(timeline, cut.number).await? };
-        tail.won.extend((stored == cut).then_some((timeline, cut.number)));
+        let may_wait = segment.linger_ms.is_some() && !segment.dropped && !segment.ended;
+        let stored =
+            if is_first && may_wait { segment.clone() } else { store.read_segment(timeline, segment.number).await? };
+        tail.won.extend((stored == segment).then_some((timeline, segment.number)));
         *kept = Some(tail);
         Ok(stored)
     }

@@ -23,7 +23,8 @@ pub(crate) fn open(url: &str, below: Option<&Path>) -> Result<(String, Arc<dyn O
     };
     let rest = rest.trim_end_matches('/');
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let named = !bucket.is_empty() && bucket.chars().all(|of| of.is_ascii_alphanumeric() || "-._".contains(of));
+    let named = !bucket.is_empty()
+        && bucket.chars().all(|character| character.is_ascii_alphanumeric() || "-._".contains(character));
     if !named || prefix.contains('?') {
         // Do not quote the URL, because it may contain a secret.
         return Err(error!(

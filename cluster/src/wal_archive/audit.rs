@@ -38,44 +38,48 @@ impl<'a> ArchiveAudit<'a> {
     pub(crate) async fn run(mut self) {
         let archiver = self.archiver;
         let database = self.database;
-        let mut checked = Instant::now();
-        let archive = || archiver.context.catalog().recovery.archives.get(&database).cloned();
-        while let Some(interval_s) = archive().map(|own| own.interval_s) {
+        let mut last_full_check = Instant::now();
+        let current_state = || archiver.context.catalog().recovery.archives.get(&database).cloned();
+        while let Some(interval_s) = current_state().map(|state| state.interval_s) {
             tokio::time::sleep(Duration::from_secs(
                 interval_s.clamp(QUICK_CHECK_INTERVAL_S.0, QUICK_CHECK_INTERVAL_S.1).into(),
             ))
             .await;
-            let working =
-                archive().filter(|own| own.bases_ms.is_some() && !matches!(own.health, ArchiveHealth::Failing(_)));
-            let Some(own) = working else { continue };
-            let thorough = checked.elapsed() >= FULL_CHECK_INTERVAL;
+            let working = current_state()
+                .filter(|state| state.bases_ms.is_some() && !matches!(state.health, ArchiveHealth::Failing(_)));
+            let Some(state) = working else { continue };
+
+            let is_thorough = last_full_check.elapsed() >= FULL_CHECK_INTERVAL;
             // Ignore errors, because the archiver reports a failing object store.
-            if self.check(&own, thorough).await.is_ok() && thorough {
-                checked = Instant::now();
+            if self.check(&state, is_thorough).await.is_ok() && is_thorough {
+                last_full_check = Instant::now();
             }
         }
     }
 
     /// Checks that the object store has what is needed to restore the latest archived state. If not, records a gap,
-    /// which triggers a new base backup, and returns the reason. Unless `thorough` is set, only looks for a base
+    /// which triggers a new base backup, and returns the reason. Unless `is_thorough` is set, only looks for a base
     /// backup's manifest.
-    pub(super) async fn check(&mut self, own: &ArchiveState, thorough: bool) -> Result<Option<String>> {
-        let archive = self.archiver.stores.open_store(&own.url)?;
+    pub(super) async fn check(&mut self, state: &ArchiveState, is_thorough: bool) -> Result<Option<String>> {
+        let archive = self.archiver.stores.open_store(&state.url)?;
         if let Some((_, id)) =
-            self.last_base_backup.as_ref().filter(|(timeline, _)| *timeline == own.timeline && !thorough)
+            self.last_base_backup.as_ref().filter(|(timeline, _)| *timeline == state.timeline && !is_thorough)
             && archive.has_manifest(id).await?
         {
             return Ok(None);
         }
+
         // An unmounted object store looks empty. Treat that as an error, not as a reason for a new base backup.
-        let last_cut = own.segments.saturating_sub(1);
-        archive.join_timeline(own.timeline, last_cut).await?;
-        let base = newest_base_backup(&archive, own.timeline).await?;
-        self.last_base_backup = base.as_ref().map(|base| (own.timeline, base.id.clone()));
+        let last_segment = state.segments.saturating_sub(1);
+        archive.join_timeline(state.timeline, last_segment).await?;
+
+        let base = newest_base_backup(&archive, state.timeline).await?;
+        self.last_base_backup = base.as_ref().map(|base| (state.timeline, base.id.clone()));
         let damage = match &base {
-            None => Some(format!("{} no longer has a base backup for this WAL archive", own.url)),
-            Some(base) if thorough => {
+            None => Some(format!("{} no longer has a base backup for this WAL archive", state.url)),
+            Some(base) if is_thorough => {
                 let mut local = base.clone();
+                // Cold runs are checked separately, because the loss of one does not end the timeline.
                 local.databases[0].cold_runs.clear();
                 match archive.verify(&[&local], false, |_, _| ()).await?.into_iter().next() {
                     None => return self.check_cold_runs(&archive, base.clone()).await,
@@ -84,11 +88,13 @@ impl<'a> ArchiveAudit<'a> {
             }
             Some(_) => None,
         };
+
         let Some(reason) = damage else { return Ok(None) };
-        archive.join_timeline(own.timeline, last_cut).await?;
+        // The store may have been unmounted during the check.
+        archive.join_timeline(state.timeline, last_segment).await?;
         tracing::error!(database = %self.database, reason, "the WAL archive is damaged; taking a new base backup");
         let gap = ArchiveEvent::Gap { reason: reason.clone(), timeline: self.archiver.context.world.randomness.id() };
-        self.archiver.router.apply_recovery_change(RecoveryChange::Archived(own.timeline, gap)).await?;
+        self.archiver.router.apply_recovery_change(RecoveryChange::Archived(state.timeline, gap)).await?;
         Ok(Some(reason))
     }
 

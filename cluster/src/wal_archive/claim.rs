@@ -27,9 +27,9 @@ impl WalArchiver {
         let urls: BTreeSet<&str> =
             url.map_or_else(|| withheld.chain(catalog.list_configured_stores()).collect(), |url| [url].into());
         let mut notes = Vec::new();
-        for next in urls {
-            match self.claim_store(next).await {
-                Err(error) if url.is_none() && !catalog.list_configured_stores().contains(next) => {
+        for store_url in urls {
+            match self.claim_store(store_url).await {
+                Err(error) if url.is_none() && !catalog.list_configured_stores().contains(store_url) => {
                     notes.push(format!("{WARNING_PREFIX}skipped a store that no job uses: {error}"));
                 }
                 claimed => notes.extend(claimed?),
@@ -66,12 +66,13 @@ impl WalArchiver {
         // The reason must outlast the stale token, in case this is interrupted.
         self.stores.ownership.withhold([url.to_owned()].into(), reason).await?;
         self.stores.write_store_marker(url).await?;
+
         let catalog = self.context.catalog();
-        let found = archive.list_backups(Vec::new()).await?;
+        let backups = archive.list_backups(Vec::new()).await?;
         let mut notes = vec![format!("this cluster now owns {url}")];
         let archives = || catalog.recovery.archives.iter().filter(|(_, state)| state.url == url);
         match reason {
-            WithholdReason::Rehearsal(source) if !found.is_empty() => {
+            WithholdReason::Rehearsal(source) if !backups.is_empty() => {
                 for replaced in
                     archive.list_succession(source).await?.into_iter().filter(|cluster| *cluster != catalog.cluster_id)
                 {
@@ -84,7 +85,7 @@ impl WalArchiver {
             }
             WithholdReason::Rehearsal(_) | WithholdReason::NewAddress => {}
             WithholdReason::OtherCopy => {
-                notes.extend(record_divergences(archive, &catalog, &found).await?);
+                notes.extend(record_divergences(archive, &catalog, &backups).await?);
                 notes.push(
                     "run BACKUP CLUSTER now: until then, a restore can have databases of the other copy".to_owned(),
                 );
@@ -95,6 +96,7 @@ impl WalArchiver {
                 }
             }
         }
+
         self.router.apply_recovery_change(OwnershipChange::Claim(url.to_owned()).into()).await?;
         tracing::warn!(url, ?reason, "claimed an object store");
         notes.extend(self.protection_notices(&Vec::from_iter(archives().map(|(id, _)| *id))).await);
@@ -147,10 +149,14 @@ impl WalArchiver {
 }
 
 /// Marks the timelines with writes that this cluster may lack, for its standbys. Returns a warning for each.
-async fn record_divergences(archive: &Archive, catalog: &Catalog, found: &[ListedBackup]) -> Result<Vec<String>> {
-    let mut manifests: Vec<_> =
-        found.iter().filter_map(ListedBackup::complete).filter(|backup| backup.cluster == catalog.cluster_id).collect();
+async fn record_divergences(archive: &Archive, catalog: &Catalog, backups: &[ListedBackup]) -> Result<Vec<String>> {
+    let mut manifests: Vec<_> = backups
+        .iter()
+        .filter_map(ListedBackup::complete)
+        .filter(|backup| backup.cluster == catalog.cluster_id)
+        .collect();
     manifests.sort_by_key(|backup| std::cmp::Reverse(backup.index));
+
     let mut seen = BTreeSet::new();
     let mut notes = Vec::new();
     for (backup, saved) in manifests
@@ -178,10 +184,12 @@ async fn record_divergences(archive: &Archive, catalog: &Catalog, found: &[Liste
 
 async fn has_unknown_writes(archive: &Archive, catalog: &Catalog, link: TimelinePosition) -> Result<bool> {
     let state = catalog.recovery.archives.values().find(|state| state.timeline == link.timeline);
-    let Some(cut) = state.and_then(|state| state.segments.checked_sub(1)) else { return Ok(true) };
+    let Some(last_segment) = state.and_then(|state| state.segments.checked_sub(1)) else { return Ok(true) };
     let search = async {
-        let mut segments =
-            archive.read_segments(link.timeline, archive.segments_after(TimelinePosition { cut, ..link }).await?);
+        let mut segments = archive.read_segments(
+            link.timeline,
+            archive.segments_after(TimelinePosition { cut: last_segment, ..link }).await?,
+        );
         while let Some(segment) = segments.try_next().await? {
             if catalog.archival.is_stop_author(segment.author) {
                 continue;

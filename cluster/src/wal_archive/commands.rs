@@ -45,16 +45,18 @@ impl WalArchiver {
         let seed = self.context.world.randomness.id();
         let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };
         let mut notes = self.change_archives(&in_cluster_archive(&before), url.as_deref(), change.into()).await?;
+
         let catalog = self.context.catalog();
         notes.extend(self.await_base_backups(&in_cluster_archive(&catalog)).await);
         // A standby intentionally shares the object store with its source.
         if !catalog.is_standby() {
             notes.extend(self.stores.warn_of_other_clusters(url.as_deref()).await);
         }
+
         let cluster_url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
         for (name, database) in &catalog.databases {
-            let other = catalog.recovery.archives.get(&database.id).filter(|own| Some(&own.url) != cluster_url);
-            notes.extend(other.map(|own| format!("database \"{name}\" keeps its own archive in {}", own.url)));
+            let other = catalog.recovery.archives.get(&database.id).filter(|state| Some(&state.url) != cluster_url);
+            notes.extend(other.map(|state| format!("database \"{name}\" keeps its own archive in {}", state.url)));
         }
         if catalog.is_standby() && cluster_url.is_some() {
             notes.push("this cluster is a standby: its databases are archived once it is promoted".to_owned());
@@ -79,22 +81,29 @@ impl WalArchiver {
         change: RecoveryChange,
     ) -> Result<Vec<String>> {
         let before = self.router.refresh().await?;
-        let ends = |own: &ArchiveState| url.is_some_and(|url| url != own.url);
+        let is_ending = |state: &ArchiveState| url.is_some_and(|url| url != state.url);
+
         // An archive that ends before its first segment leaves nothing in the object store.
-        let wants_cut =
-            |id: &&DatabaseId| before.recovery.archives.get(id).is_some_and(|of| of.segments > 0 || !ends(of));
-        let databases: Vec<DatabaseId> = databases.iter().filter(wants_cut).copied().collect();
-        let cuts = join_all(databases.iter().map(|database| self.await_segment(*database))).await;
+        let needs_segment = |id: &&DatabaseId| {
+            before.recovery.archives.get(id).is_some_and(|state| state.segments > 0 || !is_ending(state))
+        };
+        let databases: Vec<DatabaseId> = databases.iter().filter(needs_segment).copied().collect();
+        let results = join_all(databases.iter().map(|database| self.await_segment(*database))).await;
+        // Read the state of the archives before the change removes or replaces it.
         let catalog = self.router.refresh().await?;
         self.router.apply_recovery_change(change).await?;
+
         let mut notes = Vec::new();
-        for (database, cut) in databases.into_iter().zip(cuts) {
-            let Some(own) = catalog.recovery.archives.get(&database) else { continue };
+        for (database, result) in databases.into_iter().zip(results) {
+            let Some(state) = catalog.recovery.archives.get(&database) else { continue };
             let name = database_name_of(&catalog, database);
-            if let Err(error) = cut {
-                notes.push(format!("the archive of database \"{name}\" in {} lacks the last writes: {error}", own.url));
-            } else if ends(own)
-                && let Err(error) = self.close_timeline(own, false).await
+            if let Err(error) = result {
+                notes.push(format!(
+                    "the archive of database \"{name}\" in {} lacks the last writes: {error}",
+                    state.url
+                ));
+            } else if is_ending(state)
+                && let Err(error) = self.close_timeline(state, false).await
             {
                 notes.push(format!(
                     "could not notify standbys that the WAL archive of database \"{name}\" has ended: {error}"
@@ -114,12 +123,12 @@ impl WalArchiver {
 
     /// Appends an empty segment that marks the end of a WAL archive for standbys and restores. `dropped` says whether
     /// the database was dropped, as opposed to archiving being turned off.
-    pub(super) async fn close_timeline(&self, own: &ArchiveState, dropped: bool) -> Result<()> {
-        let archive = self.stores.open_store(&own.url)?;
-        let mut last = archive.read_segment(own.timeline, own.segments.saturating_sub(1)).await?;
+    pub(super) async fn close_timeline(&self, state: &ArchiveState, dropped: bool) -> Result<()> {
+        let archive = self.stores.open_store(&state.url)?;
+        let mut last = archive.read_segment(state.timeline, state.segments.saturating_sub(1)).await?;
         while !last.dropped && !last.ended {
             last = archive
-                .create_segment(own.timeline, ArchiveSegment { dropped, ended: !dropped, ..last.empty_successor() })
+                .create_segment(state.timeline, ArchiveSegment { dropped, ended: !dropped, ..last.empty_successor() })
                 .await?;
         }
         Ok(())
@@ -128,10 +137,13 @@ impl WalArchiver {
     /// Waits briefly for the first base backup of each archived database. Returns a notice for each database that still
     /// has none.
     async fn await_base_backups(&self, databases: &[DatabaseId]) -> Vec<String> {
-        let based = join_all(databases.iter().map(|database| self.await_base_backup(*database))).await;
+        let results = join_all(databases.iter().map(|database| self.await_base_backup(*database))).await;
         let catalog = self.context.catalog();
-        let waiting =
-            databases.iter().zip(based).filter(|(_, based)| !based).map(|(id, _)| database_name_of(&catalog, *id));
+        let waiting = databases
+            .iter()
+            .zip(results)
+            .filter(|(_, has_base_backup)| !has_base_backup)
+            .map(|(id, _)| database_name_of(&catalog, *id));
         waiting
             .map(|name| {
                 format!("database \"{name}\" cannot be restored until it has a base backup: see SHOW WAL ARCHIVE")

@@ -25,13 +25,19 @@ impl WalArchiver {
                 folder => urls.extend(folder.ok()),
             }
         }
+
         // Write a segment first, because the statement that the user is looking for may be newer than the last one.
         // Ignore errors: a failing archive is reported elsewhere, and its older DDL is still listed.
-        let wanted =
-            catalog.databases.values().filter(|of| filter.database.as_ref().is_none_or(|name| *name == of.name));
-        let archived = wanted.map(|of| of.id).filter(|id| archives.get(id).is_some_and(|own| urls.contains(&own.url)));
-        let cuts: Vec<_> = archived.map(|database| self.await_segment(database)).collect();
-        join_all(cuts).await;
+        let databases = catalog
+            .databases
+            .values()
+            .filter(|database| filter.database.as_ref().is_none_or(|name| *name == database.name));
+        let archived = databases
+            .map(|database| database.id)
+            .filter(|id| archives.get(id).is_some_and(|state| urls.contains(&state.url)));
+        let requests: Vec<_> = archived.map(|database| self.await_segment(database)).collect();
+        join_all(requests).await;
+
         let mut rows = Vec::new();
         for url in &urls {
             let archive = self.stores.open_store(url)?;

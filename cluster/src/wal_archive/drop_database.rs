@@ -71,34 +71,35 @@ impl<'a> DatabaseDrop<'a> {
     async fn check_archive(&self) -> Result<u64> {
         self.coordinator.archiver.await_segment(self.database).await?;
         self.coordinator.archiver.await_base_backup(self.database).await;
-        let own = self.archive_state().await?;
-        if let Some(damage) = ArchiveAudit::new(&self.coordinator.archiver, self.database).check(&own, true).await? {
+        let state = self.archive_state().await?;
+        if let Some(damage) = ArchiveAudit::new(&self.coordinator.archiver, self.database).check(&state, true).await? {
             fail!(DataCorrupted, "{damage}. A new base backup is being taken.");
         }
-        Ok(own.timeline)
+        Ok(state.timeline)
     }
 
     async fn archive_state(&self) -> Result<ArchiveState> {
         let catalog = self.coordinator.router.refresh().await?;
-        let own = catalog.recovery.archives.get(&self.database).filter(|own| own.bases_ms.is_some());
-        own.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The WAL archive has no base backup yet."))
+        let state = catalog.recovery.archives.get(&self.database).filter(|state| state.bases_ms.is_some());
+        state.cloned().ok_or_else(|| error!(ObjectNotInPrerequisiteState, "The WAL archive has no base backup yet."))
     }
 
     /// Writes the last segment, and returns the state of the archive once it holds every acknowledged write.
     async fn write_last_segment(&self, timeline: u64) -> Result<ArchiveState> {
-        let cut = async {
+        let write = async {
             self.announce_lock().await?;
             self.coordinator.archiver.request_segment(self.database).await
         };
         let limit = Duration::from_millis(self.coordinator.context.settings.leader_wait_ms);
-        timeout(limit, cut)
+        timeout(limit, write)
             .await
             .map_err(|_| error!(IoError, "Writing the last archive segment timed out after {limit:?}."))??;
-        let own = self.archive_state().await?;
-        if own.timeline != timeline {
+
+        let state = self.archive_state().await?;
+        if state.timeline != timeline {
             fail!(ObjectNotInPrerequisiteState, "The WAL archive started over while DROP DATABASE was running.");
         }
-        Ok(own)
+        Ok(state)
     }
 
     /// Ensures that the leader of each of the database's vgroups has seen the lock with which DROP DATABASE blocks
@@ -109,7 +110,9 @@ impl<'a> DatabaseDrop<'a> {
         if !catalog.archival.drop_locks.contains_key(&self.database) {
             return Ok(());
         }
-        let vgroups = catalog.database_by_id(self.database).map(|own| own.vgroups.clone()).unwrap_or_default();
+        let vgroups =
+            catalog.database_by_id(self.database).map(|database| database.vgroups.clone()).unwrap_or_default();
+
         let mut dnodes: BTreeSet<DnodeId> =
             vgroups.iter().flat_map(|vgroup| coordinator.tasks.vnode_hosts(*vgroup)).collect();
         dnodes.retain(|dnode| !catalog.work.unreachable.contains_key(dnode));
@@ -119,6 +122,7 @@ impl<'a> DatabaseDrop<'a> {
                 .map(|dnode| timeout(FOLLOWER_WAIT, coordinator.tasks.run_on_dnode(dnode, RecoveryTask::Refresh))),
         )
         .await;
+
         let leaders = vgroups
             .into_iter()
             .map(|vgroup| coordinator.tasks.run_on_leader(vgroup, RecoveryTask::RefreshLeader(vgroup)));
@@ -130,6 +134,7 @@ impl<'a> DatabaseDrop<'a> {
         dropping: impl Future<Output = Result<CatalogOutcome>>,
     ) -> Result<(ArchiveState, CatalogOutcome)> {
         let timeline = self.check_archive().await.map_err(|why| self.not_restorable_error(&why))?;
+
         let can_lock = self.coordinator.context.catalog().level >= feature_level::FINAL_SEGMENTS;
         if can_lock {
             self.coordinator
@@ -137,8 +142,9 @@ impl<'a> DatabaseDrop<'a> {
                 .apply_recovery_change(ArchivalChange::Lock(self.database, self.lock).into())
                 .await?;
         }
+
         let dropped = match self.write_last_segment(timeline).await {
-            Ok(own) => dropping.await.map(|dropped| (own, dropped)),
+            Ok(state) => dropping.await.map(|dropped| (state, dropped)),
             Err(why) => Err(self.not_restorable_error(&why)),
         };
         if can_lock && dropped.is_err() {
@@ -191,20 +197,24 @@ impl DropCoordinator {
         self.await_drop_unlocked(database).await?;
         let catalog = self.router.refresh().await?;
         let archived = catalog.database_by_id(database).filter(|_| catalog.recovery.archives.contains_key(&database));
-        let Some(name) = archived.map(|own| own.name.as_str()) else { return dropping.await };
-        let (own, dropped) = DatabaseDrop::begin(self, database, name).run(dropping).await?;
-        let remote = catalog.remote_wals.contains_key(&database);
-        let recorded = async {
-            self.archiver.close_timeline(&own, true).await?;
-            if remote {
-                self.stores.check_store_owner(&self.stores.open_store(&own.url)?).await.map(drop)
+        let Some(name) = archived.map(|database| database.name.as_str()) else { return dropping.await };
+
+        let (state, dropped) = DatabaseDrop::begin(self, database, name).run(dropping).await?;
+
+        // The database is gone by now. A failure to record that is an error only for a remote WAL, whose recovery would
+        // bring the database back.
+        let has_remote_wal = catalog.remote_wals.contains_key(&database);
+        let record_drop = async {
+            self.archiver.close_timeline(&state, true).await?;
+            if has_remote_wal {
+                self.stores.check_store_owner(&self.stores.open_store(&state.url)?).await.map(drop)
             } else {
                 Ok(())
             }
         };
-        if let Err(error) = recorded.await {
+        if let Err(error) = record_drop.await {
             tracing::warn!(%database, %error, "could not record DROP DATABASE in the WAL archive");
-            if remote {
+            if has_remote_wal {
                 let unknown = "the database was dropped, but a recovery from its remote WAL may bring it back";
                 return Err(Error::new(SqlState::StatementCompletionUnknown, unknown).with_detail(error.to_string()));
             }

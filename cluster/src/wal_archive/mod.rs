@@ -81,64 +81,64 @@ impl WalArchiver {
     /// old copy of its data.
     ///
     /// Call this before the archive starts over after a gap. The new base backup would lack those acknowledged writes.
-    async fn reject_older_copy(&self, database: DatabaseId, own: &ArchiveState, gap: &str) -> Result<()> {
+    async fn reject_older_copy(&self, database: DatabaseId, state: &ArchiveState, gap: &str) -> Result<()> {
         if !self.has_remote_wal(database) {
             return Ok(());
         }
         // One unrecorded segment may be this cluster's own, and the first segment may refer to entries that were never
         // synced.
-        let next = TimelinePosition { timeline: own.timeline, cut: own.segments, edited: 0 };
-        if self.stores.open_store(&own.url)?.segments_after(next).await?.is_empty()
-            && !(gap.ends_with(LOST_ENTRIES_SUFFIX) && own.segments > 1)
+        let next = TimelinePosition { timeline: state.timeline, cut: state.segments, edited: 0 };
+        if self.stores.open_store(&state.url)?.segments_after(next).await?.is_empty()
+            && !(gap.ends_with(LOST_ENTRIES_SUFFIX) && state.segments > 1)
         {
             return Ok(());
         }
-        Err(error!(ObjectInUse, "{} is ahead of this cluster, which runs on an older copy of its data", own.url)
+        Err(error!(ObjectInUse, "{} is ahead of this cluster, which runs on an older copy of its data", state.url)
             .with_hint("Run `marigraph serve --recover-from` with an empty data directory to recover all data"))
     }
 
     /// Warns standbys if the reason for a gap is that this cluster has lost archived entries.
-    async fn record_divergence(&self, own: &ArchiveState, gap: &str) -> Result<()> {
-        if !gap.ends_with(LOST_ENTRIES_SUFFIX) || own.segments <= 1 {
+    async fn record_divergence(&self, state: &ArchiveState, gap: &str) -> Result<()> {
+        if !gap.ends_with(LOST_ENTRIES_SUFFIX) || state.segments <= 1 {
             return Ok(());
         }
-        let archive = self.stores.open_store(&own.url)?;
-        let known = TimelinePosition { timeline: own.timeline, cut: own.segments - 1, edited: 0 };
-        archive.record_divergence(own.timeline, *archive.segments_after(known).await?.end()).await
+        let archive = self.stores.open_store(&state.url)?;
+        let known = TimelinePosition { timeline: state.timeline, cut: state.segments - 1, edited: 0 };
+        archive.record_divergence(state.timeline, *archive.segments_after(known).await?.end()).await
     }
 
     /// Awaits `round`, one attempt to write an archive segment, and marks the archive as failing if it fails or takes
     /// too long. A slow attempt is not cancelled, because the next would have even more to upload.
-    async fn monitor_round(&self, own: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {
+    async fn monitor_round(&self, state: &ArchiveState, round: impl Future<Output = Result<()>>) -> Result<()> {
         let mut round = pin!(round);
         let patience = self.stores.store_timeout();
-        let made = match timeout(patience, &mut round).await {
-            Ok(made) => made,
+        let result = match timeout(patience, &mut round).await {
+            Ok(result) => result,
             Err(_) => {
                 self.record_archive_failure(
-                    own,
+                    state,
                     &error!(IoError, "writing an archive segment is taking more than {} s", patience.as_secs()),
                 )
                 .await;
                 round.await
             }
         };
-        if let Err(error) = &made {
-            self.record_archive_failure(own, error).await;
+        if let Err(error) = &result {
+            self.record_archive_failure(state, error).await;
         }
-        made
+        result
     }
 
     /// Records in the catalog that an archive is failing. The first error is kept, unless a later one reports that
     /// another cluster uses the object store.
-    async fn record_archive_failure(&self, own: &ArchiveState, error: &Error) {
+    async fn record_archive_failure(&self, state: &ArchiveState, error: &Error) {
         let health = ArchiveHealth::Failing(error.to_string());
-        let replaces = error.state() == SqlState::ObjectInUse && own.health != health;
-        if replaces || !matches!(own.health, ArchiveHealth::Failing(_)) {
+        let replaces = error.state() == SqlState::ObjectInUse && state.health != health;
+        if replaces || !matches!(state.health, ArchiveHealth::Failing(_)) {
             // If this fails, it is recorded after the next round.
             let _ = self
                 .router
-                .apply_recovery_change(RecoveryChange::Archived(own.timeline, ArchiveEvent::Health(health)))
+                .apply_recovery_change(RecoveryChange::Archived(state.timeline, ArchiveEvent::Health(health)))
                 .await;
         }
     }

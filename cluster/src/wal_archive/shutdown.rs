@@ -37,9 +37,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the WAL archives that may lack acknowledged writes, which excludes remote WALs and withheld stores.
 fn async_archives(catalog: &Catalog) -> impl Iterator<Item = (DatabaseId, &ArchiveState)> {
-    let all = catalog.recovery.archives.iter().map(|(id, own)| (*id, own));
-    all.filter(|(id, own)| {
-        !catalog.remote_wals.contains_key(id) && !catalog.store_ownership.withheld.contains_key(&own.url)
+    let archives = catalog.recovery.archives.iter().map(|(id, state)| (*id, state));
+    archives.filter(|(id, state)| {
+        !catalog.remote_wals.contains_key(id) && !catalog.store_ownership.withheld.contains_key(&state.url)
     })
 }
 
@@ -70,38 +70,41 @@ impl WalArchiver {
     /// Asks the mnode leader to archive pending writes while this dnode still serves requests. A restore can then
     /// target any time up to the shutdown. If archiving fails, [`Self::write_final_segments`] still saves the writes.
     ///
-    /// `whole` is the timeout of the entire shutdown. This step uses at most a third of it.
-    pub(crate) async fn archive_before_shutdown(&self, whole: Duration) {
+    /// `shutdown_timeout` is the timeout of the entire shutdown. This step uses at most a third of it.
+    pub(crate) async fn archive_before_shutdown(&self, shutdown_timeout: Duration) {
         let catalog = self.context.catalog();
         if self.context.mnode.leader().is_none() || self.context.removal_reason().is_some() {
             return;
         }
-        let working = async_archives(&catalog).filter(|(_, own)| !matches!(own.health, ArchiveHealth::Failing(_)));
-        let cuts = working.map(async |(database, _)| {
+        let working = async_archives(&catalog).filter(|(_, state)| !matches!(state.health, ArchiveHealth::Failing(_)));
+        let requests = working.map(async |(database, _)| {
             if self.request_segment(database).await.is_ok() {
                 self.await_base_backup(database).await;
             }
         });
-        let _ = timeout(REGULAR_SEGMENTS_TIMEOUT.min(whole / 3), join_all(cuts.collect::<Vec<_>>())).await;
+        let _ =
+            timeout(REGULAR_SEGMENTS_TIMEOUT.min(shutdown_timeout / 3), join_all(requests.collect::<Vec<_>>())).await;
     }
 
     /// Stops the Raft groups of the vnodes and writes a final segment for each archived database. Logs each archive
     /// that may be incomplete.
     pub(crate) async fn write_final_segments(&self, deadline: Instant) {
         let catalog = self.context.catalog();
-        let has_vnodes = catalog.dnodes.get(&self.context.dnode()).is_some_and(|own| !own.is_arbitrator());
+        let has_vnodes = catalog.dnodes.get(&self.context.dnode()).is_some_and(|dnode| !dnode.is_arbitrator());
         if !has_vnodes || async_archives(&catalog).next().is_none() {
             return;
         }
+
         let replicas = self.vnodes.replicas();
         join_all(replicas.iter().map(|replica| replica.group.stop())).await;
+
         // The entries may refer to tables that are not in the local catalog yet. Without an mnode leader this times
         // out.
         let _ = timeout(CATALOG_WAIT, self.router.sync_catalog()).await;
         let catalog = self.context.catalog();
-        let cuts = async_archives(&catalog)
-            .map(|(database, own)| FinalSegmentWriter { archiver: self, database }.write(own, deadline));
-        join_all(cuts.collect::<Vec<_>>()).await;
+        let writes = async_archives(&catalog)
+            .map(|(database, state)| FinalSegmentWriter { archiver: self, database }.write(state, deadline));
+        join_all(writes.collect::<Vec<_>>()).await;
     }
 }
 
@@ -112,7 +115,7 @@ struct FinalSegmentWriter<'a> {
 }
 
 impl FinalSegmentWriter<'_> {
-    async fn write(self, own: &ArchiveState, deadline: Instant) {
+    async fn write(self, state: &ArchiveState, deadline: Instant) {
         let reason = match timeout_at(deadline, self.write_with_retries()).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
@@ -123,7 +126,7 @@ impl FinalSegmentWriter<'_> {
         tracing::error!(
             "the WAL archive of database \"{name}\" in {} may lack acknowledged writes until this dnode is \
              started again: {reason}",
-            own.url
+            state.url
         );
     }
 
@@ -147,23 +150,31 @@ impl FinalSegmentWriter<'_> {
     async fn try_write(&self) -> Result<bool> {
         let catalog = self.archiver.context.catalog();
         let author = self.archiver.shutdown_author();
-        let Some(own) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
-        let archive = self.archiver.stores.open_store(&own.url)?;
-        let last = read_last_segment(&archive, &catalog, own).await?;
+        let Some(state) = catalog.recovery.archives.get(&self.database) else { return Ok(true) };
+        let archive = self.archiver.stores.open_store(&state.url)?;
+        let last = read_last_segment(&archive, &catalog, state).await?;
         if last.dropped || last.ended {
             return Ok(true);
         }
-        let is_newer = catalog.index > last.catalog_index && own.edited >= last.edited;
-        let mut next =
-            if is_newer { self.next_segment(&archive, &catalog, own, &last)? } else { last.clone().empty_successor() };
+
+        // This dnode's catalog may be older than the one in the last segment, whose metadata is then repeated.
+        let is_newer = catalog.index > last.catalog_index && state.edited >= last.edited;
+        let mut next = if is_newer {
+            self.next_segment(&archive, &catalog, state, &last)?
+        } else {
+            last.clone().empty_successor()
+        };
+
         // A failure of one vgroup must not keep the others from being archived.
-        let shipped =
-            join_all(next.stretches.iter_mut().map(|of| self.upload_range(&archive, own, last.number + 1, of))).await;
-        let complete = shipped.into_iter().collect::<Result<()>>().map(|()| true);
+        let uploads =
+            join_all(next.stretches.iter_mut().map(|range| self.upload_range(&archive, state, last.number + 1, range)))
+                .await;
+        let upload_result = uploads.into_iter().collect::<Result<()>>().map(|()| true);
         let has_entries = next.stretches.iter().any(|stretch| !stretch.log.is_empty());
         if !(has_entries || is_newer && has_new_metadata(&archive, &catalog, self.database, &last)) {
-            return complete;
+            return upload_result;
         }
+
         if !catalog.archival.is_stop_author(author) {
             fail!(
                 ObjectNotInPrerequisiteState,
@@ -171,15 +182,20 @@ impl FinalSegmentWriter<'_> {
                  upgraded"
             );
         }
+
         // Other dnodes may have acknowledged more writes, so do not advance the time up to which the archive is
         // complete.
-        let began_ms = archive.idle_until(own.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
+        let began_ms = archive.idle_until(state.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
         let offered = ArchiveSegment {
             author,
             moment: ConsistentPoint { began_ms, ended_ms: self.archiver.context.wall_clock_ms() },
             ..next
         };
-        if archive.create_segment(own.timeline, offered.clone()).await? == offered { complete } else { Ok(false) }
+        if archive.create_segment(state.timeline, offered.clone()).await? == offered {
+            upload_result
+        } else {
+            Ok(false)
+        }
     }
 
     /// Returns the successor of the segment `last`, with the metadata of `catalog` and no entries yet.
@@ -187,13 +203,13 @@ impl FinalSegmentWriter<'_> {
         &self,
         archive: &Archive,
         catalog: &Catalog,
-        own: &ArchiveState,
+        state: &ArchiveState,
         last: &ArchiveSegment,
     ) -> Result<ArchiveSegment> {
         let mut next = metadata_segment(archive, catalog, self.database);
         next.number = last.number + 1;
         next.edits.retain(|edit| edit.number > last.edited);
-        if last.edited + next.edits.len() as u64 != own.edited {
+        if last.edited + next.edits.len() as u64 != state.edited {
             fail!(ObjectNotInPrerequisiteState, "too many DDL changes to buffer during an object store outage");
         }
         for id in catalog.database_by_id(self.database).iter().flat_map(|database| &database.vgroups) {
@@ -212,18 +228,18 @@ impl FinalSegmentWriter<'_> {
     async fn upload_range(
         &self,
         archive: &Archive,
-        own: &ArchiveState,
-        cut: u64,
+        state: &ArchiveState,
+        number: u64,
         stretch: &mut LogRange,
     ) -> Result<()> {
         let Some(replica) = self.archiver.vnodes.replica(stretch.vgroup.id) else { return Ok(()) };
         let applied = replica.shard.vnode().map_err(halt_to_error)?.applied();
-        let Some(most) = applied.filter(|applied| applied.index > stretch.end.index) else { return Ok(()) };
-        if has_data_changes(&replica, stretch.end, most).await? {
-            let reach = LogBound { vgroup: stretch.vgroup.id, lower: most.index, upper: most, time_ms: i64::MAX };
-            let put = |piece| archive.put_entries(own.timeline, cut, piece);
+        let Some(applied) = applied.filter(|applied| applied.index > stretch.end.index) else { return Ok(()) };
+        if has_data_changes(&replica, stretch.end, applied).await? {
+            let bound = LogBound { vgroup: stretch.vgroup.id, lower: applied.index, upper: applied, time_ms: i64::MAX };
+            let put = |content| archive.put_entries(state.timeline, number, content);
             (stretch.log, stretch.end) =
-                self.archiver.shipper.upload_applied_log(&replica, stretch.end, reach, put).await?;
+                self.archiver.shipper.upload_applied_log(&replica, stretch.end, bound, put).await?;
         }
         Ok(())
     }
@@ -231,15 +247,17 @@ impl FinalSegmentWriter<'_> {
 
 /// Returns the last segment in the object store, which may be newer than the catalog records. Fails if another cluster
 /// has continued the timeline.
-async fn read_last_segment(archive: &Archive, catalog: &Catalog, own: &ArchiveState) -> Result<ArchiveSegment> {
-    let Some(known) = own.segments.checked_sub(1).filter(|_| own.bases_ms.is_some()) else {
+async fn read_last_segment(archive: &Archive, catalog: &Catalog, state: &ArchiveState) -> Result<ArchiveSegment> {
+    let Some(last_recorded) = state.segments.checked_sub(1).filter(|_| state.bases_ms.is_some()) else {
         fail!(ObjectNotInPrerequisiteState, "the WAL archive has no base backup yet");
     };
-    archive.join_timeline(own.timeline, known).await?;
-    let mut last = archive.read_segment(own.timeline, known).await?;
-    for number in archive.segments_after(TimelinePosition { timeline: own.timeline, cut: known, edited: 0 }).await? {
-        last = archive.read_segment(own.timeline, number).await?;
-        if !own.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
+    archive.join_timeline(state.timeline, last_recorded).await?;
+    let mut last = archive.read_segment(state.timeline, last_recorded).await?;
+    for number in
+        archive.segments_after(TimelinePosition { timeline: state.timeline, cut: last_recorded, edited: 0 }).await?
+    {
+        last = archive.read_segment(state.timeline, number).await?;
+        if !state.authors.contains(&last.author) && !catalog.archival.is_stop_author(last.author) {
             fail!(ObjectInUse, "archive segment {number} was written by an unknown process, perhaps a cluster copy");
         }
     }

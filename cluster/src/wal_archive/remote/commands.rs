@@ -55,8 +55,8 @@ impl RemoteWal {
         topic: Option<String>,
         linger_ms: Option<u32>,
     ) -> Result<Vec<String>> {
-        let before = self.router.refresh().await?.remote_wals.get(&database).copied();
-        match (url.as_deref(), before) {
+        let old_linger_ms = self.router.refresh().await?.remote_wals.get(&database).copied();
+        match (url.as_deref(), old_linger_ms) {
             (Some(""), None) => return Ok(Vec::new()),
             (Some(""), Some(_)) => return self.disable_remote_wal(database).await,
             (Some(url), _) => {
@@ -66,7 +66,8 @@ impl RemoteWal {
             (None, None) => fail!(ObjectNotInPrerequisiteState, "the remote WAL was turned off by another statement"),
             (None, Some(_)) => {}
         }
-        let linger_ms = linger_ms.or(before).or(Some(DEFAULT_LINGER_MS));
+
+        let linger_ms = linger_ms.or(old_linger_ms).or(Some(DEFAULT_LINGER_MS));
         self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms }).await?;
         let notes = self.announce_remote_wal().await;
         self.await_remote_commit(database).await.map(|()| notes)
@@ -79,25 +80,31 @@ impl RemoteWal {
         let catalog = self.context.catalog();
         let url = archive.url();
         let is_own_choice = !in_cluster_archive(&catalog).contains(&database);
-        if let Some(other) = catalog.recovery.archives.get(&database).filter(|own| own.url != url && is_own_choice) {
+        if let Some(other) = catalog.recovery.archives.get(&database).filter(|state| state.url != url && is_own_choice)
+        {
             let option = if self.archiver.has_remote_wal(database) { "WAL_REMOTE" } else { "WAL_ARCHIVE" };
             return Err(error!(ObjectNotInPrerequisiteState, "the database is already archived to {}", other.url)
                 .with_hint(format!("A database has one object store. Use that URL, or first set {option} ''")));
         }
+
         if let Some(owner) = claim {
             self.stores.open_writable_store(url).await?.claim_ownership(owner).await?;
         }
+
         let timeline = self.context.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.to_owned()), interval_s: None, timeline };
         // A failing object store is reported below, or by the first round.
         self.archiver.change_archives(&[database], Some(url), change).await?;
+
+        // The timeout counts only the time in which no backup of the database is running, because a large one takes
+        // long.
         let mut deadline = Instant::now() + self.stores.store_timeout();
         while !self.archiver.await_base_backup(database).await {
             let catalog = self.router.refresh().await?;
             if backups(&catalog).any(|(_, base)| base.databases.contains(&database)) {
                 deadline = Instant::now() + self.stores.store_timeout();
             } else if Instant::now() > deadline {
-                let why = match catalog.recovery.archives.get(&database).map(|own| &own.health) {
+                let why = match catalog.recovery.archives.get(&database).map(|state| &state.health) {
                     Some(ArchiveHealth::Failing(why)) => why.clone(),
                     _ => "See SHOW ALERTS for the reason".to_owned(),
                 };
@@ -117,17 +124,17 @@ impl RemoteWal {
     async fn announce_remote_wal(&self) -> Vec<String> {
         let catalog = self.context.catalog();
         let deadline = self.context.deadline();
-        let tell = |dnode| async move {
-            let told =
+        let notify = |dnode| async move {
+            let has_confirmed =
                 matches!(timeout_at(deadline, self.tasks.run_on_dnode(dnode, RecoveryTask::Refresh)).await, Ok(Ok(_)));
-            (!told).then(|| {
+            (!has_confirmed).then(|| {
                 format!(
                     "dnode {} is unreachable: its writes do not wait for the remote WAL until it reconnects",
                     dnode.0
                 )
             })
         };
-        join_all(catalog.dnodes.keys().copied().map(tell)).await.into_iter().flatten().collect()
+        join_all(catalog.dnodes.keys().copied().map(notify)).await.into_iter().flatten().collect()
     }
 
     /// Turns off a database's remote WAL. This works even if the object store is failing, so that writes can resume
@@ -135,7 +142,7 @@ impl RemoteWal {
     async fn disable_remote_wal(&self, database: DatabaseId) -> Result<Vec<String>> {
         self.router.apply_recovery_change(RecoveryChange::Remote { database, linger_ms: None }).await?;
         let (url, interval_s) =
-            self.context.catalog().archival.cluster.clone().map(|of| (of.url, of.interval_s)).unzip();
+            self.context.catalog().archival.cluster.clone().map(|setting| (setting.url, setting.interval_s)).unzip();
         let url = url.unwrap_or_default();
         let timeline = self.context.world.randomness.id();
         let change = RecoveryChange::Archive { database, url: Some(url.clone()), interval_s, timeline };

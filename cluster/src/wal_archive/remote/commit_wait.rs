@@ -23,18 +23,19 @@ fn with_cause(error: Error, why: &Error) -> Error {
 }
 
 impl RemoteWal {
-    /// Runs the write `work`. If the database has a remote WAL, then waits until the write is stored there. `waits`
-    /// tells from the result whether anything changed. If nothing did, there is no wait.
+    /// Runs the write `work`. If the database has a remote WAL, then waits until the write is stored there.
+    /// `has_changed` tells from the result whether anything changed. If nothing did, there is no wait.
     ///
     /// If the database has any kind of WAL archive, the write also waits for a concurrent DROP DATABASE to end.
     pub(crate) async fn write_with_commit_wait<T>(
         &self,
         database: DatabaseId,
         work: impl Future<Output = Result<T>>,
-        waits: impl FnOnce(&T) -> bool,
+        has_changed: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
         let is_archived = || self.context.catalog().recovery.archives.contains_key(&database);
         let was_archived = is_archived();
+
         // Box these futures, because every write passes through here and few of them wait.
         if was_archived {
             Box::pin(self.drops.await_drop_unlocked(database)).await?;
@@ -42,48 +43,49 @@ impl RemoteWal {
         if self.archiver.has_remote_wal(database) {
             Box::pin(self.reject_if_remote_failing(database)).await?;
         }
-        let done = work.await?;
-        if (was_archived || is_archived()) && waits(&done) {
+
+        let output = work.await?;
+        // Archiving may have been turned on or off while the write ran.
+        if (was_archived || is_archived()) && has_changed(&output) {
             match self.archiver.has_remote_wal(database) {
                 true => Box::pin(self.await_remote_commit(database)).await?,
                 false => Box::pin(self.drops.confirm_not_dropped(database)).await?,
             }
         }
-        Ok(done)
+        Ok(output)
     }
 
-    /// Runs the DDL statement `work`, and waits until the affected remote WALs have stored the change. `concern` says
-    /// which are affected.
+    /// Runs the DDL statement `work`, and waits until the affected remote WALs have stored the change. `affected` says
+    /// which those are.
     pub(crate) async fn define_with_commit_wait(
         &self,
-        concern: AffectedArchives,
+        affected: AffectedArchives,
         work: impl Future<Output = Result<CatalogOutcome>>,
     ) -> Result<CatalogOutcome> {
-        match concern {
+        match affected {
             AffectedArchives::Database(database) => self.write_with_commit_wait(database, work, |_| true).await,
             // Never reject this up front. Locking a user out must work even if an object store is failing.
             AffectedArchives::Users if self.stores.has_key() => {
-                let defined = work.await?;
-
-                self.await_all_remote_commits().await.map(|()| defined)
+                let outcome = work.await?;
+                self.await_all_remote_commits().await.map(|()| outcome)
             }
             AffectedArchives::Access => {
                 // A table is restored with the privileges at the end of the segment that creates it.
                 self.request_segments(|has_new_ddl| has_new_ddl).await;
-                let defined = work.await?;
+                let outcome = work.await?;
                 self.request_segments(|_| true).await;
-                self.await_all_remote_commits().await.map(|()| defined)
+                self.await_all_remote_commits().await.map(|()| outcome)
             }
             AffectedArchives::Users | AffectedArchives::None => work.await,
         }
     }
 
     async fn await_all_remote_commits(&self) -> Result<()> {
-        let stored = |database| async move {
-            let stored = self.await_remote_commit(database).await;
-            if self.check_database_exists(database).is_ok() { stored } else { Ok(()) }
+        let await_commit = |database| async move {
+            let result = self.await_remote_commit(database).await;
+            if self.check_database_exists(database).is_ok() { result } else { Ok(()) }
         };
-        try_join_all(self.context.catalog().remote_wals.keys().copied().map(stored)).await?;
+        try_join_all(self.context.catalog().remote_wals.keys().copied().map(await_commit)).await?;
         Ok(())
     }
 
@@ -91,10 +93,10 @@ impl RemoteWal {
     /// stored once per segment, so a restore to a time just after a REVOKE would otherwise miss it.
     async fn request_segments(&self, is_selected: fn(has_new_ddl: bool) -> bool) {
         let catalog = self.context.catalog();
-        let archives = catalog.recovery.archives.iter().filter(|(id, own)| {
-            is_selected(!own.edits.is_empty())
+        let archives = catalog.recovery.archives.iter().filter(|(id, state)| {
+            is_selected(!state.edits.is_empty())
                 && !catalog.remote_wals.contains_key(id)
-                && !matches!(own.health, ArchiveHealth::Failing(_))
+                && !matches!(state.health, ArchiveHealth::Failing(_))
         });
         // After a failure, the next periodic segment has the change.
         let _ = timeout(
@@ -108,16 +110,17 @@ impl RemoteWal {
     /// one upload first, so that writes succeed as soon as the object store is back.
     async fn reject_if_remote_failing(&self, database: DatabaseId) -> Result<()> {
         let catalog = self.context.catalog();
-        let own = catalog.recovery.archives.get(&database);
-        own.map_or(Ok(()), |own| catalog.store_ownership.check(&own.url))?;
-        if own.is_none_or(|own| own.bases_ms.is_some() && !matches!(own.health, ArchiveHealth::Failing(_))) {
+        let state = catalog.recovery.archives.get(&database);
+        state.map_or(Ok(()), |state| catalog.store_ownership.check(&state.url))?;
+        if state.is_none_or(|state| state.bases_ms.is_some() && !matches!(state.health, ArchiveHealth::Failing(_))) {
             return Ok(());
         }
+
         self.request_commit_round(database, Duration::from_millis(self.context.settings.leader_wait_ms)).await.map_err(
             |why| {
-                let known = Some(why.state()).filter(|state| *state != SqlState::StatementCompletionUnknown);
-                let state = known.unwrap_or(SqlState::CannotConnectNow);
-                with_cause(Error::new(state, "nothing was changed because the remote WAL is unavailable"), &why)
+                let known = Some(why.state()).filter(|code| *code != SqlState::StatementCompletionUnknown);
+                let code = known.unwrap_or(SqlState::CannotConnectNow);
+                with_cause(Error::new(code, "nothing was changed because the remote WAL is unavailable"), &why)
             },
         )
     }
@@ -150,8 +153,8 @@ impl RemoteWal {
             return self.check_database_exists(database);
         };
         let patience = patience + Duration::from_millis(linger_ms.into());
-        let asked =
+        let response =
             timeout(patience, self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::AwaitRemoteWal(database))).await;
-        asked.map_err(|_| error!(IoError, "remote WAL upload timed out after {} s", patience.as_secs()))?.map(drop)
+        response.map_err(|_| error!(IoError, "remote WAL upload timed out after {} s", patience.as_secs()))?.map(drop)
     }
 }

@@ -39,12 +39,15 @@ impl RemoteWal {
     /// Returns the upload's result.
     pub(crate) async fn await_commit_round(&self, database: DatabaseId) -> Result<()> {
         let rounds = self.group_commit(database);
-        let asked = Instant::now();
-        let next = rounds.started.load(Ordering::Acquire) + 1;
-        let mut ended = rounds.finished.subscribe();
+        let requested_at = Instant::now();
+        let next_round = rounds.started.load(Ordering::Acquire) + 1;
+        let mut finished = rounds.finished.subscribe();
         rounds.requested.notify_one();
+
         loop {
-            if let Ok(Ok(last)) = timeout(STORE_RETRY_DELAY, ended.wait_for(|(number, _)| *number >= next)).await {
+            if let Ok(Ok(last)) =
+                timeout(STORE_RETRY_DELAY, finished.wait_for(|(number, _)| *number >= next_round)).await
+            {
                 return last.1.clone().and_then(|()| self.check_database_exists(database));
             }
             if !self.context.mnode.is_leader() {
@@ -56,7 +59,7 @@ impl RemoteWal {
                 return self.check_database_exists(database);
             }
             // The requester has timed out by now.
-            if asked.elapsed() > self.stores.store_timeout() + Duration::from_millis(LINGER_MS_MAX.into()) {
+            if requested_at.elapsed() > self.stores.store_timeout() + Duration::from_millis(LINGER_MS_MAX.into()) {
                 return Err(error!(IoError, "the object store is not responding"));
             }
         }
@@ -73,59 +76,61 @@ impl RemoteWal {
     pub(crate) async fn run_group_commit(&self, database: DatabaseId) {
         let rounds = self.group_commit(database);
         let mut owner = None;
-        let mut based = None;
+        let mut base_backup_attempt = None;
         // Periodic rounds also run without a waiting writer. They store changes that no client made, or write an idle
         // note.
-        let mut due = Instant::now();
+        let mut next_periodic_round = Instant::now();
         while self.archiver.has_remote_wal(database) {
-            let asked = timeout_at(due, rounds.requested.notified()).await.is_ok();
+            let is_requested = timeout_at(next_periodic_round, rounds.requested.notified()).await.is_ok();
+            // Count the round before it reads anything. A writer that arrives from now on waits for the next one.
             let number = rounds.started.fetch_add(1, Ordering::AcqRel) + 1;
-            let begun = Instant::now();
+            let started_at = Instant::now();
+
             let catalog = self.context.catalog();
-            let Some(own) = catalog.recovery.archives.get(&database) else { return };
-            let rested = asked && !matches!(own.health, ArchiveHealth::Failing(_));
-            let round = self.run_commit_round(
-                database,
-                own,
-                &mut owner,
-                if rested { SegmentTrigger::Request } else { SegmentTrigger::Interval },
-            );
-            let made = self.archiver.monitor_round(own, round).await;
-            let outcome = made.clone().and_then(|()| self.check_restorable(database, own));
+            let Some(state) = catalog.recovery.archives.get(&database) else { return };
+            // Without changes, only an `Interval` round writes to the store and so can clear a failure.
+            let is_failing = matches!(state.health, ArchiveHealth::Failing(_));
+            let trigger = if is_requested && !is_failing { SegmentTrigger::Request } else { SegmentTrigger::Interval };
+            let round = self.run_commit_round(database, state, &mut owner, trigger);
+            let upload = self.archiver.monitor_round(state, round).await;
+            let outcome = upload.clone().and_then(|()| self.check_restorable(database, state));
+
             let linger = Duration::from_millis(catalog.remote_wals.get(&database).copied().unwrap_or(0).into());
-            due = begun
-                + if outcome.is_ok() {
-                    Duration::from_secs(own.interval_s.into())
-                } else {
-                    self.context.job_interval()
-                };
-            let pause = if outcome.is_ok() { linger } else { linger.max(STORE_RETRY_DELAY) };
+            let (period, pause) = if outcome.is_ok() {
+                (Duration::from_secs(state.interval_s.into()), linger)
+            } else {
+                (self.context.job_interval(), linger.max(STORE_RETRY_DELAY))
+            };
+            next_periodic_round = started_at + period;
             rounds.finished.send_modify(|last| *last = (number, outcome));
-            if made.is_ok() {
-                self.archiver.start_base_backup_if_due(database, &mut based).await;
+
+            // This depends on the upload and not on the outcome, which is an error until there is a base backup.
+            if upload.is_ok() {
+                self.archiver.start_base_backup_if_due(database, &mut base_backup_attempt).await;
             }
-            sleep_until(begun + pause).await;
+            sleep_until(started_at + pause).await;
         }
     }
 
     /// Uploads pending writes to the remote WAL as one segment, and checks that no other cluster has taken it over.
-    /// `known` caches this cluster's ownership record between calls, and is cleared on failure.
+    /// `cached_owner` caches this cluster's ownership record between calls, and is cleared on failure.
     async fn run_commit_round(
         &self,
         database: DatabaseId,
-        own: &ArchiveState,
-        known: &mut Option<OwnerRecord>,
-        when: SegmentTrigger,
+        state: &ArchiveState,
+        cached_owner: &mut Option<OwnerRecord>,
+        trigger: SegmentTrigger,
     ) -> Result<()> {
-        let archive = self.stores.open_store(&own.url)?;
-        let owner = match known.take() {
+        let archive = self.stores.open_store(&state.url)?;
+        let owner = match cached_owner.take() {
             Some(owner) => owner,
             None => self.stores.check_store_owner(&archive).await?,
         };
-        let (is_last, cut) = tokio::join!(archive.is_current_owner(owner), self.archiver.archive_wal(database, when));
+        let (is_owner, upload) =
+            tokio::join!(archive.is_current_owner(owner), self.archiver.archive_wal(database, trigger));
         // A new owner writes its record before it fences the timeline, so check for one and prefer that error.
-        let owner = if is_last? && cut.is_ok() { owner } else { self.stores.check_store_owner(&archive).await? };
-        cut.map(|()| *known = Some(owner))
+        let owner = if is_owner? && upload.is_ok() { owner } else { self.stores.check_store_owner(&archive).await? };
+        upload.map(|()| *cached_owner = Some(owner))
     }
 
     /// Checks that a restore could use the segment that was just uploaded to the remote WAL. `before` is the archive's

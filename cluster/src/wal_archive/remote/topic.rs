@@ -27,9 +27,9 @@ impl RemoteWal {
     /// Starts using `topic` for an archived store. The owner record must name the topic in use, or none, before writes
     /// rely on that, because a takeover finds it there.
     pub(super) async fn set_topic(&self, url: &str, topic: Option<&str>) -> Result<()> {
-        let new = self.probe_topic(url, topic).await?;
+        let new_topic = self.probe_topic(url, topic).await?;
         let mut archive = self.stores.open_store(url)?;
-        if let Some((topic, offset)) = &new {
+        if let Some((topic, offset)) = &new_topic {
             archive.start_topic(*offset).await?;
             archive = archive.with_topic(Some(Arc::clone(topic)));
         }
@@ -37,7 +37,7 @@ impl RemoteWal {
             let owner = self.stores.check_store_owner(&archive).await?;
             archive.claim_ownership(OwnerRecord { number: owner.number + 1, ..owner }).await?;
         }
-        if let Some((topic, _)) = new {
+        if let Some((topic, _)) = new_topic {
             self.router
                 .apply_recovery_change(RecoveryChange::WalTopic(archive.url().to_owned(), topic.url().to_owned()))
                 .await?;
@@ -64,9 +64,9 @@ impl RemoteWal {
     /// Copies all topics at shutdown, because the dnode may stay down for longer than they retain their records.
     pub(crate) async fn copy_topics(&self, deadline: tokio::time::Instant) {
         for url in self.context.catalog().wal_topics.keys() {
-            let copied =
+            let result =
                 tokio::time::timeout_at(deadline, async { self.stores.open_store(url)?.copy_topic().await }).await;
-            if copied != Ok(Ok(())) {
+            if result != Ok(Ok(())) {
                 tracing::warn!(url, "the last writes are only in Kafka, and are copied at the next start");
             }
         }
