@@ -61,7 +61,8 @@ impl ReplicationSource {
             let reached = flow.reached_version(vgroup.hashes());
             (reached <= pairing.horizon).then_some(LinkProgressSample { link: flow.link, reached, cursor })
         };
-        let is_down = catalog.inbound(vgroup.database).is_some_and(|own| own.stopped || !own.notes.is_empty());
+        let is_down =
+            catalog.inbound(vgroup.database).is_some_and(|inbound| inbound.stopped || !inbound.notes.is_empty());
         let inbound = position(Direction::In, None).filter(|_| is_down);
         let outbound = position(Direction::Out, self.cursors.lock().get(&id).cloned());
         Ok(inbound.into_iter().chain(outbound).collect())

@@ -24,10 +24,10 @@ impl LinkManager {
     ///
     /// The limit is the local time plus [`CLOCK_LEAD_MAX_MS`]. If the vnode's own latest timestamp already exceeds that
     /// limit, it takes the place of the local time. `role` ("source" or "sink") names the cluster in the error message.
-    pub(super) fn check_clock_lead(&self, version: u64, own: &ReplicationState, role: &str) -> Result<()> {
+    pub(super) fn check_clock_lead(&self, version: u64, state: &ReplicationState, role: &str) -> Result<()> {
         let now_ms = self.context.wall_clock_ms() - self.clock.ahead_ms().min(0);
-        let own_ms = version_ms(own.latest);
-        let limit_ms = if own_ms > now_ms + CLOCK_LEAD_MAX_MS { own_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;
+        let local_ms = version_ms(state.latest);
+        let limit_ms = if local_ms > now_ms + CLOCK_LEAD_MAX_MS { local_ms } else { now_ms } + CLOCK_LEAD_MAX_MS;
         if version_ms(version) <= limit_ms {
             return Ok(());
         }
@@ -48,20 +48,22 @@ impl LinkManager {
         let databases: Vec<_> =
             inbound_links(&catalog, replica).filter_map(|(id, _)| catalog.database_by_id(id)).collect();
         for database in databases {
-            let parties = ClusterHandle::local_and_source(self, database.id).await?;
+            let clusters = ClusterHandle::local_and_source(self, database.id).await?;
             let mut version = 0;
-            for party in &parties {
-                let state: LinkState = party.request(DatabaseRequest::Links).await?;
+            for cluster in &clusters {
+                let state: LinkState = cluster.request(DatabaseRequest::Links).await?;
                 version = state.vgroups.iter().map(|vgroup| vgroup.clock).fold(version, u64::max);
             }
+
             let name = &database.name;
             let lead_ms = version_ms(version) - self.context.wall_clock_ms();
             if lead_ms <= CLOCK_LEAD_MAX_MS {
                 notes.push(format!("database \"{name}\" is not ahead of this cluster's clock"));
                 continue;
             }
-            for party in &parties {
-                party.request::<()>(DatabaseRequest::AcceptLead(version)).await?;
+
+            for cluster in &clusters {
+                cluster.request::<()>(DatabaseRequest::AcceptLead(version)).await?;
             }
             notes.push(format!("both clusters accepted a clock lead of {} s for database \"{name}\"", lead_ms / 1_000));
         }

@@ -34,9 +34,9 @@ pub(super) fn should_replicate(replica: &Replica, database: &str) -> bool {
 /// Returns the databases of a replica that are in `names`, or all of them if `names` is empty, each with the id of its
 /// link.
 fn select_links(catalog: &Catalog, replica: &str, names: &[String]) -> Vec<(Arc<Database>, u64)> {
-    let all = inbound_links(catalog, replica)
+    let links = inbound_links(catalog, replica)
         .filter_map(|(id, inbound)| Some((Arc::clone(catalog.database_by_id(id)?), inbound.link)));
-    all.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
+    links.filter(|(database, _)| names.is_empty() || names.contains(&database.name)).collect()
 }
 
 /// Returns the names of this cluster's REPLICA objects, and of those through which other clusters pull from it.
@@ -48,9 +48,9 @@ pub(super) fn replica_names(catalog: &Catalog) -> Vec<String> {
 /// Chooses a name for a CREATE REPLICA that gives none: the first of "a" to "z", then "r27" and so on, that neither
 /// cluster uses. `in_use` holds the partner cluster's names.
 pub(super) fn unused_replica_name(catalog: &Catalog, in_use: &[String]) -> String {
-    let own = replica_names(catalog);
-    let mut letters = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
-    letters.find(|name| !own.contains(name) && !in_use.contains(name)).unwrap_or_default()
+    let local_names = replica_names(catalog);
+    let mut candidates = ('a'..='z').map(String::from).chain((27..).map(|number: u32| format!("r{number}")));
+    candidates.find(|name| !local_names.contains(name) && !in_use.contains(name)).unwrap_or_default()
 }
 
 /// Returns the 42704 error for an unknown replica name. If another cluster replicates from this one under that name,
@@ -67,16 +67,15 @@ fn unknown_replica(catalog: &Catalog, name: &str) -> Error {
 /// Returns a REPLICA object, as CREATE REPLICA defines it, with default options. `url` and `cluster` identify its
 /// source.
 pub(super) fn default_replica(url: Url, cluster: u64) -> Replica {
-    let (source, sink, unwanted) = Default::default();
     Replica {
         url,
-        source,
-        sink,
+        source: Default::default(),
+        sink: Default::default(),
         cluster,
         mode: Mode::Async,
         users: false,
         new_databases_s: 0,
-        excluded: unwanted,
+        excluded: Default::default(),
         stopped: false,
         note: None,
     }
@@ -84,10 +83,10 @@ pub(super) fn default_replica(url: Url, cluster: u64) -> Replica {
 
 impl ReplicationService {
     /// Executes a replication statement, and returns the notices for the client.
-    pub(crate) async fn execute_replication_command(&self, order: ReplicationCommand) -> Result<Vec<String>> {
+    pub(crate) async fn execute_replication_command(&self, command: ReplicationCommand) -> Result<Vec<String>> {
         self.check_can_replicate()?;
         let catalog = self.router.refresh().await?;
-        match order {
+        match command {
             ReplicationCommand::Create { name, url, databases, options } => {
                 let notice = self.password_notice(Some(&url), &options);
                 Ok(self.create_replica(name, url, databases, &options).await?.into_iter().chain(notice).collect())
@@ -105,22 +104,26 @@ impl ReplicationService {
                 self.changes.change_replication(ReplicationChange::Unlink(outbound.link)).await.map(|_| Vec::new())
             }
             ReplicationCommand::Change(name, action) => {
-                let all = catalog.replication.replicas.iter();
-                let replicas: Vec<_> = all.filter(|(of, _)| name.as_ref().is_none_or(|name| name == *of)).collect();
+                let is_selected = |replica_name: &String| name.as_ref().is_none_or(|name| name == replica_name);
+                let replicas: Vec<_> =
+                    catalog.replication.replicas.iter().filter(|(replica_name, _)| is_selected(replica_name)).collect();
                 if let Some(name) = name.as_ref().filter(|_| replicas.is_empty()) {
                     return Err(unknown_replica(&catalog, name));
                 }
+
+                // Check all databases before the first replica is changed.
                 if let Action::Remove(names) | Action::Stop { databases: Some(names), .. } = &action {
-                    let has = |name| {
-                        replicas
-                            .iter()
-                            .any(|(of, _)| !select_links(&catalog, of, std::slice::from_ref(name)).is_empty())
+                    let is_linked = |name| {
+                        replicas.iter().any(|(replica_name, _)| {
+                            !select_links(&catalog, replica_name, std::slice::from_ref(name)).is_empty()
+                        })
                     };
-                    if let Some(missing) = names.iter().find(|name| !has(name)) {
+                    if let Some(missing) = names.iter().find(|name| !is_linked(name)) {
                         return Err(error!(UndefinedObject, "database \"{missing}\" is not part of this replica")
                             .with_hint("SHOW REPLICAS lists the databases of each replica"));
                     }
                 }
+
                 let mut notes = Vec::new();
                 for (name, replica) in replicas {
                     notes.extend(self.change_replica(name, replica, &action).await?);
@@ -155,60 +158,65 @@ impl ReplicationService {
         &self,
         name: Option<String>,
         url: Url,
-        named: Vec<String>,
+        named_databases: Vec<String>,
         options: &[Alteration],
     ) -> Result<Vec<String>> {
         let source = self.partner.source_connector()?.hosts(&url)?;
         let catalog = self.context.catalog();
-        let talk = self.partner.connect_source(&url).await?;
-        let SourceDescription { hello, replicas: in_use, .. } = self.partner.describe_source(&talk, false).await?;
+        let client = self.partner.connect_source(&url).await?;
+        let SourceDescription { hello, replicas: in_use, .. } = self.partner.describe_source(&client, false).await?;
         if hello.cluster == catalog.cluster_id {
             return Err(error!(InvalidParameterValue, "{source} is this cluster itself, or a copy of its files")
                 .with_hint("Run CREATE REPLICA on the sink, with the URL of the source"));
         }
+
+        // Without a list of databases, the replica takes all of them, including those that the source creates later.
         let mut replica =
             Replica { source, sink: self.context.settings.endpoint.clone(), ..default_replica(url, hello.cluster) };
-        let is_named = !named.is_empty();
-        let databases = if named.is_empty() {
+        let is_named = !named_databases.is_empty();
+        let databases = if named_databases.is_empty() {
             replica.new_databases_s = DISCOVERY_INTERVAL_S;
             hello.databases.into_iter().filter(|database| should_replicate(&replica, database)).collect()
         } else {
             replica.excluded = hello.databases.into_iter().collect();
-            named
+            named_databases
         };
         options.iter().for_each(|option| alter(&mut replica, option));
+
         for database in &databases {
-            self.dry_run_link(&talk, database).await?;
+            self.dry_run_link(&client, database).await?;
         }
+
         let name = name.unwrap_or_else(|| unused_replica_name(&catalog, &in_use));
         // Create it stopped until its databases are linked. Otherwise they would be discovered as new databases.
         self.changes
             .change_replication(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
             .await?;
-        let started = async {
+        let start = async {
             for option in options {
                 if let Alteration::Reverse(url) = option {
-                    self.create_reverse_replica(&talk, (&name, &replica), url, is_named).await?;
+                    self.create_reverse_replica(&client, (&name, &replica), url, is_named).await?;
                 }
             }
-            self.start_replica(&talk, &name, &replica, &databases).await
+            self.start_replica(&client, &name, &replica, &databases).await
         };
-        let started = started.await;
-        if started.is_err() {
+        let result = start.await;
+
+        if result.is_err() {
             // If the cleanup fails too, SHOW REPLICAS shows what remains.
             if let Some(opposite) = self.context.catalog().partners.reverse_replicas.get(&name) {
-                let _ = self.request_reverse_step(&talk, ReverseReplicaStep::Drop(opposite.clone())).await;
+                let _ = self.request_reverse_step(&client, ReverseReplicaStep::Drop(opposite.clone())).await;
             }
             let _ = self.drop_replica(&name, &replica, true).await;
         }
-        started
+        result
     }
 
     /// Finishes CREATE REPLICA: sets up replication of the databases and, if requested, the users, and starts it. Also
     /// starts the reverse direction if the statement created one. Returns the notices for the client.
     async fn start_replica(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         name: &str,
         replica: &Replica,
         databases: &[String],
@@ -219,31 +227,31 @@ impl ReplicationService {
         notes.extend(
             opposite.iter().map(|opposite| format!("replica {opposite} replicates {list} from {}", replica.sink)),
         );
-        notes.extend(self.link_databases(talk, name, replica, databases).await?);
+        notes.extend(self.link_databases(client, name, replica, databases).await?);
         if replica.users {
             notes.extend(
                 self.schemas
-                    .start_user_replication(self.partner.identify_source(talk, replica).await?, opposite.is_some())
+                    .start_user_replication(self.partner.identify_source(client, replica).await?, opposite.is_some())
                     .await?,
             );
         }
         self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(false))).await?;
         if let Some(opposite) = opposite {
-            self.request_reverse_step(talk, ReverseReplicaStep::Start(opposite)).await?;
+            self.request_reverse_step(client, ReverseReplicaStep::Start(opposite)).await?;
         }
         Ok(notes)
     }
 
     async fn link_databases(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         name: &str,
         replica: &Replica,
         databases: &[String],
     ) -> Result<Vec<String>> {
         let mut notes = Vec::new();
         for database in databases {
-            notes.extend(self.link_database(talk, name, replica, database).await?);
+            notes.extend(self.link_database(client, name, replica, database).await?);
         }
         Ok(notes)
     }
@@ -252,77 +260,80 @@ impl ReplicationService {
     /// the client, for example if the database's KEEP differs between the clusters.
     pub(super) async fn link_database(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         name: &str,
         replica: &Replica,
         database: &str,
     ) -> Result<Vec<String>> {
-        self.partner.check_no_other_copy(talk).await?;
-        let rehearsal = self.dry_run_link(talk, database).await?;
-        let theirs = Arc::clone(&rehearsal.schema.database);
-        let own = self.ensure_sink_database(talk, &theirs).await?;
-        let (link, note) = self.start_link(talk, (name, replica), &own, rehearsal).await?;
-        let here = &own.options;
-        let there = &theirs.options;
+        self.partner.check_no_other_copy(client).await?;
+        let dry_run = self.dry_run_link(client, database).await?;
+        let source_database = Arc::clone(&dry_run.schema.database);
+        let sink_database = self.ensure_sink_database(client, &source_database).await?;
+        let (link, note) = self.start_link(client, (name, replica), &sink_database, dry_run).await?;
+
+        let local_options = &sink_database.options;
+        let source_options = &source_database.options;
         let mut notes = Vec::from_iter(note);
-        if here.keep_minutes != there.keep_minutes {
+        if local_options.keep_minutes != source_options.keep_minutes {
             notes
                 .push(format!("database \"{database}\" has a different KEEP at the source: each cluster uses its own"));
         }
-        if here.replica != there.replica {
+        if local_options.replica != source_options.replica {
             notes.push(format!(
                 "database \"{database}\" has REPLICA {} here and {} at the source",
-                here.replica, there.replica
+                local_options.replica, source_options.replica
             ));
         }
+
         // Pull the schema now, so that the next statement finds the tables. Failures are retried in the background and
         // shown in SHOW REPLICAS.
-        let joined = async {
-            self.schemas.pull_schema(talk, own.id, link, 0).await?;
-            PlainTableOwnership::new(&self.links, own.id).reconcile(talk, false).await
+        let first_pull = async {
+            self.schemas.pull_schema(client, sink_database.id, link, 0).await?;
+            PlainTableOwnership::new(&self.links, sink_database.id).reconcile(client, false).await
         };
         notes.extend(
-            joined
+            first_pull
                 .await
                 .err()
-                .filter(|of| of.state() != SqlState::SerializationFailure)
+                .filter(|error| error.state() != SqlState::SerializationFailure)
                 .as_ref()
                 .map(format_error_line),
         );
         Ok(notes)
     }
 
-    /// Returns the local database that receives the source database `theirs`, creating it with the same name and
-    /// options if needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
-    async fn ensure_sink_database(&self, talk: &SourceClient, theirs: &Database) -> Result<Arc<Database>> {
+    /// Returns the local database that receives `source_database`, creating it with the same name and options if
+    /// needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
+    async fn ensure_sink_database(&self, client: &SourceClient, source_database: &Database) -> Result<Arc<Database>> {
         // Clients that fail over must find the same behavior. An older source has the old defaults.
-        let request = super::partner::PartnerRequest::SafeDefaults(theirs.name.clone());
-        let has_safe_defaults = self.partner.send_partner_request(talk, request).await?.unwrap_or(false);
+        let request = super::partner::PartnerRequest::SafeDefaults(source_database.name.clone());
+        let has_safe_defaults = self.partner.send_partner_request(client, request).await?.unwrap_or(false);
         let create = |replica| {
-            let options = DatabaseOptions { replica, ..theirs.options.clone() };
-            CatalogChange::CreateDatabase { name: theirs.name.clone(), options, if_not_exists: true }
+            let options = DatabaseOptions { replica, ..source_database.options.clone() };
+            CatalogChange::CreateDatabase { name: source_database.name.clone(), options, if_not_exists: true }
                 .with_safe_defaults(has_safe_defaults)
         };
-        if self.context.catalog().database(&theirs.name).is_none() {
-            match self.changes.define(create(theirs.options.replica)).await {
+        if self.context.catalog().database(&source_database.name).is_none() {
+            match self.changes.define(create(source_database.options.replica)).await {
                 Err(error) if error.state() == SqlState::ConfigurationLimitExceeded => {
                     self.changes.define(create(1)).await?
                 }
                 other => other?,
             };
         }
-        self.context.catalog().database(&theirs.name).cloned().ok_or_else(link_ended_error)
+        self.context.catalog().database(&source_database.name).cloned().ok_or_else(link_ended_error)
     }
 
     async fn change_replica(&self, name: &str, replica: &Replica, action: &Action) -> Result<Vec<String>> {
         let alter = |alteration| self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), alteration));
         match action {
             Action::Add(databases) => {
-                let talk = self.partner.connect_source(&replica.url).await?;
-                let known = select_links(&self.context.catalog(), name, databases);
-                self.partner.identify_source(&talk, replica).await?;
-                let new = databases.iter().filter(|database| known.iter().all(|(known, _)| known.name != **database));
-                self.link_databases(&talk, name, replica, &new.cloned().collect::<Vec<_>>()).await
+                let client = self.partner.connect_source(&replica.url).await?;
+                let linked = select_links(&self.context.catalog(), name, databases);
+                self.partner.identify_source(&client, replica).await?;
+                let added =
+                    databases.iter().filter(|database| linked.iter().all(|(linked, _)| linked.name != **database));
+                self.link_databases(&client, name, replica, &added.cloned().collect::<Vec<_>>()).await
             }
             Action::Remove(databases) => {
                 self.unlink_databases(name, replica, select_links(&self.context.catalog(), name, databases)).await
@@ -340,7 +351,7 @@ impl ReplicationService {
                 let mut notes = Vec::new();
                 if options.contains(&Alteration::Users(true)) && !replica.users {
                     // If the source is unreachable, its users are pulled when it is back.
-                    let greeted = async {
+                    let identify = async {
                         self.partner
                             .identify_source(
                                 &self.partner.connect_source(&replica.url).await?,
@@ -348,14 +359,16 @@ impl ReplicationService {
                             )
                             .await
                     };
-                    if let Ok(greeting) = greeted.await {
-                        notes = self.schemas.start_user_replication(greeting, false).await?;
+                    if let Ok(description) = identify.await {
+                        notes = self.schemas.start_user_replication(description, false).await?;
                     }
                 }
+
                 for option in options {
                     alter(self.validate_replica_option(replica, option).await?).await?;
                 }
                 notes.extend(self.password_notice(None, options));
+
                 let has_mode = options.iter().any(|option| matches!(option, Alteration::Mode(_)));
                 for (database, link) in
                     select_links(&self.context.catalog(), name, &[]).into_iter().filter(|_| has_mode)
@@ -387,27 +400,30 @@ impl ReplicationService {
     }
 
     async fn send_link_mode(&self, database: DatabaseId, link: u64) -> Result<()> {
-        let question = SourceRequest::Schema { link, known: 0, mode: self.partner.replica_definition(database)?.mode };
-        self.partner.connect_source_of(database).await?.request::<Option<SourceSchema>>(question).await.map(drop)
+        let request = SourceRequest::Schema { link, known: 0, mode: self.partner.replica_definition(database)?.mode };
+        self.partner.connect_source_of(database).await?.request::<Option<SourceSchema>>(request).await.map(drop)
     }
 
     /// Runs DROP REPLICA. Removes the stopped databases from the REPLICA object, or all databases if `force` is set.
     /// The object itself is dropped only if no database remains in it.
     pub(super) async fn drop_replica(&self, name: &str, replica: &Replica, force: bool) -> Result<Vec<String>> {
         let catalog = self.context.catalog();
-        let may_go =
-            |(database, _): &(Arc<Database>, u64)| force || catalog.inbound(database.id).is_some_and(|own| own.stopped);
-        let (going, running): (Vec<_>, Vec<_>) = select_links(&catalog, name, &[]).into_iter().partition(may_go);
-        if going.is_empty() && !running.is_empty() {
+        let can_unlink = |(database, _): &(Arc<Database>, u64)| {
+            force || catalog.inbound(database.id).is_some_and(|inbound| inbound.stopped)
+        };
+        let (unlinked, running): (Vec<_>, Vec<_>) = select_links(&catalog, name, &[]).into_iter().partition(can_unlink);
+        if unlinked.is_empty() && !running.is_empty() {
             return Err(error!(ObjectInUse, "replica \"{name}\" is running")
                 .with_hint(format!("Run ALTER REPLICA {name} STOP first, or use FORCE")));
         }
+
         if running.is_empty() && !replica.stopped {
             self.changes
                 .change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(true)))
                 .await?;
         }
-        let mut notes = self.unlink_databases(name, replica, going).await?;
+
+        let mut notes = self.unlink_databases(name, replica, unlinked).await?;
         notes.extend(
             running.iter().map(|(database, _)| {
                 format!("database \"{}\" is not stopped, so it stays in the replica", database.name)

@@ -65,6 +65,7 @@ impl DefinitionAcks {
         let Some(Outbound { link, mode, sink, .. }) = outbound.filter(|outbound| outbound.mode != Mode::Async) else {
             return Ok(());
         };
+
         let is_lagging = *mode == Mode::SyncOrAsync && self.lagging_links.lock().contains(link);
         let deadline = if is_lagging { Instant::now() + LAGGING_SINK_WAIT } else { self.context.deadline() };
         let ask = |dnode: &DnodeId| {
@@ -73,9 +74,11 @@ impl DefinitionAcks {
         let answers = futures::future::select_ok(catalog.dnodes.keys().map(ask));
         let is_acknowledged = tokio::select! {
             biased;
+            // TAKE OVER FORCE ends the wait.
             _ = self.context.await_catalog(|now| now.is_sync_suspended(database)) => return Ok(()),
             answer = timeout_at(deadline, answers) => matches!(answer, Ok(Ok(_))),
         };
+
         match mode {
             _ if is_acknowledged => self.lagging_links.lock().remove(link),
             Mode::Sync => return Err(unconfirmed_write_error(sink, &timeout_error())),

@@ -27,13 +27,13 @@ impl ReplicationService {
     /// Polls the source cluster with the id `cluster` for changed users and new databases to replicate, until the job
     /// is cancelled.
     pub(super) async fn run_source_poller(&self, cluster: u64) {
-        let mut all: BTreeMap<String, SourcePollState> = BTreeMap::new();
+        let mut states: BTreeMap<String, SourcePollState> = BTreeMap::new();
         loop {
             let catalog = self.context.catalog();
-            let runs = |replica: &Replica| replica.cluster == cluster && !replica.stopped;
-            all.retain(|name, _| catalog.replication.replicas.get(name).is_some_and(runs));
-            for (name, replica) in catalog.replication.replicas.iter().filter(|(_, replica)| runs(replica)) {
-                let note = self.poll_source(name, replica, all.entry(name.clone()).or_default()).await.err();
+            let is_running = |replica: &Replica| replica.cluster == cluster && !replica.stopped;
+            states.retain(|name, _| catalog.replication.replicas.get(name).is_some_and(is_running));
+            for (name, replica) in catalog.replication.replicas.iter().filter(|(_, replica)| is_running(replica)) {
+                let note = self.poll_source(name, replica, states.entry(name.clone()).or_default()).await.err();
                 let note = note.as_ref().map(format_error_line);
                 if note != replica.note {
                     // If this fails, it is recorded after the next poll.
@@ -47,39 +47,45 @@ impl ReplicationService {
         }
     }
 
-    async fn poll_source(&self, name: &str, replica: &Replica, looking: &mut SourcePollState) -> Result<()> {
+    async fn poll_source(&self, name: &str, replica: &Replica, state: &mut SourcePollState) -> Result<()> {
         let interval = Duration::from_secs(replica.new_databases_s.into());
-        let is_due = !interval.is_zero() && looking.last_discovery.is_none_or(|looked| looked.elapsed() >= interval);
+        let is_due = !interval.is_zero() && state.last_discovery.is_none_or(|time| time.elapsed() >= interval);
         if !is_due && !replica.users {
             return Ok(());
         }
-        let talk = match looking.client.take() {
-            Some(talk) => talk,
+
+        let client = match state.client.take() {
+            Some(client) => client,
             None => self.partner.connect_source(&replica.url).await?,
         };
-        let greeting = self.partner.identify_source(&talk, replica).await?;
+        let description = self.partner.identify_source(&client, replica).await?;
+
         // The replica may have been stopped, or a database removed from it, in the meantime.
         let catalog = self.context.catalog();
-        let Some(replica) = catalog.replication.replicas.get(name).filter(|now| !now.stopped) else { return Ok(()) };
-        let databases = greeting.hello.databases.clone();
-        self.schemas.merge_users(greeting).await?;
+        let Some(replica) = catalog.replication.replicas.get(name).filter(|replica| !replica.stopped) else {
+            return Ok(());
+        };
+        let databases = description.hello.databases.clone();
+        self.schemas.merge_users(description).await?;
+
         if is_due {
-            let is_taken = |name: &String| {
+            let is_linked = |name: &String| {
                 let catalog = self.context.catalog();
-                catalog.database(name).is_some_and(|own| catalog.inbound(own.id).is_some())
+                catalog.database(name).is_some_and(|database| catalog.inbound(database.id).is_some())
             };
             let mut failure = None;
             for database in databases.iter().filter(|name| should_replicate(replica, name)) {
-                if !is_taken(database) {
+                if !is_linked(database) {
                     // The source may start the same link concurrently, together with its own.
-                    let linked = self.link_database(&talk, name, replica, database).await;
-                    failure = failure.or(linked.err().filter(|_| !is_taken(database)));
+                    let linked = self.link_database(&client, name, replica, database).await;
+                    failure = failure.or(linked.err().filter(|_| !is_linked(database)));
                 }
             }
             failure.map_or(Ok(()), Err)?;
-            looking.last_discovery = Some(Instant::now());
+            state.last_discovery = Some(Instant::now());
         }
-        looking.client = Some(talk).filter(|_| replica.users);
+
+        state.client = Some(client).filter(|_| replica.users);
         Ok(())
     }
 }

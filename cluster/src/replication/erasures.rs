@@ -18,15 +18,18 @@ enum ErasureKind {
 
 /// Finds the DROP TABLE and TRUNCATE operations in a batch of replicated changes, so that they can be logged here too.
 /// Returns at most one of each per relation, with the earliest time in milliseconds at which the source ran it.
-pub(super) fn extract_erasures(vnode: &Vnode, page: &Page, own: &ReplicationState) -> Vec<(Change, i64)> {
+pub(super) fn extract_erasures(vnode: &Vnode, page: &Page, state: &ReplicationState) -> Vec<(Change, i64)> {
     let mut groups: BTreeMap<(Suid, ErasureKind), (Vec<String>, u64)> = BTreeMap::new();
     let mut add = |key, name: Option<&String>, version: u64| {
         let (names, first) = groups.entry(key).or_insert((Vec::new(), version));
         names.extend(name.filter(|name| names.last() != Some(name)).cloned());
         *first = version.min(*first);
     };
-    let taken = page.after.map_or(0, |mark| mark.version);
-    for table in page.tables.iter().filter(|table| table.dropped > taken && !own.site.originated(table.dropped)) {
+
+    let received_version = page.after.map_or(0, |mark| mark.version);
+    for table in
+        page.tables.iter().filter(|table| table.dropped > received_version && !state.site.originated(table.dropped))
+    {
         if let Some(holder) = vnode.find_ids(&[Name::from(table.name.as_str())])[0] {
             add((holder.suid, ErasureKind::Drop), Some(&table.name), table.dropped);
         }
@@ -34,8 +37,9 @@ pub(super) fn extract_erasures(vnode: &Vnode, page: &Page, own: &ReplicationStat
     for delete in page.deletes.iter().filter(|delete| delete.range == TimeRange::ALL) {
         add((delete.suid, ErasureKind::Truncate), delete.table.as_ref(), delete.version);
     }
-    let to_change = |((suid, verb), (names, version)): ((Suid, ErasureKind), (Vec<String>, u64))| {
-        let change = match verb {
+
+    let to_change = |((suid, kind), (names, version)): ((Suid, ErasureKind), (Vec<String>, u64))| {
+        let change = match kind {
             ErasureKind::Drop => Change::DropTables { suid, names },
             ErasureKind::Truncate => {
                 let tables = if names.is_empty() { Tables::All } else { Tables::Named(names) };

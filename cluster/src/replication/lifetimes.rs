@@ -42,26 +42,28 @@ impl SchemaSync {
     /// local ones. Returns all fetched settings, mapped to local relation ids.
     pub(super) async fn pull_lifetimes(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         id: DatabaseId,
         link: u64,
     ) -> Result<Vec<DatedLifetime>> {
         if self.context.catalog().level < feature_level::PAIR_CHECKS {
             return Ok(Vec::new());
         }
-        let theirs: Vec<DatedLifetime> = talk.try_inquire(link, DatabaseRequest::Lifetimes).await?.unwrap_or_default();
+        let source_lifetimes: Vec<DatedLifetime> =
+            client.try_inquire(link, DatabaseRequest::Lifetimes).await?.unwrap_or_default();
         let catalog = self.context.catalog();
-        let twins = &catalog.inbound(id).ok_or_else(link_ended_error)?.mappings;
-        let translate = |of: DatedLifetime| Some(DatedLifetime { suid: twins.get(&of.suid)?.local, ..of });
-        let theirs: Vec<DatedLifetime> = theirs.into_iter().filter_map(translate).collect();
+        let mappings = &catalog.inbound(id).ok_or_else(link_ended_error)?.mappings;
+        let translate = |dated: DatedLifetime| Some(DatedLifetime { suid: mappings.get(&dated.suid)?.local, ..dated });
+        let source_lifetimes: Vec<DatedLifetime> = source_lifetimes.into_iter().filter_map(translate).collect();
+
         let relations = catalog.database_by_id(id).into_iter().flat_map(|database| database.relations.values());
         let suids: BTreeSet<Suid> = relations.map(|relation| relation.suid).collect();
-        let is_news = |of: &DatedLifetime| suids.contains(&of.suid) && lifetimes::is_later(&catalog, id, of);
-        let news: Vec<DatedLifetime> = theirs.iter().copied().filter(is_news).collect();
-        if !news.is_empty() {
-            self.changes.change_replication(ReplicationChange::Lifetimes(id, news)).await?;
+        let is_newer = |dated: &DatedLifetime| suids.contains(&dated.suid) && lifetimes::is_later(&catalog, id, dated);
+        let newer: Vec<DatedLifetime> = source_lifetimes.iter().copied().filter(is_newer).collect();
+        if !newer.is_empty() {
+            self.changes.change_replication(ReplicationChange::Lifetimes(id, newer)).await?;
         }
-        Ok(theirs)
+        Ok(source_lifetimes)
     }
 
     /// Given normal and plain tables whose TTL has expired locally, returns those that this cluster may drop itself.
@@ -73,9 +75,11 @@ impl SchemaSync {
         }
         let confirm = async {
             let link = running_link(&catalog, id)?;
-            let theirs = self.pull_lifetimes(&self.partner.connect_source_of(id).await?, id, link).await?;
+            let source_lifetimes = self.pull_lifetimes(&self.partner.connect_source_of(id).await?, id, link).await?;
             if catalog.outbound(id).is_none() {
-                suids.retain(|suid| !theirs.iter().any(|of| of.suid == *suid && of.lifetime.is_some()));
+                suids.retain(|suid| {
+                    !source_lifetimes.iter().any(|dated| dated.suid == *suid && dated.lifetime.is_some())
+                });
             }
             Ok(suids)
         };
@@ -109,21 +113,23 @@ impl SchemaSync {
         let catalog = self.context.catalog();
         let link = running_link(&catalog, id)?;
         let deadline = self.context.deadline();
-        let talk = self.partner.connect_source_of(id).await?;
+        let client = self.partner.connect_source_of(id).await?;
+
         if catalog.outbound(id).is_none() {
             let has_ttl: Vec<bool> =
-                talk.try_inquire(link, DatabaseRequest::HasTtl(names.clone())).await?.unwrap_or_default();
+                client.try_inquire(link, DatabaseRequest::HasTtl(names.clone())).await?.unwrap_or_default();
             let mut has_ttl = has_ttl.into_iter();
             names.retain(|_| !has_ttl.next().unwrap_or(false));
         }
-        let own = catalog.vgroups.get(&replica.id()).ok_or_else(|| vgroup_gone_error(replica.id()))?.hashes();
-        for head in talk.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await? {
-            let Some(hashes) = head.hashes.intersect(own) else { continue };
-            while read_link_state(replica, Direction::In, link)?
-                .1
-                .position(hashes)
-                .is_none_or(|mark| mark.version < head.written)
-            {
+
+        let local_hashes = catalog.vgroups.get(&replica.id()).ok_or_else(|| vgroup_gone_error(replica.id()))?.hashes();
+        for head in client.request::<Vec<LogHead>>(SourceRequest::Heads(link)).await? {
+            let Some(hashes) = head.hashes.intersect(local_hashes) else { continue };
+            let has_caught_up = || -> Result<bool> {
+                let (_, flow) = read_link_state(replica, Direction::In, link)?;
+                Ok(flow.position(hashes).is_some_and(|mark| mark.version >= head.written))
+            };
+            while !has_caught_up()? {
                 if tokio::time::Instant::now() > deadline {
                     fail!(ObjectNotInPrerequisiteState, "the replication link has not caught up");
                 }

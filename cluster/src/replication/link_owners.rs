@@ -198,16 +198,17 @@ impl PartnerClient {
     /// Returns whether the source has been told that changes have arrived which a database lacks.
     async fn lacks_confirmed_changes(&self, source: &SourceClient, catalog: &Catalog, id: DatabaseId) -> Result<bool> {
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
-        let theirs: LinkState = source.request(SourceRequest::Inquire(inbound.link, DatabaseRequest::Links)).await?;
+        let source_state: LinkState =
+            source.request(SourceRequest::Inquire(inbound.link, DatabaseRequest::Links)).await?;
         for vgroup in &database.vgroups {
-            let own = fetch_link_state(&self.tasks, &catalog.vgroups[vgroup]).await?;
-            let is_behind = |other: &VgroupLinkState| {
-                let hashes = own.hashes.intersect(other.hashes)?;
-                let received = own.flow(Direction::In).filter(|flow| flow.link == inbound.link)?;
-                let confirmed = other.flow(Direction::Out).filter(|flow| flow.link == inbound.link)?;
+            let sink_vgroup = fetch_link_state(&self.tasks, &catalog.vgroups[vgroup]).await?;
+            let is_behind = |source_vgroup: &VgroupLinkState| {
+                let hashes = sink_vgroup.hashes.intersect(source_vgroup.hashes)?;
+                let received = sink_vgroup.flow(Direction::In).filter(|flow| flow.link == inbound.link)?;
+                let confirmed = source_vgroup.flow(Direction::Out).filter(|flow| flow.link == inbound.link)?;
                 Some(received.position(hashes) < confirmed.position(hashes))
             };
-            if theirs.vgroups.iter().any(|other| is_behind(other) == Some(true)) {
+            if source_state.vgroups.iter().any(|source_vgroup| is_behind(source_vgroup) == Some(true)) {
                 return Ok(true);
             }
         }

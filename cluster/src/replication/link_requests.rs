@@ -86,18 +86,18 @@ impl LinkState {
     /// Returns whether the sink, whose state is `self`, has received every client write that the source cluster had
     /// when it reported the state `source`.
     fn has_caught_up_with(&self, source: &Self) -> bool {
-        let has_all = |own: &VgroupLinkState, theirs: &VgroupLinkState| {
-            let Some(hashes) = own.hashes.intersect(theirs.hashes) else { return true };
-            let mark = own.flow(Direction::In).and_then(|flow| flow.position(hashes));
-            mark.zip(theirs.pairing.as_ref()).is_some_and(|(mark, theirs)| mark.version >= theirs.written)
+        let has_all = |sink: &VgroupLinkState, source: &VgroupLinkState| {
+            let Some(hashes) = sink.hashes.intersect(source.hashes) else { return true };
+            let mark = sink.flow(Direction::In).and_then(|flow| flow.position(hashes));
+            mark.zip(source.pairing.as_ref()).is_some_and(|(mark, pairing)| mark.version >= pairing.written)
         };
-        self.vgroups.iter().all(|own| source.vgroups.iter().all(|theirs| has_all(own, theirs)))
+        self.vgroups.iter().all(|sink| source.vgroups.iter().all(|source| has_all(sink, source)))
     }
 
     /// Returns the inbound link state of each vgroup. Comparing two results shows whether replication advanced in
     /// between.
     fn progress(&self) -> Vec<Option<&VnodeLink>> {
-        self.vgroups.iter().map(|own| own.flow(Direction::In)).collect()
+        self.vgroups.iter().map(|vgroup| vgroup.flow(Direction::In)).collect()
     }
 
     fn lagging_error(&self) -> Error {
@@ -128,11 +128,11 @@ impl<'a> ClusterHandle<'a> {
     }
 
     /// Sends a request to the cluster that this handle represents, and decodes its response.
-    pub(super) async fn request<T: DeserializeOwned>(&self, inquiry: DatabaseRequest) -> Result<T> {
+    pub(super) async fn request<T: DeserializeOwned>(&self, request: DatabaseRequest) -> Result<T> {
         match &self.source {
-            Some((talk, link)) => talk.request(SourceRequest::Inquire(*link, inquiry)).await,
+            Some((client, link)) => client.request(SourceRequest::Inquire(*link, request)).await,
             None => {
-                decode(&self.manager.handle_database_request(self.database, inquiry).await?).map_err(Error::internal)
+                decode(&self.manager.handle_database_request(self.database, request).await?).map_err(Error::internal)
             }
         }
     }
@@ -145,19 +145,20 @@ impl<'a> ClusterHandle<'a> {
     /// the link runs without errors.
     pub(super) async fn catch_up(&self, other: &Self, with_schema: bool) -> Result<()> {
         let target: LinkState = other.request(DatabaseRequest::Links).await?;
-        let (mut state, mut deadline): (LinkState, _) =
-            (self.request(DatabaseRequest::Links).await?, self.manager.context.deadline());
+        let mut state: LinkState = self.request(DatabaseRequest::Links).await?;
+        let mut deadline = self.manager.context.deadline();
         loop {
-            let works = !state.stopped && state.note.is_none();
-            if !state.is_sink || (state.has_caught_up_with(&target) && (works || !with_schema)) {
+            let is_healthy = !state.stopped && state.note.is_none();
+            if !state.is_sink || (state.has_caught_up_with(&target) && (is_healthy || !with_schema)) {
                 return Ok(());
             }
             if state.stopped || Instant::now() > deadline {
                 return Err(state.lagging_error());
             }
+
             tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             let next: LinkState = self.request(DatabaseRequest::Links).await?;
-            if works && next.progress() != state.progress() {
+            if is_healthy && next.progress() != state.progress() {
                 deadline = self.manager.context.deadline();
             }
             state = next;
@@ -170,9 +171,9 @@ impl SourceClient {
     pub(super) async fn try_inquire<T: DeserializeOwned>(
         &self,
         link: u64,
-        inquiry: DatabaseRequest,
+        request: DatabaseRequest,
     ) -> Result<Option<T>> {
-        match self.request(SourceRequest::Inquire(link, inquiry)).await {
+        match self.request(SourceRequest::Inquire(link, request)).await {
             Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
             answer => answer.map(Some),
         }
@@ -184,7 +185,7 @@ impl LinkManager {
     pub(super) async fn handle_database_request(
         &self,
         id: DatabaseId,
-        inquiry: DatabaseRequest,
+        request: DatabaseRequest,
     ) -> Result<bytes::Bytes> {
         if self.context.catalog().level < feature_level::PAIR_CHECKS {
             return Err(error!(
@@ -193,9 +194,10 @@ impl LinkManager {
             )
             .with_hint("Upgrade both clusters first. SHOW VERSIONS lists the version of each dnode"));
         }
-        let contents = ChecksumReader::new(self, id)?;
-        let ChecksumReader { catalog, database, .. } = &contents;
-        Ok(match inquiry {
+
+        let reader = ChecksumReader::new(self, id)?;
+        let ChecksumReader { catalog, database, .. } = &reader;
+        Ok(match request {
             DatabaseRequest::Links => {
                 let vgroups =
                     try_join_all(database.vgroups.iter().map(|id| fetch_link_state(&self.tasks, &catalog.vgroups[id])));
@@ -203,7 +205,7 @@ impl LinkManager {
                 encode(&LinkState {
                     vgroups: vgroups.await?,
                     is_sink: inbound.is_some(),
-                    stopped: inbound.is_some_and(|own| own.stopped),
+                    stopped: inbound.is_some_and(|inbound| inbound.stopped),
                     note: catalog.link_failure(id),
                 })
             }
@@ -219,10 +221,10 @@ impl LinkManager {
                 encode(&self.router.lookup(id, &names).await?.into_iter().map(has_ttl).collect::<Vec<bool>>())
             }
             DatabaseRequest::KeepFloor(shape) => {
-                encode(&contents.keep_floor(&shape, self.context.wall_clock_ms() - self.clock.ahead_ms())?)
+                encode(&reader.keep_floor(&shape, self.context.wall_clock_ms() - self.clock.ahead_ms())?)
             }
-            DatabaseRequest::Checksums(probe) => encode(&contents.scan(&probe).await?),
-            DatabaseRequest::Repair(shape, repair) => encode(&repair.apply(&contents, &shape).await?),
+            DatabaseRequest::Checksums(probe) => encode(&reader.scan(&probe).await?),
+            DatabaseRequest::Repair(shape, repair) => encode(&repair.apply(&reader, &shape).await?),
         })
     }
 

@@ -78,24 +78,24 @@ fn first_link_id(source: RemoteDatabase, sink: RemoteDatabase) -> u64 {
     parts.into_iter().fold(0_u64, |link, part| (link ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29))
 }
 
-/// Tries out replication into the database `own` without changing anything. Returns a copy of the catalog with a
+/// Tries out replication into the database `local` without changing anything. Returns a copy of the catalog with a
 /// placeholder link (id 0), and the schema changes that the link would bring from the source.
 fn simulate_link(
     catalog: &Catalog,
-    own: &Database,
+    local: &Database,
     schema: &SourceSchema,
 ) -> Result<(Catalog, Vec<SourceSchemaChange>)> {
-    let name = &own.name;
-    if own.options.precision != schema.database.options.precision {
+    let name = &local.name;
+    if local.options.precision != schema.database.options.precision {
         return Err(error!(DatatypeMismatch, "database \"{name}\" has a different PRECISION at the source")
             .with_hint("Drop the database here. The replica then creates it with the source's options"));
     }
     let mut trial = catalog.clone();
     let replica = String::new();
     trial.replication.replicas.insert(replica.clone(), default_replica(Url(String::new()), schema.cluster));
-    let link = ReplicationChange::Link(own.id, schema.remote_database(), 0, replica);
+    let link = ReplicationChange::Link(local.id, schema.remote_database(), 0, replica);
     let (trial, _) = crate::catalog::apply(&trial, &link.into(), 0)?;
-    let (drops, joined) = diff_schemas(own, &BTreeMap::new(), schema);
+    let (drops, merges) = diff_schemas(local, &BTreeMap::new(), schema);
     if let Some((table, _)) = drops.first() {
         return Err(error!(
             ObjectNotInPrerequisiteState,
@@ -103,7 +103,7 @@ fn simulate_link(
         )
         .with_hint("Drop it here too, or remove the database from the source's replica and add it again"));
     }
-    Ok((trial, joined))
+    Ok((trial, merges))
 }
 
 /// Checks that the source's schema can be merged into the local database. Used when either cluster runs an older
@@ -111,55 +111,69 @@ fn simulate_link(
 ///
 /// Fails if a local plain table is a copy left by earlier replication. Older releases cannot replace the rows of such a
 /// table.
-fn dry_run_legacy_link(catalog: &Catalog, own: &Database, schema: &SourceSchema) -> Result<()> {
-    let (mut trial, joined) = simulate_link(catalog, own, schema)?;
-    let is_former_copy = |own: &&Arc<model::schema::Relation>| {
-        !own.is_time_series() && schema.mappings.get(&own.suid).is_some_and(|twin| !twin.copy)
+fn dry_run_legacy_link(catalog: &Catalog, local: &Database, schema: &SourceSchema) -> Result<()> {
+    let (mut trial, merges) = simulate_link(catalog, local, schema)?;
+    let is_former_copy = |relation: &&Arc<model::schema::Relation>| {
+        !relation.is_time_series() && schema.mappings.get(&relation.suid).is_some_and(|mapping| !mapping.copy)
     };
-    if let Some(table) = own.relations.values().find(is_former_copy) {
+    if let Some(table) = local.relations.values().find(is_former_copy) {
         return Err(upgrade_required_error(&format!("replicate plain table \"{}\" again", table.name)));
     }
-    joined.iter().try_for_each(|joined| schema_mapping::apply(&mut trial, 0, 0, joined, 0))
+    merges.iter().try_for_each(|change| schema_mapping::apply(&mut trial, 0, 0, change, 0))
 }
 
 impl ReplicationService {
     /// Performs a dry run of replicating the source's database `name`. Fails if it cannot be merged with the local
     /// database of that name.
-    pub(super) async fn dry_run_link(&self, talk: &SourceClient, name: &str) -> Result<LinkDryRun> {
+    pub(super) async fn dry_run_link(&self, client: &SourceClient, name: &str) -> Result<LinkDryRun> {
         let before = self.context.catalog();
-        let database = before.database(name).map(|own| own.id).unwrap_or_default();
+        let database = before.database(name).map(|local| local.id).unwrap_or_default();
         let sink = RemoteDatabase { cluster: before.cluster_id, database };
-        self.partner.report_level(talk).await?;
+        self.partner.report_level(client).await?;
+
         let described: Option<SourceDefinitions> =
-            self.partner.send_partner_request(talk, PartnerRequest::Describe(name.to_owned(), sink)).await?;
+            self.partner.send_partner_request(client, PartnerRequest::Describe(name.to_owned(), sink)).await?;
         let Some(mut definitions) = described else {
-            let schema: SourceSchema = talk.request(SourceRequest::Describe(name.to_owned(), sink)).await?;
-            before.database(name).map_or(Ok(()), |own| dry_run_legacy_link(&before, own, &schema))?;
+            let schema: SourceSchema = client.request(SourceRequest::Describe(name.to_owned(), sink)).await?;
+            before.database(name).map_or(Ok(()), |local| dry_run_legacy_link(&before, local, &schema))?;
             return Ok(LinkDryRun { schema, history: None });
         };
-        check_relation_levels(before.level, definitions.schema.database.relations.values().map(|of| &**of))?;
+        check_relation_levels(
+            before.level,
+            definitions.schema.database.relations.values().map(|relation| &**relation),
+        )?;
+
+        // Without a local database there is nothing to merge. It will be created from the source's definitions.
         let catalog = self.router.refresh().await?;
-        let Some(own) = catalog.database(name) else {
+        let Some(local) = catalog.database(name) else {
             return Ok(LinkDryRun { schema: definitions.schema, history: Some(LinkHistory::default()) });
         };
+
+        // A cluster whose data directory was rolled back reuses relation ids, so the old mappings no longer hold.
         let source = definitions.schema.remote_database();
         let lineage = &definitions.lineage;
         let own_loss = lineage.sink_has_lost(&catalog);
-        let partner_loss = lineage.source_has_lost(&before, own.id, source);
+        let partner_loss = lineage.source_has_lost(&before, local.id, source);
         if own_loss || partner_loss {
             definitions.schema.mappings.clear();
         }
-        let (mut trial, joined) = simulate_link(&catalog, own, &definitions.schema)?;
-        for step in definitions.split_into_batches(own, &BTreeMap::new(), joined) {
+
+        // Merge the definitions into a copy of the catalog, and fail on the first conflict.
+        let (mut trial, merges) = simulate_link(&catalog, local, &definitions.schema)?;
+        for step in definitions.split_into_batches(local, &BTreeMap::new(), merges) {
             merge::apply(&mut trial, 0, &step, 0)?.into_iter().next().map_or(Ok(()), Err)?;
         }
+
         let mut transfers = Vec::new();
-        for table in definitions.shared_tables(&trial, own.id) {
-            transfers
-                .extend(self.plan_table_handover(talk, source, trial.ownership(own.id, table.own.suid), &table).await?);
+        for table in definitions.shared_tables(&trial, local.id) {
+            transfers.extend(
+                self.plan_table_handover(client, source, trial.ownership(local.id, table.own.suid), &table).await?,
+            );
         }
-        let has_taken = catalog.partner(own.id).is_some_and(|partner| partner.other == source && partner.had_inbound);
-        let restarts = has_taken || definitions.has_replicated || own_loss || partner_loss;
+
+        let had_inbound =
+            catalog.partner(local.id).is_some_and(|partner| partner.other == source && partner.had_inbound);
+        let restarts = had_inbound || definitions.has_replicated || own_loss || partner_loss;
         Ok(LinkDryRun {
             schema: definitions.schema,
             history: Some(LinkHistory { restarts, own_loss, partner_loss, transfers }),
@@ -172,29 +186,32 @@ impl ReplicationService {
     /// Returns `None` if no handover is needed. Fails if starting replication would lose changes to the table.
     async fn plan_table_handover(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         source: RemoteDatabase,
         from: Ownership,
         table: &SharedTable<'_>,
     ) -> Result<Option<OwnershipTransfer>> {
         let name = &table.own.name;
         let suid = table.own.suid;
-        let theirs = table.record;
-        if from.role == TableRole::Original && matches!(theirs.role, TableRole::Unchecked | TableRole::Diverged) {
+        let source_record = table.record;
+
+        if from.role == TableRole::Original && matches!(source_record.role, TableRole::Unchecked | TableRole::Diverged)
+        {
             return Err(conflict_error(
                 name,
                 "the source's copy has rows that are missing from the original in this cluster",
             )
             .with_hint("At the source, save them with CREATE TABLE … AS and TRUNCATE the table"));
         }
-        if from.role != TableRole::Original || theirs.writer != source.cluster {
+        if from.role != TableRole::Original || source_record.writer != source.cluster {
             return Ok(None);
         }
-        let contents = PlainTableReader::by_suid(&self.links, suid)?;
+
+        let reader = PlainTableReader::by_suid(&self.links, suid)?;
         // An empty table means that the operator has given it up, as the hint below advises.
-        let is_empty = contents.checksum().await? == 0;
-        let theirs = Ownership { inherited: theirs.inherited.filter(|_| !is_empty), ..theirs };
-        if !contents.is_replaceable(talk, source.database, theirs.inherited).await? {
+        let is_empty = reader.checksum().await? == 0;
+        let source_record = Ownership { inherited: source_record.inherited.filter(|_| !is_empty), ..source_record };
+        if !reader.is_replaceable(client, source.database, source_record.inherited).await? {
             let why =
                 "only one cluster can write a plain table, and this cluster has rows or deletes that the source lacks";
             return Err(conflict_error(name, why).with_hint(
@@ -202,52 +219,64 @@ impl ReplicationService {
                  here with CREATE TABLE … AS and TRUNCATE the table",
             ));
         }
+
         // Clients may still write until the link starts, so the table is compared again then.
-        let to =
-            Ownership { term: from.term.max(theirs.term) + 1, role: TableRole::Unchecked, dispute: None, ..theirs };
+        let to = Ownership {
+            term: from.term.max(source_record.term) + 1,
+            role: TableRole::Unchecked,
+            dispute: None,
+            ..source_record
+        };
         Ok(Some(OwnershipTransfer { suid, from, to }))
     }
 
-    /// Records a new replication link into the database `own`, first at the source and then locally. Returns the link's
-    /// id, and a notice for the client if the database was replicated before.
+    /// Records a new replication link into the database `local`, first at the source and then locally. Returns the
+    /// link's id, and a notice for the client if the database was replicated before.
     pub(super) async fn start_link(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         (name, replica): (&str, &Replica),
-        own: &Database,
-        rehearsal: LinkDryRun,
+        local: &Database,
+        dry_run: LinkDryRun,
     ) -> Result<(u64, Option<String>)> {
         let catalog = self.context.catalog();
-        let source = rehearsal.schema.remote_database();
-        let sink = RemoteDatabase { cluster: catalog.cluster_id, database: own.id };
-        let is_first = rehearsal.history.as_ref().is_some_and(|history| !history.restarts);
+        let source = dry_run.schema.remote_database();
+        let sink = RemoteDatabase { cluster: catalog.cluster_id, database: local.id };
+        let is_first = dry_run.history.as_ref().is_some_and(|history| !history.restarts);
         let link = if is_first { first_link_id(source, sink) } else { self.context.world.randomness.id() };
         let outbound = outbound_record(link, name, replica);
-        let Some(LinkHistory { restarts, own_loss, partner_loss, transfers }) = rehearsal.history else {
-            talk.request::<()>(SourceRequest::Subscribe { source, sink, outbound }).await?;
-            self.changes.change_replication(ReplicationChange::Link(own.id, source, link, name.to_owned())).await?;
+
+        // If either cluster runs an older release, only this direction is started.
+        let Some(LinkHistory { restarts, own_loss, partner_loss, transfers }) = dry_run.history else {
+            client.request::<()>(SourceRequest::Subscribe { source, sink, outbound }).await?;
+            self.changes.change_replication(ReplicationChange::Link(local.id, source, link, name.to_owned())).await?;
             return Ok((link, None));
         };
-        if restarts && catalog.outbound(own.id).is_some() {
+
+        if restarts && catalog.outbound(local.id).is_some() {
             // Let pending deletes reach the partner first, because the restart would undo them. If the link is not
             // working, they are undone.
-            self.links.has_subscriber_caught_up(own).await;
+            self.links.has_subscriber_caught_up(local).await;
         }
+
+        // The source answers with the link in the opposite direction, if it has started that too.
         let opposite = catalog.partners.reverse_replicas.get(name).cloned();
         let request =
             LinkRequest { source, sink, outbound, opposite, restarts, source_loss: partner_loss, sink_loss: own_loss };
-        let answer = self.partner.send_partner_request::<Option<Outbound>>(talk, PartnerRequest::Link(request)).await?;
+        let answer =
+            self.partner.send_partner_request::<Option<Outbound>>(client, PartnerRequest::Link(request)).await?;
         let outbound = answer.ok_or_else(|| upgrade_required_error("start this replication link"))?;
-        let fate = match outbound {
+        let consequence = match outbound {
             Some(_) => "rows that only one cluster has deleted since then will reappear",
             None => {
                 "rows that the source has deleted since then stay here. The clusters are compared after \
                  the initial copy, and SHOW REPLICAS reports any difference"
             }
         };
+
         let inbound = Some((link, name.to_owned()));
-        let beginning = LinkStart {
-            database: own.id,
+        let start = LinkStart {
+            database: local.id,
             other: source,
             inbound,
             needs_check: restarts && outbound.is_none(),
@@ -257,8 +286,8 @@ impl ReplicationService {
             partner_loss,
             transfers,
         };
-        self.record_new_links(beginning).await?;
-        Ok((link, restarts.then(|| format!("database \"{}\" was replicated before: {fate}", own.name))))
+        self.record_new_links(start).await?;
+        Ok((link, restarts.then(|| format!("database \"{}\" was replicated before: {consequence}", local.name))))
     }
 
     /// Handles a sink's request to start replicating a database from this cluster. If this cluster is configured to
@@ -269,33 +298,32 @@ impl ReplicationService {
             .database_by_id(source.database)
             .filter(|_| source.cluster == catalog.cluster_id)
             .ok_or_else(link_ended_error)?;
-        let wants = |name: &String, replica: &Replica| match catalog.inbound(database.id) {
+
+        // Look for a replica that pulls this database from the sink. If it already does, its link is replaced only when
+        // the links restart.
+        let pulls_back = |name: &String, replica: &Replica| match catalog.inbound(database.id) {
             Some(inbound) => restarts && inbound.replica == *name,
             None if opposite.as_ref() == Some(name) => true,
             None => !replica.stopped && replica.new_databases_s > 0 && should_replicate(replica, &database.name),
         };
         let mut replicas = catalog.replication.replicas.iter();
-        let back = replicas.find(|(name, replica)| replica.cluster == sink.cluster && wants(name, replica)).map(
-            |(name, replica)| {
-                let has_taken = catalog.partner(database.id).is_some_and(|partner| partner.had_inbound);
-                outbound_record(
-                    if restarts || has_taken {
-                        self.context.world.randomness.id()
-                    } else {
-                        first_link_id(sink, source)
-                    },
-                    name,
-                    replica,
-                )
-            },
-        );
-        if back.is_some() && catalog.outbound(database.id).is_some() {
+        let found = replicas.find(|(name, replica)| replica.cluster == sink.cluster && pulls_back(name, replica));
+        let reverse = found.map(|(name, replica)| {
+            let had_inbound = catalog.partner(database.id).is_some_and(|partner| partner.had_inbound);
+            let link =
+                if restarts || had_inbound { self.context.world.randomness.id() } else { first_link_id(sink, source) };
+            outbound_record(link, name, replica)
+        });
+
+        if reverse.is_some() && catalog.outbound(database.id).is_some() {
+            // Let pending deletes reach the partner first, because the restart would undo them.
             self.links.has_subscriber_caught_up(database).await;
         }
+
         self.record_new_links(LinkStart {
             database: database.id,
             other: sink,
-            inbound: back.as_ref().map(|back| (back.link, back.replica.clone())),
+            inbound: reverse.as_ref().map(|reverse| (reverse.link, reverse.replica.clone())),
             outbound: Some(outbound),
             restarts,
             own_loss: source_loss,
@@ -304,14 +332,14 @@ impl ReplicationService {
             transfers: Vec::new(),
         })
         .await?;
-        Ok(back)
+        Ok(reverse)
     }
 
     /// Records new replication links in the catalog, and waits until the database's vgroups have started tracking
     /// changes for those links.
-    async fn record_new_links(&self, beginning: LinkStart) -> Result<()> {
-        let id: DatabaseId = beginning.database;
-        self.changes.define(PartnerChange::Begin(beginning).into()).await?;
+    async fn record_new_links(&self, start: LinkStart) -> Result<()> {
+        let id: DatabaseId = start.database;
+        self.changes.define(PartnerChange::Begin(start).into()).await?;
         self.links.refresh_dnodes().await;
         let catalog = self.context.catalog();
         let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == id);
@@ -324,18 +352,18 @@ impl ReplicationService {
     /// Returns the name that the source gave the new replica.
     pub(super) async fn create_reverse_replica(
         &self,
-        talk: &SourceClient,
-        (name, own): (&str, &Replica),
+        client: &SourceClient,
+        (name, forward): (&str, &Replica),
         url: &Url,
-        named: bool,
+        is_named: bool,
     ) -> Result<String> {
         let catalog = self.context.catalog();
-        let mut replica = Replica { url: url.clone(), cluster: catalog.cluster_id, stopped: true, ..own.clone() };
-        (replica.source, replica.sink) = (self.partner.source_connector()?.hosts(url)?, own.source.clone());
-        replica.excluded.extend(catalog.databases.keys().filter(|_| named).cloned());
+        let mut replica = Replica { url: url.clone(), cluster: catalog.cluster_id, stopped: true, ..forward.clone() };
+        (replica.source, replica.sink) = (self.partner.source_connector()?.hosts(url)?, forward.source.clone());
+        replica.excluded.extend(catalog.databases.keys().filter(|_| is_named).cloned());
         let in_use = catalog.replication.replicas.keys().cloned().collect();
         let opposite = self
-            .request_reverse_step(talk, ReverseReplicaStep::Create { replica, name: name.to_owned(), in_use })
+            .request_reverse_step(client, ReverseReplicaStep::Create { replica, name: name.to_owned(), in_use })
             .await?;
         self.changes.define(PartnerChange::ReverseReplica(name.to_owned(), opposite.clone()).into()).await?;
         Ok(opposite)
@@ -343,9 +371,9 @@ impl ReplicationService {
 
     /// Asks the source to create, start or drop the replica for the opposite direction. Returns the name of that
     /// replica.
-    pub(super) async fn request_reverse_step(&self, talk: &SourceClient, step: ReverseReplicaStep) -> Result<String> {
+    pub(super) async fn request_reverse_step(&self, client: &SourceClient, step: ReverseReplicaStep) -> Result<String> {
         self.partner
-            .send_partner_request(talk, PartnerRequest::Opposite(step))
+            .send_partner_request(client, PartnerRequest::Opposite(step))
             .await?
             .ok_or_else(|| upgrade_required_error("start both directions at once"))
     }
@@ -355,10 +383,10 @@ impl ReplicationService {
     pub(super) async fn handle_reverse_step(&self, catalog: &Catalog, step: ReverseReplicaStep) -> Result<String> {
         match step {
             ReverseReplicaStep::Create { replica, name: opposite, in_use } => {
-                let reached = async {
+                let probe = async {
                     self.partner.identify_source(&self.partner.connect_source(&replica.url).await?, &replica).await
                 };
-                reached.await.map_err(|error| error.with_detail("The source cannot connect back to the sink."))?;
+                probe.await.map_err(|error| error.with_detail("The source cannot connect back to the sink."))?;
                 let name = unused_replica_name(catalog, &in_use);
                 self.changes.change_replication(ReplicationChange::Create(name.clone(), replica)).await?;
                 self.changes.define(PartnerChange::ReverseReplica(name.clone(), opposite).into()).await?;

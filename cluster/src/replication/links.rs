@@ -86,7 +86,7 @@ impl LinkManager {
             .context
             .catalog()
             .inbound(database)
-            .is_some_and(|own| own.link == link && own.notes.get(&vgroup) != note.as_ref())
+            .is_some_and(|inbound| inbound.link == link && inbound.notes.get(&vgroup) != note.as_ref())
         {
             // If this fails, it is recorded after the next attempt.
             let _ = self.changes.change_replication(ReplicationChange::Note(link, vgroup, note)).await;
@@ -115,6 +115,7 @@ impl LinkManager {
         let catalog = self.context.catalog();
         let outbound = catalog.outbound(database).filter(|_| !catalog.is_sync_suspended(database));
         let Some(outbound) = outbound.filter(|outbound| outbound.mode != Mode::Async) else { return };
+
         let applied = outcome.shards.iter_mut().filter(|share| share.result.is_ok());
         let awaited = applied.map(|share| async {
             // The vgroup may have been split in the meantime.
@@ -129,6 +130,7 @@ impl LinkManager {
                 share.result = Err(unconfirmed_write_error(&outbound.sink, &error));
             }
         });
+
         tokio::select! {
             biased;
             _ = join_all(awaited) => {}
@@ -139,12 +141,13 @@ impl LinkManager {
     /// Returns the replicated vgroups that this dnode leads, with the names of their databases.
     pub(super) fn led_replicated_vgroups<'a>(&self, catalog: &'a Catalog) -> Vec<(&'a str, &'a Vgroup, Arc<Replica>)> {
         let paired = catalog.databases.values().filter(|database| catalog.replication.pairs.contains_key(&database.id));
-        let all = paired
+        let vgroups = paired
             .flat_map(|database| database.vgroups.iter().map(|id| (database.name.as_str(), &catalog.vgroups[id])));
-        all.filter_map(|(name, own)| {
-            Some((name, own, self.vnodes.replica(own.id).filter(|own| own.group.is_leader())?))
-        })
-        .collect()
+        vgroups
+            .filter_map(|(name, vgroup)| {
+                Some((name, vgroup, self.vnodes.replica(vgroup.id).filter(|replica| replica.group.is_leader())?))
+            })
+            .collect()
     }
 
     /// Executes a client's catalog change, and waits for the sink if the link is synchronous.
@@ -171,10 +174,12 @@ impl LinkManager {
         if let Some(guard) = &guard {
             guard.check_before_write(self).await?;
         }
+
         let mut outcome = self.changes.write(&catalog, batch, guards).await?;
         if let Some(guard) = &guard {
             guard.check_after_write(self).await?;
         }
+
         let count_failures = |outcome: &Outcome| outcome.shards.iter().filter(|shard| shard.result.is_err()).count();
         let failures = count_failures(&outcome);
         self.await_sink(&catalog, database, &mut outcome).await;
@@ -192,15 +197,17 @@ pub(super) fn pending_link_changes(catalog: &Catalog, replica: &Replica) -> Vec<
     let Some(vgroup) = catalog.vgroups.get(&replica.id()).filter(|_| !catalog.is_standby()) else { return Vec::new() };
     let (id, Ok(vnode)) = (vgroup.database, replica.shard.vnode()) else { return Vec::new() };
     let pairing = vnode.pairing();
+
     let mut ends = Vec::new();
     let mut begins = Vec::new();
-    let wanted = [catalog.inbound(id).map(|of| of.link), catalog.outbound(id).map(|of| of.link)];
-    for (direction, wanted) in [Direction::In, Direction::Out].into_iter().zip(wanted) {
-        let own = pairing.as_ref().and_then(|pairing| pairing.link(direction)).map(|flow| flow.link);
-        let wanted = wanted.filter(|link| !catalog.abandoned_links.contains(link));
-        if own != wanted {
-            ends.extend(own.map(ReplicationOp::End));
-            begins.extend(wanted.zip(catalog.site(id)).map(|(link, site)| ReplicationOp::Begin {
+    let catalog_links =
+        [catalog.inbound(id).map(|inbound| inbound.link), catalog.outbound(id).map(|outbound| outbound.link)];
+    for (direction, catalog_link) in [Direction::In, Direction::Out].into_iter().zip(catalog_links) {
+        let vnode_link = pairing.as_ref().and_then(|pairing| pairing.link(direction)).map(|flow| flow.link);
+        let catalog_link = catalog_link.filter(|link| !catalog.abandoned_links.contains(link));
+        if vnode_link != catalog_link {
+            ends.extend(vnode_link.map(ReplicationOp::End));
+            begins.extend(catalog_link.zip(catalog.site(id)).map(|(link, site)| ReplicationOp::Begin {
                 direction,
                 link,
                 site,

@@ -92,8 +92,8 @@ pub(crate) enum ReplicationJob {
 
 /// Formats an error with its detail and hint on one line.
 fn format_error_line(error: &Error) -> String {
-    let more = error.fields().detail.iter().chain(&error.fields().hint);
-    more.fold(error.to_string(), |note, more| format!("{}. {more}", note.trim_end_matches('.')))
+    let details = error.fields().detail.iter().chain(&error.fields().hint);
+    details.fold(error.to_string(), |note, detail| format!("{}. {detail}", note.trim_end_matches('.')))
 }
 
 /// Runs the replication statements and jobs, and handles the partner cluster's requests.
@@ -114,9 +114,12 @@ impl ReplicationService {
     /// Returns the replication jobs that the catalog assigns to this dnode.
     pub(crate) fn replication_jobs(&self, catalog: &Catalog) -> Vec<ReplicationJob> {
         let mut jobs = Vec::new();
-        let running = |id: DatabaseId| catalog.inbound(id).filter(|inbound| !inbound.stopped).map(|of| of.link);
+        let running_link =
+            |id: DatabaseId| catalog.inbound(id).filter(|inbound| !inbound.stopped).map(|inbound| inbound.link);
         for vgroup in catalog.vgroups.values().filter(|_| catalog.level >= model::feature_level::PAIRS) {
-            let Some(replica) = self.vnodes.replica(vgroup.id).filter(|own| own.group.is_leader()) else { continue };
+            let Some(replica) = self.vnodes.replica(vgroup.id).filter(|replica| replica.group.is_leader()) else {
+                continue;
+            };
             jobs.extend(
                 (!pending_link_changes(catalog, &replica).is_empty())
                     .then_some(ReplicationJob::ReconcileLinks(vgroup.id)),
@@ -124,13 +127,16 @@ impl ReplicationService {
             jobs.extend(
                 self.source.is_backlogged(catalog, &replica).then_some(ReplicationJob::LimitBacklog(vgroup.id)),
             );
-            jobs.extend(running(vgroup.database).map(|link| ReplicationJob::PullChanges(vgroup.id, link)));
+            jobs.extend(running_link(vgroup.database).map(|link| ReplicationJob::PullChanges(vgroup.id, link)));
         }
+
         if self.context.mnode.is_leader() {
             let replication = &catalog.replication;
-            jobs.extend(replication.pairs.keys().filter_map(|id| Some(ReplicationJob::PullSchema(*id, running(*id)?))));
+            jobs.extend(
+                replication.pairs.keys().filter_map(|id| Some(ReplicationJob::PullSchema(*id, running_link(*id)?))),
+            );
             let unchecked = replication.pairs.keys().filter(|id| restart_check::is_check_pending(catalog, **id));
-            jobs.extend(unchecked.filter_map(|id| Some(ReplicationJob::CheckContents(*id, running(*id)?))));
+            jobs.extend(unchecked.filter_map(|id| Some(ReplicationJob::CheckContents(*id, running_link(*id)?))));
             for (name, _) in replication.replicas.iter().filter(|(_, replica)| copy_note(replica).is_none()) {
                 jobs.extend(
                     inbound_links(catalog, name).map(|(id, inbound)| ReplicationJob::ClaimLink(id, inbound.link)),
@@ -163,16 +169,19 @@ impl ReplicationService {
     }
 
     /// Handles SUBSCRIBE: decodes a request from a sink and returns the encoded response.
-    pub(crate) async fn handle_sink_request(&self, question: &[u8]) -> Result<Vec<u8>> {
-        let question = SourceRequest::decode(question)?;
+    pub(crate) async fn handle_sink_request(&self, request: &[u8]) -> Result<Vec<u8>> {
+        let request = SourceRequest::decode(request)?;
         self.check_can_replicate()?;
-        let catalog = match &question {
+
+        // Pulls are frequent, so one for a known link uses the local catalog. All other requests refresh it.
+        let catalog = match &request {
             SourceRequest::Pull(pull) if database_of_link(&self.context.catalog(), pull.request.link).is_some() => {
                 self.context.catalog()
             }
             _ => self.router.refresh().await?,
         };
-        let answer = match question {
+
+        let response = match request {
             SourceRequest::Hello { users: with_users } => {
                 if with_users {
                     crate::catalog::passwords::check_export(&catalog, true)?;
@@ -207,10 +216,11 @@ impl ReplicationService {
             SourceRequest::Schema { link, known, mode } => {
                 encode(&self.source.await_schema_change(link, known, mode).await?)
             }
-            SourceRequest::Inquire(link, inquiry) => {
-                Box::pin(self.links.handle_database_request(subscribed_database(&catalog, link)?.id, inquiry)).await?
+            SourceRequest::Inquire(link, database_request) => {
+                Box::pin(self.links.handle_database_request(subscribed_database(&catalog, link)?.id, database_request))
+                    .await?
             }
-            SourceRequest::Partner(question) => Box::pin(self.handle_partner_request(&catalog, *question)).await?,
+            SourceRequest::Partner(request) => Box::pin(self.handle_partner_request(&catalog, *request)).await?,
             SourceRequest::Heads(link) => {
                 let vgroups = subscribed_database(&catalog, link)?.vgroups.iter().map(|id| &catalog.vgroups[id]);
                 encode(&try_join_all(vgroups.map(|vgroup| self.links.fetch_log_head(vgroup))).await?)
@@ -225,6 +235,6 @@ impl ReplicationService {
                 }
             }
         };
-        Ok(answer.into())
+        Ok(response.into())
     }
 }

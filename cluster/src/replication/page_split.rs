@@ -25,6 +25,7 @@ pub(super) fn split_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chu
     if rows.iter().map(chunk_bytes).sum::<usize>() <= ROW_BYTES_MAX {
         return vec![(page, rows)];
     }
+
     let tables = std::mem::take(&mut page.tables);
     let deletes = std::mem::take(&mut page.deletes);
     let end = page.end.take();
@@ -32,6 +33,7 @@ pub(super) fn split_page(mut page: Page, rows: Vec<Chunk>) -> Vec<(Page, Vec<Chu
     // Each entry with rows or deletes must also carry the last DROP of their tables.
     let drops = tables.iter().filter(|table| table.dropped > 0);
     let drops: Vec<TableState> = drops.map(|table| TableState { live: None, ..table.clone() }).collect();
+
     let mut entries = vec![(Page { tables, ..page.clone() }, Vec::new())];
     for rows in group_chunks(rows.into_iter().flat_map(split_chunk)) {
         let names: BTreeSet<&str> = rows.iter().flat_map(|chunk| &chunk.targets).map(target_name).collect();
@@ -58,16 +60,17 @@ fn chunk_bytes(chunk: &Chunk) -> usize {
 
 /// Groups chunks into as few entries as possible, keeping their order.
 fn group_chunks(chunks: impl Iterator<Item = Chunk>) -> Vec<Vec<Chunk>> {
-    let (mut groups, mut bytes): (Vec<Vec<Chunk>>, usize) = (Vec::new(), 0);
+    let mut groups: Vec<Vec<Chunk>> = Vec::new();
+    let mut bytes = 0;
     for chunk in chunks {
-        let more = chunk_bytes(&chunk);
-        match groups.last_mut().filter(|_| bytes + more <= ROW_BYTES_MAX) {
+        let added_bytes = chunk_bytes(&chunk);
+        match groups.last_mut().filter(|_| bytes + added_bytes <= ROW_BYTES_MAX) {
             Some(group) => {
-                bytes += more;
+                bytes += added_bytes;
                 group.push(chunk);
             }
             None => {
-                bytes = more;
+                bytes = added_bytes;
                 groups.push(vec![chunk]);
             }
         }
@@ -112,14 +115,15 @@ fn slice_chunk(chunk: &Chunk, keys: &[i64], rows: std::ops::Range<usize>) -> Chu
 fn split_row(chunk: &Chunk) -> Vec<Chunk> {
     let is_shared = |column: &WriteColumn| [VERSIONS, model::ColumnId::SECOND_KEY].contains(&column.id);
     let (shared, columns): (Vec<_>, Vec<_>) = chunk.columns.iter().cloned().partition(is_shared);
-    let (mut parts, mut bytes): (Vec<Chunk>, usize) = (Vec::new(), 0);
+    let mut parts: Vec<Chunk> = Vec::new();
+    let mut bytes = 0;
     for column in columns {
-        let more = column_bytes(&column.values);
-        if parts.is_empty() || bytes + more > ROW_BYTES_MAX {
+        let added_bytes = column_bytes(&column.values);
+        if parts.is_empty() || bytes + added_bytes > ROW_BYTES_MAX {
             parts.push(Chunk { columns: shared.clone(), ..chunk.clone() });
             bytes = 0;
         }
-        bytes += more;
+        bytes += added_bytes;
         parts.last_mut().expect("the first column starts a part").columns.push(column);
     }
     parts

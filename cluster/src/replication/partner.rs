@@ -115,6 +115,7 @@ impl ReplicationService {
         let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
         let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
         check_relation_levels(level, database.relations.values().map(|relation| &**relation))?;
+
         if level >= feature_level::RELEASE_1_1 || catalog.level < feature_level::RELEASE_1_1 {
             return Ok(());
         }
@@ -133,15 +134,17 @@ impl ReplicationService {
     }
 
     /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
-    pub(super) async fn handle_partner_request(&self, catalog: &Catalog, question: PartnerRequest) -> Result<Bytes> {
+    pub(super) async fn handle_partner_request(&self, catalog: &Catalog, request: PartnerRequest) -> Result<Bytes> {
         if catalog.level < feature_level::PARTNERS {
             return Err(upgrade_required_error("handle this request"));
         }
-        let linked = |catalog: &Catalog, link| {
+
+        let sink_and_database = |catalog: &Catalog, link| {
             let database = Arc::clone(subscribed_database(catalog, link)?);
             Ok::<_, Error>((catalog.replication.pairs[&database.id].other, database))
         };
-        Ok(match question {
+
+        Ok(match request {
             PartnerRequest::Greet { users } => {
                 if users {
                     crate::catalog::passwords::check_export(catalog, false)?;
@@ -156,23 +159,23 @@ impl ReplicationService {
                 None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),
             },
             PartnerRequest::Definitions { link, known, mode } => {
-                let has_news = self.source.await_schema_change(link, known, mode).await?.is_some();
+                let has_changed = self.source.await_schema_change(link, known, mode).await?.is_some();
                 let catalog = self.context.catalog();
-                let (sink, database) = linked(&catalog, link)?;
-                encode(&has_news.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
+                let (sink, database) = sink_and_database(&catalog, link)?;
+                encode(&has_changed.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
             }
             PartnerRequest::SafeDefaults(name) => encode(&catalog.database_has_safe_defaults(&name)),
             PartnerRequest::Access(sink) => encode(&access::export(catalog, sink)),
             PartnerRequest::UnrestrictedViews(link) => {
-                encode(&access::unrestricted_views(catalog, &linked(catalog, link)?.1))
+                encode(&access::unrestricted_views(catalog, &sink_and_database(catalog, link)?.1))
             }
             PartnerRequest::Lineage(link) => {
-                let (sink, database) = linked(catalog, link)?;
+                let (sink, database) = sink_and_database(catalog, link)?;
                 encode(&Lineage::for_sink(catalog, database.id, sink))
             }
             PartnerRequest::Level { cluster, level } => {
-                let is_news = catalog.sink_levels.get(&cluster) != Some(&level);
-                if is_news && catalog.level >= feature_level::TABLE_PROPERTIES && !catalog.is_standby() {
+                let is_new = catalog.sink_levels.get(&cluster) != Some(&level);
+                if is_new && catalog.level >= feature_level::TABLE_PROPERTIES && !catalog.is_standby() {
                     self.changes.define(PartnerChange::SinkLevel(cluster, level).into()).await?;
                 }
                 encode(&())
@@ -183,9 +186,11 @@ impl ReplicationService {
             }
             PartnerRequest::Link(request) => encode(&self.accept_link(catalog, request).await?),
             PartnerRequest::Opposite(step) => encode(&self.handle_reverse_step(catalog, step).await?),
-            PartnerRequest::HandOver(link, tables) => {
-                encode(&PlainTableOwnership::new(&self.links, linked(catalog, link)?.1.id).hand_over(&tables).await?)
-            }
+            PartnerRequest::HandOver(link, tables) => encode(
+                &PlainTableOwnership::new(&self.links, sink_and_database(catalog, link)?.1.id)
+                    .hand_over(&tables)
+                    .await?,
+            ),
             PartnerRequest::RowHashes { database, table, from } => {
                 encode(&PlainTableReader::by_name(&self.links, database, &table)?.read_hashes(from).await?)
             }

@@ -138,32 +138,34 @@ impl<'a> PlainTableReader<'a> {
     /// If `inherited` is `None`, overwriting is safe if the source has every local row.
     pub(super) async fn is_replaceable(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         source: DatabaseId,
         inherited: Option<u64>,
     ) -> Result<bool> {
         if inherited.is_some() && inherited == Some(self.checksum().await?) {
             return Ok(true);
         }
+
+        // Count the local rows by hash, and strike out those that the source has.
         let mut unmatched: HashMap<u64, u64> = HashMap::new();
         self.visit_hashes(|hash| *unmatched.entry(hash).or_default() += 1).await?;
         let mut next = Some(TimeRange::ALL.min);
         while let Some(from) = next.filter(|_| inherited.is_some() || !unmatched.is_empty()) {
-            let question = PartnerRequest::RowHashes { database: source, table: self.relation.name.clone(), from };
-            let theirs: RowHashes = self
+            let request = PartnerRequest::RowHashes { database: source, table: self.relation.name.clone(), from };
+            let source_page: RowHashes = self
                 .manager
                 .partner
-                .send_partner_request(talk, question)
+                .send_partner_request(client, request)
                 .await?
                 .ok_or_else(|| upgrade_required_error("compare plain tables"))?;
-            for hash in theirs.hashes {
+            for hash in source_page.hashes {
                 match unmatched.remove(&hash) {
                     None if inherited.is_some() => return Ok(false),
                     None | Some(1) => {}
                     Some(count) => _ = unmatched.insert(hash, count - 1),
                 }
             }
-            next = theirs.next;
+            next = source_page.next;
         }
         Ok(unmatched.is_empty())
     }

@@ -129,9 +129,9 @@ pub(super) struct SourceClient(Box<dyn SourceConnection>);
 
 impl SourceClient {
     /// Sends a request to the source and decodes its response.
-    pub(super) async fn request<T: DeserializeOwned>(&self, question: SourceRequest) -> Result<T> {
-        let answer = self.0.request([&[PROTOCOL], &encode(&question)[..]].concat()).await?;
-        decode(&answer).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
+    pub(super) async fn request<T: DeserializeOwned>(&self, request: SourceRequest) -> Result<T> {
+        let response = self.0.request([&[PROTOCOL], &encode(&request)[..]].concat()).await?;
+        decode(&response).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
     }
 }
 
@@ -185,32 +185,32 @@ impl PartnerClient {
     /// Sends a request to the source. Returns `None` if either cluster is too old to support it.
     pub(super) async fn send_partner_request<T: DeserializeOwned>(
         &self,
-        talk: &SourceClient,
-        question: PartnerRequest,
+        client: &SourceClient,
+        request: PartnerRequest,
     ) -> Result<Option<T>> {
         if self.context.catalog().level < feature_level::PARTNERS {
             return Ok(None);
         }
-        match talk.request(SourceRequest::Partner(Box::new(question))).await {
+        match client.request(SourceRequest::Partner(Box::new(request))).await {
             Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
-            answer => answer.map(Some),
+            response => response.map(Some),
         }
     }
 
     /// Tells the source which feature level this cluster has. An older source ignores it.
-    pub(super) async fn report_level(&self, talk: &SourceClient) -> Result<()> {
+    pub(super) async fn report_level(&self, client: &SourceClient) -> Result<()> {
         let catalog = self.context.catalog();
         let request = PartnerRequest::Level { cluster: catalog.cluster_id, level: catalog.level };
-        self.send_partner_request::<()>(talk, request).await.map(drop)
+        self.send_partner_request::<()>(client, request).await.map(drop)
     }
 
     /// Requests a source cluster's id, databases and optionally users. Falls back to [`SourceRequest::Hello`] if either
     /// cluster runs an older version.
-    pub(super) async fn describe_source(&self, talk: &SourceClient, users: bool) -> Result<SourceDescription> {
-        match self.send_partner_request(talk, PartnerRequest::Greet { users }).await? {
-            Some(greeting) => Ok(greeting),
+    pub(super) async fn describe_source(&self, client: &SourceClient, users: bool) -> Result<SourceDescription> {
+        match self.send_partner_request(client, PartnerRequest::Greet { users }).await? {
+            Some(description) => Ok(description),
             None => Ok(SourceDescription {
-                hello: talk.request(SourceRequest::Hello { users }).await?,
+                hello: client.request(SourceRequest::Hello { users }).await?,
                 replicas: Vec::new(),
                 access: None,
                 users: Vec::new(),
@@ -219,29 +219,29 @@ impl PartnerClient {
     }
 
     /// Requests the source's users and privileges. Returns `None` if either cluster is too old to have privileges.
-    pub(super) async fn fetch_access(&self, talk: &SourceClient) -> Result<Option<SourceAccess>> {
+    pub(super) async fn fetch_access(&self, client: &SourceClient) -> Result<Option<SourceAccess>> {
         let catalog = self.context.catalog();
         if catalog.level < feature_level::PRIVILEGES {
             return Ok(None);
         }
-        self.send_partner_request(talk, PartnerRequest::Access(catalog.cluster_id)).await
+        self.send_partner_request(client, PartnerRequest::Access(catalog.cluster_id)).await
     }
 
     /// Asks the source cluster to describe itself. Fails if its cluster id differs from the one stored in `replica`.
-    pub(super) async fn identify_source(&self, talk: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
-        let access = if replica.users { self.fetch_access(talk).await? } else { None };
-        let mut greeting = self.describe_source(talk, replica.users && access.is_none()).await?;
+    pub(super) async fn identify_source(&self, client: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
+        let access = if replica.users { self.fetch_access(client).await? } else { None };
+        let mut description = self.describe_source(client, replica.users && access.is_none()).await?;
         if let Some(mut access) = access {
-            greeting.users = std::mem::take(&mut access.users);
-            greeting.access = Some(access);
+            description.users = std::mem::take(&mut access.users);
+            description.access = Some(access);
         }
-        if greeting.hello.cluster != replica.cluster {
+        if description.hello.cluster != replica.cluster {
             fail!(
                 ObjectNotInPrerequisiteState,
                 "the cluster at {} is not this replica's original source: its cluster id differs",
                 replica.source
             );
         }
-        Ok(greeting)
+        Ok(description)
     }
 }

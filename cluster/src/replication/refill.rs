@@ -87,9 +87,9 @@ impl<'a> TableResync<'a> {
             .collect();
         for (suid, from) in stale {
             let Some((_, table)) = catalog.relation(suid) else { continue };
-            let next = count_copied_shards(table, from.role);
-            if !self.pending.contains_key(&suid) && self.hashes.contains_hash(table.shard_hash(next)) {
-                let to = Ownership { role: stale_role(self.sink.context.world.randomness.id(), next), ..from };
+            let next_shard = count_copied_shards(table, from.role);
+            if !self.pending.contains_key(&suid) && self.hashes.contains_hash(table.shard_hash(next_shard)) {
+                let to = Ownership { role: stale_role(self.sink.context.world.randomness.id(), next_shard), ..from };
                 PlainTableOwnership::new(&self.sink.links, self.database).transfer(suid, from, to).await?;
                 self.pending.insert(suid, (to, read_link_state(self.replica, Direction::In, self.link)?.0.latest));
             }
@@ -99,20 +99,21 @@ impl<'a> TableResync<'a> {
 
     /// Copies the queued plain tables from the source. A table stays queued until replication has reached its timestamp
     /// in `pending`. Call this only between two transfers of changes, never between the pages of one transfer.
-    pub(super) async fn run(&mut self, talk: &SourceClient) -> Result<()> {
+    pub(super) async fn run(&mut self, client: &SourceClient) -> Result<()> {
         for (suid, (from, version)) in self.pending.clone() {
             let mark = read_link_state(self.replica, Direction::In, self.link)?.1.position(self.hashes);
             let Some(mark) = mark.filter(|mark| mark.version >= version) else { continue };
-            self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
+
+            self.sink.schemas.pull_schema(client, self.database, self.link, 0).await?;
             if self.sink.context.catalog().ownership(self.database, suid) == from {
                 let table = PlainTableReader::by_suid(&self.sink.links, suid)?.relation;
-                let mut next = count_copied_shards(&table, from.role);
-                while next < table.count_shards() && self.hashes.contains_hash(table.shard_hash(next)) {
-                    self.replace_shard(talk, &table, next, mark).await?;
-                    next += 1;
+                let mut next_shard = count_copied_shards(&table, from.role);
+                while next_shard < table.count_shards() && self.hashes.contains_hash(table.shard_hash(next_shard)) {
+                    self.replace_shard(client, &table, next_shard, mark).await?;
+                    next_shard += 1;
                 }
-                let role = if next < table.count_shards() {
-                    stale_role(self.sink.context.world.randomness.id(), next)
+                let role = if next_shard < table.count_shards() {
+                    stale_role(self.sink.context.world.randomness.id(), next_shard)
                 } else {
                     TableRole::Copy
                 };
@@ -129,7 +130,7 @@ impl<'a> TableResync<'a> {
     /// readers never see an empty table.
     async fn replace_shard(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         relation: &Relation,
         shard: u8,
         mark: ReplicationPosition,
@@ -137,15 +138,16 @@ impl<'a> TableResync<'a> {
         let source = self.sink.context.catalog().partner(self.database).ok_or_else(link_ended_error)?.other.database;
         let mut from = plain_rows::first_position(shard);
         loop {
-            let question = PartnerRequest::Rows { database: source, table: relation.name.clone(), from };
+            let request = PartnerRequest::Rows { database: source, table: relation.name.clone(), from };
             let entry: Vec<u8> = self
                 .sink
                 .partner
-                .send_partner_request(talk, question)
+                .send_partner_request(client, request)
                 .await?
                 .ok_or_else(|| upgrade_required_error("replace a plain table"))?;
             let _room = self.sink.storage.reserve_memtable(entry.len() as u64, self.sink.context.deadline()).await?;
             let rows = self.translate_rows(entry, relation, mark.version + 1)?;
+
             let last = rows
                 .as_ref()
                 .and_then(|rows| if let Keys::Given(keys) = &rows.keys { keys.last().copied() } else { None });
@@ -157,6 +159,7 @@ impl<'a> TableResync<'a> {
                     relation.name
                 );
             }
+
             let page = self.build_page(relation, shard, mark, last.unwrap_or(TimeRange::ALL.max));
             self.write_page(page, rows).await?;
             let Some(last) = last else { return Ok(()) };
@@ -166,11 +169,11 @@ impl<'a> TableResync<'a> {
 
     async fn write_page(&self, page: Page, rows: Option<Chunk>) -> Result<()> {
         for (page, rows) in split_page(page, Vec::from_iter(rows)) {
-            let take = Operation::Replication(ReplicationOp::Apply(page.into()));
+            let apply = Operation::Replication(ReplicationOp::Apply(page.into()));
             let rows = rows.iter().map(|chunk| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: None }));
             self.sink
                 .links
-                .write_link_entry(self.replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), 0)
+                .write_link_entry(self.replica, &[Item::Other(&apply)].into_iter().chain(rows).collect::<Vec<_>>(), 0)
                 .await?;
         }
         Ok(())
@@ -180,15 +183,16 @@ impl<'a> TableResync<'a> {
         let suid = relation.suid;
         let name = relation.shard_series(shard);
         let range = TimeRange { max: last, ..TimeRange::ALL };
-        let (uid, created) = (self.sink.context.uids.read().next(), relation.created_ms.unsigned_abs() << COUNTER_BITS);
-        let living = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
+        let uid = self.sink.context.uids.read().next();
+        let created = relation.created_ms.unsigned_abs() << COUNTER_BITS;
+        let live = LiveTable { suid, uid, created, tags: Vec::new(), tag_versions: Vec::new() };
         Page {
             link: self.link,
             hashes: self.hashes,
             after: Some(mark),
             // No earlier DROP of this name applies to the page.
             seen: u64::MAX,
-            tables: vec![TableState { name: name.clone(), dropped: 0, live: Some(living) }],
+            tables: vec![TableState { name: name.clone(), dropped: 0, live: Some(live) }],
             deletes: vec![Delete {
                 suid,
                 table: Some(name),
@@ -206,16 +210,18 @@ impl<'a> TableResync<'a> {
         let entry = storage::entry::decode(entry.into())
             .map_err(|why| error!(ProtocolViolation, "could not decode the rows from the source: {why}"))?;
         let Some(Operation::Write(chunk)) = entry.operations.into_iter().next() else { return Ok(None) };
+
         let catalog = self.sink.context.catalog();
-        let altered = || {
+        let altered_error = || {
             error!(SerializationFailure, "plain table \"{}\" was altered while it was being recopied", relation.name)
         };
-        let twin = catalog.inbound(self.database).and_then(|inbound| inbound.mappings.get(&chunk.suid));
-        let twin = twin.filter(|twin| twin.local == relation.suid).ok_or_else(altered)?;
+        let mapping = catalog.inbound(self.database).and_then(|inbound| inbound.mappings.get(&chunk.suid));
+        let mapping = mapping.filter(|mapping| mapping.local == relation.suid).ok_or_else(altered_error)?;
+
         let values = Arc::new(UInt64Array::from(vec![version; chunk.keys.len()]));
         let mut columns = Vec::new();
         for column in chunk.columns {
-            let id = *twin.columns.get(&column.id).ok_or_else(altered)?;
+            let id = *mapping.columns.get(&column.id).ok_or_else(altered_error)?;
             columns.push(WriteColumn { id, ..column });
         }
         columns.push(WriteColumn { id: VERSIONS, data_type: DataType::UBigInt, values, absent: None });

@@ -46,22 +46,31 @@ impl SchemaSync {
     ///
     /// Pass that index as `known` in the next call, so that an unchanged schema is not fetched again. Pass 0 to force a
     /// fetch, for example when pulled rows refer to an unknown relation or column.
-    pub(super) async fn pull_schema(&self, talk: &SourceClient, id: DatabaseId, link: u64, known: u64) -> Result<u64> {
-        self.partner.report_level(talk).await?;
+    pub(super) async fn pull_schema(
+        &self,
+        client: &SourceClient,
+        id: DatabaseId,
+        link: u64,
+        known: u64,
+    ) -> Result<u64> {
+        self.partner.report_level(client).await?;
         let before = self.context.catalog();
         let mode = self.partner.replica_definition(id)?.mode;
         match self
             .partner
-            .send_partner_request::<Option<SourceDefinitions>>(talk, PartnerRequest::Definitions { link, known, mode })
+            .send_partner_request::<Option<SourceDefinitions>>(
+                client,
+                PartnerRequest::Definitions { link, known, mode },
+            )
             .await?
         {
             Some(Some(definitions)) => {
-                let conflict = self.merge_definitions(talk, &before, id, link, &definitions).await?;
-                self.pull_lifetimes(talk, id, link).await?;
+                let conflict = self.merge_definitions(client, &before, id, link, &definitions).await?;
+                self.pull_lifetimes(client, id, link).await?;
                 conflict.map_or(Ok(definitions.schema.index), Err)
             }
             Some(None) => Ok(known),
-            None => self.pull_legacy_schema(talk, id, link, (known, mode)).await,
+            None => self.pull_legacy_schema(client, id, link, (known, mode)).await,
         }
     }
 
@@ -69,39 +78,42 @@ impl SchemaSync {
     /// first conflict, if any. `before` is the local catalog from before the definitions were requested.
     async fn merge_definitions(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         before: &Catalog,
         id: DatabaseId,
         link: u64,
         definitions: &SourceDefinitions,
     ) -> Result<Option<model::Error>> {
         let schema = &definitions.schema;
-        check_relation_levels(before.level, schema.database.relations.values().map(|of| &**of))?;
+        check_relation_levels(before.level, schema.database.relations.values().map(|relation| &**relation))?;
         let unmerged = self.router.refresh().await?;
         definitions.lineage.check(before, &unmerged, id)?;
-        let conflict = 'join: loop {
+
+        // Drop first, and then merge one batch at a time. After each change, the schemas are compared again.
+        let conflict = 'merge: loop {
             let catalog = self.context.catalog();
-            let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
+            let (database, inbound) =
+                catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
             check_schema_order(schema.index, inbound)?;
-            let SchemaDiff { drops, merges: joined, mut conflicts } =
-                definitions.diff(&catalog, own, &inbound.mappings);
+            let SchemaDiff { drops, merges, mut conflicts } = definitions.diff(&catalog, database, &inbound.mappings);
             if !drops.is_empty() {
                 self.drop_mapped_relations(drops).await?;
                 self.router.refresh().await?;
                 continue;
             }
-            for step in definitions.split_into_batches(own, &inbound.mappings, joined) {
+            for step in definitions.split_into_batches(database, &inbound.mappings, merges) {
                 // Do not log a step that has only conflicts.
                 let mut trial = Catalog::clone(&catalog);
                 conflicts.extend(merge::apply(&mut trial, link, &step, 0)?);
-                if trial.inbound(id).is_some_and(|joined| joined.mappings != inbound.mappings) {
-                    let change = self.attach_access(talk, &unmerged, (id, link), step).await?;
+                if trial.inbound(id).is_some_and(|merged| merged.mappings != inbound.mappings) {
+                    let change = self.attach_access(client, &unmerged, (id, link), step).await?;
                     self.changes.define(change.into()).await?;
-                    continue 'join;
+                    continue 'merge;
                 }
             }
             break conflicts.into_iter().next();
         };
+
         if let Some(step) = definitions.plain_table_changes(&self.context.catalog(), id) {
             self.changes.define(PartnerChange::MergeSchema(link, step).into()).await?;
         }
@@ -121,9 +133,9 @@ impl SchemaSync {
     /// Connects to the source of a link. Fails if either cluster has lost changes that the other has seen.
     pub(super) async fn connect_and_check_lineage(&self, database: DatabaseId, link: u64) -> Result<SourceClient> {
         let before = self.context.catalog();
-        let talk = self.partner.connect_source_of(database).await?;
+        let client = self.partner.connect_source_of(database).await?;
         if let Some(lineage) =
-            self.partner.send_partner_request::<Lineage>(&talk, PartnerRequest::Lineage(link)).await?
+            self.partner.send_partner_request::<Lineage>(&client, PartnerRequest::Lineage(link)).await?
         {
             let catalog = self.router.refresh().await?;
             let position = lineage.position();
@@ -136,35 +148,37 @@ impl SchemaSync {
                 self.changes.define(PartnerChange::Seen(database, position).into()).await?;
             }
         }
-        Ok(talk)
+        Ok(client)
     }
 
     /// Pulls the schema one relation at a time, because one of the clusters runs an older version.
     async fn pull_legacy_schema(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         id: DatabaseId,
         link: u64,
         (known, mode): (u64, Mode),
     ) -> Result<u64> {
-        let Some(schema): Option<SourceSchema> = talk.request(SourceRequest::Schema { link, known, mode }).await?
+        let Some(schema): Option<SourceSchema> = client.request(SourceRequest::Schema { link, known, mode }).await?
         else {
             return Ok(known);
         };
+
         let mut failure = None;
         let catalog = self.router.refresh().await?;
-        let (own, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
+        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
         check_schema_order(schema.index, inbound)?;
-        let (drops, joined) = diff_schemas(own, &inbound.mappings, &schema);
+        let (drops, merges) = diff_schemas(database, &inbound.mappings, &schema);
         self.drop_mapped_relations(drops).await?;
+
         // A conflict in one relation does not block the others.
-        for joined in joined {
-            match self.changes.change_replication(ReplicationChange::MergeSchema(link, schema.index, joined)).await {
+        for change in merges {
+            match self.changes.change_replication(ReplicationChange::MergeSchema(link, schema.index, change)).await {
                 Err(error) if error.state() == SqlState::DatatypeMismatch => failure = failure.or(Some(error)),
                 other => other.map(drop)?,
             }
         }
-        self.pull_lifetimes(talk, id, link).await?;
+        self.pull_lifetimes(client, id, link).await?;
         failure.map_or(Ok(schema.index), Err)
     }
 }

@@ -17,7 +17,7 @@ impl SchemaSync {
     /// Returns the catalog change that merges `changes`. The catalog `before` still has the views that they replace.
     pub(super) async fn attach_access(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         before: &Catalog,
         (id, link): (DatabaseId, u64),
         changes: SchemaChanges,
@@ -25,25 +25,31 @@ impl SchemaSync {
         if before.level < feature_level::PRIVILEGES {
             return Ok(PartnerChange::MergeSchema(link, changes));
         }
+
         let unrestricted: Option<BTreeSet<Suid>> =
-            self.partner.send_partner_request(talk, PartnerRequest::UnrestrictedViews(link)).await?;
+            self.partner.send_partner_request(client, PartnerRequest::UnrestrictedViews(link)).await?;
         let replica = self.partner.replica_definition(id)?;
-        let theirs = if replica.users && !replica.stopped { self.partner.fetch_access(talk).await? } else { None };
-        let keeps_local_grants = theirs.is_none();
+        let source_access =
+            if replica.users && !replica.stopped { self.partner.fetch_access(client).await? } else { None };
+        let keeps_local_grants = source_access.is_none();
         let (restricted_views, replaced_views) = Default::default();
         let mut step =
-            SchemaWithAccess { changes, restricted_views, replaced_views, access: theirs.unwrap_or_default() };
+            SchemaWithAccess { changes, restricted_views, replaced_views, access: source_access.unwrap_or_default() };
+
         for change in &step.changes.joined {
             let SourceSchemaChange::View(view, _) = change else { continue };
             if unrestricted.as_ref().is_some_and(|views| !views.contains(&view.suid)) {
                 step.restricted_views.insert(view.name.clone());
             }
-            let replaced =
-                before.database_by_id(id).and_then(|own| own.views.get(&view.name)).filter(|_| keeps_local_grants);
-            if let Some(acl) = replaced.and_then(|own| before.access.acl(id, &Object::Relation(own.suid))) {
+            let replaced = before
+                .database_by_id(id)
+                .and_then(|database| database.views.get(&view.name))
+                .filter(|_| keeps_local_grants);
+            if let Some(acl) = replaced.and_then(|view| before.access.acl(id, &Object::Relation(view.suid))) {
                 step.replaced_views.insert(view.name.clone(), acl.clone());
             }
         }
+
         step.access = access::merge_schema(&mut Catalog::clone(&self.context.catalog()), link, &step, 0)?;
         Ok(PartnerChange::MergeSchemaWithAccess(link, step.into()))
     }

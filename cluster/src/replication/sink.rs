@@ -112,19 +112,18 @@ impl ReplicationSink {
 
     /// Pulls the changes for a vgroup over `link` until the job is cancelled. Records repeated failures in the catalog.
     pub(super) async fn run_change_puller(&self, vgroup: VgroupId, link: u64) {
-        let Some(database) = self.context.catalog().vgroups.get(&vgroup).map(|own| own.database) else { return };
-        let (rounds, doubtful, failing, dropped) = Default::default();
-        let taking =
-            ChangePuller { sink: self, vgroup, database, link, rounds, unrecovered: doubtful, failing, dropped };
+        let Some(database) = self.context.catalog().vgroups.get(&vgroup).map(|vgroup| vgroup.database) else { return };
+        let (rounds, unrecovered, failing, dropped) = Default::default();
+        let puller = ChangePuller { sink: self, vgroup, database, link, rounds, unrecovered, failing, dropped };
         loop {
-            let Err(error) = taking.pull_all_ranges().await;
+            let Err(error) = puller.pull_all_ranges().await;
             if error.state() == SqlState::SnapshotTooOld {
                 // Record the loss, because the source can detect it only briefly. If this fails, it is recorded after
                 // the next attempt.
                 let _ = self.changes.define(PartnerChange::LostRows(link).into()).await;
             }
             // Report only the second failure in a row. A single one is normal after a leader change or a split.
-            if taking.failing.swap(true, Ordering::Relaxed) {
+            if puller.failing.swap(true, Ordering::Relaxed) {
                 self.links.record_link_error(database, link, vgroup, Some(&error)).await;
             }
             tokio::time::sleep(LINK_RETRY_DELAY).await;
@@ -134,28 +133,33 @@ impl ReplicationSink {
     /// Pulls the schema of a database continuously, until the job is cancelled. Records repeated failures in the
     /// catalog.
     pub(super) async fn run_schema_sync(&self, database: DatabaseId, link: u64) {
-        let mut failed = false;
+        let mut has_failed = false;
         loop {
-            let Err(error) = self.pull_schema_until_error(database, link, &mut failed).await;
-            if std::mem::replace(&mut failed, true) {
+            let Err(error) = self.pull_schema_until_error(database, link, &mut has_failed).await;
+            if std::mem::replace(&mut has_failed, true) {
                 self.links.record_link_error(database, link, VgroupId::MNODE, Some(&error)).await;
             }
             tokio::time::sleep(LINK_RETRY_DELAY).await;
         }
     }
 
-    async fn pull_schema_until_error(&self, database: DatabaseId, link: u64, failed: &mut bool) -> Result<Infallible> {
-        let talk = self.partner.connect_source_of(database).await?;
+    async fn pull_schema_until_error(
+        &self,
+        database: DatabaseId,
+        link: u64,
+        has_failed: &mut bool,
+    ) -> Result<Infallible> {
+        let client = self.partner.connect_source_of(database).await?;
         let mut known = 0;
         let mut recheck_at = Instant::now();
         loop {
-            known = self.schemas.pull_schema(&talk, database, link, known).await?;
+            known = self.schemas.pull_schema(&client, database, link, known).await?;
             let began = Instant::now();
-            PlainTableOwnership::new(&self.links, database).reconcile(&talk, began >= recheck_at).await?;
+            PlainTableOwnership::new(&self.links, database).reconcile(&client, began >= recheck_at).await?;
             if began >= recheck_at {
                 recheck_at = Instant::now() + began.elapsed() * RECHECK_DELAY_FACTOR;
             }
-            *failed = false;
+            *has_failed = false;
             self.links.record_link_error(database, link, VgroupId::MNODE, None).await;
         }
     }
@@ -165,7 +169,7 @@ impl ChangePuller<'_> {
     async fn pull_all_ranges(&self) -> Result<Infallible> {
         abandoned::check(&self.sink.context.catalog(), self.link)?;
         let replica = self.sink.links.reconcile_links(self.vgroup).await?;
-        let own = self
+        let local_hashes = self
             .sink
             .context
             .catalog()
@@ -173,11 +177,13 @@ impl ChangePuller<'_> {
             .get(&self.vgroup)
             .ok_or_else(|| vgroup_gone_error(self.vgroup))?
             .hashes();
-        let talk = self.sink.schemas.connect_and_check_lineage(self.database, self.link).await?;
-        let heads: Vec<LogHead> = talk.request(SourceRequest::Heads(self.link)).await?;
-        self.raise_floor(&replica, talk).await?;
-        let parts: Vec<HashRange> = heads.iter().filter_map(|head| head.hashes.intersect(own)).collect();
-        self.sink.replicated_until_ms.lock().retain(|(of, part), _| *of != self.vgroup || parts.contains(part));
+        let client = self.sink.schemas.connect_and_check_lineage(self.database, self.link).await?;
+        let heads: Vec<LogHead> = client.request(SourceRequest::Heads(self.link)).await?;
+        self.raise_floor(&replica, client).await?;
+
+        // The two clusters may be sharded differently. Pull once from each source vgroup whose hash range overlaps.
+        let parts: Vec<HashRange> = heads.iter().filter_map(|head| head.hashes.intersect(local_hashes)).collect();
+        self.sink.replicated_until_ms.lock().retain(|(vgroup, part), _| *vgroup != self.vgroup || parts.contains(part));
         *self.unrecovered.lock() = parts.iter().copied().collect();
         try_join_all(parts.iter().map(|hashes| self.pull_range(&replica, *hashes))).await?;
         Err(Error::internal("the source has no vgroup for these tables"))
@@ -191,14 +197,15 @@ impl ChangePuller<'_> {
     /// would still hide the other cluster's copy of the row.
     ///
     /// A common floor also marks all rows of the initial copy as copied, so that they are not sent back.
-    async fn raise_floor(&self, replica: &Replica, talk: SourceClient) -> Result<()> {
+    async fn raise_floor(&self, replica: &Replica, client: SourceClient) -> Result<()> {
         let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
         if self.sink.context.catalog().level < feature_level::PAIR_CHECKS || !pairing.may_raise_floor() {
             return Ok(());
         }
-        let Some(source) = talk.try_inquire::<LinkState>(self.link, DatabaseRequest::Links).await? else {
+        let Some(source) = client.try_inquire::<LinkState>(self.link, DatabaseRequest::Links).await? else {
             return Ok(());
         };
+
         let sink: LinkState =
             ClusterHandle::local(&self.sink.links, self.database).request(DatabaseRequest::Links).await?;
         let source_start = source.latest_start(Direction::Out, self.link)?;
@@ -206,6 +213,7 @@ impl ChangePuller<'_> {
         if floor <= flow.floor {
             return Ok(());
         }
+
         self.sink.links.check_clock_lead(floor, &pairing, if floor == source_start { "source" } else { "sink" })?;
         let raise = Operation::Replication(ReplicationOp::RaiseFloor { link: self.link, floor });
         self.sink.links.write_link_entry(replica, &[Item::Other(&raise)], floor).await
@@ -214,23 +222,28 @@ impl ChangePuller<'_> {
     /// Pulls the changes of the tables in one hash range until an error occurs.
     async fn pull_range(&self, replica: &Arc<Replica>, hashes: HashRange) -> Result<Infallible> {
         let sink = self.sink;
-        let talk = self.sink.partner.connect_source_of(self.database).await?;
-        let mut durable = None;
+        let client = self.sink.partner.connect_source_of(self.database).await?;
+        let mut synced_position = None;
         let mut began_ms = None;
         let mut refill = TableResync::new(sink, replica, self.database, self.link, hashes);
         loop {
             refill.claim_stale_tables().await?;
             let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
             let after = flow.position(hashes);
+
             // Sync regardless of WAL_LEVEL, because the source discards the changes that the sink confirms.
-            if durable.replace(after) != Some(after) {
+            if synced_position.replace(after) != Some(after) {
                 replica.group.store.sync().await.map_err(not_leader_error)?;
             }
-            let cursor = self.rounds.lock().get(&hashes).filter(|(from, _)| *from == after).map(|(_, at)| at.clone());
+
+            // Continue an unfinished round, unless the position has changed since it began.
+            let cursor =
+                self.rounds.lock().get(&hashes).filter(|(from, _)| *from == after).map(|(_, cursor)| cursor.clone());
             began_ms = if cursor.is_none() { Some(sink.context.wall_clock_ms()) } else { began_ms };
             let is_long = after.is_none() || cursor.is_some();
             let slot = if is_long { Some(sink.pull_slots.acquire().await) } else { None };
-            let wish = PullRequest {
+
+            let request = PullRequest {
                 link: self.link,
                 hashes,
                 after,
@@ -243,20 +256,23 @@ impl ChangePuller<'_> {
                 self::read_link_state(replica, Direction::In, self.link)
                     .is_ok_and(|now| now.0.horizon > pairing.horizon)
             };
-            let cursor = match self.pull_page(replica, &talk, &pairing, wish).await {
+            let cursor = match self.pull_page(replica, &client, &pairing, request).await {
                 // The vnode rejects a page if its horizon has advanced far since the page was read. Pull it again.
                 Err(error) if error.state() == SqlState::SerializationFailure && has_moved() => continue,
-                taken => taken?,
+                result => result?,
             };
+
             drop(slot);
             if cursor.is_none() {
-                refill.run(&talk).await?;
+                refill.run(&client).await?;
             }
             self.record_success(hashes).await;
             if let Some(cursor) = cursor {
                 self.rounds.lock().insert(hashes, (after, cursor));
                 continue;
             }
+
+            // The round is complete, so everything that the source had at its start has arrived.
             self.rounds.lock().remove(&hashes);
             sink.replicated_until_ms.lock().extend(began_ms.map(|began_ms| ((self.vgroup, hashes), began_ms)));
             if !is_long && sink.partner.replica_definition(self.database)?.mode == Mode::Async {
@@ -274,51 +290,55 @@ impl ChangePuller<'_> {
     }
 
     /// Pulls one page (batch) of changes from the source and applies it. Returns the cursor for the next page, or
-    /// `None` if this was the last. `own` is the vnode's replication state from before the call.
+    /// `None` if this was the last. `state` is the vnode's replication state from before the call.
     async fn pull_page(
         &self,
         replica: &Arc<Replica>,
-        talk: &SourceClient,
-        own: &ReplicationState,
-        wish: PullRequest,
+        client: &SourceClient,
+        state: &ReplicationState,
+        request: PullRequest,
     ) -> Result<Option<Cursor>> {
-        let mut pull = PageRequest { request: wish, known_version: own.latest };
+        let mut pull = PageRequest { request, known_version: state.latest };
         let sink = self.sink;
         let vnode = replica.shard.vnode().map_err(halt_to_error)?;
+
+        // Ask for the definitions of the tables only if the rows turn out to need them.
         let (mut page, rows, cursor, bytes, latest) = loop {
-            let ChangePage { entry, cursor, latest } = talk.request(SourceRequest::Pull(pull.clone())).await?;
+            let ChangePage { entry, cursor, latest } = client.request(SourceRequest::Pull(pull.clone())).await?;
             if entry.is_empty() {
                 return Ok(None);
             }
-            sink.links.check_clock_lead(latest, own, "source")?;
+            sink.links.check_clock_lead(latest, state, "source")?;
             let bytes = entry.len() as u64;
-            let (page, rows) = self.translate_page(talk, decode_page(entry)?).await?;
+            let (page, rows) = self.translate_page(client, decode_page(entry)?).await?;
             if pull.request.include_tables || !has_unknown_tables(&vnode, &page, &rows) {
                 break (page, rows, cursor, bytes, latest);
             }
             pull.request.include_tables = true;
         };
+
         if !rows.is_empty() {
             sink.storage.check_vnode_capacity(0)?;
         }
-        for (change, origin_ms) in extract_erasures(&vnode, &page, own) {
+        for (change, origin_ms) in extract_erasures(&vnode, &page, state) {
             Box::pin(sink.changes.record_replicated_change(self.database, &change, origin_ms)).await;
         }
         let _room = sink.storage.reserve_memtable(bytes, sink.context.deadline()).await?;
+
         // The source already has everything below the horizon and the floor, or will never receive it.
-        page.seen = page.seen.max(own.horizon).max(pull.request.floor);
+        page.seen = page.seen.max(state.horizon).max(pull.request.floor);
         for (page, rows) in split_page(page, rows) {
-            let take = Operation::Replication(self.page_operation(&vnode, page, &rows)?);
+            let apply = Operation::Replication(self.page_operation(&vnode, page, &rows)?);
             let vnode = Arc::clone(&vnode);
-            let sifted = run_disk_io(move || {
+            let filtering = run_disk_io(move || {
                 rows.into_iter().map(|chunk| filter_initial_rows(&vnode, chunk)).collect::<Result<Vec<_>, _>>()
             });
-            let rows = sifted.await?;
+            let rows = filtering.await?;
             let rows = rows
                 .iter()
                 .map(|(chunk, picked)| Item::Rows(Rows { chunk, targets: &chunk.targets, picked: picked.as_deref() }));
             sink.links
-                .write_link_entry(replica, &[Item::Other(&take)].into_iter().chain(rows).collect::<Vec<_>>(), latest)
+                .write_link_entry(replica, &[Item::Other(&apply)].into_iter().chain(rows).collect::<Vec<_>>(), latest)
                 .await?;
         }
         Ok(cursor)
@@ -339,9 +359,9 @@ impl ChangePuller<'_> {
             return Ok(ReplicationOp::Apply(page.into()));
         }
         let holders = page.tables.iter().filter(|table| table.dropped > 0).filter_map(|table| holder(&table.name));
-        let living = page.tables.iter().flat_map(|table| &table.live).map(|table| table.suid);
+        let live = page.tables.iter().flat_map(|table| &table.live).map(|table| table.suid);
         let changed = rows.iter().map(|chunk| chunk.suid).chain(page.deletes.iter().map(|delete| delete.suid));
-        let suids: BTreeSet<Suid> = holders.chain(living).chain(changed).collect();
+        let suids: BTreeSet<Suid> = holders.chain(live).chain(changed).collect();
         let standalone = suids.into_iter().filter(|suid| translation.is_standalone(*suid)).collect();
         Ok(ReplicationOp::ApplyChecked { page: page.into(), standalone })
     }
@@ -362,25 +382,27 @@ impl ChangePuller<'_> {
     /// the source's schema first. Data whose id is still unknown was dropped at the source, and is left out.
     async fn translate_page(
         &self,
-        talk: &SourceClient,
+        client: &SourceClient,
         (page, rows): (Page, Vec<Chunk>),
     ) -> Result<(Page, Vec<Chunk>)> {
-        let strangers = || {
+        let unmapped_ids = || {
             Ok::<_, Error>(IdTranslator::new(&self.sink.context.catalog(), self.database)?.unmapped_ids(&page, &rows))
         };
-        if !strangers()?.is_subset(&self.dropped.lock()) {
-            self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await?;
-            let dropped = strangers()?;
+        if !unmapped_ids()?.is_subset(&self.dropped.lock()) {
+            self.sink.schemas.pull_schema(client, self.database, self.link, 0).await?;
+            let dropped = unmapped_ids()?;
             self.dropped.lock().extend(dropped);
         }
+
         if self.may_erase_results(&page) {
             // The source may have made the windows final before it deleted their rows. A conflict is about another
             // relation.
-            match self.sink.schemas.pull_schema(talk, self.database, self.link, 0).await {
+            match self.sink.schemas.pull_schema(client, self.database, self.link, 0).await {
                 Err(error) if error.state() != SqlState::DatatypeMismatch => return Err(error),
                 _ => {}
             }
         }
+
         let catalog = self.sink.context.catalog();
         let uids = Arc::clone(&self.sink.context.uids.read());
         let translation = IdTranslator::new(&catalog, self.database)?.with_recopied_shards(&catalog, &page);
@@ -394,10 +416,11 @@ impl ChangePuller<'_> {
 /// Returns whether any replicated rows belong to a table that does not exist locally and that `page` does not define.
 /// The page must then be requested again with its table definitions.
 fn has_unknown_tables(vnode: &Vnode, page: &Page, rows: &[Chunk]) -> bool {
-    let told: BTreeSet<&str> = page.tables.iter().filter(|of| of.live.is_some()).map(|of| of.name.as_str()).collect();
+    let defined: BTreeSet<&str> =
+        page.tables.iter().filter(|table| table.live.is_some()).map(|table| table.name.as_str()).collect();
     rows.iter().any(|chunk| {
         let name = |target: &Target| match target {
-            Target::Create(table) if !told.contains(table.name.as_str()) => Some(table.name.clone()),
+            Target::Create(table) if !defined.contains(table.name.as_str()) => Some(table.name.clone()),
             _ => None,
         };
         let names: Vec<Name> = chunk.targets.iter().filter_map(name).collect();

@@ -114,8 +114,9 @@ impl ReplicationSource {
         }
         self.links.definition_acks.record(link, known);
         self.links.resume_sync(subscribed_database(&catalog, link)?).await?;
+
         let Ok(catalog) =
-            tokio::time::timeout(LONG_POLL_TIMEOUT, self.context.await_catalog(|now| now.index > known)).await
+            tokio::time::timeout(LONG_POLL_TIMEOUT, self.context.await_catalog(|catalog| catalog.index > known)).await
         else {
             return Ok(None);
         };
@@ -132,47 +133,52 @@ impl ReplicationSource {
 
     /// Exports the next page of changes to the sink from a vgroup that this dnode leads.
     pub(crate) async fn export_page(&self, vgroup: VgroupId, pull: PageRequest) -> Result<ChangePage> {
-        let PageRequest { request: wish, known_version: above } = &pull;
+        let PageRequest { request, known_version: sink_version } = &pull;
         let link = pull.request.link;
         if database_of_link(&self.context.catalog(), link).is_none() {
             self.router.refresh().await?;
         }
+
         let replica = self.links.reconcile_links(vgroup).await?;
         let catalog = self.context.catalog();
         let database = Arc::clone(subscribed_database(&catalog, link)?);
         self.last_pulls.lock().insert(vgroup, Instant::now());
-        if let Some(cursor) = &wish.cursor {
+
+        // A request without a cursor starts a round. It confirms the previous round, and waits for new changes.
+        if let Some(cursor) = &request.cursor {
             self.cursors.lock().insert(vgroup, cursor.clone());
         } else {
-            self.record_sink_position(&replica, wish, *above).await?;
-            let has_news = || {
+            self.record_sink_position(&replica, request, *sink_version).await?;
+            let has_changes = || {
                 let latest = read_link_state(&replica, Direction::Out, link)?.0.latest;
-                Ok(wish.after.is_none_or(|mark| latest | SITE_BITS > mark.version))
+                Ok(request.after.is_none_or(|mark| latest | SITE_BITS > mark.version))
             };
-            if !await_condition(&replica, Instant::now() + LONG_POLL_TIMEOUT, has_news).await? {
+            if !await_condition(&replica, Instant::now() + LONG_POLL_TIMEOUT, has_changes).await? {
                 return Ok(ChangePage::default());
             }
         }
+
         let eager = catalog.outbound(database.id).is_some_and(|outbound| outbound.mode != Mode::Async);
-        let wish = PullRequest { eager, ..pull.request };
+        let request = PullRequest { eager, ..pull.request };
         let vnode = replica.shard.vnode().map_err(halt_to_error)?;
         let slot = self.export_slots.acquire().await;
-        let given = run_disk_io(move || Ok(vnode.export_changes(&wish, &database)?.map(encode_page)))
+        let page = run_disk_io(move || Ok(vnode.export_changes(&request, &database)?.map(encode_page)))
             .await?
             .ok_or_else(link_ended_error)?;
         drop(slot);
+
         // Sync regardless of WAL_LEVEL. Otherwise the sink could permanently keep changes that a power loss undoes
         // here.
         replica.group.store.sync().await.map_err(not_leader_error)?;
-        Ok(ChangePage { latest: read_link_state(&replica, Direction::Out, link)?.0.latest, ..given })
+        Ok(ChangePage { latest: read_link_state(&replica, Direction::Out, link)?.0.latest, ..page })
     }
 
     /// Records in the vgroup's Raft log how far the sink cluster has replicated. Fails if that position shows that
     /// either cluster has lost changes.
     ///
-    /// `above` is the sink's latest logical timestamp. The vgroup's logical clock is advanced past it.
-    async fn record_sink_position(&self, replica: &Replica, wish: &PullRequest, above: u64) -> Result<()> {
-        let PullRequest { link, hashes, after: mark, .. } = *wish;
+    /// `sink_version` is the sink's latest logical timestamp. The vgroup's logical clock is advanced past it.
+    async fn record_sink_position(&self, replica: &Replica, request: &PullRequest, sink_version: u64) -> Result<()> {
+        let PullRequest { link, hashes, after: mark, .. } = *request;
         let (pairing, flow) = read_link_state(replica, Direction::Out, link)?;
         if mark < flow.position(hashes) || mark.is_some_and(|mark| mark.version < flow.floor) {
             return Err(error!(
@@ -186,10 +192,11 @@ impl ReplicationSource {
             return Err(error!(SnapshotTooOld, "the source has lost changes: its data was replaced by an older copy")
                 .with_hint("Remove the database from the replica and add it again"));
         }
-        self.links.check_clock_lead(above, &pairing, "sink")?;
-        if mark != flow.position(hashes) || above > pairing.latest | SITE_BITS {
-            let confirm = Operation::Replication(ReplicationOp::Confirm { link, hashes, mark, above });
-            self.links.write_link_entry(replica, &[Item::Other(&confirm)], above).await?;
+
+        self.links.check_clock_lead(sink_version, &pairing, "sink")?;
+        if mark != flow.position(hashes) || sink_version > pairing.latest | SITE_BITS {
+            let confirm = Operation::Replication(ReplicationOp::Confirm { link, hashes, mark, above: sink_version });
+            self.links.write_link_entry(replica, &[Item::Other(&confirm)], sink_version).await?;
         }
         if mark.is_some_and(|mark| mark.version + CAUGHT_UP_LAG_MAX >= pairing.written) {
             self.async_fallbacks.lock().remove(&replica.id());
@@ -201,24 +208,28 @@ impl ReplicationSource {
     pub(crate) async fn await_sink_position(&self, id: VgroupId) -> Result<()> {
         let replica = self.links.reconcile_links(id).await?;
         let mut catalog = self.context.catalog();
+        // The write may have been routed with a newer catalog than this dnode has.
         if catalog.vgroups.get(&id).is_none_or(|vgroup| catalog.outbound(vgroup.database).is_none()) {
             catalog = self.router.refresh().await?;
             self.links.reconcile_links(id).await?;
         }
         let vgroup = catalog.vgroups.get(&id).ok_or_else(|| vgroup_gone_error(id))?;
         let outbound = catalog.outbound(vgroup.database).ok_or_else(link_ended_error)?;
-        let unawaited = &self.async_fallbacks;
-        if outbound.mode == Mode::SyncOrAsync && unawaited.lock().contains(&id) {
+
+        let fallbacks = &self.async_fallbacks;
+        if outbound.mode == Mode::SyncOrAsync && fallbacks.lock().contains(&id) {
             return Ok(());
         }
-        let standing = || read_link_state(&replica, Direction::Out, outbound.link);
-        let written = standing()?.0.written;
-        let has_it = || Ok(standing()?.1.position(vgroup.hashes()).is_some_and(|mark| mark.version >= written));
-        if await_condition(&replica, self.context.deadline(), has_it).await? {
+
+        let link_state = || read_link_state(&replica, Direction::Out, outbound.link);
+        let written = link_state()?.0.written;
+        let is_confirmed = || Ok(link_state()?.1.position(vgroup.hashes()).is_some_and(|mark| mark.version >= written));
+        if await_condition(&replica, self.context.deadline(), is_confirmed).await? {
             return Ok(());
         }
+
         if outbound.mode == Mode::SyncOrAsync {
-            unawaited.lock().insert(id);
+            fallbacks.lock().insert(id);
         }
         fail!(
             StatementCompletionUnknown,
@@ -232,34 +243,36 @@ impl ReplicationSource {
     pub(super) fn subscriber_alerts(&self, catalog: &Catalog) -> Vec<String> {
         let led = self.links.led_replicated_vgroups(catalog);
         let is_led = |id: &VgroupId| led.iter().any(|(_, vgroup, _)| vgroup.id == *id);
-        let mut asked = self.last_pulls.lock();
-        let mut unawaited = self.async_fallbacks.lock();
-        let mut said = BTreeMap::new();
-        let gives = |id: &VgroupId| {
+        let mut last_pulls = self.last_pulls.lock();
+        let mut fallbacks = self.async_fallbacks.lock();
+        let mut messages = BTreeMap::new();
+        let is_exported = |id: &VgroupId| {
             is_led(id)
                 && catalog
                     .outbound(catalog.vgroups[id].database)
-                    .is_some_and(|own| !catalog.abandoned_links.contains(&own.link))
+                    .is_some_and(|outbound| !catalog.abandoned_links.contains(&outbound.link))
         };
-        asked.retain(|id, _| gives(id));
-        self.cursors.lock().retain(|id, _| gives(id));
-        unawaited.retain(gives);
-        for (name, vgroup, _) in led.iter().filter(|(_, vgroup, _)| gives(&vgroup.id)) {
-            let is_silent = asked.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SUBSCRIBER_IDLE_MAX;
-            let what = match (unawaited.contains(&vgroup.id), is_silent) {
+
+        last_pulls.retain(|id, _| is_exported(id));
+        self.cursors.lock().retain(|id, _| is_exported(id));
+        fallbacks.retain(is_exported);
+
+        for (name, vgroup, _) in led.iter().filter(|(_, vgroup, _)| is_exported(&vgroup.id)) {
+            let is_silent = last_pulls.entry(vgroup.id).or_insert_with(Instant::now).elapsed() > SUBSCRIBER_IDLE_MAX;
+            let problem = match (fallbacks.contains(&vgroup.id), is_silent) {
                 (true, _) => "is behind, so replication is asynchronous and writers do not wait for it",
                 (_, true) => "is not pulling changes, so unreplicated deletes accumulate in memory",
                 _ => continue,
             };
-            said.insert(
+            messages.insert(
                 name,
                 format!(
-                    "the subscriber of \"{name}\" {what}. If it is permanently lost, run DROP SUBSCRIBER OF \
+                    "the subscriber of \"{name}\" {problem}. If it is permanently lost, run DROP SUBSCRIBER OF \
                      DATABASE {name}"
                 ),
             );
         }
-        said.into_values().chain(backlog::abandoned_subscribers(catalog)).collect()
+        messages.into_values().chain(backlog::abandoned_subscribers(catalog)).collect()
     }
 }
 

@@ -34,9 +34,9 @@ impl ReplicationSink {
     /// ranges overlap.
     pub(crate) async fn replication_progress(&self) -> Result<Vec<LinkProgress>> {
         let catalog = self.context.catalog();
-        let taken = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));
-        let all = join_all(taken.map(|(id, link)| self.link_progress(&catalog, id, link))).await;
-        Ok(all.into_iter().collect::<Result<Vec<_>>>()?.concat())
+        let links = catalog.replication.pairs.keys().filter_map(|id| Some((*id, catalog.inbound(*id)?.link)));
+        let results = join_all(links.map(|(id, link)| self.link_progress(&catalog, id, link))).await;
+        Ok(results.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
     async fn link_progress(&self, catalog: &Catalog, database: DatabaseId, link: u64) -> Result<Vec<LinkProgress>> {
@@ -48,37 +48,41 @@ impl ReplicationSink {
             Ok(Ok(heads)) => heads.into_iter().map(Some).collect(),
             _ => vec![None],
         };
+
         let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
-        let parts = vgroups.flat_map(|own| {
-            let part =
-                move |head: &Option<LogHead>| head.map_or(Some(own.hashes()), |of| of.hashes.intersect(own.hashes()));
-            heads.iter().filter_map(move |head| Some((own, part(head)?, *head)))
+        let parts = vgroups.flat_map(|vgroup| {
+            let part = move |head: &Option<LogHead>| {
+                head.map_or(Some(vgroup.hashes()), |head| head.hashes.intersect(vgroup.hashes()))
+            };
+            heads.iter().filter_map(move |head| Some((vgroup, part(head)?, *head)))
         });
-        try_join_all(parts.map(|(own, hashes, head)| self.range_progress(own, hashes, head))).await
+        try_join_all(parts.map(|(vgroup, hashes, head)| self.range_progress(vgroup, hashes, head))).await
     }
 
-    async fn range_progress(&self, own: &Vgroup, hashes: HashRange, head: Option<LogHead>) -> Result<LinkProgress> {
+    async fn range_progress(&self, vgroup: &Vgroup, hashes: HashRange, head: Option<LogHead>) -> Result<LinkProgress> {
         let SinkProgress { mark, lag_ms, rows } =
-            match self.tasks.run_on_leader(own.id, RecoveryTask::SinkProgress(own.id, hashes)).await? {
-                TaskResponse::Taken(taken) => taken,
+            match self.tasks.run_on_leader(vgroup.id, RecoveryTask::SinkProgress(vgroup.id, hashes)).await? {
+                TaskResponse::Taken(progress) => progress,
                 other => return Err(unexpected_report(&other)),
             };
+
         // Entries after the last client write in the source's log do not count as lag.
-        let level = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
+        let reached_head = head.filter(|head| mark.is_some_and(|mark| mark.version >= head.written));
         // The log of a source vgroup starts over after a split.
         let reached = mark.map(|mark| if head.is_some_and(|head| head.index <= mark.index) { 0 } else { mark.index });
+
         // Report a plain table whose changes are discarded like an unfinished initial copy. Do the same for the
         // comparison after a copy.
         let catalog = self.context.catalog();
-        let is_complete = !discards_table_changes(&catalog, own.database);
-        let is_whole = is_complete && !is_check_pending(&catalog, own.database);
+        let is_complete = !discards_table_changes(&catalog, vgroup.database);
+        let is_verified = is_complete && !is_check_pending(&catalog, vgroup.database);
         Ok(LinkProgress {
-            database: own.database,
-            vgroup: own.id,
+            database: vgroup.database,
+            vgroup: vgroup.id,
             source_vgroup: head.map(|head| head.vgroup),
-            current: level.map(|head| head.index).or(reached).filter(|_| is_whole),
+            current: reached_head.map(|head| head.index).or(reached).filter(|_| is_verified),
             latest: head.map(|head| head.index),
-            lag_ms: level.map(|_| 0).or(lag_ms).filter(|_| is_complete),
+            lag_ms: reached_head.map(|_| 0).or(lag_ms).filter(|_| is_complete),
             rows,
         })
     }
@@ -94,10 +98,12 @@ impl ReplicationSink {
             return Ok(SinkProgress::default());
         };
         let lag_ms = flow.position(hashes).map(|mark| {
-            let known = self.replicated_until_ms.lock();
-            let own = known.iter().filter(|((of, part), _)| *of == replica.id() && part.intersect(hashes).is_some());
-            let taken_ms = own.map(|(_, ms)| *ms).min().unwrap_or(0).max((mark.version >> COUNTER_BITS) as i64);
-            (self.context.wall_clock_ms() - taken_ms).max(0)
+            let times_ms = self.replicated_until_ms.lock();
+            let overlapping = times_ms
+                .iter()
+                .filter(|((vgroup, part), _)| *vgroup == replica.id() && part.intersect(hashes).is_some());
+            let until_ms = overlapping.map(|(_, ms)| *ms).min().unwrap_or(0).max((mark.version >> COUNTER_BITS) as i64);
+            (self.context.wall_clock_ms() - until_ms).max(0)
         });
         Ok(SinkProgress { mark: flow.position(hashes), lag_ms, rows: flow.rows })
     }
@@ -111,7 +117,7 @@ impl ReplicationSink {
             if let Ok(SinkProgress { lag_ms: Some(lag_ms), .. }) = self.sink_position(&replica, vgroup.hashes())
                 && !discards_table_changes(&catalog, vgroup.database)
             {
-                lags.entry(name.to_owned()).and_modify(|most| *most = lag_ms.max(*most)).or_insert(lag_ms);
+                lags.entry(name.to_owned()).and_modify(|highest| *highest = lag_ms.max(*highest)).or_insert(lag_ms);
             }
         }
         lags.into_iter().collect()
@@ -128,7 +134,7 @@ impl ReplicationService {
     /// Returns the alerts for interrupted replicas and for subscribers that are lagging or absent.
     pub(crate) fn replication_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
         self.sink.forget_unled_vgroups(catalog);
-        let stuck = catalog.databases.values().filter_map(|database| {
+        let interrupted = catalog.databases.values().filter_map(|database| {
             let inbound = catalog.inbound(database.id)?;
             Some(format!(
                 "replica {} of \"{}\" is interrupted: {}",
@@ -138,22 +144,26 @@ impl ReplicationService {
             ))
         });
         let replicas = catalog.replication.replicas.iter();
-        let stuck =
-            stuck.chain(replicas.filter_map(|(name, own)| Some(format!("replica {name}: {}", own.note.as_ref()?))));
+        let interrupted = interrupted
+            .chain(replicas.filter_map(|(name, replica)| Some(format!("replica {name}: {}", replica.note.as_ref()?))));
+
         let mut subscribers = self.source.subscriber_alerts(catalog);
         if catalog.users.keys().any(|name| catalog.principal(name).is_restricted()) {
             let older = catalog
                 .databases
                 .values()
-                .filter(|own| catalog.database_level(own.id) < model::feature_level::PRIVILEGES);
-            subscribers.extend(older.map(|own| {
-                format!("the subscriber of \"{}\" runs an older version, which checks no privileges", own.name)
+                .filter(|database| catalog.database_level(database.id) < model::feature_level::PRIVILEGES);
+            subscribers.extend(older.map(|database| {
+                format!("the subscriber of \"{}\" runs an older version, which checks no privileges", database.name)
             }));
         }
-        let all: [(_, Vec<String>); 2] = [(AlertKind::Replica, stuck.collect()), (AlertKind::Subscriber, subscribers)];
-        all.into_iter()
-            .filter(|(_, said)| !said.is_empty())
-            .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))
+
+        let alerts: [(_, Vec<String>); 2] =
+            [(AlertKind::Replica, interrupted.collect()), (AlertKind::Subscriber, subscribers)];
+        alerts
+            .into_iter()
+            .filter(|(_, messages)| !messages.is_empty())
+            .map(|(kind, messages)| (self.context.dnode(), kind, messages.join("; ")))
             .collect()
     }
 }

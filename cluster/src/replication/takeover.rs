@@ -131,8 +131,9 @@ impl LinkManager {
     pub(super) async fn refresh_dnodes(&self) {
         let catalog = self.context.catalog();
         let deadline = self.context.deadline();
-        let heard = catalog.dnodes.keys().filter(|dnode| !catalog.work.unreachable.contains_key(dnode));
-        join_all(heard.map(|dnode| timeout_at(deadline, self.tasks.run_on_dnode(*dnode, RecoveryTask::Refresh)))).await;
+        let reachable = catalog.dnodes.keys().filter(|dnode| !catalog.work.unreachable.contains_key(dnode));
+        join_all(reachable.map(|dnode| timeout_at(deadline, self.tasks.run_on_dnode(*dnode, RecoveryTask::Refresh))))
+            .await;
     }
 }
 
@@ -182,8 +183,8 @@ impl<'a> PlainTableOwnership<'a> {
     /// Makes this cluster the writer of a plain table without asking the partner cluster, and records a checksum of its
     /// current rows. Returns the table's name.
     pub(super) async fn claim(self, suid: Suid) -> Result<String> {
-        let contents = PlainTableReader::by_suid(self.manager, suid)?;
-        let checksum = contents.checksum().await?;
+        let reader = PlainTableReader::by_suid(self.manager, suid)?;
+        let checksum = reader.checksum().await?;
         let catalog = self.manager.router.refresh().await?;
         let from = catalog.ownership(self.database, suid);
         if from.role != TableRole::Original {
@@ -195,7 +196,7 @@ impl<'a> PlainTableOwnership<'a> {
                 claimed?;
             }
         }
-        Ok(contents.relation.name.clone())
+        Ok(reader.relation.name.clone())
     }
 
     /// Runs TAKE OVER for one database: asks the source cluster to stop writing its plain tables, and makes this
@@ -212,25 +213,30 @@ impl<'a> PlainTableOwnership<'a> {
             )
             .with_hint("Start the opposite direction first. If the other cluster is lost, run TAKE OVER FORCE"));
         };
-        let talk = manager.partner.connect_source_of(id).await?;
+
+        let client = manager.partner.connect_source_of(id).await?;
         // The schema sync job does the same work concurrently, so ignore a conflict with it.
-        self.sync_with_source(&talk, link, true).await.or_else(ignore_conflict)?;
+        self.sync_with_source(&client, link, true).await.or_else(ignore_conflict)?;
         // Catch up first. From the handover until this cluster has caught up, neither cluster can write the tables.
         self.catch_up().await?;
-        let wanted = self.await_copies().await?;
-        let twins = manager.context.catalog().inbound(id).ok_or_else(link_ended_error)?.mappings.clone();
-        let theirs = twins.iter().filter(|(_, twin)| wanted.contains(&twin.local)).map(|(suid, _)| *suid).collect();
-        let handed: Option<()> =
-            manager.partner.send_partner_request(&talk, PartnerRequest::HandOver(link, theirs)).await?;
-        handed.ok_or_else(|| upgrade_required_error("hand over plain tables"))?;
+
+        let tables = self.await_copies().await?;
+        let mappings = manager.context.catalog().inbound(id).ok_or_else(link_ended_error)?.mappings.clone();
+        let source_tables =
+            mappings.iter().filter(|(_, mapping)| tables.contains(&mapping.local)).map(|(suid, _)| *suid).collect();
+        let response: Option<()> =
+            manager.partner.send_partner_request(&client, PartnerRequest::HandOver(link, source_tables)).await?;
+        response.ok_or_else(|| upgrade_required_error("hand over plain tables"))?;
+
+        // The source's new ownership records arrive with its schema.
         let deadline = manager.context.deadline();
         loop {
-            let followed = self.sync_with_source(&talk, link, false).await;
-            if wanted.iter().all(|suid| self.ownership(*suid).role == TableRole::Original) {
-                return Ok(wanted.len());
+            let sync_result = self.sync_with_source(&client, link, false).await;
+            if tables.iter().all(|suid| self.ownership(*suid).role == TableRole::Original) {
+                return Ok(tables.len());
             }
             if Instant::now() > deadline {
-                let why = followed
+                let why = sync_result
                     .err()
                     .map_or_else(|| "The source still owns the plain tables".to_owned(), |error| error.to_string());
                 return Err(error!(StatementCompletionUnknown, "the handover of database \"{name}\" timed out")
@@ -243,9 +249,9 @@ impl<'a> PlainTableOwnership<'a> {
         }
     }
 
-    async fn sync_with_source(self, talk: &SourceClient, link: u64, recheck: bool) -> Result<()> {
-        self.manager.schemas.pull_schema(talk, self.database, link, 0).await?;
-        self.reconcile(talk, recheck).await
+    async fn sync_with_source(self, client: &SourceClient, link: u64, recheck: bool) -> Result<()> {
+        self.manager.schemas.pull_schema(client, self.database, link, 0).await?;
+        self.reconcile(client, recheck).await
     }
 
     /// Waits until every plain table that the partner cluster writes is being replicated here normally, and returns the
@@ -297,20 +303,21 @@ impl<'a> PlainTableOwnership<'a> {
     /// change. Otherwise it is marked as diverged.
     ///
     /// With `recheck`, diverged tables are compared again.
-    pub(super) async fn reconcile(self, talk: &SourceClient, recheck: bool) -> Result<()> {
+    pub(super) async fn reconcile(self, client: &SourceClient, recheck: bool) -> Result<()> {
         let catalog = self.manager.context.catalog();
-        let (Some(partner), copies) = (catalog.partner(self.database), unowned_tables(&catalog, self.database)) else {
-            return Ok(());
-        };
+        let copies = unowned_tables(&catalog, self.database);
+        let Some(partner) = catalog.partner(self.database) else { return Ok(()) };
+        // A table that was handed over becomes writable only once the partner's last writes have arrived.
         if copies.iter().any(|(_, record)| record.role == TableRole::Offered) {
             self.catch_up().await?;
         }
+
         for (suid, from) in copies {
             let role = match from.role {
                 TableRole::Offered => TableRole::Original,
                 TableRole::Unchecked | TableRole::Diverged if recheck || from.role == TableRole::Unchecked => {
-                    let contents = PlainTableReader::by_suid(self.manager, suid)?;
-                    let is_replaceable = contents.is_replaceable(talk, partner.other.database, from.inherited).await?;
+                    let reader = PlainTableReader::by_suid(self.manager, suid)?;
+                    let is_replaceable = reader.is_replaceable(client, partner.other.database, from.inherited).await?;
                     if is_replaceable { TableRole::Stale(0) } else { TableRole::Diverged }
                 }
                 _ => continue,
@@ -326,8 +333,8 @@ impl<'a> PlainTableOwnership<'a> {
     fn catch_up(self) -> BoxFuture<'a, Result<()>> {
         // Boxed because deeper nesting of futures would exceed the compiler's limit.
         Box::pin(async move {
-            let [own, source] = ClusterHandle::local_and_source(self.manager, self.database).await?;
-            own.catch_up(&source, false).await
+            let [local, source] = ClusterHandle::local_and_source(self.manager, self.database).await?;
+            local.catch_up(&source, false).await
         })
     }
 }

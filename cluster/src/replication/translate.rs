@@ -73,47 +73,48 @@ impl<'a> IdTranslator<'a> {
         let columns = rows.iter().flat_map(|chunk| {
             chunk.columns.iter().map(|column| (chunk.suid, Some(column.id).filter(|id| *id != VERSIONS)))
         });
-        let is_strange = |(suid, id): &UnmappedId| {
-            self.twins.get(suid).is_none_or(|twin| id.is_some_and(|id| !twin.columns.contains_key(&id)))
+        let is_unmapped = |(suid, id): &UnmappedId| {
+            self.twins.get(suid).is_none_or(|mapping| id.is_some_and(|id| !mapping.columns.contains_key(&id)))
         };
-        tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_strange).collect()
+        tables.chain(columns).chain(page.deletes.iter().map(|delete| (delete.suid, None))).filter(is_unmapped).collect()
     }
 
     /// Returns the local relation into which the source's relation `suid` is replicated, with its id mapping. Returns
     /// `None` if there is none, or if it is a plain table that this cluster writes itself.
     fn local_relation(&self, suid: Suid) -> Option<(&'a RelationMapping, &'a Relation)> {
-        let twin = self.twins.get(&suid)?;
-        let own = self.database.relations.get_by_suid(twin.local)?;
-        (twin.copy || own.is_time_series() || self.recopied.contains(&own.suid)).then_some((twin, &**own))
+        let mapping = self.twins.get(&suid)?;
+        let relation = self.database.relations.get_by_suid(mapping.local)?;
+        (mapping.copy || relation.is_time_series() || self.recopied.contains(&relation.suid))
+            .then_some((mapping, &**relation))
     }
 
     /// Replaces the source's relation and column ids in a chunk of rows with local ids. Returns `None` if the relation
     /// is not replicated into this cluster. Fails if a column's type differs between the clusters.
     pub(super) fn translate_rows(&self, chunk: Chunk) -> Result<Option<Chunk>> {
-        let Some((twin, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
+        let Some((mapping, relation)) = self.local_relation(chunk.suid) else { return Ok(None) };
         let mut columns = Vec::new();
         let precision = self.database.options.precision;
         for column in chunk.columns {
-            match local_column(twin, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
+            match local_column(mapping, relation.columns.iter().chain(relation.hidden_columns()), column.id) {
                 _ if column.id == VERSIONS => columns.push(column),
-                Some(own) if own.data_type.query_arrow(precision) == column.data_type.query_arrow(precision) => {
-                    columns.push(WriteColumn { id: own.id, ..column });
+                Some(local) if local.data_type.query_arrow(precision) == column.data_type.query_arrow(precision) => {
+                    columns.push(WriteColumn { id: local.id, ..column });
                 }
-                Some(own) if relation.is_widened() && column.data_type.widens_to(own.data_type) => {
+                Some(local) if relation.is_widened() && column.data_type.widens_to(local.data_type) => {
                     // The source has acknowledged the rows, so it is too late to refuse them.
-                    if column.data_type.may_round_as(own.data_type) && has_inexact_integer(&column.present_values()) {
+                    if column.data_type.may_round_as(local.data_type) && has_inexact_integer(&column.present_values()) {
                         tracing::warn!(
                             table = relation.name,
-                            column = own.name,
+                            column = local.name,
                             "rounding replicated integers to DOUBLE"
                         );
                     }
-                    columns.push(WriteColumn { id: own.id, ..column });
+                    columns.push(WriteColumn { id: local.id, ..column });
                 }
-                Some(own) => fail!(
+                Some(local) => fail!(
                     DatatypeMismatch,
                     "column \"{}\" of \"{}\" has a different type at the source: {}",
-                    own.name,
+                    local.name,
                     relation.name,
                     column.data_type
                 ),
@@ -129,18 +130,19 @@ impl<'a> IdTranslator<'a> {
         let delete = |delete: Delete| Some(Delete { suid: self.local_relation(delete.suid)?.1.suid, ..delete });
         let deletes = page.deletes.into_iter().filter_map(delete).collect();
         let is_plain =
-            |suid: &Suid| self.database.relations.get_by_suid(*suid).is_some_and(|own| !own.is_time_series());
+            |suid: &Suid| self.database.relations.get_by_suid(*suid).is_some_and(|relation| !relation.is_time_series());
         let plain = rows.iter().map(|chunk| chunk.suid).filter(is_plain).collect();
         Ok(Page { tables, deletes, plain, ..page })
     }
 
     fn translate_table(
         &self,
-        TableState { name, dropped, live: living }: TableState,
+        TableState { name, dropped, live }: TableState,
         uids: &UidGenerator,
     ) -> Result<TableState> {
         let is_defined = self.database.relations.contains_key(&name) || self.database.views.contains_key(&name);
-        let Some(((twin, relation), living)) = living.and_then(|of| Some((self.local_relation(of.suid)?, of))) else {
+        let Some(((mapping, relation), live)) = live.and_then(|live| Some((self.local_relation(live.suid)?, live)))
+        else {
             return Ok(TableState { name, dropped, live: None });
         };
         if relation.kind == RelationKind::Super && is_defined {
@@ -150,27 +152,28 @@ impl<'a> IdTranslator<'a> {
             )
             .with_hint("Drop or rename the conflicting object in one of the clusters"));
         }
+
         let id = |id| {
             if ChildTable::is_hidden_tag(id) {
                 Some(id)
             } else {
-                local_column(twin, &relation.tags, id).map(|tag| tag.id)
+                local_column(mapping, &relation.tags, id).map(|tag| tag.id)
             }
         };
-        let tags = living.tags.into_iter().filter_map(|(tag, value)| Some((id(tag)?, value))).collect();
-        let set = living.tag_versions.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
-        let living =
-            LiveTable { suid: relation.suid, uid: uids.next(), created: living.created, tags, tag_versions: set };
-        Ok(TableState { name, dropped, live: Some(living) })
+        let tags = live.tags.into_iter().filter_map(|(tag, value)| Some((id(tag)?, value))).collect();
+        let tag_versions =
+            live.tag_versions.into_iter().filter_map(|(tag, version)| Some((id(tag)?, version))).collect();
+        let live = LiveTable { suid: relation.suid, uid: uids.next(), created: live.created, tags, tag_versions };
+        Ok(TableState { name, dropped, live: Some(live) })
     }
 }
 
 /// Returns the local column or tag among `columns` that corresponds to the source's `id`.
 fn local_column<'a>(
-    twin: &RelationMapping,
+    mapping: &RelationMapping,
     columns: impl IntoIterator<Item = &'a Column>,
     id: ColumnId,
 ) -> Option<&'a Column> {
-    let id = twin.columns.get(&id)?;
+    let id = mapping.columns.get(&id)?;
     columns.into_iter().find(|column| column.id == *id)
 }

@@ -65,6 +65,7 @@ impl OwnershipGuard {
         for (suid, only_deletes) in &self.relations {
             let from = catalog.ownership(self.database, *suid);
             if matches!(from.role, TableRole::Copy | TableRole::Stale(_)) {
+                // The link copies only the partner's changes, so it would never remove this write from the table.
                 let to =
                     Ownership { role: super::refill::stale_role(manager.context.world.randomness.id(), 0), ..from };
                 if let Err(error) =
@@ -73,6 +74,7 @@ impl OwnershipGuard {
                     tracing::warn!(%suid, %error, "could not mark a plain table for recopying after a takeover");
                 }
             }
+
             if from.role == TableRole::Diverged && from.inherited.is_some() && *only_deletes {
                 // The operator has seen the divergence. From now on, only rows that the owner lacks prevent replacing
                 // the table.
@@ -80,6 +82,7 @@ impl OwnershipGuard {
                 outcome = outcome
                     .and(Box::pin(PlainTableOwnership::new(manager, self.database).transfer(*suid, from, to)).await);
             }
+
             let is_kept = match from.role {
                 TableRole::Original => true,
                 TableRole::Copy | TableRole::Offered => false,
@@ -93,6 +96,7 @@ impl OwnershipGuard {
                 .with_hint("Query the table in that cluster to see whether the write arrived"));
             }
         }
+
         let is_sync = catalog.outbound(self.database).is_some_and(|outbound| outbound.mode == Mode::Sync)
             && !catalog.is_sync_suspended(self.database);
         if is_sync && self.relations.keys().any(|suid| is_disputed(&catalog, self.database, *suid)) {

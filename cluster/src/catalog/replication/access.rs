@@ -43,7 +43,7 @@ pub(crate) fn export(catalog: &Catalog, sink: u64) -> SourceAccess {
 fn export_database(catalog: &Catalog, database: &Database) -> Vec<(Object, AclEntry, i64)> {
     let mut keys =
         access_times::changed_keys(&DatabaseAccess::default(), &catalog.access.for_backup(database.id).database);
-    keys.extend(catalog.access_times.databases.get(&database.id).into_iter().flat_map(|own| own.keys().cloned()));
+    keys.extend(catalog.access_times.databases.get(&database.id).into_iter().flat_map(|times| times.keys().cloned()));
     keys.extend(database.views.values().map(|view| (Object::Relation(view.suid), None)));
     let entries = keys.into_iter().map(|key| (dated_entry(catalog, database.id, &key), key.0));
     entries.map(|((entry, time_ms), object)| (object, entry, time_ms)).collect()
@@ -85,12 +85,12 @@ fn dated_entry(catalog: &Catalog, id: DatabaseId, key: &AclKey) -> (AclEntry, i6
             (AclEntry::Owner(catalog.access.owner(id, &key.0).to_owned()), undated)
         }
     };
-    (entry, catalog.access_times.databases.get(&id).and_then(|own| own.get(key)).copied().unwrap_or(undated))
+    (entry, catalog.access_times.databases.get(&id).and_then(|times| times.get(key)).copied().unwrap_or(undated))
 }
 
 /// Returns whether the source's value replaces the local one. In a tie, the cluster with the higher id wins.
-fn is_later<T: PartialEq>((theirs, their_ms): (&T, i64), (own, own_ms): (&T, i64), site: Site) -> bool {
-    their_ms > own_ms || (their_ms == own_ms && own_ms > 0 && site == Site::Lower && theirs != own)
+fn is_later<T: PartialEq>((remote, remote_ms): (&T, i64), (local, local_ms): (&T, i64), site: Site) -> bool {
+    remote_ms > local_ms || (remote_ms == local_ms && local_ms > 0 && site == Site::Lower && remote != local)
 }
 
 /// Merges schema changes and the privileges on them. Returns the part of the privileges that had an effect.
@@ -121,15 +121,15 @@ pub(crate) fn merge_schema(
 
 /// Merges the source's users and privileges. Returns the part of them that had an effect, which is all that the log
 /// needs, or the default value if none had.
-pub(crate) fn merge(catalog: &mut Catalog, theirs: &SourceAccess) -> SourceAccess {
-    let site = Site::from_cluster_ids(catalog.cluster_id, theirs.cluster);
-    let mut merged = SourceAccess { users: merge_users(catalog, &theirs.users, site), ..SourceAccess::default() };
-    if theirs.enforced > (catalog.access_times.enforced_ms, catalog.access.enforced) {
-        (catalog.access_times.enforced_ms, catalog.access.enforced) = theirs.enforced;
-        merged.enforced = theirs.enforced;
+pub(crate) fn merge(catalog: &mut Catalog, remote: &SourceAccess) -> SourceAccess {
+    let site = Site::from_cluster_ids(catalog.cluster_id, remote.cluster);
+    let mut merged = SourceAccess { users: merge_users(catalog, &remote.users, site), ..SourceAccess::default() };
+    if remote.enforced > (catalog.access_times.enforced_ms, catalog.access.enforced) {
+        (catalog.access_times.enforced_ms, catalog.access.enforced) = remote.enforced;
+        merged.enforced = remote.enforced;
     }
     let arrived: BTreeSet<&String> = merged.users.iter().map(|record| &record.state.name).collect();
-    for (name, role) in &theirs.roles {
+    for (name, role) in &remote.roles {
         let is_same_user = arrived.contains(name)
             || role.dropped_ms >= dropped_ms(catalog, name)
             || role.time_ms >= dropped_ms(catalog, name);
@@ -143,19 +143,19 @@ pub(crate) fn merge(catalog: &mut Catalog, theirs: &SourceAccess) -> SourceAcces
         };
         let views = database.views.values().map(|view| view.suid).collect();
         let merger = AclMerger { database: &database, views, mappings: &inbound.mappings, site };
-        for dated in theirs.links.get(&inbound.link).into_iter().flatten() {
+        for dated in remote.links.get(&inbound.link).into_iter().flatten() {
             if merger.merge_entry(catalog, dated) {
                 merged.links.entry(inbound.link).or_default().push(dated.clone());
             }
         }
     }
-    if merged == SourceAccess::default() { merged } else { SourceAccess { cluster: theirs.cluster, ..merged } }
+    if merged == SourceAccess::default() { merged } else { SourceAccess { cluster: remote.cluster, ..merged } }
 }
 
 /// Merges the newer ones of the source's users, and returns them. A user that the source has dropped and created again
 /// loses the rights of its predecessor.
-fn merge_users(catalog: &mut Catalog, theirs: &[UserRecord], site: Site) -> Vec<UserRecord> {
-    let newer: Vec<_> = theirs.iter().filter(|record| users::is_later_record(catalog, record, site)).cloned().collect();
+fn merge_users(catalog: &mut Catalog, remote: &[UserRecord], site: Site) -> Vec<UserRecord> {
+    let newer: Vec<_> = remote.iter().filter(|record| users::is_later_record(catalog, record, site)).cloned().collect();
     let before = catalog.clone();
     for record in newer.iter().filter(|record| record.dropped_ms > dropped_ms(&before, &record.state.name)) {
         catalog.users.remove(&record.state.name);
@@ -168,16 +168,16 @@ fn merge_users(catalog: &mut Catalog, theirs: &[UserRecord], site: Site) -> Vec<
 }
 
 /// Merges the cluster-wide rights of one user, and returns whether anything changed.
-fn merge_role(catalog: &mut Catalog, name: &str, theirs: &DatedRole, site: Site) -> bool {
-    let own = dated_role(catalog, name);
-    let mut access = RoleAccess { restricted: own.access.restricted, ..theirs.access.clone() };
-    access.member_of.retain(|role| is_same_role(catalog, role, theirs.time_ms));
-    let wins = is_later((&access, theirs.time_ms), (&own.access, own.time_ms), site);
+fn merge_role(catalog: &mut Catalog, name: &str, remote: &DatedRole, site: Site) -> bool {
+    let local = dated_role(catalog, name);
+    let mut access = RoleAccess { restricted: local.access.restricted, ..remote.access.clone() };
+    access.member_of.retain(|role| is_same_role(catalog, role, remote.time_ms));
+    let wins = is_later((&access, remote.time_ms), (&local.access, local.time_ms), site);
     if wins {
         *catalog.access.role_mut(name) = access;
-        Arc::make_mut(&mut catalog.access_times.roles).insert(name.to_owned(), theirs.time_ms);
+        Arc::make_mut(&mut catalog.access_times.roles).insert(name.to_owned(), remote.time_ms);
     }
-    let restricts = theirs.access.restricted && !own.access.restricted;
+    let restricts = remote.access.restricted && !local.access.restricted;
     if restricts {
         catalog.access.role_mut(name).restricted = true;
     }
@@ -194,11 +194,11 @@ struct AclMerger<'a> {
 
 impl AclMerger<'_> {
     /// Returns an entry with local ids, or `None` if its object does not exist here.
-    fn translate(&self, (theirs, entry, time_ms): &(Object, AclEntry, i64)) -> Option<(Object, AclEntry, i64)> {
-        let mut object = theirs.translate(|suid| Some(self.mappings.get(&suid)?.local))?;
+    fn translate(&self, (remote, entry, time_ms): &(Object, AclEntry, i64)) -> Option<(Object, AclEntry, i64)> {
+        let mut object = remote.translate(|suid| Some(self.mappings.get(&suid)?.local))?;
         let mut entry = entry.clone();
         let mut is_incomplete = false;
-        if let (Object::Relation(suid) | Object::Sequence(suid, _), AclEntry::Grant(_, grant)) = (theirs, &mut entry) {
+        if let (Object::Relation(suid) | Object::Sequence(suid, _), AclEntry::Grant(_, grant)) = (remote, &mut entry) {
             let mut mapping = self.mappings.get(suid)?;
             if let Some(topic) =
                 self.database.relations.get_by_suid(mapping.local).filter(|record| record.topic().is_some())
@@ -221,22 +221,22 @@ impl AclMerger<'_> {
     }
 
     /// Merges one owner or grant, and returns whether anything changed.
-    fn merge_entry(&self, catalog: &mut Catalog, theirs: &(Object, AclEntry, i64)) -> bool {
-        let Some((object, entry, time_ms)) = self.translate(theirs) else { return false };
+    fn merge_entry(&self, catalog: &mut Catalog, remote: &(Object, AclEntry, i64)) -> bool {
+        let Some((object, entry, time_ms)) = self.translate(remote) else { return false };
         let (AclEntry::Owner(name) | AclEntry::Grant(name, _)) = &entry;
         let id = self.database.id;
         let key = (object, matches!(entry, AclEntry::Grant(..)).then(|| name.clone()));
-        let (own, own_ms) = dated_entry(catalog, id, &key);
+        let (local, local_ms) = dated_entry(catalog, id, &key);
         let lacks_creator =
             matches!(&key.0, Object::Defaults { creator, .. } if !is_same_role(catalog, creator, time_ms));
         if lacks_creator
             || !is_same_role(catalog, name, time_ms)
-            || !is_later((&entry, time_ms), (&own, own_ms), self.site)
+            || !is_later((&entry, time_ms), (&local, local_ms), self.site)
         {
             return false;
         }
-        if let (Object::Database, AclEntry::Owner(previous)) = (&key.0, &own)
-            && own != entry
+        if let (Object::Database, AclEntry::Owner(previous)) = (&key.0, &local)
+            && local != entry
             && catalog.principal(previous).is_restricted()
         {
             // The views of the previous owner must not start to read as the new one.

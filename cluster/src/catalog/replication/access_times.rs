@@ -67,15 +67,15 @@ pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
     if has_other_users {
         Arc::make_mut(&mut times.roles).retain(|name, _| exists(name));
     }
-    times.databases.retain(|id, own| {
+    times.databases.retain(|id, entry_times| {
         let Some(database) = catalog.database_by_id(*id) else { return false };
         if has_other_users || old.database_by_id(*id).is_none_or(|before| !Arc::ptr_eq(before, database)) {
             let views: BTreeSet<Suid> = database.views.values().map(|view| view.suid).collect();
-            Arc::make_mut(own).retain(|(object, grantee), _| {
+            Arc::make_mut(entry_times).retain(|(object, grantee), _| {
                 grantee.as_ref().is_none_or(exists) && object.exists_in(database, &|suid| views.contains(&suid))
             });
         }
-        !own.is_empty()
+        !entry_times.is_empty()
     });
     catalog.access_times = times;
 }

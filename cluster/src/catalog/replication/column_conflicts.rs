@@ -17,18 +17,18 @@ pub(super) type DatedRelation = (Relation, RelationDates);
 /// Renames one column of each conflicting pair, and returns the new names. `mapping` has the columns that both sites
 /// already share.
 pub(super) fn rename_conflicts(
-    own: &mut DatedRelation,
-    theirs: &mut DatedRelation,
+    local: &mut DatedRelation,
+    remote: &mut DatedRelation,
     mapping: &BTreeMap<ColumnId, ColumnId>,
 ) -> Vec<String> {
-    if own.0.kind != RelationKind::Super || own.0.columns[0].name != COLLECTOR_KEY {
+    if local.0.kind != RelationKind::Super || local.0.columns[0].name != COLLECTOR_KEY {
         return Vec::new();
     }
-    let local = list_columns(&own.0, |id| mapping.values().all(|local| *local != id));
+    let local_columns = list_columns(&local.0, |id| mapping.values().all(|mapped| *mapped != id));
     let mut renamed = Vec::new();
-    for (name, there) in list_columns(&theirs.0, |id| !mapping.contains_key(&id)) {
-        let Some(here) = local.get(&name).filter(|here| !here.can_merge(&there)) else { continue };
-        renamed.push(if here.rank() < there.rank() { here.rename(own) } else { there.rename(theirs) });
+    for (name, there) in list_columns(&remote.0, |id| !mapping.contains_key(&id)) {
+        let Some(here) = local_columns.get(&name).filter(|here| !here.can_merge(&there)) else { continue };
+        renamed.push(if here.rank() < there.rank() { here.rename(local) } else { there.rename(remote) });
     }
     renamed
 }

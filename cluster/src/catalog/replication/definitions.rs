@@ -65,24 +65,23 @@ impl SourceDefinitions {
         }
     }
 
-    /// Compares the source cluster's schema with the local database `own`, and returns the objects to drop and to
-    /// merge.
+    /// Compares the source cluster's schema with the local `database`, and returns the objects to drop and to merge.
     ///
     /// If the source has dropped a plain table that this cluster took over by force, the result has a conflict instead
     /// of a drop, so that the rows written here since the takeover are not deleted.
     pub(crate) fn diff(
         &self,
         catalog: &Catalog,
-        own: &Database,
-        twins: &BTreeMap<Suid, RelationMapping>,
+        database: &Database,
+        mappings: &BTreeMap<Suid, RelationMapping>,
     ) -> SchemaDiff {
-        let (drops, mut joined) = diff_schemas(own, twins, &self.schema);
-        let is_taken_over = |suid: Suid| catalog.ownership(own.id, suid).dispute.is_some();
+        let (drops, mut joined) = diff_schemas(database, mappings, &self.schema);
+        let is_taken_over = |suid: Suid| catalog.ownership(database.id, suid).dispute.is_some();
         let (kept, drops): (Vec<_>, Vec<_>) = drops
             .into_iter()
             .partition(|(_, drop)| matches!(drop, CatalogChange::DropRelation { suid } if is_taken_over(*suid)));
         joined.retain(|joined| match joined {
-            SourceSchemaChange::Drop(suid) => !twins.get(suid).is_some_and(|twin| is_taken_over(twin.local)),
+            SourceSchemaChange::Drop(suid) => !mappings.get(suid).is_some_and(|mapping| is_taken_over(mapping.local)),
             _ => true,
         });
         let describe = |(name, _): (String, _)| {
@@ -100,14 +99,16 @@ impl SourceDefinitions {
     /// without a local counterpart come last.
     pub(crate) fn split_into_batches(
         &self,
-        own: &Database,
-        twins: &BTreeMap<Suid, RelationMapping>,
+        database: &Database,
+        mappings: &BTreeMap<Suid, RelationMapping>,
         mut joined: Vec<SourceSchemaChange>,
     ) -> Vec<SchemaChanges> {
         let turn = |joined: &SourceSchemaChange| match joined {
             SourceSchemaChange::Drop(_) => 0,
-            SourceSchemaChange::Relation(theirs, taken) => match twins.get(&theirs.suid).or(taken.as_ref()) {
-                Some(twin) => u8::from(own.relations.get_by_suid(twin.local).is_none_or(|own| own.name == theirs.name)),
+            SourceSchemaChange::Relation(remote, taken) => match mappings.get(&remote.suid).or(taken.as_ref()) {
+                Some(mapping) => u8::from(
+                    database.relations.get_by_suid(mapping.local).is_none_or(|local| local.name == remote.name),
+                ),
                 None => 2,
             },
             SourceSchemaChange::View(..) => 3,
@@ -122,9 +123,9 @@ impl SourceDefinitions {
                 columns = 0;
             }
             match &joined {
-                SourceSchemaChange::Relation(theirs, _) => {
-                    columns += theirs.columns.len() + theirs.tags.len();
-                    step.dates.extend(self.dates.get(&theirs.suid).map(|dates| (theirs.suid, Arc::clone(dates))));
+                SourceSchemaChange::Relation(remote, _) => {
+                    columns += remote.columns.len() + remote.tags.len();
+                    step.dates.extend(self.dates.get(&remote.suid).map(|dates| (remote.suid, Arc::clone(dates))));
                 }
                 SourceSchemaChange::View(view, _) => columns += view.query.len() / 64 + 1,
                 SourceSchemaChange::Drop(_) => {}
@@ -143,14 +144,14 @@ impl SourceDefinitions {
     /// merged into `catalog`.
     pub(crate) fn shared_tables<'a>(&'a self, catalog: &'a Catalog, id: DatabaseId) -> Vec<SharedTable<'a>> {
         let Some((database, inbound)) = catalog.database_by_id(id).zip(catalog.inbound(id)) else { return Vec::new() };
-        let plain = self.schema.database.relations.values().filter(|theirs| !theirs.is_time_series());
-        let shared = plain.filter_map(|theirs| {
-            let twin = inbound.mappings.get(&theirs.suid)?;
-            let own = database.relations.get_by_suid(twin.local)?;
-            let record = self.owners.get(&theirs.suid).copied();
+        let plain = self.schema.database.relations.values().filter(|remote| !remote.is_time_series());
+        let shared = plain.filter_map(|remote| {
+            let mapping = inbound.mappings.get(&remote.suid)?;
+            let local = database.relations.get_by_suid(mapping.local)?;
+            let record = self.owners.get(&remote.suid).copied();
             Some(SharedTable {
-                own,
-                theirs,
+                own: local,
+                theirs: remote,
                 record: record.unwrap_or(Ownership::new(self.schema.cluster, TableRole::Original)),
             })
         });
@@ -165,32 +166,33 @@ impl SourceDefinitions {
         let cluster = catalog.cluster_id;
         let shared = self.shared_tables(catalog, id);
         let mut step = self.empty_batch();
-        for SharedTable { own, theirs, record } in &shared {
+        for SharedTable { own: local, theirs: remote, record } in &shared {
             // In an active-active pair both clusters decide, and they must agree: the older table remains the original.
-            let is_younger = (own.created_ms, cluster) > (theirs.created_ms, self.schema.cluster);
-            let from = catalog.ownership(id, own.suid);
+            let is_younger = (local.created_ms, cluster) > (remote.created_ms, self.schema.cluster);
+            let from = catalog.ownership(id, local.suid);
             let to = reconcile(cluster, from, *record, is_younger || catalog.outbound(id).is_none());
-            step.transfers.extend((to != from).then_some(OwnershipTransfer { suid: own.suid, from, to }));
+            step.transfers.extend((to != from).then_some(OwnershipTransfer { suid: local.suid, from, to }));
         }
-        let twins = &catalog.inbound(id)?.mappings;
-        let paired: BTreeSet<Suid> = twins.values().map(|twin| twin.local).collect();
+        let mappings = &catalog.inbound(id)?.mappings;
+        let paired: BTreeSet<Suid> = mappings.values().map(|mapping| mapping.local).collect();
         // A table that the source no longer has belongs to this cluster alone, unless its DROP is disputed.
         let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
         for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !paired.contains(suid)) {
             let term = from.term + u64::from(from.role != TableRole::Original);
             let to = Ownership { term, ..Ownership::new(cluster, TableRole::Original) };
-            let is_gone = |(_, own): (_, &Arc<Relation>)| !self.schema.database.relations.contains_key(&own.name);
+            let is_gone =
+                |(_, relation): (_, &Arc<Relation>)| !self.schema.database.relations.contains_key(&relation.name);
             if to != from && catalog.relation(suid).is_some_and(is_gone) {
                 step.transfers.push(OwnershipTransfer { suid, from, to });
             }
         }
-        let counters = Counter::load_all(&self.serials).into_iter().filter_map(|((suid, column), theirs)| {
-            let twin = twins.get(&suid).filter(|twin| shared.contains(&twin.local))?;
-            let key = (twin.local, *twin.columns.get(&column)?);
-            let Some(own) = Counter::load(&catalog.serials, key) else { return Some(theirs.entries(key)) };
+        let counters = Counter::load_all(&self.serials).into_iter().filter_map(|((suid, column), remote)| {
+            let mapping = mappings.get(&suid).filter(|mapping| shared.contains(&mapping.local))?;
+            let key = (mapping.local, *mapping.columns.get(&column)?);
+            let Some(local) = Counter::load(&catalog.serials, key) else { return Some(remote.entries(key)) };
             // After a forced takeover, a restart on the former owner must not repeat the values taken here.
-            let is_owner = catalog.ownership(id, twin.local).role == TableRole::Original;
-            theirs.is_newer_than(own).then(|| if is_owner { theirs.skip_past(own) } else { theirs }.entries(key))
+            let is_owner = catalog.ownership(id, mapping.local).role == TableRole::Original;
+            remote.is_newer_than(local).then(|| if is_owner { remote.skip_past(local) } else { remote }.entries(key))
         });
         step.serials = counters.flatten().collect();
         (!step.transfers.is_empty() || !step.serials.is_empty()).then_some(step)

@@ -18,7 +18,7 @@ fn local_lifetime(catalog: &Catalog, id: DatabaseId, suid: Suid) -> DatedLifetim
 /// Removed settings are included, so that the removal is replicated.
 pub(crate) fn list(catalog: &Catalog, database: &Database) -> Vec<DatedLifetime> {
     let all = database.relations.values().map(|relation| local_lifetime(catalog, database.id, relation.suid));
-    all.filter(|own| own.lifetime.is_some() || own.time_ms > 0).collect()
+    all.filter(|dated| dated.lifetime.is_some() || dated.time_ms > 0).collect()
 }
 
 /// Returns whether the partner cluster's TTL or KEEP setting for a relation is newer than the local one, and should
@@ -30,12 +30,12 @@ pub(crate) fn is_later(catalog: &Catalog, id: DatabaseId, theirs: &DatedLifetime
         return false;
     }
     // Both clusters break a tie in the same way: the longer lifetime wins.
-    let rank = |of: &DatedLifetime| {
-        let length = of.lifetime.map(|lifetime| match lifetime {
+    let rank = |dated: &DatedLifetime| {
+        let length = dated.lifetime.map(|lifetime| match lifetime {
             Lifetime::KeepMinutes(minutes) => minutes,
             Lifetime::Ttl(ttl) => ttl.days,
         });
-        (of.time_ms, length)
+        (dated.time_ms, length)
     };
     rank(theirs) > rank(&local_lifetime(catalog, id, theirs.suid))
 }
@@ -45,9 +45,9 @@ pub(super) fn apply_newer(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[Da
     let suids: BTreeSet<Suid> = database(catalog, id)?.relations.values().map(|relation| relation.suid).collect();
     for theirs in lifetimes {
         if suids.contains(&theirs.suid) && is_later(catalog, id, theirs) {
-            let own = &mut catalog.presets.databases.entry(id).or_default().lifetimes;
-            own.remove(&theirs.suid);
-            own.extend(theirs.lifetime.map(|lifetime| (theirs.suid, lifetime)));
+            let lifetimes = &mut catalog.presets.databases.entry(id).or_default().lifetimes;
+            lifetimes.remove(&theirs.suid);
+            lifetimes.extend(theirs.lifetime.map(|lifetime| (theirs.suid, lifetime)));
             catalog.lifetimes_ms.insert(theirs.suid, theirs.time_ms);
         }
     }

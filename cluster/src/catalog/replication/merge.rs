@@ -72,54 +72,55 @@ impl<'a> SchemaMerger<'a> {
     /// Merges each changed relation of the source cluster into the local relation that it is mapped to. Returns the
     /// source's relations that are not mapped yet.
     fn merge_mapped(&mut self) -> Result<Vec<&'a Relation>> {
-        let own = Arc::clone(database(self.catalog, self.database)?);
+        let local_database = Arc::clone(database(self.catalog, self.database)?);
         let changes = self.changes;
         let mut merged = Vec::new();
         let mut newcomers = Vec::new();
         for joined in &changes.joined {
-            let (theirs, taken) = match joined {
-                SourceSchemaChange::Relation(theirs, taken) => (&**theirs, taken),
+            let (remote, taken) = match joined {
+                SourceSchemaChange::Relation(remote, taken) => (&**remote, taken),
                 SourceSchemaChange::Drop(suid) => {
                     self.mappings.remove(suid);
                     continue;
                 }
                 SourceSchemaChange::View(..) => continue,
             };
-            let Some(twin) = schema_mapping::combine_mappings(self.mappings.get(&theirs.suid), taken.as_ref()) else {
-                newcomers.push(theirs);
+            let Some(mapping) = schema_mapping::combine_mappings(self.mappings.get(&remote.suid), taken.as_ref())
+            else {
+                newcomers.push(remote);
                 continue;
             };
             // A locally dropped relation stays dropped. A conflicting one keeps its old version, so that it is retried.
-            let own = own.relations.get_by_suid(twin.local);
-            let version = if own.is_some() { twin.version } else { theirs.version };
-            self.mappings.insert(theirs.suid, RelationMapping { version, ..twin.clone() });
-            match own.map(|own| self.merge(own, theirs, twin)).transpose() {
-                Ok(one) => merged.extend(one),
+            let local = local_database.relations.get_by_suid(mapping.local);
+            let version = if local.is_some() { mapping.version } else { remote.version };
+            self.mappings.insert(remote.suid, RelationMapping { version, ..mapping.clone() });
+            match local.map(|local| self.merge(local, remote, mapping)).transpose() {
+                Ok(result) => merged.extend(result),
                 Err(conflict) => self.conflicts.push(conflict),
             }
         }
-        while let Some(at) = blocked_rename(&own, &merged) {
+        while let Some(at) = blocked_rename(&local_database, &merged) {
             self.conflicts.push(name_in_use_error(&merged.swap_remove(at).relation.name));
         }
-        for one in &merged {
-            database_mut(self.catalog, self.database)?.relations.remove(&one.old_name);
+        for result in &merged {
+            database_mut(self.catalog, self.database)?.relations.remove(&result.old_name);
         }
-        merged.into_iter().try_for_each(|one| self.store(one))?;
+        merged.into_iter().try_for_each(|result| self.store(result))?;
         Ok(newcomers)
     }
 
     fn add_relations(&mut self, newcomers: &[&Relation], stamp_ms: i64) -> Result<()> {
-        let paired: BTreeSet<Suid> = self.mappings.values().map(|twin| twin.local).collect();
-        for theirs in newcomers {
+        let paired: BTreeSet<Suid> = self.mappings.values().map(|mapping| mapping.local).collect();
+        for remote in newcomers {
             let owner = database(self.catalog, self.database)?;
-            let merged = match owner.relations.get(&theirs.name) {
-                Some(own) if paired.contains(&own.suid) => Err(name_in_use_error(&own.name)),
-                Some(own) => map_by_name(own, theirs).and_then(|twin| self.merge(own, theirs, twin)),
-                None if owner.views.contains_key(&theirs.name) => Err(name_in_use_error(&theirs.name)),
-                None if owner.relations.get_by_series(theirs.series()).is_some() => {
-                    Err(conflict_error(&theirs.name, "another table on this cluster was created under the same name"))
+            let merged = match owner.relations.get(&remote.name) {
+                Some(local) if paired.contains(&local.suid) => Err(name_in_use_error(&local.name)),
+                Some(local) => map_by_name(local, remote).and_then(|mapping| self.merge(local, remote, mapping)),
+                None if owner.views.contains_key(&remote.name) => Err(name_in_use_error(&remote.name)),
+                None if owner.relations.get_by_series(remote.series()).is_some() => {
+                    Err(conflict_error(&remote.name, "another table on this cluster was created under the same name"))
                 }
-                None => self.create(theirs, stamp_ms),
+                None => self.create(remote, stamp_ms),
             };
             match merged {
                 Ok(merged) => self.store(merged)?,
@@ -132,79 +133,97 @@ impl<'a> SchemaMerger<'a> {
     fn add_views(&mut self) {
         for joined in &self.changes.joined {
             let SourceSchemaChange::View(view, taken) = joined else { continue };
-            let own = self.mappings.get(&view.suid).map(|twin| twin.local).or(*taken);
-            match own.map_or_else(|| schema_mapping::merge_view(self.catalog, self.database, view), Ok) {
-                Ok(own) => {
-                    drop(self.mappings.insert(view.suid, RelationMapping { local: own, ..RelationMapping::default() }))
+            let local = self.mappings.get(&view.suid).map(|mapping| mapping.local).or(*taken);
+            match local.map_or_else(|| schema_mapping::merge_view(self.catalog, self.database, view), Ok) {
+                Ok(local) => {
+                    drop(self.mappings.insert(view.suid, RelationMapping { local, ..RelationMapping::default() }))
                 }
                 Err(conflict) => self.conflicts.push(conflict),
             }
         }
     }
 
-    fn source_times(&self, theirs: &Relation) -> RelationDates {
-        modification_times::with_defaults(theirs, self.changes.dates.get(&theirs.suid), self.source)
+    fn source_times(&self, remote: &Relation) -> RelationDates {
+        modification_times::with_defaults(remote, self.changes.dates.get(&remote.suid), self.source)
     }
 
-    fn merge(&self, own: &Relation, theirs: &Relation, mut twin: RelationMapping) -> Result<MergedRelation> {
+    fn merge(
+        &self,
+        local_relation: &Relation,
+        remote_relation: &Relation,
+        mut mapping: RelationMapping,
+    ) -> Result<MergedRelation> {
         // The time of the last ALTER is only a fallback for changes without their own modification time, such as those
         // made by an older version.
-        let is_later = schema_mapping::is_later(self.catalog, self.database, theirs.altered_ms, own.altered_ms);
-        let is_copy = self.catalog.ownership(self.database, own.suid).role != TableRole::Original;
-        let properties = PropertyMerge::new(own, theirs, &twin.columns, is_copy);
-        let (local, remote) = properties.as_ref().map_or((own, theirs), |prepared| (&prepared.own, &prepared.theirs));
+        let is_later = schema_mapping::is_later(
+            self.catalog,
+            self.database,
+            remote_relation.altered_ms,
+            local_relation.altered_ms,
+        );
+
+        let is_copy = self.catalog.ownership(self.database, local_relation.suid).role != TableRole::Original;
+        let properties = PropertyMerge::new(local_relation, remote_relation, &mapping.columns, is_copy);
+        let (local, remote) =
+            properties.as_ref().map_or((local_relation, remote_relation), |prepared| (&prepared.own, &prepared.theirs));
+
         let mut here = (local.clone(), modification_times::for_relation(self.catalog, local));
         let mut there = (remote.clone(), self.source_times(remote));
         let renamed = match self.catalog.level {
-            model::feature_level::TAKEOVERS.. => rename_conflicts(&mut here, &mut there, &twin.columns),
+            model::feature_level::TAKEOVERS.. => rename_conflicts(&mut here, &mut there, &mapping.columns),
             _ => Vec::new(),
         };
-        let mut merged = schema_mapping::merge_relation(&here.0, &there.0, &mut twin.columns, is_later)?;
+
+        let mut merged = schema_mapping::merge_relation(&here.0, &there.0, &mut mapping.columns, is_later)?;
         let [here, there] = [&here, &there].map(|(relation, dates)| RelationVersion { relation, dates });
-        let dates = modification_times::resolve(&mut merged, here, there, &twin.columns);
+        let dates = modification_times::resolve(&mut merged, here, there, &mapping.columns);
         if let Some(properties) = properties {
-            properties.finish(&mut merged, &twin.columns);
+            properties.finish(&mut merged, &mapping.columns);
         }
-        super::streams::merge(&mut merged, own, theirs);
+
+        super::streams::merge(&mut merged, local_relation, remote_relation);
         relation::check_definition(merged.kind, &merged.columns, &merged.tags)
-            .map_err(|error| conflict_error(&theirs.name, error))?;
-        let is_changed = Relation { version: own.version, altered_ms: own.altered_ms, ..merged.clone() } != *own;
-        merged.version = own.version + u32::from(is_changed);
-        twin.version = theirs.version;
+            .map_err(|error| conflict_error(&remote_relation.name, error))?;
+
+        let is_changed =
+            Relation { version: local_relation.version, altered_ms: local_relation.altered_ms, ..merged.clone() }
+                != *local_relation;
+        merged.version = local_relation.version + u32::from(is_changed);
+        mapping.version = remote_relation.version;
         Ok(MergedRelation {
-            source: theirs.suid,
-            mapping: twin,
-            old_name: own.name.clone(),
+            source: remote_relation.suid,
+            mapping,
+            old_name: local_relation.name.clone(),
             relation: merged,
             dates,
             renamed,
         })
     }
 
-    fn create(&mut self, theirs: &Relation, stamp_ms: i64) -> Result<MergedRelation> {
-        relation::check_definition(theirs.kind, &theirs.columns, &theirs.tags)
-            .map_err(|error| conflict_error(&theirs.name, error))?;
-        let (relation, twin) =
-            schema_mapping::copy_relation(theirs, schema_mapping::allocate_suid(self.catalog), stamp_ms);
-        if twin.copy {
+    fn create(&mut self, remote: &Relation, stamp_ms: i64) -> Result<MergedRelation> {
+        relation::check_definition(remote.kind, &remote.columns, &remote.tags)
+            .map_err(|error| conflict_error(&remote.name, error))?;
+        let (relation, mapping) =
+            schema_mapping::copy_relation(remote, schema_mapping::allocate_suid(self.catalog), stamp_ms);
+        if mapping.copy {
             let record = Ownership::new(self.source, TableRole::Copy);
             partner_mut(self.catalog, self.database)?.tables.insert(relation.suid, record);
         }
-        let twin = RelationMapping { version: theirs.version, ..twin };
-        let old_name = theirs.name.clone();
+        let mapping = RelationMapping { version: remote.version, ..mapping };
+        let old_name = remote.name.clone();
         Ok(MergedRelation {
-            source: theirs.suid,
-            mapping: twin,
+            source: remote.suid,
+            mapping,
             old_name,
             relation,
-            dates: self.source_times(theirs),
+            dates: self.source_times(remote),
             renamed: Vec::new(),
         })
     }
 
     fn store(
         &mut self,
-        MergedRelation { source, mapping: twin, relation, dates, renamed, .. }: MergedRelation,
+        MergedRelation { source, mapping, relation, dates, renamed, .. }: MergedRelation,
     ) -> Result<()> {
         for column in renamed {
             let message =
@@ -214,19 +233,20 @@ impl<'a> SchemaMerger<'a> {
         }
         modification_times::store(self.catalog, relation.suid, dates);
         database_mut(self.catalog, self.database)?.relations.insert(relation.name.clone(), Arc::new(relation));
-        self.mappings.insert(source, twin);
+        self.mappings.insert(source, mapping);
         Ok(())
     }
 }
 
 /// Finds a rename that cannot be applied, because the new name would still be taken after all the other renames.
 /// Returns its index in `merged`.
-fn blocked_rename(own: &model::catalog::Database, merged: &[MergedRelation]) -> Option<usize> {
-    let vacated: BTreeSet<&String> = merged.iter().map(|one| &one.old_name).collect();
-    let kept = merged.iter().filter(|one| one.relation.name == one.old_name);
-    let mut claimed: BTreeSet<&String> = kept.map(|one| &one.old_name).collect();
+fn blocked_rename(database: &model::catalog::Database, merged: &[MergedRelation]) -> Option<usize> {
+    let vacated: BTreeSet<&String> = merged.iter().map(|result| &result.old_name).collect();
+    let kept = merged.iter().filter(|result| result.relation.name == result.old_name);
+    let mut claimed: BTreeSet<&String> = kept.map(|result| &result.old_name).collect();
     merged.iter().position(|MergedRelation { old_name, relation: Relation { name, .. }, .. }| {
-        let is_in_use = own.views.contains_key(name) || (own.relations.contains_key(name) && !vacated.contains(name));
+        let is_in_use =
+            database.views.contains_key(name) || (database.relations.contains_key(name) && !vacated.contains(name));
         name != old_name && (is_in_use || !claimed.insert(name))
     })
 }
@@ -237,23 +257,25 @@ fn name_in_use_error(name: &str) -> Error {
 
 /// Pairs a local relation with the source cluster's relation of the same name, when each cluster has created its own.
 /// Fails if their definitions are incompatible.
-fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
-    if own.kind != RelationKind::Plain || theirs.kind != RelationKind::Plain {
-        return schema_mapping::map_by_name(own, theirs);
+fn map_by_name(local: &Relation, remote: &Relation) -> Result<RelationMapping> {
+    if local.kind != RelationKind::Plain || remote.kind != RelationKind::Plain {
+        return schema_mapping::map_by_name(local, remote);
     }
     let constraints = |relation: &Relation| -> BTreeSet<_> {
         let columns = relation.columns.iter().filter(|column| !column.nullable || column.default.is_some());
         let is_key = |id| relation.primary_key.contains(id);
-        columns.map(|of| (of.name.clone(), of.nullable, of.default.clone(), is_key(&of.id))).collect()
+        columns
+            .map(|column| (column.name.clone(), column.nullable, column.default.clone(), is_key(&column.id)))
+            .collect()
     };
-    if own.series() != theirs.series() {
+    if local.series() != remote.series() {
         return Err(conflict_error(
-            &own.name,
+            &local.name,
             "it was created by another version, with another placement or under another name on the source",
         ));
     }
-    if constraints(own) != constraints(theirs) {
-        return Err(conflict_error(&own.name, "it has a different PRIMARY KEY, NOT NULL or DEFAULT on the source"));
+    if constraints(local) != constraints(remote) {
+        return Err(conflict_error(&local.name, "it has a different PRIMARY KEY, NOT NULL or DEFAULT on the source"));
     }
-    Ok(RelationMapping { local: own.suid, ..RelationMapping::default() })
+    Ok(RelationMapping { local: local.suid, ..RelationMapping::default() })
 }

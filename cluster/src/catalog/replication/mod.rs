@@ -46,6 +46,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ReplicationChange, stamp_ms:
     if catalog.is_standby() {
         return Err(standby::read_only_error());
     }
+
     match change {
         ReplicationChange::Create(name, replica) => {
             limits::check_name("replica", name, limits::DATABASE_NAME_BYTES)?;
@@ -125,7 +126,10 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
     let is_gone = |vgroup: &VgroupId| *vgroup != VgroupId::MNODE && !catalog.vgroups.contains_key(vgroup);
     for paired in replication.pairs.values_mut() {
         if paired.inbound.iter().any(|inbound| inbound.notes.keys().any(is_gone)) {
-            Arc::make_mut(paired).inbound.iter_mut().for_each(|own| own.notes.retain(|vgroup, _| !is_gone(vgroup)));
+            Arc::make_mut(paired)
+                .inbound
+                .iter_mut()
+                .for_each(|inbound| inbound.notes.retain(|vgroup, _| !is_gone(vgroup)));
         }
     }
 }
@@ -153,7 +157,12 @@ pub(crate) fn inbound_links<'a>(
 /// Returns the database that an inbound or outbound link belongs to.
 pub(crate) fn database_of_link(catalog: &Catalog, link: u64) -> Option<DatabaseId> {
     let has = |paired: &DatabaseLinks| {
-        paired.inbound.iter().map(|of| of.link).chain(paired.outbound.iter().map(|of| of.link)).any(|of| of == link)
+        paired
+            .inbound
+            .iter()
+            .map(|inbound| inbound.link)
+            .chain(paired.outbound.iter().map(|outbound| outbound.link))
+            .any(|id| id == link)
     };
     catalog.replication.pairs.iter().find(|(_, paired)| has(paired)).map(|(id, _)| *id)
 }

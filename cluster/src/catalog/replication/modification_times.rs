@@ -76,7 +76,7 @@ fn times_after_alter(
     RelationDates {
         name_ms: date(before.name != after.name, dates.name_ms),
         comment_ms: date(before.comment != after.comment, dates.comment_ms),
-        columns: all_columns(after).map(|own| (own.id, column(own))).collect(),
+        columns: all_columns(after).map(|current| (current.id, column(current))).collect(),
     }
 }
 
@@ -89,38 +89,43 @@ pub(super) struct RelationVersion<'a> {
 
 /// Sets `merged` to the more recently modified of two values, and returns that time. Leaves `merged` unchanged if the
 /// times are equal.
-fn keep_later<T: Clone>(merged: &mut T, (own, own_ms): (&T, i64), (theirs, their_ms): (&T, i64)) -> i64 {
-    match own_ms.cmp(&their_ms) {
-        Ordering::Greater => merged.clone_from(own),
-        Ordering::Less => merged.clone_from(theirs),
+fn keep_later<T: Clone>(merged: &mut T, (local, local_ms): (&T, i64), (remote, remote_ms): (&T, i64)) -> i64 {
+    match local_ms.cmp(&remote_ms) {
+        Ordering::Greater => merged.clone_from(local),
+        Ordering::Less => merged.clone_from(remote),
         Ordering::Equal => {}
     }
-    own_ms.max(their_ms)
+    local_ms.max(remote_ms)
 }
 
 /// Resolves each name and comment of a merged relation by last-writer-wins, and sorts its columns by creation time.
-/// Returns the merged modification times. `twins` maps the source's column ids to the local ones.
+/// Returns the merged modification times. `column_ids` maps the source's column ids to the local ones.
 pub(super) fn resolve(
     merged: &mut Relation,
-    own: RelationVersion<'_>,
-    theirs: RelationVersion<'_>,
-    twins: &BTreeMap<ColumnId, ColumnId>,
+    local: RelationVersion<'_>,
+    remote: RelationVersion<'_>,
+    column_ids: &BTreeMap<ColumnId, ColumnId>,
 ) -> RelationDates {
-    let here: BTreeMap<ColumnId, (&Column, ColumnDates)> =
-        all_columns(own.relation).map(|column| (column.id, (column, own.dates.columns[&column.id]))).collect();
-    let there: BTreeMap<ColumnId, (&Column, ColumnDates)> = all_columns(theirs.relation)
-        .filter_map(|column| Some((*twins.get(&column.id)?, (column, theirs.dates.columns[&column.id]))))
+    let local_columns: BTreeMap<ColumnId, (&Column, ColumnDates)> =
+        all_columns(local.relation).map(|column| (column.id, (column, local.dates.columns[&column.id]))).collect();
+    let remote_columns: BTreeMap<ColumnId, (&Column, ColumnDates)> = all_columns(remote.relation)
+        .filter_map(|column| Some((*column_ids.get(&column.id)?, (column, remote.dates.columns[&column.id]))))
         .collect();
+
     let mut columns = BTreeMap::new();
     for column in merged.columns.iter_mut().chain(&mut merged.tags) {
-        let dates = match (here.get(&column.id), there.get(&column.id)) {
-            (Some((own, here)), Some((theirs, there))) => ColumnDates {
-                rank: here.rank.min(there.rank),
-                name_ms: keep_later(&mut column.name, (&own.name, here.name_ms), (&theirs.name, there.name_ms)),
+        let dates = match (local_columns.get(&column.id), remote_columns.get(&column.id)) {
+            (Some((local, local_dates)), Some((remote, remote_dates))) => ColumnDates {
+                rank: local_dates.rank.min(remote_dates.rank),
+                name_ms: keep_later(
+                    &mut column.name,
+                    (&local.name, local_dates.name_ms),
+                    (&remote.name, remote_dates.name_ms),
+                ),
                 compression_ms: keep_later(
                     &mut column.compression,
-                    (&own.compression, here.compression_ms),
-                    (&theirs.compression, there.compression_ms),
+                    (&local.compression, local_dates.compression_ms),
+                    (&remote.compression, remote_dates.compression_ms),
                 ),
             },
             (Some((_, dates)), None) | (None, Some((_, dates))) => *dates,
@@ -128,6 +133,8 @@ pub(super) fn resolve(
         };
         columns.insert(column.id, dates);
     }
+
+    // Both clusters must arrive at the same order: the key columns first, and then the others by their creation.
     for list in [&mut merged.columns, &mut merged.tags] {
         list.sort_by_key(|column| {
             (
@@ -137,14 +144,15 @@ pub(super) fn resolve(
             )
         });
     }
-    let here = own.relation;
-    let there = theirs.relation;
+
+    let here = local.relation;
+    let there = remote.relation;
     RelationDates {
-        name_ms: keep_later(&mut merged.name, (&here.name, own.dates.name_ms), (&there.name, theirs.dates.name_ms)),
+        name_ms: keep_later(&mut merged.name, (&here.name, local.dates.name_ms), (&there.name, remote.dates.name_ms)),
         comment_ms: keep_later(
             &mut merged.comment,
-            (&here.comment, own.dates.comment_ms),
-            (&there.comment, theirs.dates.comment_ms),
+            (&here.comment, local.dates.comment_ms),
+            (&there.comment, remote.dates.comment_ms),
         ),
         columns,
     }

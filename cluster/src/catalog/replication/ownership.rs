@@ -51,8 +51,9 @@ pub(super) fn apply(catalog: &mut Catalog, database: DatabaseId, transfers: &[Ow
 /// Each plain table without an ownership record gets one with term 1. The higher term wins a conflict. So this cluster
 /// remains the writer if the lost cluster returns with a table of the same name.
 pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseId) {
-    let relations = catalog.database_by_id(database).into_iter().flat_map(|own| own.relations.values());
-    let plain: Vec<Suid> = relations.filter(|own| !own.is_time_series()).map(|own| own.suid).collect();
+    let relations = catalog.database_by_id(database).into_iter().flat_map(|database| database.relations.values());
+    let plain: Vec<Suid> =
+        relations.filter(|relation| !relation.is_time_series()).map(|relation| relation.suid).collect();
     let first = Ownership { term: 1, ..Ownership::new(catalog.cluster_id, TableRole::Original) };
     let Ok(partner) = partner_mut(catalog, database) else { return };
     for suid in plain {
@@ -62,31 +63,31 @@ pub(super) fn raise_local_table_terms(catalog: &mut Catalog, database: DatabaseI
 
 /// Decides which cluster may write a plain table, and returns the new local ownership record.
 ///
-/// `own` is the local record, and `theirs` is the source cluster's. Each has a term, a counter that grows when the
+/// `local` is the local record, and `remote` is the source cluster's. Each has a term, a counter that grows when the
 /// table changes owner. The higher term wins. If both clusters write the table and the terms are equal, the source wins
 /// only if `yields` is true.
-pub(super) fn reconcile(cluster: u64, own: Ownership, theirs: Ownership, yields: bool) -> Ownership {
-    if own.writer == theirs.writer {
-        let dispute = match (own.role, theirs.role) {
+pub(super) fn reconcile(cluster: u64, local: Ownership, remote: Ownership, yields: bool) -> Ownership {
+    if local.writer == remote.writer {
+        let dispute = match (local.role, remote.role) {
             (TableRole::Original, TableRole::Diverged) => Some(TableRole::Diverged),
             // The source still claims the table until it has compared its rows.
             (TableRole::Original, TableRole::Unchecked) => Some(TableRole::Original),
             _ => None,
         };
-        let inherited = if theirs.term > own.term { theirs.inherited } else { own.inherited };
-        return Ownership { term: own.term.max(theirs.term), inherited, dispute, ..own };
+        let inherited = if remote.term > local.term { remote.inherited } else { local.inherited };
+        return Ownership { term: local.term.max(remote.term), inherited, dispute, ..local };
     }
-    let both_write = own.role == TableRole::Original && theirs.role == TableRole::Original;
-    let wins_a_tie = if both_write { yields } else { theirs.writer > own.writer };
-    if (theirs.term, wins_a_tie) <= (own.term, false) {
-        return Ownership { dispute: both_write.then_some(TableRole::Original), ..own };
+    let both_write = local.role == TableRole::Original && remote.role == TableRole::Original;
+    let wins_a_tie = if both_write { yields } else { remote.writer > local.writer };
+    if (remote.term, wins_a_tie) <= (local.term, false) {
+        return Ownership { dispute: both_write.then_some(TableRole::Original), ..local };
     }
-    let role = match own.role {
-        _ if theirs.writer == cluster => TableRole::Offered,
+    let role = match local.role {
+        _ if remote.writer == cluster => TableRole::Offered,
         TableRole::Original => TableRole::Unchecked,
         _ => TableRole::Stale(0),
     };
-    Ownership { role, dispute: None, ..theirs }
+    Ownership { role, dispute: None, ..remote }
 }
 
 /// Returns whether a plain table is in conflict: this cluster writes it, but the partner cluster keeps its own version
@@ -98,11 +99,11 @@ pub(crate) fn is_disputed(catalog: &Catalog, database: DatabaseId, suid: Suid) -
 
 /// Returns the ownership record for a table that this cluster takes over by force. `checksum` is the checksum of its
 /// rows.
-pub(crate) fn claim(cluster: u64, own: Ownership, checksum: u64) -> Ownership {
+pub(crate) fn claim(cluster: u64, local: Ownership, checksum: u64) -> Ownership {
     // By keeping a diverged table, the operator has chosen to ignore the other cluster's deletes.
-    let inherited = (own.role != TableRole::Diverged).then_some(checksum);
+    let inherited = (local.role != TableRole::Diverged).then_some(checksum);
     Ownership {
-        term: own.term + 1,
+        term: local.term + 1,
         writer: cluster,
         inherited,
         role: TableRole::Original,
@@ -125,12 +126,12 @@ mod tests {
 
     #[test]
     fn any_two_records_converge_to_one_writer() {
-        let records = |own: u64| {
+        let records = |cluster: u64| {
             let roles = [
-                (own, TableRole::Original),
-                (own, TableRole::Offered),
-                (3 - own, TableRole::Copy),
-                (3 - own, TableRole::Diverged),
+                (cluster, TableRole::Original),
+                (cluster, TableRole::Offered),
+                (3 - cluster, TableRole::Copy),
+                (3 - cluster, TableRole::Diverged),
             ];
             roles
                 .into_iter()

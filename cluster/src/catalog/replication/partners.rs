@@ -14,7 +14,7 @@ use super::{
 /// Applies a change to the record of a partner cluster.
 pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64) -> Result<()> {
     match change {
-        PartnerChange::Begin(beginning) => start_links(catalog, beginning)?,
+        PartnerChange::Begin(start) => start_links(catalog, start)?,
         // Conflicts are reported by the dnode that proposed the change.
         PartnerChange::MergeSchema(link, changes) => drop(merge::apply(catalog, *link, changes, stamp_ms)?),
         PartnerChange::Seen(database, position) => {
@@ -28,8 +28,8 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PartnerChange, stamp_ms: i64
             }
         }
         PartnerChange::Users(records, site) => records.iter().for_each(|one| users::merge_record(catalog, one, *site)),
-        PartnerChange::ReverseReplica(own, theirs) => {
-            drop(catalog.partners.reverse_replicas.insert(own.clone(), theirs.clone()))
+        PartnerChange::ReverseReplica(name, reverse_name) => {
+            drop(catalog.partners.reverse_replicas.insert(name.clone(), reverse_name.clone()))
         }
         PartnerChange::MergeAccess(theirs) => drop(access::merge(catalog, theirs)),
         PartnerChange::MergeSchemaWithAccess(link, step) => drop(access::merge_schema(catalog, *link, step, stamp_ms)?),
@@ -71,35 +71,38 @@ fn ensure_partner(catalog: &mut Catalog, database: DatabaseId, other: RemoteData
     Arc::make_mut(known)
 }
 
-fn start_links(catalog: &mut Catalog, beginning: &LinkStart) -> Result<()> {
-    let LinkStart { database, other, restarts, own_loss, partner_loss, .. } = *beginning;
+fn start_links(catalog: &mut Catalog, start: &LinkStart) -> Result<()> {
+    let LinkStart { database, other, restarts, own_loss, partner_loss, .. } = *start;
     let paired = ensure_paired(catalog, database, other)?;
-    paired.outbound = beginning.outbound.clone().or(paired.outbound.take());
+    paired.outbound = start.outbound.clone().or(paired.outbound.take());
+
     // Both clusters may create the same links concurrently.
-    let known = paired.inbound.as_ref().map(|inbound| inbound.link);
-    let new = beginning.inbound.as_ref().filter(|(link, _)| Some(*link) != known);
-    match (new, paired.inbound.as_mut().filter(|_| restarts)) {
+    let current_link = paired.inbound.as_ref().map(|inbound| inbound.link);
+    let new_inbound = start.inbound.as_ref().filter(|(link, _)| Some(*link) != current_link);
+    match (new_inbound, paired.inbound.as_mut().filter(|_| restarts)) {
         (Some((link, _)), Some(inbound)) => {
             // A cluster that has lost changes reuses their suids, so the old mappings are invalid.
-            let twins =
+            let mappings =
                 if own_loss || partner_loss { Default::default() } else { std::mem::take(&mut inbound.mappings) };
             let replica = inbound.replica.clone();
             let stopped = inbound.stopped;
-            *inbound = Inbound { link: *link, replica, stopped, mappings: twins, ..Inbound::default() };
+            *inbound = Inbound { link: *link, replica, stopped, mappings, ..Inbound::default() };
         }
         (Some((link, replica)), None) => add_inbound_link(catalog, database, other, *link, replica)?,
         (None, _) => {}
     }
+
     let partner = ensure_partner(catalog, database, other);
     if partner_loss {
         (partner.seen, partner.has_lost_rows) = (None, false);
     }
-    if new.is_some() {
-        partner.check = if beginning.needs_check { ContentCheck::Pending(None) } else { ContentCheck::Done };
-    } else if beginning.outbound.is_some() && partner.check != ContentCheck::Done {
+    if new_inbound.is_some() {
+        partner.check = if start.needs_check { ContentCheck::Pending(None) } else { ContentCheck::Done };
+    } else if start.outbound.is_some() && partner.check != ContentCheck::Done {
         // The rows that only this cluster has are replicated now, so the contents must be compared again.
         partner.check = ContentCheck::Pending(None);
     }
+
     for record in partner.tables.values_mut() {
         match record.role {
             // The copy may have rows that the original has lost.
@@ -107,11 +110,12 @@ fn start_links(catalog: &mut Catalog, beginning: &LinkStart) -> Result<()> {
                 (record.role, record.inherited) = (TableRole::Unchecked, None)
             }
             // The initial copy does not replicate deletes.
-            TableRole::Copy if new.is_some() => record.role = TableRole::Stale(0),
+            TableRole::Copy if new_inbound.is_some() => record.role = TableRole::Stale(0),
             _ => {}
         }
     }
-    ownership::apply(catalog, database, &beginning.transfers)
+
+    ownership::apply(catalog, database, &start.transfers)
 }
 
 /// Runs after every catalog change. Adds a [`Partner`] record for each replicated database that lacks one, as happens
@@ -128,7 +132,7 @@ pub(super) fn after_change(catalog: &mut Catalog, change: &CatalogChange) {
             continue;
         }
         let copies = paired.inbound.iter().flat_map(|inbound| inbound.mappings.values()).filter(|twin| twin.copy);
-        let copies: Vec<_> = copies.map(|twin| twin.local).filter(|own| catalog.relation(*own).is_some()).collect();
+        let copies: Vec<_> = copies.map(|twin| twin.local).filter(|suid| catalog.relation(*suid).is_some()).collect();
         let partner = ensure_partner(catalog, id, paired.other);
         (partner.had_inbound, partner.had_outbound) = (partner.had_inbound || takes, partner.had_outbound || gives);
         for suid in copies {

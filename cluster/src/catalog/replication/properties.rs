@@ -22,35 +22,36 @@ impl PropertyMerge {
     /// Prepares a merge. `mapping` maps the other cluster's column ids to local ones. Returns `None` if neither
     /// definition has properties.
     pub(super) fn new(
-        own: &Relation,
-        theirs: &Relation,
+        local: &Relation,
+        remote: &Relation,
         mapping: &BTreeMap<ColumnId, ColumnId>,
         is_copy: bool,
     ) -> Option<Self> {
-        if own.is_time_series() || (own.properties.is_empty() && theirs.properties.is_empty()) {
+        if local.is_time_series() || (local.properties.is_empty() && remote.properties.is_empty()) {
             return None;
         }
-        let [mut own, mut theirs] = [own, theirs].map(|relation| Relation {
+        let [mut local, mut remote] = [local, remote].map(|relation| Relation {
             columns: relation.columns.iter().chain(relation.hidden_columns()).cloned().collect(),
             ..relation.clone()
         });
-        let hidden: Vec<ColumnId> = if is_copy { &own } else { &theirs }.hidden_columns().map(|of| of.id).collect();
-        for there in &mut theirs.columns {
-            let Some(here) = own.columns.iter_mut().find(|here| mapping.get(&there.id) == Some(&here.id)) else {
+        let hidden: Vec<ColumnId> =
+            if is_copy { &local } else { &remote }.hidden_columns().map(|column| column.id).collect();
+        for there in &mut remote.columns {
+            let Some(here) = local.columns.iter_mut().find(|here| mapping.get(&there.id) == Some(&here.id)) else {
                 continue;
             };
             let (copy, original) = if is_copy { (here, there) } else { (there, here) };
             let name = if hidden.contains(&copy.id) { original.name.clone() } else { copy.name.clone() };
             *copy = Column { id: copy.id, name, compression: copy.compression.clone(), ..original.clone() };
         }
-        Some(Self { own, theirs, is_copy })
+        Some(Self { own: local, theirs: remote, is_copy })
     }
 
     /// Gives `merged` the key, the properties and the column order of the original, and hides its hidden columns again.
     pub(super) fn finish(self, merged: &mut Relation, mapping: &BTreeMap<ColumnId, ColumnId>) {
-        let Self { own, theirs, is_copy } = self;
+        let Self { own: local, theirs: remote, is_copy } = self;
         let local_id = |id| mapping.get(&id).copied().filter(|_| is_copy).unwrap_or(id);
-        let mut original = if is_copy { theirs } else { own };
+        let mut original = if is_copy { remote } else { local };
         original.remap_columns(local_id);
         let places: BTreeMap<_, _> = original.columns.iter().map(|column| local_id(column.id)).zip(0_usize..).collect();
         merged.columns.sort_by_key(|column| places.get(&column.id).copied().unwrap_or(usize::MAX));

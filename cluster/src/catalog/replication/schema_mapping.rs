@@ -40,12 +40,12 @@ impl SourceSchema {
     /// Collects the schema of a local database, to be sent to the remote database `sink` that replicates it.
     pub(crate) fn for_sink(catalog: &Catalog, database: &Arc<Database>, sink: RemoteDatabase) -> Self {
         let paired = catalog.replication.pairs.get(&database.id).filter(|paired| paired.other == sink);
-        let twins = paired.and_then(|paired| Some(paired.inbound.as_ref()?.mappings.clone())).unwrap_or_default();
+        let mappings = paired.and_then(|paired| Some(paired.inbound.as_ref()?.mappings.clone())).unwrap_or_default();
         Self {
             cluster: catalog.cluster_id,
             index: catalog.index,
             database: super::streams::for_sink(catalog, database, sink.cluster),
-            mappings: twins,
+            mappings,
         }
     }
 
@@ -65,41 +65,46 @@ fn suids(database: &Database) -> BTreeSet<Suid> {
 /// The first lists the local objects that the source has dropped. Each item is a name and the catalog change that drops
 /// the object. The second lists the source's changes to merge after those drops.
 pub(crate) fn diff_schemas(
-    own: &Database,
-    twins: &BTreeMap<Suid, RelationMapping>,
+    database: &Database,
+    mappings: &BTreeMap<Suid, RelationMapping>,
     schema: &SourceSchema,
 ) -> (Vec<(String, CatalogChange)>, Vec<SourceSchemaChange>) {
-    let theirs = suids(&schema.database);
-    let known = twins.iter().map(|(suid, twin)| (*suid, twin.local));
-    let pairs = known.chain(schema.mappings.iter().map(|(own, twin)| (twin.local, *own)));
-    let (living, dead): (Vec<_>, Vec<_>) = pairs.partition(|(suid, _)| theirs.contains(suid));
-    let living: BTreeSet<Suid> = living.into_iter().map(|(_, own)| own).collect();
-    let dead: BTreeSet<Suid> = dead.into_iter().map(|(_, own)| own).filter(|own| !living.contains(own)).collect();
-    let relations = own.relations.values().filter(|relation| dead.contains(&relation.suid));
+    let remote_suids = suids(&schema.database);
+    let known = mappings.iter().map(|(suid, mapping)| (*suid, mapping.local));
+    let pairs = known.chain(schema.mappings.iter().map(|(id, mapping)| (mapping.local, *id)));
+    let (living, dead): (Vec<_>, Vec<_>) = pairs.partition(|(suid, _)| remote_suids.contains(suid));
+    let living: BTreeSet<Suid> = living.into_iter().map(|(_, id)| id).collect();
+    let dead: BTreeSet<Suid> = dead.into_iter().map(|(_, id)| id).filter(|id| !living.contains(id)).collect();
+    let relations = database.relations.values().filter(|relation| dead.contains(&relation.suid));
     let relations =
         relations.map(|relation| (relation.name.clone(), CatalogChange::DropRelation { suid: relation.suid }));
-    let views = own.views.values().filter(|view| dead.contains(&view.suid));
-    let views =
-        views.map(|view| (view.name.clone(), CatalogChange::DropView { database: own.id, name: view.name.clone() }));
+    let views = database.views.values().filter(|view| dead.contains(&view.suid));
+    let views = views
+        .map(|view| (view.name.clone(), CatalogChange::DropView { database: database.id, name: view.name.clone() }));
 
-    let turned = |(own, twin): (&Suid, &RelationMapping)| {
-        let columns = twin.columns.iter().map(|(own, theirs)| (*theirs, *own)).collect();
-        (twin.local, RelationMapping { local: *own, columns, ..RelationMapping::default() })
+    let turned = |(id, mapping): (&Suid, &RelationMapping)| {
+        let columns = mapping.columns.iter().map(|(id, remote_id)| (*remote_id, *id)).collect();
+        (mapping.local, RelationMapping { local: *id, columns, ..RelationMapping::default() })
     };
     let mut taken: BTreeMap<Suid, RelationMapping> = schema.mappings.iter().map(turned).collect();
     let mut joined: Vec<SourceSchemaChange> =
-        twins.keys().filter(|suid| !theirs.contains(suid)).copied().map(SourceSchemaChange::Drop).collect();
-    let is_news = |of: &&Arc<Relation>| twins.get(&of.suid).is_none_or(|twin| twin.version != of.version);
-    let mut relations_new: Vec<&Arc<Relation>> = schema.database.relations.values().filter(is_news).collect();
+        mappings.keys().filter(|suid| !remote_suids.contains(suid)).copied().map(SourceSchemaChange::Drop).collect();
+    let is_changed = |relation: &&Arc<Relation>| {
+        mappings.get(&relation.suid).is_none_or(|mapping| mapping.version != relation.version)
+    };
+    let mut relations_new: Vec<&Arc<Relation>> = schema.database.relations.values().filter(is_changed).collect();
     // Older relations go first, because a new relation may reuse the old name of a renamed one.
     relations_new.sort_by_key(|relation| relation.suid);
     joined.extend(
-        relations_new.into_iter().map(|of| SourceSchemaChange::Relation(Arc::clone(of), taken.remove(&of.suid))),
+        relations_new
+            .into_iter()
+            .map(|relation| SourceSchemaChange::Relation(Arc::clone(relation), taken.remove(&relation.suid))),
     );
-    let views_new = schema.database.views.values().filter(|view| !twins.contains_key(&view.suid));
-    joined.extend(
-        views_new.map(|view| SourceSchemaChange::View(Arc::clone(view), taken.get(&view.suid).map(|twin| twin.local))),
-    );
+    let views_new = schema.database.views.values().filter(|view| !mappings.contains_key(&view.suid));
+    joined
+        .extend(views_new.map(|view| {
+            SourceSchemaChange::View(Arc::clone(view), taken.get(&view.suid).map(|mapping| mapping.local))
+        }));
     (relations.chain(views).collect(), joined)
 }
 
@@ -124,30 +129,30 @@ pub(crate) fn apply(
     let known = inbound_mut(catalog, link)?;
     check_schema_order(index, known)?;
     known.index = index;
-    let (suid, twin) = match joined {
+    let (suid, mapping) = match joined {
         SourceSchemaChange::Drop(suid) => {
             known.mappings.remove(suid);
             return Ok(());
         }
-        SourceSchemaChange::Relation(theirs, taken) => {
-            let twin = combine_mappings(known.mappings.get(&theirs.suid), taken.as_ref());
+        SourceSchemaChange::Relation(remote, taken) => {
+            let mapping = combine_mappings(known.mappings.get(&remote.suid), taken.as_ref());
             (
-                theirs.suid,
-                RelationMapping { version: theirs.version, ..import_relation(catalog, id, theirs, twin, stamp_ms)? },
+                remote.suid,
+                RelationMapping { version: remote.version, ..import_relation(catalog, id, remote, mapping, stamp_ms)? },
             )
         }
         SourceSchemaChange::View(view, taken) => {
-            let own = known.mappings.get(&view.suid).map(|twin| twin.local).or(*taken);
+            let local = known.mappings.get(&view.suid).map(|mapping| mapping.local).or(*taken);
             (
                 view.suid,
                 RelationMapping {
-                    local: own.map_or_else(|| merge_view(catalog, id, view), Ok)?,
+                    local: local.map_or_else(|| merge_view(catalog, id, view), Ok)?,
                     ..RelationMapping::default()
                 },
             )
         }
     };
-    inbound_mut(catalog, link)?.mappings.insert(suid, twin);
+    inbound_mut(catalog, link)?.mappings.insert(suid, mapping);
     Ok(())
 }
 
@@ -157,11 +162,11 @@ pub(super) fn combine_mappings(
     known: Option<&RelationMapping>,
     taken: Option<&RelationMapping>,
 ) -> Option<RelationMapping> {
-    let mut twin = known.or(taken)?.clone();
-    if let Some(taken) = taken.filter(|taken| taken.local == twin.local) {
-        twin.columns.extend(&taken.columns);
+    let mut mapping = known.or(taken)?.clone();
+    if let Some(taken) = taken.filter(|taken| taken.local == mapping.local) {
+        mapping.columns.extend(&taken.columns);
     }
-    Some(twin)
+    Some(mapping)
 }
 
 /// Returns whether the source cluster's change at `theirs_ms` wins over the local change at `own_ms`. The later change
@@ -185,140 +190,146 @@ pub(super) fn allocate_suid(catalog: &mut Catalog) -> Suid {
 
 /// Creates a view of the source locally, or replaces the local view of that name if the source's is newer. Returns the
 /// local suid.
-pub(super) fn merge_view(catalog: &mut Catalog, id: DatabaseId, theirs: &View) -> Result<Suid> {
+pub(super) fn merge_view(catalog: &mut Catalog, id: DatabaseId, remote: &View) -> Result<Suid> {
     let owner = database(catalog, id)?;
-    if owner.relations.contains_key(&theirs.name) {
-        return Err(conflict_error(&theirs.name, "it is a view on the source and a table on this cluster"));
+    if owner.relations.contains_key(&remote.name) {
+        return Err(conflict_error(&remote.name, "it is a view on the source and a table on this cluster"));
     }
-    let suid = match owner.views.get(&theirs.name) {
-        Some(own) if !is_later(catalog, id, theirs.created_ms, own.created_ms) => return Ok(own.suid),
-        Some(own) => own.suid,
+    let suid = match owner.views.get(&remote.name) {
+        Some(local) if !is_later(catalog, id, remote.created_ms, local.created_ms) => return Ok(local.suid),
+        Some(local) => local.suid,
         None => allocate_suid(catalog),
     };
-    database_mut(catalog, id)?.views.insert(theirs.name.clone(), Arc::new(View { suid, ..theirs.clone() }));
+    database_mut(catalog, id)?.views.insert(remote.name.clone(), Arc::new(View { suid, ..remote.clone() }));
     Ok(suid)
 }
 
 fn import_relation(
     catalog: &mut Catalog,
     id: DatabaseId,
-    theirs: &Relation,
-    twin: Option<RelationMapping>,
+    remote: &Relation,
+    mapping: Option<RelationMapping>,
     stamp_ms: i64,
 ) -> Result<RelationMapping> {
     let owner = Arc::clone(database(catalog, id)?);
-    let own = match &twin {
-        Some(twin) => match owner.relations.get_by_suid(twin.local) {
-            None => return Ok(twin.clone()),
+    let local = match &mapping {
+        Some(mapping) => match owner.relations.get_by_suid(mapping.local) {
+            None => return Ok(mapping.clone()),
             found => found,
         },
-        None => owner.relations.get(&theirs.name),
+        None => owner.relations.get(&remote.name),
     };
-    let (joined, twin) = match own {
-        Some(own) => {
-            let mut twin = twin.map_or_else(|| map_by_name(own, theirs), Ok)?;
-            let is_later = is_later(catalog, id, theirs.altered_ms, own.altered_ms);
-            (merge_relation(own, theirs, &mut twin.columns, is_later)?, twin)
+    let (joined, mapping) = match local {
+        Some(local) => {
+            let mut mapping = mapping.map_or_else(|| map_by_name(local, remote), Ok)?;
+            let is_later = is_later(catalog, id, remote.altered_ms, local.altered_ms);
+            (merge_relation(local, remote, &mut mapping.columns, is_later)?, mapping)
         }
-        None => copy_relation(theirs, allocate_suid(catalog), stamp_ms),
+        None => copy_relation(remote, allocate_suid(catalog), stamp_ms),
     };
     relation::check_definition(joined.kind, &joined.columns, &joined.tags)
-        .map_err(|error| conflict_error(&theirs.name, error))?;
+        .map_err(|error| conflict_error(&remote.name, error))?;
     let owner = database_mut(catalog, id)?;
-    if let Some(own) = own {
-        owner.relations.remove(&own.name);
+    if let Some(local) = local {
+        owner.relations.remove(&local.name);
     }
     relation::check_name_available(owner, &joined.name)
         .map_err(|_| conflict_error(&joined.name, "another object on this cluster has this name"))?;
     owner.relations.insert(joined.name.clone(), Arc::new(joined));
-    Ok(twin)
+    Ok(mapping)
 }
 
 /// Creates the local definition, with the id `suid`, of a relation that only the source cluster has. Also returns the
 /// mapping from the source's ids to the local ones.
-pub(super) fn copy_relation(theirs: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, RelationMapping) {
-    let columns = theirs
+pub(super) fn copy_relation(remote: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, RelationMapping) {
+    let columns = remote
         .columns
         .iter()
-        .chain(&theirs.tags)
-        .chain(theirs.hidden_columns())
+        .chain(&remote.tags)
+        .chain(remote.hidden_columns())
         .map(|column| (column.id, column.id))
         .collect();
-    let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..theirs.clone() };
-    (relation, RelationMapping { local: suid, version: 0, copy: theirs.kind == RelationKind::Plain, columns })
+    let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..remote.clone() };
+    (relation, RelationMapping { local: suid, version: 0, copy: remote.kind == RelationKind::Plain, columns })
 }
 
 /// Pairs a local relation with the source cluster's relation of the same name, when each cluster has created its own.
 /// Fails if their definitions are incompatible.
-pub(super) fn map_by_name(own: &Relation, theirs: &Relation) -> Result<RelationMapping> {
-    let why = match (own.kind, theirs.kind) {
+pub(super) fn map_by_name(local: &Relation, remote: &Relation) -> Result<RelationMapping> {
+    let why = match (local.kind, remote.kind) {
         (RelationKind::Plain, RelationKind::Plain) => {
             "it is a plain table on both clusters, but only one of them can write it"
         }
-        (own, theirs) if own != theirs => "it is a different kind of table on the source",
-        _ if own.columns[0].name != theirs.columns[0].name => "its first column has a different name on the source",
-        _ if own.second_key().map(|key| &key.name) != theirs.second_key().map(|key| &key.name) => {
+        (local, remote) if local != remote => "it is a different kind of table on the source",
+        _ if local.columns[0].name != remote.columns[0].name => "its first column has a different name on the source",
+        _ if local.second_key().map(|key| &key.name) != remote.second_key().map(|key| &key.name) => {
             "its composite key differs from that on the source"
         }
-        _ => return Ok(RelationMapping { local: own.suid, ..RelationMapping::default() }),
+        _ => return Ok(RelationMapping { local: local.suid, ..RelationMapping::default() }),
     };
-    Err(conflict_error(&own.name, why))
+    Err(conflict_error(&local.name, why))
 }
 
-/// Merges the source's version of a relation into the local one. `twins` maps the source's column and tag ids to local
-/// ids, and is updated with new columns.
+/// Merges the source's version of a relation into the local one. `mappings` maps the source's column and tag ids to
+/// local ids, and is updated with new columns.
 pub(super) fn merge_relation(
-    own: &Relation,
-    theirs: &Relation,
-    twins: &mut BTreeMap<ColumnId, ColumnId>,
+    local: &Relation,
+    remote: &Relation,
+    mappings: &mut BTreeMap<ColumnId, ColumnId>,
     is_later: bool,
 ) -> Result<Relation> {
-    let mut next = own.clone();
-    if theirs.is_widened() && !own.is_widened() {
-        next.properties.push(Property::Widened);
+    let mut merged = local.clone();
+    if remote.is_widened() && !local.is_widened() {
+        merged.properties.push(Property::Widened);
     }
-    let is_widened = next.is_widened();
-    let lives = |id: &ColumnId| theirs.columns.iter().chain(&theirs.tags).any(|column| column.id == *id);
-    let dead: BTreeSet<ColumnId> = twins.iter().filter(|(id, _)| !lives(id)).map(|(_, own)| *own).collect();
-    twins.retain(|id, _| lives(id));
-    let mut taken: BTreeSet<ColumnId> = twins.values().copied().collect();
-    for (columns, theirs) in [(&mut next.columns, &theirs.columns), (&mut next.tags, &theirs.tags)] {
-        columns.retain(|column| taken.contains(&column.id) || !dead.contains(&column.id));
-        for column in theirs {
-            let namesake = || columns.iter().find(|own| own.name == column.name && !taken.contains(&own.id));
-            let id = twins.get(&column.id).copied().or_else(|| namesake().map(|own| own.id));
+    let is_widened = merged.is_widened();
+
+    // Forget the columns that the source has dropped. They are removed here too, unless another mapping uses them.
+    let exists_at_source = |id: &ColumnId| remote.columns.iter().chain(&remote.tags).any(|column| column.id == *id);
+    let dropped: BTreeSet<ColumnId> =
+        mappings.iter().filter(|(id, _)| !exists_at_source(id)).map(|(_, local)| *local).collect();
+    mappings.retain(|id, _| exists_at_source(id));
+    let mut taken: BTreeSet<ColumnId> = mappings.values().copied().collect();
+
+    for (columns, remote) in [(&mut merged.columns, &remote.columns), (&mut merged.tags, &remote.tags)] {
+        columns.retain(|column| taken.contains(&column.id) || !dropped.contains(&column.id));
+        for column in remote {
+            // A new column of the source is paired with an unmapped local column of the same name, if there is one.
+            let namesake = || columns.iter().find(|local| local.name == column.name && !taken.contains(&local.id));
+            let id = mappings.get(&column.id).copied().or_else(|| namesake().map(|local| local.id));
             let id = match id {
                 Some(id) => id,
                 None => {
-                    let id = relation::allocate_column_id(&own.name, &mut next.next_column)?;
+                    let id = relation::allocate_column_id(&local.name, &mut merged.next_column)?;
                     columns.push(Column { id, ..column.clone() });
                     id
                 }
             };
-            twins.insert(column.id, id);
+            mappings.insert(column.id, id);
             taken.insert(id);
             // A column that was dropped locally stays dropped.
             if let Some(known) = columns.iter_mut().find(|known| known.id == id) {
-                *known =
-                    merge_column(known, column, is_later, is_widened).map_err(|why| conflict_error(&own.name, why))?;
+                *known = merge_column(known, column, is_later, is_widened)
+                    .map_err(|why| conflict_error(&local.name, why))?;
             }
         }
     }
+
     if is_later {
-        (next.name, next.comment) = (theirs.name.clone(), theirs.comment.clone());
+        (merged.name, merged.comment) = (remote.name.clone(), remote.comment.clone());
     }
-    next.version += u32::from(next != *own);
-    Ok(Relation { altered_ms: own.altered_ms.max(theirs.altered_ms), ..next })
+    merged.version += u32::from(merged != *local);
+    Ok(Relation { altered_ms: local.altered_ms.max(remote.altered_ms), ..merged })
 }
 
-fn merge_column(own: &Column, theirs: &Column, is_later: bool, is_widened: bool) -> Result<Column, String> {
-    let data_type = match (own.data_type, theirs.data_type) {
+fn merge_column(local: &Column, remote: &Column, is_later: bool, is_widened: bool) -> Result<Column, String> {
+    let data_type = match (local.data_type, remote.data_type) {
         (here, there) if here == there || relation::is_wider(here, there) => here,
         (here, there) if relation::is_wider(there, here) => there,
         (here, there) if is_widened && (here.widens_to(there) || there.widens_to(here)) => here.unify(there),
         (here, there) => {
-            return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", own.name));
+            return Err(format!("column \"{}\" has type {there} on the source and {here} on this cluster", local.name));
         }
     };
-    Ok(Column { id: own.id, data_type, ..if is_later { theirs } else { own }.clone() })
+    Ok(Column { id: local.id, data_type, ..if is_later { remote } else { local }.clone() })
 }

@@ -78,48 +78,48 @@ fn set_groups(topic: &mut Relation, groups: impl Iterator<Item = ConsumerGroup>)
     topic.properties.extend(groups.map(Property::Group));
 }
 
-/// Gives `merged` its stream or its consumer groups. `theirs` comes from [`for_sink`].
-pub(super) fn merge(merged: &mut Relation, own: &Relation, theirs: &Relation) {
-    set_groups(merged, local_groups(own).chain(theirs.groups().cloned()));
+/// Gives `merged` its stream or its consumer groups. `remote` comes from [`for_sink`].
+pub(super) fn merge(merged: &mut Relation, local: &Relation, remote: &Relation) {
+    set_groups(merged, local_groups(local).chain(remote.groups().cloned()));
     let revised_ms = |record: &Relation| record.topic()?.annotation::<i64>(Annotation::RevisedMs);
-    if let Some(query) = theirs.topic().filter(|_| revised_ms(theirs) > revised_ms(own)) {
+    if let Some(query) = remote.topic().filter(|_| revised_ms(remote) > revised_ms(local)) {
         merged.replace_property(Property::Topic(Arc::clone(query)));
     }
-    match (own.stream(), theirs.stream()) {
-        (None, Some(theirs)) => merged.set_stream(Some(StreamDefinition {
-            expired_before: theirs.expired_before.max(own.final_before()),
-            ..StreamDefinition::clone(theirs)
+    match (local.stream(), remote.stream()) {
+        (None, Some(remote)) => merged.set_stream(Some(StreamDefinition {
+            expired_before: remote.expired_before.max(local.final_before()),
+            ..StreamDefinition::clone(remote)
         })),
-        (Some(own), Some(theirs)) => merged.set_stream(Some(merge_definitions(own, theirs))),
-        (Some(own), None) if own.is_passive() => merged.detach_stream(own.final_before(), STREAM_STATE),
+        (Some(local), Some(remote)) => merged.set_stream(Some(merge_definitions(local, remote))),
+        (Some(local), None) if local.is_passive() => merged.detach_stream(local.final_before(), STREAM_STATE),
         (_, None) => {}
     }
 }
 
-fn merge_definitions(own: &StreamDefinition, theirs: &StreamDefinition) -> StreamDefinition {
+fn merge_definitions(local: &StreamDefinition, remote: &StreamDefinition) -> StreamDefinition {
     let time = |stream: &StreamDefinition, kind| stream.query.annotation::<i64>(kind);
-    let mut merged = own.clone();
-    if own.is_passive() {
-        merged = StreamDefinition { epoch: own.epoch, source_keep_ms: own.source_keep_ms, ..theirs.clone() };
-    } else if time(theirs, Annotation::RevisedMs) > time(own, Annotation::RevisedMs) {
+    let mut merged = local.clone();
+    if local.is_passive() {
+        merged = StreamDefinition { epoch: local.epoch, source_keep_ms: local.source_keep_ms, ..remote.clone() };
+    } else if time(remote, Annotation::RevisedMs) > time(local, Annotation::RevisedMs) {
         merged = StreamDefinition {
-            epoch: own.epoch + 1,
-            source_keep_ms: own.source_keep_ms,
-            is_paused: own.is_paused,
-            ..theirs.clone()
+            epoch: local.epoch + 1,
+            source_keep_ms: local.source_keep_ms,
+            is_paused: local.is_paused,
+            ..remote.clone()
         };
         merged.query.annotate(Annotation::IsPassive, false);
     }
-    if (&own.query.database, &own.query.table) == (&merged.query.database, &merged.query.table) {
-        merged.source = own.source;
+    if (&local.query.database, &local.query.table) == (&merged.query.database, &merged.query.table) {
+        merged.source = local.source;
     }
     // What is final at one site is final at both, unless a user has opened it again.
-    let here = time(own, Annotation::ReopenedMs);
-    let there = time(theirs, Annotation::ReopenedMs);
+    let here = time(local, Annotation::ReopenedMs);
+    let there = time(remote, Annotation::ReopenedMs);
     (merged.since, merged.expired_before) = match here.cmp(&there) {
-        Ordering::Less => (theirs.since, theirs.expired_before),
-        Ordering::Equal => (own.since.max(theirs.since), own.expired_before.max(theirs.expired_before)),
-        Ordering::Greater => (own.since, own.expired_before),
+        Ordering::Less => (remote.since, remote.expired_before),
+        Ordering::Equal => (local.since.max(remote.since), local.expired_before.max(remote.expired_before)),
+        Ordering::Greater => (local.since, local.expired_before),
     };
     if let Some(reopened_ms) = here.max(there) {
         merged.query.annotate(Annotation::ReopenedMs, reopened_ms);

@@ -99,54 +99,54 @@ pub(crate) fn records_differ(one: &UserRecord, other: &UserRecord) -> bool {
 
 /// Returns whether the source cluster changed a user more recently than this cluster did. In a tie, the cluster with
 /// the higher id wins. `site` says whether this cluster's id is the lower or the higher one.
-pub(crate) fn is_later(catalog: &Catalog, theirs: &UserState, site: Site) -> bool {
-    let own = user_state(catalog, &theirs.name);
-    let wins_a_tie = site == Site::Lower && comparable_user(theirs) != comparable_user(&own);
-    theirs.name != ROOT && (theirs.time_ms, wins_a_tie) > (own.time_ms, false)
+pub(crate) fn is_later(catalog: &Catalog, remote: &UserState, site: Site) -> bool {
+    let local = user_state(catalog, &remote.name);
+    let wins_a_tie = site == Site::Lower && comparable_user(remote) != comparable_user(&local);
+    remote.name != ROOT && (remote.time_ms, wins_a_tie) > (local.time_ms, false)
 }
 
 /// Returns whether the source's user record is newer than the local one. Older versions did not send settings, so in a
 /// tie the record with settings wins.
-pub(crate) fn is_later_record(catalog: &Catalog, theirs: &UserRecord, site: Site) -> bool {
-    let own = user_record(catalog, &theirs.state.name);
-    let wins_a_tie = site == Site::Lower && records_differ(theirs, &own);
+pub(crate) fn is_later_record(catalog: &Catalog, remote: &UserRecord, site: Site) -> bool {
+    let local = user_record(catalog, &remote.state.name);
+    let wins_a_tie = site == Site::Lower && records_differ(remote, &local);
     let age = |record: &UserRecord| (record.state.time_ms, !record.settings.is_empty());
-    theirs.state.name != ROOT && (age(theirs), wins_a_tie) > (age(&own), false)
+    remote.state.name != ROOT && (age(remote), wins_a_tie) > (age(&local), false)
 }
 
 /// Replaces a local user with the source cluster's version if that is newer. Used for sources that run an older
 /// release, which sends no session defaults.
-pub(super) fn merge_state(catalog: &mut Catalog, theirs: &UserState, site: Site) {
-    if is_later(catalog, theirs, site) {
-        replace_user(catalog, theirs, false);
+pub(super) fn merge_state(catalog: &mut Catalog, remote: &UserState, site: Site) {
+    if is_later(catalog, remote, site) {
+        replace_user(catalog, remote, false);
     }
 }
 
 /// Applies a user and its settings from the source, if they are newer than the local ones.
-pub(super) fn merge_record(catalog: &mut Catalog, theirs: &UserRecord, site: Site) {
-    if !is_later_record(catalog, theirs, site) {
+pub(super) fn merge_record(catalog: &mut Catalog, remote: &UserRecord, site: Site) {
+    if !is_later_record(catalog, remote, site) {
         return;
     }
-    let name = &theirs.state.name;
-    let was_dropped = theirs.dropped_ms > user_record(catalog, name).dropped_ms;
+    let name = &remote.state.name;
+    let was_dropped = remote.dropped_ms > user_record(catalog, name).dropped_ms;
     if was_dropped {
-        catalog.partners.users_dropped_ms.insert(name.clone(), theirs.dropped_ms);
+        catalog.partners.users_dropped_ms.insert(name.clone(), remote.dropped_ms);
     }
-    replace_user(catalog, &theirs.state, was_dropped);
-    catalog.presets.users.insert(name.clone(), theirs.settings.clone());
+    replace_user(catalog, &remote.state, was_dropped);
+    catalog.presets.users.insert(name.clone(), remote.settings.clone());
 }
 
 /// Replaces the local user with the source cluster's version. The local creation time is kept, because open sessions
 /// identify their user by it. If the source dropped and recreated the user (`was_dropped`), the time changes, which
 /// ends those sessions.
-fn replace_user(catalog: &mut Catalog, theirs: &UserState, was_dropped: bool) {
-    let own_ms = catalog.users.remove(&theirs.name).map(|own| own.created_ms);
-    if let Some(user) = &theirs.user {
-        let created_ms = match own_ms {
-            Some(own_ms) if was_dropped => user.created_ms.max(own_ms + 1),
-            own_ms => own_ms.unwrap_or(user.created_ms),
+fn replace_user(catalog: &mut Catalog, remote: &UserState, was_dropped: bool) {
+    let local_ms = catalog.users.remove(&remote.name).map(|user| user.created_ms);
+    if let Some(user) = &remote.user {
+        let created_ms = match local_ms {
+            Some(local_ms) if was_dropped => user.created_ms.max(local_ms + 1),
+            local_ms => local_ms.unwrap_or(user.created_ms),
         };
-        catalog.users.insert(theirs.name.clone(), User { created_ms, ..user.clone() });
+        catalog.users.insert(remote.name.clone(), User { created_ms, ..user.clone() });
     }
-    catalog.replication.users_ms.insert(theirs.name.clone(), theirs.time_ms);
+    catalog.replication.users_ms.insert(remote.name.clone(), remote.time_ms);
 }

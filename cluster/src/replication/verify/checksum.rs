@@ -110,7 +110,8 @@ impl<'a> ChecksumReader<'a> {
 
     /// Returns the relation that `shape` describes. Fails with 40001 if it has been altered or dropped.
     pub(super) fn relation(&self, shape: &RelationShape) -> Result<&Arc<Relation>> {
-        let found = self.database.relations.get(&shape.name).filter(|own| hash_definition(own) == shape.definition);
+        let found =
+            self.database.relations.get(&shape.name).filter(|relation| hash_definition(relation) == shape.definition);
         found
             .ok_or_else(|| error!(SerializationFailure, "table \"{}\" was altered or dropped concurrently", shape.name))
     }
@@ -212,9 +213,11 @@ impl<'a> ChecksumReader<'a> {
                     let checksum = checksums.entry((table.to_owned(), bucket(key))).or_default();
                     run.iter().for_each(|(_, hash)| checksum.add(Checksum::from_row_hash(*hash)));
                 }
+
                 if rows.len() < batch.num_rows() {
                     return Ok(ChecksumPage { checksums, stopped_at });
                 }
+
                 bytes += cell_bytes(&batch);
                 if let Some(((table, key), _)) = rows.last().filter(|_| bytes > SCAN_BYTES_MAX) {
                     stopped_at = Some(((*table).to_owned(), *key));

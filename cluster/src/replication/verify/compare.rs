@@ -66,9 +66,9 @@ impl ClusterComparison<'_> {
         if is_schema {
             tokio::time::sleep(SCHEMA_WAIT).await;
         }
-        let mut now = diff_checksums(&self.read_checksums(&narrow_probe(probe, suspects)).await?);
-        now.retain(|bucket, _| suspects.contains_key(bucket));
-        Ok(now)
+        let mut remaining = diff_checksums(&self.read_checksums(&narrow_probe(probe, suspects)).await?);
+        remaining.retain(|bucket, _| suspects.contains_key(bucket));
+        Ok(remaining)
     }
 
     /// Rechecks candidate differences repeatedly to separate real differences from replication lag.
@@ -83,12 +83,12 @@ impl ClusterComparison<'_> {
             if unchanged.values().all(|times| *times >= CONFIRMATIONS) {
                 break;
             }
-            let now = self.recheck(probe, &suspects).await?;
+            let remaining = self.recheck(probe, &suspects).await?;
             unchanged.retain(|bucket, times| {
-                *times = if now.get(bucket) == suspects.get(bucket) { *times + 1 } else { 0 };
-                now.contains_key(bucket)
+                *times = if remaining.get(bucket) == suspects.get(bucket) { *times + 1 } else { 0 };
+                remaining.contains_key(bucket)
             });
-            suspects = now;
+            suspects = remaining;
         }
         let (different, changing) = suspects.into_iter().partition(|(bucket, _)| unchanged[bucket] >= CONFIRMATIONS);
         Ok(ConfirmedDifferences { different, changing })
@@ -96,23 +96,24 @@ impl ClusterComparison<'_> {
 }
 
 /// Collects all checksums of a probe from one cluster, with further requests whenever a scan stops early.
-async fn read_all_checksums(party: &ClusterHandle<'_>, probe: &ChecksumProbe) -> Result<Checksums> {
-    let mut all = Checksums::new();
+async fn read_all_checksums(cluster: &ClusterHandle<'_>, probe: &ChecksumProbe) -> Result<Checksums> {
+    let mut totals = Checksums::new();
     let mut pending = vec![probe.clone()];
     while let Some(probe) = pending.pop() {
-        let ChecksumPage { checksums, stopped_at } = party.request(DatabaseRequest::Checksums(probe.clone())).await?;
+        let ChecksumPage { checksums, stopped_at } = cluster.request(DatabaseRequest::Checksums(probe.clone())).await?;
+        // After a partial scan, ask for the tables that it has not reached, and for the rest of its last table.
         if let (ChecksumProbe::Rows(probe), Some((table, key))) = (probe, stopped_at) {
-            let begun: BTreeSet<&String> = checksums.keys().map(|(table, _)| table).collect();
-            let tables = probe.tables.iter().filter(|table| !begun.contains(table)).cloned().collect();
+            let started_tables: BTreeSet<&String> = checksums.keys().map(|(table, _)| table).collect();
+            let tables = probe.tables.iter().filter(|table| !started_tables.contains(table)).cloned().collect();
             pending.push(ChecksumProbe::Rows(RowProbe { tables, ..probe.clone() }));
             if key < probe.range.max {
                 let range = TimeRange { min: key + 1, ..probe.range };
                 pending.push(ChecksumProbe::Rows(RowProbe { tables: vec![table], range, ..probe }));
             }
         }
-        checksums.into_iter().for_each(|(bucket, checksum)| all.entry(bucket).or_default().add(checksum));
+        checksums.into_iter().for_each(|(bucket, checksum)| totals.entry(bucket).or_default().add(checksum));
     }
-    Ok(all)
+    Ok(totals)
 }
 
 /// Returns the buckets whose checksums differ.
@@ -141,12 +142,21 @@ fn narrow_probe(probe: &ChecksumProbe, suspects: &BucketDifferences) -> Checksum
 /// a checksum of each row.
 pub(super) fn refine_probe(probe: &RowProbe, checksums: &[Checksums; 2]) -> Vec<RowProbe> {
     let differing = diff_checksums(checksums);
-    let (tables, numbers): (_, BTreeSet<i64>) = (tables_of(&differing), differing.keys().map(|of| of.1).collect());
+    let tables = tables_of(&differing);
+    let numbers: BTreeSet<i64> = differing.keys().map(|(_, number)| *number).collect();
+
+    // Count the rows of each key range, over the differing tables and both clusters.
     let mut rows: BTreeMap<i64, u64> = BTreeMap::new();
-    for ((_, number), checksum) in checksums.iter().flatten().filter(|(of, _)| tables.binary_search(&of.0).is_ok()) {
+    for ((_, number), checksum) in
+        checksums.iter().flatten().filter(|(bucket, _)| tables.binary_search(&bucket.0).is_ok())
+    {
         *rows.entry(*number).or_default() += checksum.rows;
     }
-    let (mut probes, mut room): (Vec<RowProbe>, u64) = (Vec::new(), 0);
+
+    // `room` is the number of rows that the last probe can still take. Equal ranges use it up too, because a probe that
+    // is extended past them reads their rows.
+    let mut probes: Vec<RowProbe> = Vec::new();
+    let mut room = 0_u64;
     for (number, rows) in rows {
         let fits = rows <= room;
         room = room.saturating_sub(rows);

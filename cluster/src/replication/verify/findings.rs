@@ -74,18 +74,18 @@ impl Findings {
 
     /// Adds one finding for each table that appears in `differences`.
     pub(super) fn add_all(&mut self, subject: FindingSubject, status: FindingStatus, differences: &BucketDifferences) {
-        let all: Vec<(&str, i64, usize)> =
+        let entries: Vec<(&str, i64, usize)> =
             differences.iter().map(|((table, key), both)| (table.as_str(), *key, difference_kind(both))).collect();
-        for of_table in all.chunk_by(|a, b| a.0 == b.0) {
-            let (table, _, kind) = of_table[0];
+        for table_entries in entries.chunk_by(|a, b| a.0 == b.0) {
+            let (table, _, kind) = table_entries[0];
             let detail = match (subject, kind) {
                 (FindingSubject::Rows(tick_ns), _) => {
-                    let count = |kind| of_table.iter().filter(|row| row.2 == kind).count();
+                    let count = |kind| table_entries.iter().filter(|row| row.2 == kind).count();
                     let counts = (0..DIFFERENCE_KINDS.len())
                         .map(|kind| (count(kind), DIFFERENCE_KINDS[kind]))
-                        .filter(|of| of.0 > 0);
+                        .filter(|(count, _)| *count > 0);
                     let counts: Vec<String> = counts.map(|(count, kind)| format!("{count} {kind}")).collect();
-                    let TimeRange { min, max } = TimeRange::covering(of_table.iter().map(|row| row.1));
+                    let TimeRange { min, max } = TimeRange::covering(table_entries.iter().map(|row| row.1));
                     format!("rows from {} to {}: {}", key_text(min, tick_ns), key_text(max, tick_ns), counts.join(", "))
                 }
                 (FindingSubject::Definitions, 2) => "its definition differs".to_owned(),
@@ -99,12 +99,12 @@ impl Findings {
     /// Replaces the series name of `relation` with its name in the findings about its rows, which were added last.
     pub(super) fn name_table(&mut self, relation: &model::schema::Relation) {
         let series = relation.list_series();
-        let own = self
+        let findings = self
             .listed
             .iter_mut()
             .rev()
             .take_while(|finding| finding.table.as_ref().is_some_and(|name| series.contains(name)));
-        own.for_each(|finding| finding.table = Some(relation.name.clone()));
+        findings.for_each(|finding| finding.table = Some(relation.name.clone()));
     }
 
     /// Returns the result rows. The last one summarizes the database.

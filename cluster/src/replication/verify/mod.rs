@@ -69,12 +69,19 @@ impl ReplicationService {
             let mut findings = Findings::new(&database.name);
             let verify = async {
                 let comparison = ClusterComparison(ClusterHandle::local_and_source(&self.links, database.id).await?);
-                let two_way = comparison.0[SOURCE].request::<LinkState>(DatabaseRequest::Links).await?.is_sink;
+                let is_two_way = comparison.0[SOURCE].request::<LinkState>(DatabaseRequest::Links).await?.is_sink;
                 let findings = &mut findings;
                 let repair = request.repair;
-                ReplicaVerifier { service: self, database: &database, comparison, two_way, repair, findings }
-                    .verify_database()
-                    .await
+                ReplicaVerifier {
+                    service: self,
+                    database: &database,
+                    comparison,
+                    two_way: is_two_way,
+                    repair,
+                    findings,
+                }
+                .verify_database()
+                .await
             };
             if let Err(error) = verify.await {
                 findings.add(None, FindingStatus::Unknown, format_error_line(&error));
@@ -104,12 +111,14 @@ impl ReplicaVerifier<'_> {
         let confirmed = self.comparison.confirm(&ChecksumProbe::Definitions, suspects).await?;
         let reported =
             self.repair_and_report(&ChecksumProbe::Definitions, FindingSubject::Definitions, confirmed).await?;
+
+        // Compare the rows only of those relations whose definitions are equal now.
         let [here, source] = self.comparison.read_checksums(&ChecksumProbe::Definitions).await?;
         let catalog = self.service.context.catalog();
         let database = catalog.database_by_id(self.database.id).ok_or_else(link_ended_error)?;
         for (name, relation) in database.relations.iter() {
             let bucket = (name.clone(), 0);
-            match here.get(&bucket).filter(|own| source.get(&bucket) == Some(*own)) {
+            match here.get(&bucket).filter(|checksum| source.get(&bucket) == Some(*checksum)) {
                 Some(definition) => {
                     let shape = RelationShape { name: name.clone(), definition: definition.sum };
                     self.verify_relation(&catalog, relation, &shape).await?;
@@ -128,6 +137,7 @@ impl ReplicaVerifier<'_> {
                 .await
                 .map(|()| self.findings.name_table(relation));
         }
+
         for vgroup in catalog.vgroups.values() {
             if vgroup.database != self.database.id {
                 continue;
@@ -135,10 +145,11 @@ impl ReplicaVerifier<'_> {
             let probe = ChecksumProbe::Children(shape.clone(), vgroup.hashes());
             let children = self.comparison.read_checksums(&probe).await?;
             let confirmed = self.comparison.confirm(&probe, diff_checksums(&children)).await?;
-            let left = self.repair_and_report(&probe, FindingSubject::Children, confirmed).await?;
+            let remaining = self.repair_and_report(&probe, FindingSubject::Children, confirmed).await?;
+
             // The rows of a table that exists on only one side need no separate finding.
             let is_on_both =
-                |child: &ChecksumBucket| left.get(child).is_none_or(|both| both.iter().all(Option::is_some));
+                |child: &ChecksumBucket| remaining.get(child).is_none_or(|both| both.iter().all(Option::is_some));
             let [here, source] = children;
             let names: BTreeSet<ChecksumBucket> =
                 here.into_keys().chain(source.into_keys()).filter(is_on_both).collect();
@@ -153,8 +164,8 @@ impl ReplicaVerifier<'_> {
     /// Returns the later of the two clusters' retention cutoffs for a relation.
     async fn keep_floor(&self, shape: &RelationShape) -> Result<i64> {
         let [here, source] = &self.comparison.0;
-        let own: i64 = here.request(DatabaseRequest::KeepFloor(shape.clone())).await?;
-        Ok(own.max(source.request(DatabaseRequest::KeepFloor(shape.clone())).await?))
+        let local_floor: i64 = here.request(DatabaseRequest::KeepFloor(shape.clone())).await?;
+        Ok(local_floor.max(source.request(DatabaseRequest::KeepFloor(shape.clone())).await?))
     }
 
     async fn verify_rows(&mut self, relation: &Relation, shape: &RelationShape, tables: Vec<String>) -> Result<()> {
@@ -169,6 +180,7 @@ impl ReplicaVerifier<'_> {
         };
         let range = TimeRange { min: self.keep_floor(shape).await?, max: i64::MAX };
         self.findings.tables += tables.len() as u64;
+
         let mut pending = vec![RowProbe { relation: shape.clone(), tables, range, width }];
         while let Some(rows) = pending.pop() {
             let probe = ChecksumProbe::Rows(rows.clone());
@@ -176,6 +188,7 @@ impl ReplicaVerifier<'_> {
             if rows.width == width {
                 self.findings.rows += checksums[LOCAL].values().map(|checksum| checksum.rows).sum::<u64>();
             }
+            // Narrow the differing ranges down until each checksum covers a single key.
             if rows.width > 1 {
                 pending.extend(refine_probe(&rows, &checksums).into_iter().rev());
                 continue;
@@ -203,9 +216,10 @@ impl ReplicaVerifier<'_> {
         let mut failure = Ok(());
         if self.repair && !different.is_empty() {
             match self.repair_differences(probe, &different).await {
-                Ok(left) => {
+                Ok(remaining) => {
                     let repaired: BucketDifferences;
-                    (different, repaired) = different.into_iter().partition(|(bucket, _)| left.contains_key(bucket));
+                    (different, repaired) =
+                        different.into_iter().partition(|(bucket, _)| remaining.contains_key(bucket));
                     self.findings.add_all(subject, FindingStatus::Repaired, &repaired);
                 }
                 Err(error) => failure = Err(error),
@@ -225,17 +239,17 @@ impl ReplicaVerifier<'_> {
             ChecksumProbe::Definitions => self.repair_definitions(different).await?,
             ChecksumProbe::Children(shape, _) | ChecksumProbe::Rows(RowProbe { relation: shape, .. }) => {
                 let repairs = self.plan_repairs(shape, different, matches!(probe, ChecksumProbe::Rows(_)))?;
-                for (step, (party, repair)) in repairs.into_iter().enumerate() {
+                for (step, (cluster, repair)) in repairs.into_iter().enumerate() {
                     if step > 0 {
                         // Both steps may concern one timestamp, so the first must have arrived.
                         self.comparison.recheck(probe, different).await?;
                     }
-                    self.comparison.0[party].request::<()>(DatabaseRequest::Repair(shape.clone(), repair)).await?;
+                    self.comparison.0[cluster].request::<()>(DatabaseRequest::Repair(shape.clone(), repair)).await?;
                 }
             }
         }
-        let left = self.comparison.recheck(probe, different).await?;
-        Ok(self.comparison.confirm(probe, left).await?.different)
+        let remaining = self.comparison.recheck(probe, different).await?;
+        Ok(self.comparison.confirm(probe, remaining).await?.different)
     }
 
     /// Returns the writes that remove the given differences, each with the cluster that must run it.
@@ -247,29 +261,32 @@ impl ReplicaVerifier<'_> {
         &self,
         shape: &RelationShape,
         different: &BucketDifferences,
-        of_rows: bool,
+        is_about_rows: bool,
     ) -> Result<Vec<(usize, RepairWrite)>> {
         let catalog = self.service.context.catalog();
-        let relation = catalog.database_by_id(self.database.id).and_then(|own| own.relations.get(&shape.name));
+        let relation =
+            catalog.database_by_id(self.database.id).and_then(|database| database.relations.get(&shape.name));
         let relation = relation.ok_or_else(link_ended_error)?;
         let is_plain = !relation.is_time_series();
         let is_owner = is_plain && self.two_way && catalog.check_writable(self.database.id, relation.suid).is_ok();
         let (winner, loser) = if is_owner { (LOCAL, SOURCE) } else { (SOURCE, LOCAL) };
+
         let (winning, extra): (Vec<ChecksumBucket>, Vec<ChecksumBucket>) =
             different.keys().cloned().partition(|bucket| different[bucket][winner].is_some());
         let copies_extra = self.two_way && !is_plain;
-        let repair = |(party, buckets, keeps): (usize, Vec<ChecksumBucket>, bool)| {
+        let repair = |(cluster, buckets, keeps): (usize, Vec<ChecksumBucket>, bool)| {
             let names = || buckets.iter().map(|bucket| bucket.0.clone()).collect();
-            let repair = match (of_rows, keeps) {
+            let repair = match (is_about_rows, keeps) {
                 (false, true) => RepairWrite::RewriteChildren(names()),
                 (false, false) => RepairWrite::DropChildren(names()),
                 (true, true) => RepairWrite::RewriteRows(buckets),
                 (true, false) => RepairWrite::DeleteRows(buckets),
             };
-            (party, repair)
+            (cluster, repair)
         };
+
         let mut steps = [(winner, winning, true), (loser, extra, copies_extra)];
-        if of_rows && relation.second_key().is_some() {
+        if is_about_rows && relation.second_key().is_some() {
             // The loser may have extra rows at a timestamp that the winner has too.
             steps[1].1 = different.keys().filter(|bucket| different[*bucket][loser].is_some()).cloned().collect();
             if !copies_extra {
@@ -288,11 +305,14 @@ impl ReplicaVerifier<'_> {
         let catalog = self.service.context.catalog();
         let id = self.database.id;
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
-        let is_sound = |of: &&Arc<Relation>| !of.is_time_series() || !different.contains_key(&(of.name.clone(), 0));
+        let is_sound = |relation: &&Arc<Relation>| {
+            !relation.is_time_series() || !different.contains_key(&(relation.name.clone(), 0))
+        };
         let relations = database.relations.values().filter(is_sound).map(|relation| relation.suid);
         let sound: BTreeSet<Suid> = relations.chain(database.views.values().map(|view| view.suid)).collect();
-        for (suid, twin) in &inbound.mappings {
-            if !sound.contains(&twin.local) {
+
+        for (suid, mapping) in &inbound.mappings {
+            if !sound.contains(&mapping.local) {
                 self.service
                     .changes
                     .change_replication(ReplicationChange::MergeSchema(
@@ -303,6 +323,7 @@ impl ReplicaVerifier<'_> {
                     .await?;
             }
         }
+
         self.service
             .schemas
             .pull_schema(&self.service.partner.connect_source_of(id).await?, id, inbound.link, 0)

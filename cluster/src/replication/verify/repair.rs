@@ -34,36 +34,35 @@ pub(crate) enum RepairWrite {
 
 impl RepairWrite {
     /// Applies the repair to the local relation that `shape` describes.
-    pub(crate) async fn apply(self, contents: &ChecksumReader<'_>, shape: &RelationShape) -> Result<()> {
-        let relation = contents.relation(shape)?;
+    pub(crate) async fn apply(self, reader: &ChecksumReader<'_>, shape: &RelationShape) -> Result<()> {
+        let relation = reader.relation(shape)?;
         let suid = relation.suid;
-        let database = contents.database.id;
+        let database = reader.database.id;
         match self {
             Self::RewriteChildren(names) => {
-                let tables = contents.manager.router.lookup(database, &names).await?.into_iter().flatten();
+                let tables = reader.manager.router.lookup(database, &names).await?.into_iter().flatten();
                 let rewrite = |table| match table {
                     Table::Child(child) if child.parent.suid == suid => Some(set_all_tags(child)),
                     _ => None,
                 };
                 // A child table whose name now belongs to a view or a relation is left over from a DROP that was not
                 // replicated.
-                let Database { relations, views, .. } = &*contents.database;
+                let Database { relations, views, .. } = &*reader.database;
                 let hidden = names.into_iter().filter(|name| relations.contains_key(name) || views.contains_key(name));
                 let drops = hidden.map(|name| Change::DropTables { suid, names: vec![name] });
-                write_changes(contents, tables.filter_map(rewrite).chain(drops).collect()).await
+                write_changes(reader, tables.filter_map(rewrite).chain(drops).collect()).await
             }
-            Self::RewriteRows(rows) => rewrite_rows(contents, shape, &rows).await,
-            Self::DropChildren(names) => write_changes(contents, vec![Change::DropTables { suid, names }]).await,
+            Self::RewriteRows(rows) => rewrite_rows(reader, shape, &rows).await,
+            Self::DropChildren(names) => write_changes(reader, vec![Change::DropTables { suid, names }]).await,
             Self::DeleteRows(rows) => {
-                if !relation.is_time_series() && contents.catalog.check_writable(database, suid).is_ok() {
+                if !relation.is_time_series() && reader.catalog.check_writable(database, suid).is_ok() {
                     fail!(
                         ObjectNotInPrerequisiteState,
                         "cannot repair plain table \"{}\": both clusters accept writes to it",
                         shape.name
                     );
                 }
-                if matches!(contents.catalog.ownership(database, suid).role, TableRole::Unchecked | TableRole::Diverged)
-                {
+                if matches!(reader.catalog.ownership(database, suid).role, TableRole::Unchecked | TableRole::Diverged) {
                     fail!(
                         ObjectNotInPrerequisiteState,
                         "cannot repair plain table \"{}\": that would delete rows that the other cluster lacked when \
@@ -71,16 +70,17 @@ impl RepairWrite {
                         shape.name
                     );
                 }
+
                 let (names, ordinals, keys) = index_tables(rows.iter().map(|(table, key)| (table.as_str(), *key)));
                 let changes = vec![Change::DeleteKeys { suid, ordinals, names, keys, second_keys: Vec::new() }];
-                contents.manager.router.execute_write(WriteBatch { database, changes }).await?.total().map(drop)
+                reader.manager.router.execute_write(WriteBatch { database, changes }).await?.total().map(drop)
             }
         }
     }
 }
 
-async fn write_changes(contents: &ChecksumReader<'_>, changes: Vec<Change>) -> Result<()> {
-    contents.manager.write(WriteBatch { database: contents.database.id, changes }).await?.total().map(drop)
+async fn write_changes(reader: &ChecksumReader<'_>, changes: Vec<Change>) -> Result<()> {
+    reader.manager.write(WriteBatch { database: reader.database.id, changes }).await?.total().map(drop)
 }
 
 fn set_all_tags(child: ChildTable) -> Change {
@@ -105,18 +105,18 @@ fn index_tables<'a>(rows: impl Iterator<Item = (&'a str, i64)>) -> (Vec<String>,
     (names, ordinals, keys)
 }
 
-async fn rewrite_rows(contents: &ChecksumReader<'_>, shape: &RelationShape, rows: &[(String, i64)]) -> Result<()> {
-    let relation = contents.relation(shape)?;
-    let wanted: BTreeSet<(&str, i64)> = rows.iter().map(|(table, key)| (table.as_str(), *key)).collect();
-    let (tables, _, keys) = index_tables(wanted.iter().copied());
-    for (vgroup, request) in contents.row_scans(relation, &tables, TimeRange::covering(keys)) {
-        let mut batches = contents.manager.router.scan(vgroup, request).await?;
+async fn rewrite_rows(reader: &ChecksumReader<'_>, shape: &RelationShape, rows: &[(String, i64)]) -> Result<()> {
+    let relation = reader.relation(shape)?;
+    let selected: BTreeSet<(&str, i64)> = rows.iter().map(|(table, key)| (table.as_str(), *key)).collect();
+    let (tables, _, keys) = index_tables(selected.iter().copied());
+    for (vgroup, request) in reader.row_scans(relation, &tables, TimeRange::covering(keys)) {
+        let mut batches = reader.manager.router.scan(vgroup, request).await?;
         while let Some(batch) = batches.try_next().await? {
-            let mask: Vec<bool> = row_keys(&batch).map(|row| wanted.contains(&row)).collect();
+            let mask: Vec<bool> = row_keys(&batch).map(|row| selected.contains(&row)).collect();
             let batch =
                 arrow::compute::filter_record_batch(&batch, &BooleanArray::from(mask)).map_err(Error::internal)?;
             if batch.num_rows() > 0 {
-                write_changes(contents, vec![Change::Rows(row_batch(relation, &batch))]).await?;
+                write_changes(reader, vec![Change::Rows(row_batch(relation, &batch))]).await?;
             }
         }
     }

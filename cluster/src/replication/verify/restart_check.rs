@@ -43,8 +43,8 @@ impl ReplicationService {
     /// Waits until a replicated database has caught up with its source. Returns its name if it is ready to be compared,
     /// or `None` while plain tables still have to be copied again.
     async fn await_initial_copy(&self, database: DatabaseId) -> Result<Option<String>> {
-        let [own, source] = ClusterHandle::local_and_source(&self.links, database).await?;
-        Box::pin(own.catch_up(&source, true)).await?;
+        let [local, source] = ClusterHandle::local_and_source(&self.links, database).await?;
+        Box::pin(local.catch_up(&source, true)).await?;
         let catalog = self.context.catalog();
         let name = catalog.database_by_id(database).ok_or_else(link_ended_error)?.name.clone();
         Ok((!status::discards_table_changes(&catalog, database)).then_some(name))
