@@ -72,18 +72,18 @@ impl BackupService {
             Ok(archive) => archive,
             Err(error) => return self.progress.fail_job(transaction, error).await,
         };
-        let director =
+        let coordinator =
             BackupCoordinator { service: self, transaction, backup, archive, unreachable_counts: Mutex::default() };
-        let attempts = || self.progress.retry_transient(transaction, || director.try_backup());
-        let made = tokio::select! {
+        let attempts = || self.progress.retry_transient(transaction, || coordinator.try_backup());
+        let result = tokio::select! {
             biased;
             made = self.progress.while_transaction_open(transaction, attempts()) => made,
-            never = self.keep_lease_alive(&director.archive, &backup.id) => never,
+            never = self.keep_lease_alive(&coordinator.archive, &backup.id) => never,
         };
-        director.archive.abandon_backup(&backup.id).await;
-        match made {
+        coordinator.archive.abandon_backup(&backup.id).await;
+        match result {
             // If this is not recorded, the job restarts and finds the finished manifest.
-            Ok(manifest) => drop(self.record_completion(transaction, &manifest, director.archive.url()).await),
+            Ok(manifest) => drop(self.record_completion(transaction, &manifest, coordinator.archive.url()).await),
             Err(error) => self.progress.fail_job(transaction, error).await,
         }
     }
@@ -155,7 +155,8 @@ fn completion_change(transaction: u64, manifest: &Manifest, url: &str) -> Recove
     if manifest.whole && manifest.users.is_none() {
         notes.push("the backup does not include users: set backup_key_file, or use WITH (USERS = 'plain')".to_owned());
     }
-    let databases = manifest.databases.iter().map(|of| (of.slice.database.id, of.link.map(|link| link.timeline)));
+    let databases =
+        manifest.databases.iter().map(|saved| (saved.slice.database.id, saved.link.map(|link| link.timeline)));
     RecoveryChange::BackedUp { transaction, time_ms: manifest.moment.ended_ms, databases: databases.collect(), notes }
 }
 
@@ -164,24 +165,32 @@ impl BackupCoordinator<'_> {
         let Self { service, backup, .. } = self;
         let archive = service.stores.open_backup_store(&backup.options.url).await?;
         archive.begin_backup(&backup.id, service.context.wall_clock_ms()).await?;
+        // An earlier attempt, perhaps by another leader, may already have written the manifest.
         let found = archive.list_backups(Vec::new()).await?;
-        if let Some(made) = found.iter().filter_map(ListedBackup::complete).find(|of| of.id == backup.id) {
-            return Ok(made.clone());
+        if let Some(manifest) =
+            found.iter().filter_map(ListedBackup::complete).find(|manifest| manifest.id == backup.id)
+        {
+            return Ok(manifest.clone());
         }
+
         let catalog = service.router.refresh().await?;
         let rank = BackupRank::after(&found, catalog.cluster_id);
         let before = self.last_vgroup_backups(found, &catalog);
         let databases = resolve_databases(&catalog, &backup.databases)?;
         let vgroups: Vec<VgroupId> = databases.iter().flat_map(|database| database.vgroups.clone()).collect();
+
         let mut shares: BTreeMap<DnodeId, BTreeSet<VgroupId>> = BTreeMap::new();
         for vgroup in &vgroups {
             shares.entry(self.choose_uploader(&catalog, *vgroup, before.get(vgroup))?).or_default().insert(*vgroup);
         }
+
+        // Set the files aside before the point is chosen, so that they contain nothing that was written after it.
         let attempt = BackupAttempt { transaction: self.transaction, number: service.context.world.randomness.id() };
-        self.dispatch_tasks(&shares, |own| RecoveryTask::Export(attempt, own.iter().copied().collect())).await?;
+        self.dispatch_tasks(&shares, |share| RecoveryTask::Export(attempt, share.iter().copied().collect())).await?;
         let first = service.tasks.collect_log_positions(vgroups.iter().map(|vgroup| (*vgroup, None)).collect()).await?;
-        let fixed = service.tasks.choose_consistent_point(&first).await?;
-        let saved = databases.iter().map(|database| self.describe_database(database.id, &catalog, &fixed.catalog));
+        let consistent = service.tasks.choose_consistent_point(&first).await?;
+
+        let saved = databases.iter().map(|database| self.describe_database(database.id, &catalog, &consistent.catalog));
         let mut saved = saved.collect::<Result<Vec<_>>>()?;
         let damaged = service.stores.damage.recheck(&archive).await;
         for database in &mut saved {
@@ -190,33 +199,39 @@ impl BackupCoordinator<'_> {
                 database.link = None;
             }
         }
-        let upload = |own: &BTreeSet<VgroupId>| {
-            let reaches = fixed.bounds.iter().filter(|reach| own.contains(&reach.vgroup)).copied();
-            let runs = own.iter().filter_map(|vgroup| before.get(vgroup)).flat_map(|part| part.runs.clone());
-            RecoveryTask::Upload(attempt, reaches.collect(), runs.collect())
+
+        let upload = |share: &BTreeSet<VgroupId>| {
+            let bounds = consistent.bounds.iter().filter(|bound| share.contains(&bound.vgroup)).copied();
+            let runs = share.iter().filter_map(|vgroup| before.get(vgroup)).flat_map(|part| part.runs.clone());
+            RecoveryTask::Upload(attempt, bounds.collect(), runs.collect())
         };
         let reports = self.dispatch_tasks(&shares, upload).await?;
-        archive.finish_backup(self.build_manifest(&fixed, rank, saved, reports)?).await
+        archive.finish_backup(self.build_manifest(&consistent, rank, saved, reports)?).await
     }
 
     /// Returns the most recent backup of each vgroup in the object store.
     fn last_vgroup_backups(&self, found: Vec<ListedBackup>, catalog: &Catalog) -> BTreeMap<VgroupId, VgroupBackup> {
         let manifests = found.into_iter().filter_map(|found| found.manifest?.ok());
-        let own =
-            manifests.filter(|of| of.cluster == catalog.cluster_id && of.encrypted == self.archive.is_encrypted());
-        own.flat_map(|of| of.databases).flat_map(|saved| saved.parts).map(|part| (part.vgroup, part)).collect()
+        let usable = manifests.filter(|manifest| {
+            manifest.cluster == catalog.cluster_id && manifest.encrypted == self.archive.is_encrypted()
+        });
+        usable
+            .flat_map(|manifest| manifest.databases)
+            .flat_map(|saved| saved.parts)
+            .map(|part| (part.vgroup, part))
+            .collect()
     }
 
     /// Chooses the dnode that uploads a vgroup. Prefers the dnode of the previous backup, because other replicas store
     /// the same rows in different files. Otherwise prefers a follower.
     fn choose_uploader(&self, catalog: &Catalog, vgroup: VgroupId, before: Option<&VgroupBackup>) -> Result<DnodeId> {
         let absences = self.unreachable_counts.lock();
-        let has_it = |dnode: &DnodeId| catalog.vgroups[&vgroup].vnodes().any(|replica| replica.dnode == *dnode);
+        let has_vnode = |dnode: &DnodeId| catalog.vgroups[&vgroup].vnodes().any(|replica| replica.dnode == *dnode);
         let rank = |dnode: &DnodeId| {
             (
                 catalog.work.unreachable.contains_key(dnode),
                 absences.get(dnode).copied(),
-                before.is_none_or(|of| of.dnode != *dnode),
+                before.is_none_or(|part| part.dnode != *dnode),
             )
         };
         self.service
@@ -224,7 +239,7 @@ impl BackupCoordinator<'_> {
             .vnode_hosts(vgroup)
             .into_iter()
             .rev()
-            .filter(has_it)
+            .filter(has_vnode)
             .min_by_key(rank)
             .ok_or_else(|| vgroup_gone_error(vgroup))
     }
@@ -250,8 +265,12 @@ impl BackupCoordinator<'_> {
     /// backup, and `after` is the catalog once the backup's end position in each log has been chosen.
     fn describe_database(&self, id: DatabaseId, before: &Catalog, after: &Catalog) -> Result<DatabaseBackup> {
         let link = |catalog: &Catalog| {
-            let own = catalog.recovery.archives.get(&id).filter(|own| own.url == self.archive.url())?;
-            Some(TimelinePosition { timeline: own.timeline, cut: own.segments.checked_sub(1)?, edited: own.edited })
+            let state = catalog.recovery.archives.get(&id).filter(|state| state.url == self.archive.url())?;
+            Some(TimelinePosition {
+                timeline: state.timeline,
+                cut: state.segments.checked_sub(1)?,
+                edited: state.edited,
+            })
         };
         let link = match (link(before), link(after)) {
             (_, None) => None,
@@ -275,16 +294,17 @@ impl BackupCoordinator<'_> {
         // Read the catalog after the listing, so that it knows the author of every listed segment that this cluster has
         // written but not yet recorded.
         let catalog = self.service.router.refresh().await?;
-        let own = catalog.recovery.archives.get(&saved.slice.database.id).filter(|own| own.timeline == link.timeline);
-        let Some(own) = own else { return Ok(true) };
-        let is_own = |cut: &ArchiveSegment| {
-            cut.number < own.segments
-                || own.authors.contains(&cut.author)
-                || catalog.archival.is_stop_author(cut.author)
+        let state =
+            catalog.recovery.archives.get(&saved.slice.database.id).filter(|state| state.timeline == link.timeline);
+        let Some(state) = state else { return Ok(true) };
+        let is_own = |segment: &ArchiveSegment| {
+            segment.number < state.segments
+                || state.authors.contains(&segment.author)
+                || catalog.archival.is_stop_author(segment.author)
         };
-        for number in own.segments.min(last)..=last {
+        for number in state.segments.min(last)..=last {
             match archive.read_segment(link.timeline, number).await {
-                Ok(cut) if is_own(&cut) => {}
+                Ok(segment) if is_own(&segment) => {}
                 Ok(_) => return self.service.stores.ownership.yield_to_copy(archive.url()).await.map(|()| false),
                 Err(error) if error.state() != SqlState::DataCorrupted => return Err(error),
                 _ => return Ok(false),
@@ -299,7 +319,7 @@ impl BackupCoordinator<'_> {
 
     fn build_manifest(
         &self,
-        fixed: &ConsistentBounds,
+        consistent: &ConsistentBounds,
         rank: BackupRank,
         mut databases: Vec<DatabaseBackup>,
         reports: Vec<TaskResponse>,
@@ -308,24 +328,26 @@ impl BackupCoordinator<'_> {
         let mut cold_runs = Vec::new();
         let mut new_bytes = 0;
         for report in reports {
-            let (some, bytes, cold) = match report {
-                TaskResponse::Uploaded(some, bytes) => (some, bytes, Vec::new()),
-                TaskResponse::UploadedWithCold(some, bytes, cold) => (some, bytes, cold),
+            let (uploaded, bytes, cold) = match report {
+                TaskResponse::Uploaded(uploaded, bytes) => (uploaded, bytes, Vec::new()),
+                TaskResponse::UploadedWithCold(uploaded, bytes, cold) => (uploaded, bytes, cold),
                 other => return Err(unexpected_report(&other)),
             };
             cold_runs.extend(cold);
-            parts.extend(some.into_iter().map(|part| (part.vgroup, part)));
+            parts.extend(uploaded.into_iter().map(|part| (part.vgroup, part)));
             new_bytes += bytes;
         }
+
         for saved in &mut databases {
-            let own = saved.slice.vgroups.iter().map(|vgroup| parts.remove(&vgroup.id)).collect::<Option<_>>();
-            saved.parts = own.ok_or_else(|| Error::internal("a vgroup was not uploaded"))?;
+            let own_parts = saved.slice.vgroups.iter().map(|vgroup| parts.remove(&vgroup.id)).collect::<Option<_>>();
+            saved.parts = own_parts.ok_or_else(|| Error::internal("a vgroup was not uploaded"))?;
             // The halves of a split vgroup share runs.
-            let own = cold_runs.iter().filter(|(vgroup, _)| saved.slice.database.vgroups.contains(vgroup));
+            let own_runs = cold_runs.iter().filter(|(vgroup, _)| saved.slice.database.vgroups.contains(vgroup));
             saved.cold_runs =
-                own.map(|(_, run)| (run.id, run.clone())).collect::<BTreeMap<_, _>>().into_values().collect();
+                own_runs.map(|(_, run)| (run.id, run.clone())).collect::<BTreeMap<_, _>>().into_values().collect();
         }
-        let catalog = &fixed.catalog;
+
+        let catalog = &consistent.catalog;
         let encrypted = self.archive.is_encrypted();
         Ok(Manifest {
             id: self.backup.id.clone(),
@@ -333,11 +355,11 @@ impl BackupCoordinator<'_> {
             cluster: catalog.cluster_id,
             index: catalog.index.max(rank.index),
             catalog_index: catalog.index,
-            order_ms: fixed.point.ended_ms.max(rank.order_ms),
+            order_ms: consistent.point.ended_ms.max(rank.order_ms),
             // A database may have been created during the backup.
             whole: self.backup.databases.is_empty() && databases.len() == catalog.databases.len(),
             encrypted,
-            moment: fixed.point,
+            moment: consistent.point,
             databases,
             users: self.includes_users().then(|| catalog.users.values().cloned().collect()),
             new_bytes,

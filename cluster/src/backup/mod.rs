@@ -53,8 +53,11 @@ impl BackupService {
         let notes = self.archiver.claim_after_rollback(&options.url).await?;
         let catalog = self.router.refresh().await?;
         let archive = self.stores.open_writable_store(&options.url).await?;
-        let vgroups: Vec<_> =
-            resolve_databases(&catalog, &named)?.iter().flat_map(|of| &of.vgroups).map(|id| (*id, None)).collect();
+        let vgroups: Vec<_> = resolve_databases(&catalog, &named)?
+            .iter()
+            .flat_map(|database| &database.vgroups)
+            .map(|id| (*id, None))
+            .collect();
         self.tasks.collect_log_positions(vgroups).await?;
         let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());
         archive.begin_backup(&id, self.context.wall_clock_ms()).await?;

@@ -21,7 +21,7 @@ impl BackupService {
             return Err(feature_level::upgrade_required("cannot rename a database"));
         }
         check(&catalog, &rename)?;
-        let old = catalog.database_by_id(database).map(|of| of.name.clone()).unwrap_or_default();
+        let old = catalog.database_by_id(database).map(|database| database.name.clone()).unwrap_or_default();
         self.archiver.await_segment(database).await.map_err(|why| {
             error!(ObjectNotInPrerequisiteState, "cannot rename database \"{old}\" because its WAL archive is failing")
                 .with_detail(why.to_string())
@@ -53,6 +53,7 @@ impl BackupService {
 /// Returns a notice for each backup schedule that lists the old name. Such a schedule applies to whichever database has
 /// that name.
 fn stale_schedule_notices(catalog: &Catalog, old: &str) -> Vec<String> {
-    let naming = catalog.backup_schedules.iter().filter(|(_, of)| of.databases.iter().any(|name| name == old));
+    let naming =
+        catalog.backup_schedules.iter().filter(|(_, schedule)| schedule.databases.iter().any(|name| name == old));
     naming.map(|(name, _)| format!("backup schedule \"{name}\" still refers to the old name \"{old}\"")).collect()
 }

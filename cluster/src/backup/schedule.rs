@@ -57,7 +57,9 @@ impl BackupService {
     pub(crate) async fn run_schedule(&self, id: u64) {
         loop {
             let catalog = self.context.catalog();
-            let Some((name, schedule)) = catalog.backup_schedules.iter().find(|(_, of)| of.id == id) else { return };
+            let Some((name, schedule)) = catalog.backup_schedules.iter().find(|(_, schedule)| schedule.id == id) else {
+                return;
+            };
             let run = ScheduledRun { service: self, catalog: &catalog, name, schedule };
             let now_ms = self.context.wall_clock_ms();
             let recorded = match schedule.status.transaction {

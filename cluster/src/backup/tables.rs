@@ -71,6 +71,7 @@ impl BackupService {
         let began_ms = self.context.wall_clock_ms() - 1;
         let found = archive.list_backups(Vec::new()).await?;
         let catalog = self.router.refresh().await?;
+
         let mut tables = Vec::new();
         let mut new_bytes = 0;
         for (database, names) in names {
@@ -89,6 +90,7 @@ impl BackupService {
                 parts.extend(part);
                 new_bytes += bytes;
             }
+
             // The sequences must be at least as new as the rows.
             let latest = self.router.refresh().await?;
             let before = restrict_to(before, &selection);
@@ -102,6 +104,7 @@ impl BackupService {
                 saved: archive::DatabaseBackup { parts, ..describe_definitions(&latest, after, false) },
             });
         }
+
         let rank = BackupRank::after(&found, catalog.cluster_id);
         let ended_ms = self.context.wall_clock_ms();
         let manifest = Manifest {
@@ -156,18 +159,18 @@ impl BackupService {
             run_transfer(&replica.shard, move |vnode| Ok((vnode.export_tables(&folder.0, &upload.tables)?, folder)))
                 .await?;
         let throttle = &self.stores.throttle;
-        let done = AtomicU64::new(0);
+        let done_bytes = AtomicU64::new(0);
         let mut runs = Vec::new();
-        let meta = archive.put_file(&export.0.meta, Chunking::ContentDefined, &known, throttle, &done).await?;
+        let meta = archive.put_file(&export.0.meta, Chunking::ContentDefined, &known, throttle, &done_bytes).await?;
         while let Some((ExportedRun { file, rows, times }, rest)) =
             run_transfer(&replica.shard, |_| Ok(export.0.next_run()?.map(|run| (run, export)))).await?
         {
             export = rest;
-            let pieces = match file.origin.as_ref().and_then(|origin| stored.remove(origin)) {
-                Some(pieces) => pieces,
-                None => archive.put_file(&file.path, Chunking::ContentDefined, &known, throttle, &done).await?,
+            let blobs = match file.origin.as_ref().and_then(|origin| stored.remove(origin)) {
+                Some(blobs) => blobs,
+                None => archive.put_file(&file.path, Chunking::ContentDefined, &known, throttle, &done_bytes).await?,
             };
-            runs.push(RunBackup { pieces, origin: file.origin, rows, times });
+            runs.push(RunBackup { pieces: blobs, origin: file.origin, rows, times });
             run_disk_io(move || Ok(std::fs::remove_file(file.path).ok())).await?;
         }
         let part = VgroupBackup { vgroup, dnode: self.context.dnode(), meta, runs, log: Vec::new() };

@@ -46,65 +46,74 @@ impl BackupService {
     }
 
     /// Uploads the files that [`Self::export_vnodes`] set aside, and each vgroup's log up to its end position in
-    /// `reaches`. Skips the data files of the previous backup (`before`) that are still in the object store.
+    /// `bounds`. Skips the data files of the previous backup (`before`) that are still in the object store.
     pub(crate) async fn upload_vnodes(
         &self,
         attempt: BackupAttempt,
-        reaches: Vec<LogBound>,
+        bounds: Vec<LogBound>,
         mut before: Vec<RunBackup>,
     ) -> Result<TaskResponse> {
-        let lost =
+        let lost_error =
             || error!(CannotConnectNow, "dnode {} lost the files prepared for this backup", self.context.dnode().0);
         let exports = self.exports.lock().remove(&attempt.transaction);
         let BackupExports { mut vnodes, log_holds: holds, .. } =
-            exports.filter(|of| of.attempt == attempt).ok_or_else(lost)?;
+            exports.filter(|exports| exports.attempt == attempt).ok_or_else(lost_error)?;
         let catalog = self.context.catalog();
-        let (_, backup) = backups(&catalog).find(|(id, _)| *id == attempt.transaction).ok_or_else(lost)?;
+        let (_, backup) = backups(&catalog).find(|(id, _)| *id == attempt.transaction).ok_or_else(lost_error)?;
         let archive = self.stores.open_store(&backup.options.url)?;
         archive.join_backup(&backup.id).await?;
         let known = if backup.options.full { BlobIndex::default() } else { archive.list_readable_blobs().await? };
+
         // Upload the logs first. They cannot be purged until then, and the files may take hours.
-        let mut pending = Vec::with_capacity(reaches.len());
-        for reach in reaches {
-            let (export, folder) = vnodes.remove(&reach.vgroup).ok_or_else(lost)?;
-            let after = export.position.ok_or_else(lost)?;
-            let (log, _) = self.shipper.upload_log(after, reach, |piece| archive.put_blob(piece, &known)).await?;
+        let mut pending = Vec::with_capacity(bounds.len());
+        for bound in bounds {
+            let (export, folder) = vnodes.remove(&bound.vgroup).ok_or_else(lost_error)?;
+            let after = export.position.ok_or_else(lost_error)?;
+            let (log, _) = self.shipper.upload_log(after, bound, |blob| archive.put_blob(blob, &known)).await?;
             #[cfg(test)]
             let log =
                 if crate::tests::simulation::rules::SafetyRule::BackupsIncludeLog.is_broken() { vec![] } else { log };
-            pending.push((reach.vgroup, export, log, folder));
+            pending.push((bound.vgroup, export, log, folder));
         }
         drop(holds);
-        let tally = self.progress.job_progress(attempt.transaction);
+
+        // Files that an earlier attempt of this backup has uploaded are skipped too.
+        let progress = self.progress.job_progress(attempt.transaction);
         let throttle = &self.stores.throttle;
         let mut parts = Vec::new();
-        before.extend(tally.uploaded.lock().iter().cloned());
+        before.extend(progress.uploaded.lock().iter().cloned());
         let mut stored = find_stored_runs(before, &known);
+
         let cold: Vec<_> = pending
             .iter()
             .flat_map(|(vgroup, export, ..)| export.cold.iter().map(|run| (*vgroup, run.clone())))
             .collect();
         let cold_bytes = self.copy_cold_runs(&archive, &cold, backup.options.full).await?;
+
         for (vgroup, export, log, _folder) in pending {
             let mut runs = Vec::with_capacity(export.runs.len());
             for ExportedRun { file, rows, times } in export.runs {
                 let same = file.origin.as_ref().and_then(|origin| stored.remove(origin));
                 let is_new = same.is_none();
-                let pieces = match same.inspect(|pieces| tally.add(total_blob_bytes(pieces))) {
-                    Some(pieces) => pieces,
-                    None => archive.put_file(&file.path, Chunking::Fixed, &known, throttle, &tally.done_bytes).await?,
+                let blobs = match same.inspect(|blobs| progress.add(total_blob_bytes(blobs))) {
+                    Some(blobs) => blobs,
+                    None => {
+                        archive.put_file(&file.path, Chunking::Fixed, &known, throttle, &progress.done_bytes).await?
+                    }
                 };
-                let run = RunBackup { pieces, origin: file.origin, rows, times };
-                tally.uploaded.lock().extend(is_new.then(|| run.clone()));
+                let run = RunBackup { pieces: blobs, origin: file.origin, rows, times };
+                progress.uploaded.lock().extend(is_new.then(|| run.clone()));
                 runs.push(run);
                 // Remove the link now, so that a run that compaction has replaced frees its disk space as early as
                 // possible.
                 run_disk_io(move || Ok(std::fs::remove_file(file.path).ok())).await?;
             }
-            let meta =
-                archive.put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &tally.done_bytes).await?;
+            let meta = archive
+                .put_file(&export.meta, Chunking::ContentDefined, &known, throttle, &progress.done_bytes)
+                .await?;
             parts.push(VgroupBackup { vgroup, dnode: self.context.dnode(), meta, runs, log });
         }
+
         let bytes = known.uploaded_bytes() + cold_bytes;
         let cold = Vec::from_iter(cold.into_iter().map(|(vgroup, run)| (vgroup, run.objects)));
         Ok(if cold.is_empty() {
@@ -152,6 +161,6 @@ impl BackupService {
 
 /// Returns the blobs of those files of earlier backups that are still whole, by the origin of the file.
 pub(super) fn find_stored_runs(before: Vec<RunBackup>, known: &BlobIndex) -> BTreeMap<String, Vec<Blob>> {
-    let stored = before.into_iter().filter(|run| run.pieces.iter().all(|piece| known.contains(piece)));
+    let stored = before.into_iter().filter(|run| run.pieces.iter().all(|blob| known.contains(blob)));
     stored.filter_map(|run| Some((run.origin?, run.pieces))).collect()
 }

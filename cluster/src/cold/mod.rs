@@ -241,7 +241,7 @@ impl ColdService {
                 .or_else(|| status::describe_problem(root, now_ms))?;
             let name = catalog
                 .database_by_id(root.database)
-                .map_or("a dropped database".to_owned(), |own| format!("\"{}\"", own.name));
+                .map_or("a dropped database".to_owned(), |database| format!("\"{}\"", database.name));
             Some(format!("the cold storage of {name} is failing: {problem}"))
         };
         catalog.cold.roots.values().filter_map(describe).collect()

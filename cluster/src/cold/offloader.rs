@@ -138,7 +138,7 @@ impl Offloader {
     }
 
     fn build_policy(&self, catalog: &Catalog, vgroup: VgroupId, trigger: Trigger) -> Result<Option<ColdPolicy>> {
-        let database = catalog.vgroups.get(&vgroup).and_then(|own| catalog.database_by_id(own.database));
+        let database = catalog.vgroups.get(&vgroup).and_then(|vgroup| catalog.database_by_id(vgroup.database));
         let database = database.ok_or_else(|| vgroup_gone_error(vgroup))?;
         let precision = database.options.precision;
         let Some(options) = find_options(catalog, vgroup) else { return Ok(None) };
@@ -172,7 +172,7 @@ impl Offloader {
 
     /// Takes the leader's steps, at most one for each bucket. A damaged bucket does not hold up the others.
     async fn lead(&self, replica: &Replica, trigger: Trigger) -> Result<()> {
-        let mut done = BTreeSet::new();
+        let mut uploaded_buckets = BTreeSet::new();
         let mut damage = Ok(());
         let mut adopted_under = None;
         loop {
@@ -181,17 +181,19 @@ impl Offloader {
             let policy = self.build_policy(&catalog, replica.id(), trigger)?;
             let plan = || {
                 Ok::<_, model::Error>(
-                    replica.shard.vnode().map_err(halt_to_error)?.plan_cold_step(policy.as_ref(), &done),
+                    replica.shard.vnode().map_err(halt_to_error)?.plan_cold_step(policy.as_ref(), &uploaded_buckets),
                 )
             };
             if plan()?.is_none() {
                 return damage;
             }
+
             // A new leader may lack entries of its predecessor, or the options by which that one has acted.
             replica.wait_term_ready().await.map_err(not_leader_error)?;
             if find_options(&*self.router.refresh().await?, replica.id()) != find_options(&catalog, replica.id()) {
                 continue;
             }
+
             match (plan()?, find_options(&catalog, replica.id())) {
                 (Some(ColdStep::Propose(operation)), _) => self.propose(replica, operation).await?,
                 (Some(ColdStep::Upload(_)), Some(options)) if adopted_under != Some(options.root) => {
@@ -199,7 +201,7 @@ impl Offloader {
                     self.adopt_runs(replica, options).await?;
                 }
                 (Some(ColdStep::Upload(plan)), Some(options)) => {
-                    done.insert(plan.bucket);
+                    uploaded_buckets.insert(plan.bucket);
                     match self.upload(replica, plan, options).await {
                         Err(error) if error.state() == SqlState::DataCorrupted => damage = Err(error),
                         uploaded => uploaded?,
@@ -207,6 +209,7 @@ impl Offloader {
                 }
                 _ => return damage,
             }
+
             drop(turn);
             run_transfer(&replica.shard, |vnode| vnode.delete_offloaded_runs()).await?;
         }

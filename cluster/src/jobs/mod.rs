@@ -130,8 +130,9 @@ impl JobRunner {
     }
 
     fn assigned_jobs(&self, catalog: &Catalog) -> BTreeSet<RecoveryJob> {
-        let own = restores(catalog).filter(|(_, restore)| self.restores.replicas_to_restore(restore).next().is_some());
-        let mut jobs: BTreeSet<RecoveryJob> = own.map(|(id, _)| RecoveryJob::RestoreReplicas(id)).collect();
+        let local_restores =
+            restores(catalog).filter(|(_, restore)| self.restores.replicas_to_restore(restore).next().is_some());
+        let mut jobs: BTreeSet<RecoveryJob> = local_restores.map(|(id, _)| RecoveryJob::RestoreReplicas(id)).collect();
         jobs.extend(self.replication.replication_jobs(catalog).into_iter().map(RecoveryJob::Replication));
         let locked = catalog.archival.drop_locks.keys().copied();
         jobs.extend(
@@ -140,12 +141,14 @@ impl JobRunner {
                 .map(RecoveryJob::ReleaseDropLock),
         );
         jobs.extend(self.archiver.needs_shutdown_author(catalog).then_some(RecoveryJob::RegisterShutdownAuthor));
+
         // A single dnode notices an unusable object store through its own jobs.
         let checks_stores = catalog.dnodes.len() > 1 && !object_stores::stores_in_use(catalog).is_empty();
         jobs.extend(
             (checks_stores || catalog.stores.unusable.contains_key(&self.context.dnode()))
                 .then_some(RecoveryJob::CheckStores),
         );
+
         if catalog.successors.is_empty() {
             jobs.extend(self.cold.offloader.list_vgroups(catalog).into_iter().map(RecoveryJob::Offload));
             let first_user = |url: &str| catalog.recovery.archives.iter().find(|(_, archive)| archive.url == *url);
@@ -159,6 +162,7 @@ impl JobRunner {
                     .map(|(id, _)| RecoveryJob::CopyTopic(*id)),
             );
         }
+
         if self.context.mnode.is_leader() {
             jobs.extend(backups(catalog).map(|(id, _)| RecoveryJob::Backup(id)));
             jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));

@@ -28,26 +28,27 @@ impl TaskHandler for JobRunner {
             if needs_mnode_leader(&task) && !self.context.mnode.is_leader() {
                 return Err(not_leader_error(()));
             }
+
             match task {
                 RecoveryTask::InspectLog(vgroup, after) => {
                     self.shipper.report_log_position(vgroup, after).await.map(TaskResponse::Seen)
                 }
-                RecoveryTask::AckReader(vgroup, heard) => self
+                RecoveryTask::AckReader(vgroup, ack) => self
                     .vnodes
                     .require_replica(vgroup)?
-                    .propose_reader_ack(heard, self.context.deadline())
+                    .propose_reader_ack(ack, self.context.deadline())
                     .await
                     .map(done)
                     .map_err(not_leader_error),
-                RecoveryTask::UploadLog { url, timeline, cut, after, reach } => {
-                    self.shipper.upload_segment_entries(&url, (timeline, cut), after, reach).await
+                RecoveryTask::UploadLog { url, timeline, cut: number, after, reach } => {
+                    self.shipper.upload_segment_entries(&url, (timeline, number), after, reach).await
                 }
                 RecoveryTask::Export(attempt, vgroups) => self.backups.export_vnodes(attempt, vgroups).await.map(done),
-                RecoveryTask::Upload(attempt, reaches, before) => {
+                RecoveryTask::Upload(attempt, bounds, before) => {
                     self.progress
                         .while_transaction_open(
                             attempt.transaction,
-                            self.backups.upload_vnodes(attempt, reaches, before),
+                            self.backups.upload_vnodes(attempt, bounds, before),
                         )
                         .await
                 }

@@ -69,7 +69,7 @@ impl ObjectStores {
         let archive = self.open_store(url)?;
         let catalog = self.context.catalog();
         let is_remote_wal =
-            catalog.remote_wals.keys().filter_map(|id| catalog.recovery.archives.get(id)).any(|own| own.url == url);
+            catalog.remote_wals.keys().filter_map(|id| catalog.recovery.archives.get(id)).any(|state| state.url == url);
         // At other times, each commit round checks the owner.
         let was_replaced = catalog.successors.contains_key(url);
         if is_remote_wal && (is_starting || was_replaced) {
@@ -92,12 +92,12 @@ impl ObjectStores {
     /// Tells the cluster `source`, through its store, that this one replaces it. Returns whether that has worked.
     /// Otherwise it keeps trying in the background, until shutdown.
     pub(crate) async fn fence_source(&self, url: &str, source: u64) -> bool {
-        let (Ok(archive), own) = (self.open_store(url), self.context.catalog().cluster_id) else { return false };
-        if let Ok(Ok(())) = timeout(STORE_WAIT, archive.record_promotion(source, own)).await {
+        let (Ok(archive), cluster) = (self.open_store(url), self.context.catalog().cluster_id) else { return false };
+        if let Ok(Ok(())) = timeout(STORE_WAIT, archive.record_promotion(source, cluster)).await {
             return true;
         }
         self.context.spawn_service("fencing", async move {
-            while archive.record_promotion(source, own).await.is_err() {
+            while archive.record_promotion(source, cluster).await.is_err() {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         });

@@ -266,8 +266,8 @@ impl ObjectStores {
 /// taken backups, this dnode must have the encryption key of the store's last backup.
 async fn check_unmarked_store(archive: &Archive, catalog: &Catalog) -> Result<()> {
     let mut failure = None;
-    for own in catalog.recovery.archives.values().filter(|own| own.url == archive.url() && own.segments > 0) {
-        match archive.resume_timeline(own.timeline, own.segments - 1).await {
+    for state in catalog.recovery.archives.values().filter(|state| state.url == archive.url() && state.segments > 0) {
+        match archive.resume_timeline(state.timeline, state.segments - 1).await {
             Ok(_) => return Ok(()),
             Err(error) => failure = Some(error),
         }

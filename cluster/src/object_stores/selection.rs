@@ -16,7 +16,10 @@ use crate::catalog::recovery::is_empty_initial_database;
 pub(crate) type BaseBackup<'a> = (&'a Manifest, &'a DatabaseBackup);
 
 fn all_base_backups(found: &[ListedBackup]) -> impl Iterator<Item = BaseBackup<'_>> {
-    found.iter().filter_map(ListedBackup::complete).flat_map(|of| of.databases.iter().map(move |saved| (of, saved)))
+    found
+        .iter()
+        .filter_map(ListedBackup::complete)
+        .flat_map(|manifest| manifest.databases.iter().map(move |saved| (manifest, saved)))
 }
 
 /// Returns whether two base backups are of the same database, regardless of its name.
@@ -45,8 +48,9 @@ pub(crate) async fn select_base_backups<'a>(
             .with_hint(format!("It has backups of cluster {}", list_clusters(&clusters))));
     }
     // A standby follows another cluster, so it does not prefer its own backups.
-    let own = (!order.follow && all_base_backups(found).any(is_own_candidate)).then_some(own_cluster);
-    let mut criteria = BackupCriteria { database, backup, cluster: order.cluster.or(own), time_ms: order.time_ms };
+    let preferred = (!order.follow && all_base_backups(found).any(is_own_candidate)).then_some(own_cluster);
+    let mut criteria =
+        BackupCriteria { database, backup, cluster: order.cluster.or(preferred), time_ms: order.time_ms };
     if criteria.cluster.is_none() && clusters.len() > 1 {
         criteria.cluster = Some(archive.choose_cluster(found, criteria).await?);
     }
@@ -69,8 +73,11 @@ pub(crate) async fn list_table_sources<'a>(
         Ok(whole) if sources.is_empty() || order.time_ms.is_some() => return Ok(vec![whole]),
         Ok((manifest, saved)) => {
             let until_ms = archive.restorable_until(manifest, saved).await.unwrap_or(manifest.moment.ended_ms);
-            let own = rank(manifest, until_ms.max(manifest.order_ms));
-            sources.insert(sources.partition_point(|(other, _)| rank(other, other.order_ms) < own), (manifest, saved));
+            let own_rank = rank(manifest, until_ms.max(manifest.order_ms));
+            sources.insert(
+                sources.partition_point(|(other, _)| rank(other, other.order_ms) < own_rank),
+                (manifest, saved),
+            );
         }
     }
     // Another cluster's table is no substitute.
@@ -110,8 +117,10 @@ impl ObjectStores {
         let own_cluster = self.context.catalog().cluster_id;
         // Ignore errors. If the object store cannot be listed, the archiver reports that.
         let found = archive.list_backups(Vec::new()).await.ok()?;
-        let others: BTreeSet<u64> =
-            all_base_backups(&found).map(|(of, _)| of.cluster).filter(|of| *of != own_cluster).collect();
+        let others: BTreeSet<u64> = all_base_backups(&found)
+            .map(|(manifest, _)| manifest.cluster)
+            .filter(|cluster| *cluster != own_cluster)
+            .collect();
         (!others.is_empty()).then(|| {
             format!(
                 "{} also has backups of another cluster ({}). If that cluster is still running, give each cluster its \
@@ -135,7 +144,8 @@ pub(crate) async fn same_name_notices(
     let name = chosen.1.name();
     let cluster = chosen.0.cluster;
     let others = || all_base_backups(found).filter(|base| base.1.name() == name && !is_same_database(*base, chosen));
-    let clusters: BTreeSet<u64> = others().map(|(manifest, _)| manifest.cluster).filter(|of| *of != cluster).collect();
+    let clusters: BTreeSet<u64> =
+        others().map(|(manifest, _)| manifest.cluster).filter(|other| *other != cluster).collect();
     let describe = |other: &u64| {
         format!(
             "cluster {other:016x} also has a database \"{name}\" in the object store: use WITH (CLUSTER = \
@@ -143,7 +153,8 @@ pub(crate) async fn same_name_notices(
         )
     };
     let mut notes: Vec<String> = clusters.iter().map(describe).collect();
-    let older = others().filter(|(of, _)| of.cluster == cluster && of.moment.ended_ms < chosen.0.moment.ended_ms);
+    let older = others()
+        .filter(|(manifest, _)| manifest.cluster == cluster && manifest.moment.ended_ms < chosen.0.moment.ended_ms);
     let older: BTreeMap<_, BaseBackup<'_>> = older.map(|base| (base.0.database_key(base.1), base)).collect();
     let count = older.len();
     let last = older.into_values().max_by_key(|(manifest, _)| manifest.moment.ended_ms);
@@ -156,8 +167,9 @@ pub(crate) async fn same_name_notices(
             manifest.id
         ));
     }
-    let newest =
-        all_base_backups(found).filter(|base| is_same_database(*base, chosen)).max_by_key(|(of, _)| of.moment.ended_ms);
+    let newest = all_base_backups(found)
+        .filter(|base| is_same_database(*base, chosen))
+        .max_by_key(|(manifest, _)| manifest.moment.ended_ms);
     if let Some((_, renamed)) = newest.filter(|(_, saved)| saved.name() != name) {
         notes.push(format!("database \"{name}\" was renamed; its newer backups use the name \"{}\"", renamed.name()));
     }
@@ -168,7 +180,7 @@ pub(crate) async fn same_name_notices(
 /// it.
 pub(crate) fn skipped_database_notices(found: &[ListedBackup], restored: &[BaseBackup<'_>], url: &str) -> Vec<String> {
     let is_restored = |base: &BaseBackup<'_>| {
-        restored.iter().any(|own| own.1.name() == base.1.name() || is_same_database(*own, *base))
+        restored.iter().any(|other| other.1.name() == base.1.name() || is_same_database(*other, *base))
     };
     // A database that was renamed counts once, under its newest name.
     let mut bases: Vec<BaseBackup<'_>> = all_base_backups(found).collect();

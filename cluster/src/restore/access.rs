@@ -26,20 +26,20 @@ pub(crate) fn import_change(
     Some(RecoveryChange::UsersWithAccess(users, access, time_ms))
 }
 
-/// Returns the cluster-wide rights that `order` imports together with the accounts `users`. Even without its grants, a
-/// restricted user stays restricted.
+/// Returns the cluster-wide rights that `command` imports together with the accounts `users`. Even without its grants,
+/// a restricted user stays restricted.
 pub(super) fn select_cluster_access(
     catalog: &Catalog,
-    order: &RestoreCommand,
+    command: &RestoreCommand,
     saved: &ClusterAccess,
     users: &[User],
 ) -> ClusterAccess {
     let mut selected = ClusterAccess { enforced: catalog.access.enforced, ..ClusterAccess::default() };
-    match (&order.database, order.skip_privileges) {
+    match (&command.database, command.skip_privileges) {
         (Some(_), true) => {}
         (Some(_), false) => selected.restrict(saved.restricted_users().filter(|name| catalog.has_role(name))),
         (None, true) => selected.restrict(saved.restricted_users().filter(|name| !catalog.has_role(name))),
-        (None, false) if catalog.databases.values().all(|own| is_empty_initial_database(own)) => {
+        (None, false) if catalog.databases.values().all(|database| is_empty_initial_database(database)) => {
             selected = saved.clone()
         }
         (None, false) => selected.roles = saved.roles.clone(),
@@ -59,8 +59,14 @@ pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess
     target.access.databases.insert(id, Arc::clone(restored));
     for user in saved.roles.keys() {
         let principal = target.principal(user);
-        let is_wide = |one: &Privileges| principal.granted_permission(*one, id, &Object::Contents) == Permission::Full;
-        let wide = Privileges::ALL.iter().map(|(one, _)| one).filter(is_wide).fold(Privileges::NONE, Privileges::with);
+        let is_wide = |privilege: &Privileges| {
+            principal.granted_permission(*privilege, id, &Object::Contents) == Permission::Full
+        };
+        let wide = Privileges::ALL
+            .iter()
+            .map(|(privilege, _)| privilege)
+            .filter(is_wide)
+            .fold(Privileges::NONE, Privileges::with);
         for role in
             source.roles_of(user).into_iter().filter(|role| wide != Privileges::NONE && !principal.is_member_of(role))
         {
@@ -112,12 +118,15 @@ pub(super) fn table_changes(
         let name = &source.columns.iter().chain(&source.tags).find(|column| column.id == id)?.name;
         target.columns.iter().chain(&target.tags).find(|column| column.name == *name).map(|column| column.id)
     };
+
+    // A table without an owner of its own gets the owner of its database.
     let old = Object::Relation(source.suid);
     let new = Object::Relation(target.suid);
     let owner = [&old, &Object::Database].into_iter().find_map(|object| saved.acls.get(object)?.owner.clone());
     let mut named: BTreeSet<String> = owner.iter().cloned().collect();
     let owner = owner.filter(|owner| catalog.has_role(owner));
     let mut changes = Vec::from_iter(owner.map(|owner| AccessChange::Owner(database, new.clone(), owner)));
+
     let sequences = source.columns.iter().filter_map(|column| {
         Some((Object::Sequence(source.suid, column.id), Object::Sequence(target.suid, translate(column.id)?)))
     });
@@ -128,17 +137,18 @@ pub(super) fn table_changes(
             let object = Some((database, new.clone()));
             changes.push(AccessChange::Privileges { grants: false, privileges, object, condition: None, grantee });
         }
-        let all = saved.acls.get(&old).map(|acl| acl.grants.clone()).unwrap_or_default();
-        named.extend(all.keys().cloned());
-        for (grantee, grant) in all.into_iter().filter(|(name, _)| name == EVERYONE || catalog.has_role(name)) {
-            let whole = (grant.privileges != Privileges::NONE).then_some((None, grant.privileges));
+
+        let grants = saved.acls.get(&old).map(|acl| acl.grants.clone()).unwrap_or_default();
+        named.extend(grants.keys().cloned());
+        for (grantee, grant) in grants.into_iter().filter(|(name, _)| name == EVERYONE || catalog.has_role(name)) {
+            let unconditional = (grant.privileges != Privileges::NONE).then_some((None, grant.privileges));
             for (mut condition, privileges) in
-                grant.conditional.into_iter().map(|(own, held)| (Some(own), held)).chain(whole)
+                grant.conditional.into_iter().map(|(condition, held)| (Some(condition), held)).chain(unconditional)
             {
                 // No tag has the id of the key, so a condition on a dropped tag still matches nothing.
                 condition
                     .iter_mut()
-                    .flat_map(|own| own.tags_mut())
+                    .flat_map(|condition| condition.tags_mut())
                     .for_each(|tag| *tag = translate(*tag).unwrap_or(ColumnId::KEY));
                 let object = Some((database, new.clone()));
                 let grantee = grantee.clone();
@@ -146,5 +156,6 @@ pub(super) fn table_changes(
             }
         }
     }
+
     (changes, named)
 }

@@ -45,17 +45,17 @@ pub(crate) fn should_restore(base: &DatabaseBackup) -> bool {
     base.link.is_some() || !is_empty_initial_database(&base.slice.database)
 }
 
-/// Returns the catalog change that starts a restore. `route` says which backup and archive segments to use, and `name`
+/// Returns the catalog change that starts a restore. `plan` says which backup and archive segments to use, and `name`
 /// is the new database's name.
 pub(crate) fn restore_change(
-    route: &RestorePlan,
+    plan: &RestorePlan,
     name: &str,
     options: &RestoreOptions,
     follow: bool,
 ) -> Result<RecoveryChange> {
-    let mut slice = route.metadata();
+    let mut slice = plan.metadata();
     name.clone_into(&mut slice.database.name);
-    restore_change_for_slice(route, slice, route.access().database, options, follow)
+    restore_change_for_slice(plan, slice, plan.access().database, options, follow)
 }
 
 /// Renames a restored database, including the references in its views. Returns a notice for each view that could not be
@@ -74,7 +74,7 @@ fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: O
 }
 
 fn restore_change_for_slice(
-    route: &RestorePlan,
+    plan: &RestorePlan,
     slice: DatabaseMetadata,
     access: Arc<DatabaseAccess>,
     options: &RestoreOptions,
@@ -82,9 +82,9 @@ fn restore_change_for_slice(
 ) -> Result<RecoveryChange> {
     check_definition_size(&slice)?;
     let options = options.clone();
-    let point = route.point();
-    let follow = follow.then(|| route.replay_state());
-    let presets = presets_to_restore(route.presets().database, &options);
+    let point = plan.point();
+    let follow = follow.then(|| plan.replay_state());
+    let presets = presets_to_restore(plan.presets().database, &options);
     let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
     Ok(match presets == DatabasePresets::default() {
         _ if !access.acls.is_empty() => RecoveryChange::RestoreWithAccess(restore, presets, access),
@@ -96,7 +96,7 @@ fn restore_change_for_slice(
 /// Returns the database settings from the backup that should be restored. A KEEP in the RESTORE statement applies to
 /// all rows. If there is one, the super tables' own KEEP settings are left out.
 pub(crate) fn presets_to_restore(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
-    presets.lifetimes.retain(|_, own| options.keep_minutes.is_none() || matches!(own, Lifetime::Ttl(_)));
+    presets.lifetimes.retain(|_, lifetime| options.keep_minutes.is_none() || matches!(lifetime, Lifetime::Ttl(_)));
     presets
 }
 
@@ -108,10 +108,10 @@ fn dry_run_changes<'a>(catalog: &Catalog, changes: impl IntoIterator<Item = &'a 
 
 /// Rejects a restore whose oldest rows are by now more than a day past the database's KEEP, because retention would
 /// delete them right after the restore.
-fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
+fn check_keep(plan: &RestorePlan, now_ms: i64) -> Result<()> {
     const DAY_MS: i64 = 86_400_000;
-    let database = route.metadata().database;
-    let oldest = route.oldest_tick();
+    let database = plan.metadata().database;
+    let oldest = plan.oldest_tick();
     if oldest >= database.options.retention_cutoff(now_ms - DAY_MS) {
         return Ok(());
     }
@@ -122,12 +122,12 @@ fn check_keep(route: &RestorePlan, now_ms: i64) -> Result<()> {
 
 /// Rejects a restore plan that ends before the requested time or at a damaged segment. If the user chose to skip
 /// damage, returns a notice about the lost data instead.
-fn check_plan_end(route: &RestorePlan, base: &DatabaseBackup, order: &RestoreCommand) -> Result<Option<String>> {
+fn check_plan_end(plan: &RestorePlan, base: &DatabaseBackup, command: &RestoreCommand) -> Result<Option<String>> {
     let name = base.name();
-    let end = format_time_ms(route.reached_ms());
-    if let Some(error) = &route.damage {
+    let end = format_time_ms(plan.reached_ms());
+    if let Some(error) = &plan.damage {
         let lost = format!("the writes to database \"{name}\" after {end}");
-        if order.options.skip_damaged {
+        if command.options.skip_damaged {
             return Ok(Some(format!("skipped damaged data in the object store: {lost}")));
         }
         return Err(error
@@ -135,27 +135,27 @@ fn check_plan_end(route: &RestorePlan, base: &DatabaseBackup, order: &RestoreCom
             .with_detail(format!("The damage affects {lost}."))
             .with_hint("Use WITH (DAMAGED = 'skip') to restore up to that time"));
     }
-    let Some(asked) = order.time_ms.filter(|asked| *asked > route.reached_ms()) else { return Ok(None) };
+    let Some(target_ms) = command.time_ms.filter(|target_ms| *target_ms > plan.reached_ms()) else { return Ok(None) };
     let why = match base.link {
         None => format!("The latest earlier backup was taken at {end}, and has no WAL archive."),
-        Some(_) if route.is_dropped() => format!("The database was dropped just after {end}."),
+        Some(_) if plan.is_dropped() => format!("The database was dropped just after {end}."),
         Some(_) => format!("The WAL archive ends at {end}, or has a gap that starts there."),
     };
     Err(error!(
         InvalidParameterValue,
         "the object store does not have database \"{name}\" as of {}",
-        format_time_ms(asked)
+        format_time_ms(target_ms)
     )
     .with_detail(why)
     .with_hint("SHOW BACKUPS FROM 'url' lists the restorable times. Omit TO TIMESTAMP to restore the latest"))
 }
 
 /// Returns the notice that states the time, backup and cluster that a database or table is restored from.
-fn describe_origin(name: &str, manifest: &Manifest, route: &RestorePlan) -> String {
+fn describe_origin(name: &str, manifest: &Manifest, plan: &RestorePlan) -> String {
     let Manifest { id, cluster, .. } = manifest;
     format!(
         "database \"{name}\" as of {}, from backup {id} of cluster {cluster:016x}",
-        format_time_ms(route.reached_ms())
+        format_time_ms(plan.reached_ms())
     )
 }
 
@@ -180,80 +180,83 @@ impl PreparedRestore {
         service: &Arc<RestoreService>,
         (archive, found): (&Archive, &[ListedBackup]),
         bases: Vec<BaseBackup<'_>>,
-        order: &RestoreCommand,
+        command: &RestoreCommand,
     ) -> Result<Self> {
         let (first, saved) = bases[0];
-        let is_cluster = order.database.is_none();
-        let users = first.users.clone().map(|all| (first.into(), all, saved.presets.users.clone()));
-        let mut plan = Self { users, ..Self::default() };
+        let is_cluster = command.database.is_none();
+        let users = first.users.clone().map(|users| (first.into(), users, saved.presets.users.clone()));
+        let mut prepared = Self { users, ..Self::default() };
         let mut restored = Vec::new();
         let mut too_late = Vec::new();
-        plan.access.insert(first.into(), saved.access.cluster.clone());
+        prepared.access.insert(first.into(), saved.access.cluster.clone());
+
         for (manifest, base) in bases {
             if is_cluster && !should_restore(base) {
                 continue;
             }
-            let route = service.plan_restore(archive, manifest, base, order).await?;
-            if is_cluster && route.is_dropped() {
+            let database_plan = service.plan_restore(archive, manifest, base, command).await?;
+            if is_cluster && database_plan.is_dropped() {
                 continue;
             }
-            let name = order.database.as_ref().map_or(base.name(), |(_, new)| new.as_str());
-            plan.notes.push(describe_origin(name, manifest, &route));
-            match check_plan_end(&route, base, order) {
+            let name = command.database.as_ref().map_or(base.name(), |(_, new)| new.as_str());
+            prepared.notes.push(describe_origin(name, manifest, &database_plan));
+            match check_plan_end(&database_plan, base, command) {
                 // A database without a WAL archive must not prevent restoring the others to the requested time.
-                Err(error) if is_cluster && route.is_unarchived() => {
-                    plan.notes.push(format!(
+                Err(error) if is_cluster && database_plan.is_unarchived() => {
+                    prepared.notes.push(format!(
                         "restored database \"{name}\" is older than the requested time: it had no WAL archive then"
                     ));
                     too_late.push(error);
                 }
-                checked => plan.notes.extend(checked?),
+                checked => prepared.notes.extend(checked?),
             }
-            plan.notes.extend(selection::same_name_notices(archive, found, (manifest, base)).await);
-            plan.add_database(&route, (base, name), order, service.context.wall_clock_ms())?;
+            prepared.notes.extend(selection::same_name_notices(archive, found, (manifest, base)).await);
+            prepared.add_database(&database_plan, (base, name), command, service.context.wall_clock_ms())?;
             restored.push((manifest, base));
         }
+        // The exception above does not apply if no database at all reaches the requested time.
         if too_late.len() == restored.len()
             && let Some(error) = too_late.pop()
         {
             return Err(error);
         }
+
         if is_cluster {
-            plan.notes.extend(selection::skipped_database_notices(found, &restored, archive.url()));
-            plan.notes.extend(plan.users.is_none().then(|| NO_USERS_NOTICE.to_owned()));
+            prepared.notes.extend(selection::skipped_database_notices(found, &restored, archive.url()));
+            prepared.notes.extend(prepared.users.is_none().then(|| NO_USERS_NOTICE.to_owned()));
         }
-        Ok(plan)
+        Ok(prepared)
     }
 
-    /// Adds the catalog change and the notices for restoring one database under `name`, according to the plan `route`.
+    /// Adds the catalog change and the notices for restoring one database under `name`, according to `plan`.
     fn add_database(
         &mut self,
-        route: &RestorePlan,
+        plan: &RestorePlan,
         (base, name): (&DatabaseBackup, &str),
-        order: &RestoreCommand,
+        command: &RestoreCommand,
         now_ms: i64,
     ) -> Result<()> {
-        if order.follow && base.link.is_none() {
+        if command.follow && base.link.is_none() {
             self.notes.push(format!("database \"{name}\" has no WAL archive there: only newer backups will update it"));
-        } else if !order.follow && order.options.keep_minutes.is_none() {
-            check_keep(route, now_ms)?;
+        } else if !command.follow && command.options.keep_minutes.is_none() {
+            check_keep(plan, now_ms)?;
         }
-        if crate::cold::attaches_store(route, &order.options) {
+        if crate::cold::attaches_store(plan, &command.options) {
             self.notes.push(format!(
                 "{}{} is now the cold storage of database \"{name}\", and holds the only copy of its old rows",
                 model::recovery::backup::WARNING_PREFIX,
-                order.options.url
+                command.options.url
             ));
         }
-        let newer = route.users().map(|all| (route.catalog_version(), all.clone(), route.presets().users));
+        let newer = plan.users().map(|users| (plan.catalog_version(), users.clone(), plan.presets().users));
         self.users = self.users.take().into_iter().chain(newer).max_by_key(|(version, ..)| *version);
-        let mut slice = route.metadata();
-        self.notes.extend(rename_restored_database(&mut slice, name, order.view_rewriter));
-        let saved = route.access();
-        self.access.insert(route.catalog_version(), saved.cluster);
-        let granted = if order.skip_privileges { Arc::default() } else { saved.database };
+        let mut slice = plan.metadata();
+        self.notes.extend(rename_restored_database(&mut slice, name, command.view_rewriter));
+        let saved = plan.access();
+        self.access.insert(plan.catalog_version(), saved.cluster);
+        let granted = if command.skip_privileges { Arc::default() } else { saved.database };
         self.named_roles.extend(access::named_roles(granted.acls.values()));
-        self.changes.push(restore_change_for_slice(route, slice, granted, &order.options, order.follow)?);
+        self.changes.push(restore_change_for_slice(plan, slice, granted, &command.options, command.follow)?);
         self.names.push(name.to_owned());
         Ok(())
     }
@@ -281,35 +284,38 @@ pub(crate) struct RestoreService {
 impl RestoreService {
     /// Runs a RESTORE of a cluster, a database or a table, and returns the notices for the client. The backups that it
     /// reads are protected from deletion while it runs.
-    pub(crate) async fn execute_restore(self: &Arc<Self>, mut order: RestoreCommand) -> Result<Vec<String>> {
-        let archive = self.stores.open_store(&order.options.url)?;
-        archive.url().clone_into(&mut order.options.url);
+    pub(crate) async fn execute_restore(self: &Arc<Self>, mut command: RestoreCommand) -> Result<Vec<String>> {
+        let archive = self.stores.open_store(&command.options.url)?;
+        archive.url().clone_into(&mut command.options.url);
         let found = archive.list_backups(Vec::new()).await?;
         let catalog = self.context.catalog();
-        if order.options.downloads_cold {
+        if command.options.downloads_cold {
             crate::catalog::recovery::cold::check_level(&catalog, "cold storage")?;
         }
-        let bases = match order.table {
-            Some(_) => selection::list_table_sources((&archive, &found), &order, catalog.cluster_id).await?,
-            None => selection::select_base_backups((&archive, &found), &order, catalog.cluster_id).await?,
+        let bases = match command.table {
+            Some(_) => selection::list_table_sources((&archive, &found), &command, catalog.cluster_id).await?,
+            None => selection::select_base_backups((&archive, &found), &command, catalog.cluster_id).await?,
         };
+
         let mut pins = Vec::new();
         for id in bases.iter().map(|(manifest, _)| manifest.id.clone()).collect::<BTreeSet<_>>() {
             pins.push(self.stores.pin_backup(&archive, &id).await);
         }
+
         let cluster = bases[0].0.cluster;
         let notes = async {
-            let Some(((_, into), table)) = order.database.as_ref().zip(order.table.as_deref()) else {
-                let plan = PreparedRestore::new(self, (&archive, &found), bases, &order).await?;
-                return self.run_prepared_restore(plan, &order, cluster).await;
+            let Some(((_, into), table)) = command.database.as_ref().zip(command.table.as_deref()) else {
+                let prepared = PreparedRestore::new(self, (&archive, &found), bases, &command).await?;
+                return self.run_prepared_restore(prepared, &command, cluster).await;
             };
+            // If a backup lacks the table, try the next one. If none has it, report the first error.
             let mut result = Ok(Vec::new());
             for (manifest, base) in bases {
-                let route = self.plan_restore(&archive, manifest, base, &order).await?;
-                let mut notes = vec![describe_origin(base.name(), manifest, &route)];
-                notes.extend(check_plan_end(&route, base, &order)?);
+                let plan = self.plan_restore(&archive, manifest, base, &command).await?;
+                let mut notes = vec![describe_origin(base.name(), manifest, &plan)];
+                notes.extend(check_plan_end(&plan, base, &command)?);
                 notes.extend(selection::same_name_notices(&archive, &found, (manifest, base)).await);
-                match Box::pin(restore_table(self, (archive.clone(), route), &order, (into, table))).await {
+                match Box::pin(restore_table(self, (archive.clone(), plan), &command, (into, table))).await {
                     Err(error) if error.state() == model::SqlState::UndefinedTable => result = result.and(Err(error)),
                     restored => return Ok([notes, restored?].concat()),
                 }
@@ -324,24 +330,25 @@ impl RestoreService {
     /// Applies the planned changes and waits for the restores. `cluster` is the id of the cluster that was backed up.
     async fn run_prepared_restore(
         &self,
-        mut plan: PreparedRestore,
-        order: &RestoreCommand,
+        mut prepared: PreparedRestore,
+        command: &RestoreCommand,
         cluster: u64,
     ) -> Result<Vec<String>> {
-        let mut changes = std::mem::take(&mut plan.changes);
-        let mut notes = std::mem::take(&mut plan.notes);
+        let mut changes = std::mem::take(&mut prepared.changes);
+        let mut notes = std::mem::take(&mut prepared.notes);
         let before = self.router.refresh().await?;
-        let follow = order.follow.then(|| RecoveryChange::Follow(order.options.clone(), cluster));
+        let follow = command.follow.then(|| RecoveryChange::Follow(command.options.clone(), cluster));
         dry_run_changes(&before, follow.iter().chain(&changes))?;
+
         if let Some(follow) = follow {
             self.router.apply_recovery_change(follow).await?;
             self.catch_up_standby()
                 .await
                 .map_err(|error| error.with_detail("The cluster is now a standby and keeps retrying."))?;
             // A standby keeps the rights of users that it does not have.
-            plan.named_roles.clear();
+            prepared.named_roles.clear();
         } else {
-            let saved = self.import_users(&mut plan, order).await?;
+            let saved = self.import_users(&mut prepared, command).await?;
             let catalog = self.context.catalog();
             for change in &mut changes {
                 if let RecoveryChange::RestoreWithAccess(_, _, restored) = change {
@@ -355,25 +362,27 @@ impl RestoreService {
             }
             notes.extend(self.run_restores(changes).await?);
         }
-        notes.extend(access::describe_import(&before, &self.context.catalog(), &plan.named_roles));
-        for name in plan.names {
+
+        notes.extend(access::describe_import(&before, &self.context.catalog(), &prepared.named_roles));
+        for name in prepared.names {
             // The database is restored even if it has no leaders yet, so report that only as a notice.
-            let led = self.router.wait_for_leaders(&name).await;
-            notes.extend(led.err().map(|error| error.to_string()));
+            let result = self.router.wait_for_leaders(&name).await;
+            notes.extend(result.err().map(|error| error.to_string()));
         }
         Ok(notes)
     }
 
     /// Imports the accounts and the cluster-wide rights that belong to a restore. Existing accounts are left unchanged.
     /// Returns the rights as they were saved.
-    async fn import_users(&self, plan: &mut PreparedRestore, order: &RestoreCommand) -> Result<ClusterAccess> {
+    async fn import_users(&self, prepared: &mut PreparedRestore, command: &RestoreCommand) -> Result<ClusterAccess> {
         let catalog = self.context.catalog();
-        let (version, users, mut presets) = plan.users.take().filter(|_| order.database.is_none()).unwrap_or_default();
-        let (_, mut saved) = plan.access.pop_last().unwrap_or_default();
+        let (version, users, mut presets) =
+            prepared.users.take().filter(|_| command.database.is_none()).unwrap_or_default();
+        let (_, mut saved) = prepared.access.pop_last().unwrap_or_default();
         // The accounts can be older than the newest rights, which then lack the users that were dropped in between.
-        saved.restrict(plan.access.get(&version).into_iter().flat_map(ClusterAccess::restricted_users));
-        let selected = access::select_cluster_access(&catalog, order, &saved, &users);
-        plan.named_roles.extend(selected.roles.keys().cloned());
+        saved.restrict(prepared.access.get(&version).into_iter().flat_map(ClusterAccess::restricted_users));
+        let selected = access::select_cluster_access(&catalog, command, &saved, &users);
+        prepared.named_roles.extend(selected.roles.keys().cloned());
         if let Some(change) =
             access::import_change(&catalog, (!users.is_empty()).then_some(users), selected, version.time_ms)
         {
@@ -391,26 +400,26 @@ impl RestoreService {
         archive: &Archive,
         manifest: &Manifest,
         base: &DatabaseBackup,
-        order: &RestoreCommand,
+        command: &RestoreCommand,
     ) -> Result<RestorePlan> {
-        let mut route = RestorePlan::new(manifest, base, order.time_ms);
-        if order.backup.is_some() && order.time_ms.is_none() {
-            return Ok(route);
+        let mut plan = RestorePlan::new(manifest, base, command.time_ms);
+        if command.backup.is_some() && command.time_ms.is_none() {
+            return Ok(plan);
         }
         let catalog = self.context.catalog();
         let database = base.slice.database.id;
-        let own = catalog
+        let state = catalog
             .recovery
             .archives
             .get(&database)
-            .filter(|own| base.link.is_some_and(|of| of.timeline == own.timeline));
-        if own.is_some_and(|own| order.time_ms.is_none_or(|asked| asked > own.until_ms)) {
+            .filter(|state| base.link.is_some_and(|link| link.timeline == state.timeline));
+        if state.is_some_and(|state| command.time_ms.is_none_or(|target_ms| target_ms > state.until_ms)) {
             // Ignore errors: the database may be being restored because it has lost its leaders. The user is told which
             // time the restore reaches.
             let _ = self.archiver.request_segment(database).await;
         }
-        archive.extend_plan(&mut route).await?;
-        Ok(route)
+        archive.extend_plan(&mut plan).await?;
+        Ok(plan)
     }
 
     /// Runs the restores concurrently and independently. If one fails, the others still complete.

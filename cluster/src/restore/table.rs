@@ -48,19 +48,19 @@ const SCRATCH_VGROUP: VgroupId = VgroupId::MNODE;
 /// Restores one table, as of the end of a restore plan, into the database `into`. Returns the notices for the client.
 pub(super) async fn restore_table(
     service: &Arc<RestoreService>,
-    (archive, route): (Archive, RestorePlan),
-    order: &RestoreCommand,
+    (archive, plan): (Archive, RestorePlan),
+    command: &RestoreCommand,
     (into, table): (&str, &TableRestore),
 ) -> Result<Vec<String>> {
-    let slice = route.metadata();
-    let reached_ms = route.reached_ms();
+    let slice = plan.metadata();
+    let reached_ms = plan.reached_ms();
     let database = check_destination(&service.router, &slice.database, into, table).await?;
     let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
-    let options = order.options.clone();
-    let point = route.point();
-    let access = if order.skip_privileges { Arc::default() } else { route.access().database };
+    let options = command.options.clone();
+    let point = plan.point();
+    let access = if command.skip_privileges { Arc::default() } else { plan.access().database };
     let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
-    let builder = VnodeRestorer { service, restore: &restore, archive, plan: route, progress: Arc::default() };
+    let builder = VnodeRestorer { service, restore: &restore, archive, plan, progress: Arc::default() };
     let mut copy = TableRestorer {
         service,
         slice: &restore.slice,
@@ -171,32 +171,43 @@ impl TableRestorer<'_> {
     async fn run(&mut self, builder: &VnodeRestorer<'_>) -> Result<()> {
         let slice = self.slice;
         let table = self.table;
-        let is_super = slice.database.relations.get(&table.name).is_some_and(|of| of.kind == RelationKind::Super);
-        let series =
-            slice.database.relations.get(&table.name).map_or_else(|| vec![table.name.clone()], |of| of.list_series());
-        let mut known = None;
+        let is_super =
+            slice.database.relations.get(&table.name).is_some_and(|relation| relation.kind == RelationKind::Super);
+        let series = slice
+            .database
+            .relations
+            .get(&table.name)
+            .map_or_else(|| vec![table.name.clone()], |relation| relation.list_series());
+
+        let mut prepared_mapping = None;
         let mut rows = 0;
         let mut expired = 0;
         for vgroup in &slice.vgroups {
             if !is_super && !series.iter().any(|name| vgroup.hashes().contains_table(name)) {
                 continue;
             }
+
             let _turn = builder.service.rebuilding.acquire().await;
             let (draft, damaged) = builder.restore_vnode(&Vgroup { id: SCRATCH_VGROUP, ..vgroup.clone() }).await?;
             self.notes.extend(damaged);
             // Flush first, because its memtable counts against the dnode's budget, which the writes below need.
             let draft = run_disk_io(move || draft.vnode.flush().map(|_| draft)).await?;
-            let mapping = match known.take() {
+
+            let mapping = match prepared_mapping.take() {
                 Some(mapping) => mapping,
                 None => self.prepare_target(&draft.vnode).await?,
             };
             if mapping.source.kind == RelationKind::Super {
                 self.copy_children(&mapping, &draft.vnode).await?;
             }
-            let copied = self.copy_rows(&mapping, &draft.vnode).await?;
-            (known, rows, expired) = (Some(mapping), rows + copied.0, expired + copied.1);
+            let (copied_rows, copied_expired) = self.copy_rows(&mapping, &draft.vnode).await?;
+            prepared_mapping = Some(mapping);
+            rows += copied_rows;
+            expired += copied_expired;
         }
-        if let Some(RestoreMapping { target, .. }) = known.filter(|_| is_super) {
+
+        // A super table was filled under a temporary name.
+        if let Some(RestoreMapping { target, .. }) = prepared_mapping.filter(|_| is_super) {
             let change = RelationChange::Rename(table.new_name.clone());
             self.service
                 .links
@@ -204,6 +215,7 @@ impl TableRestorer<'_> {
                 .await?;
             self.restore_border(target.suid).await?;
         }
+
         self.notes.push(format!(
             "restored {rows} rows into table \"{}\" of database \"{}\"",
             table.new_name, self.database.name
@@ -237,18 +249,21 @@ impl TableRestorer<'_> {
         let TableRestore { name, new_name, child_prefix } = self.table;
         let relations = &self.slice.database.relations;
         let child = vnode.lookup(std::slice::from_ref(name)).map_err(crate::vgroup::halt_to_error)?.pop().flatten();
-        let parent = || relations.get_by_suid(child.as_ref()?.suid).filter(|of| of.kind == RelationKind::Super);
-        let Some(source) = relations.get(name).filter(|of| of.is_table()).or_else(parent).cloned() else {
+        let parent =
+            || relations.get_by_suid(child.as_ref()?.suid).filter(|relation| relation.kind == RelationKind::Super);
+        let Some(source) = relations.get(name).filter(|relation| relation.is_table()).or_else(parent).cloned() else {
             let database = &self.slice.database.name;
             let then = format_time_ms(self.reached_ms);
             return Err(error!(UndefinedTable, "database \"{database}\" had no table \"{name}\" as of {then}")
                 .with_hint("Use SHOW ARCHIVED DDL to find a time before the DROP, and pass it to TO TIMESTAMP"));
         };
+
         let is_child = source.name != *name;
         let mut prefix = None;
         if child_prefix.is_some() && (is_child || source.kind != RelationKind::Super) {
             fail!(WrongObjectType, "CHILD_PREFIX requires a super table, but \"{name}\" is not one");
         }
+
         let target = match self.database.relations.get(&source.name).cloned() {
             Some(existing) if is_child && existing.stream().is_some() => {
                 return Err(error!(
@@ -276,6 +291,8 @@ impl TableRestorer<'_> {
             }
             _ => self.create_relation(&source, new_name).await?,
         };
+
+        // The first column of a time series is its key, which is copied separately.
         let first = usize::from(source.is_time_series());
         let columns = self.match_columns((&source, &source.columns[first..]), (&target, &target.columns[first..]))?;
         let keeps_key = columns.iter().any(|(id, column)| *id == ColumnId::SECOND_KEY && column.id == *id);
@@ -314,14 +331,18 @@ impl TableRestorer<'_> {
         let CatalogOutcome::Relation(suid) = self.service.changes.define(change).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
+
+        // From here on, a failure or a cancellation drops the new table.
         let changes = Arc::clone(&self.service.changes);
         self.undo = Some(Box::pin(async move { changes.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
         let Some(target) = self.service.context.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation))
         else {
             fail!(SerializationFailure, "table \"{name}\" was dropped during the restore");
         };
+
         self.restore_privileges(source, &target).await?;
         self.restore_functions(source).await?;
+
         let restored = self.column_sequences(source);
         for column in source.columns.iter().filter(|column| restored.iter().all(|(_, name)| *name != column.name)) {
             if column.default.as_ref().is_some_and(|default| default.contains("nextval(")) {
@@ -329,9 +350,12 @@ impl TableRestorer<'_> {
                     .push(format!("the default of \"{}\" uses a shared sequence, which was not restored", column.name));
             }
         }
+
+        // Let the sequences continue from their values in the backup.
         let counters = Counter::load_all(&self.slice.numbers.serials);
         for (sequence, name) in self.column_sequences(source) {
-            let Some((counter, column)) = counters.get(&sequence.key()).zip(target.column(&name).map(|of| of.id))
+            let Some((counter, column)) =
+                counters.get(&sequence.key()).zip(target.column(&name).map(|column| column.id))
             else {
                 continue;
             };
@@ -400,10 +424,15 @@ impl TableRestorer<'_> {
     fn copy_definition(&mut self, source: &Relation, name: &str) -> Relation {
         let mut copy = Relation { suid: model::Suid::NEW, name: name.to_owned(), ..source.clone() };
         self.notes.extend(source.foreign_keys().map(|key| format!("skipped foreign key \"{}\"", key.name)));
-        copy.properties.retain(|of| !matches!(of, Property::ForeignKey(_) | Property::HiddenColumn(_)));
+        copy.properties.retain(|property| !matches!(property, Property::ForeignKey(_) | Property::HiddenColumn(_)));
         self.bind_enums(&mut copy);
-        let taken: std::collections::BTreeSet<String> =
-            self.database.relations.values().flat_map(|of| of.all_indexes()).map(|index| index.name).collect();
+        let taken: std::collections::BTreeSet<String> = self
+            .database
+            .relations
+            .values()
+            .flat_map(|relation| relation.all_indexes())
+            .map(|index| index.name)
+            .collect();
         for property in &mut copy.properties {
             match property {
                 Property::Series(series) => *series = self.database.choose_series(name, source.placement()),
@@ -434,7 +463,8 @@ impl TableRestorer<'_> {
         table.properties.retain_mut(|property| {
             let Property::EnumColumn((_, saved)) = property else { return true };
             let current = self.database.relations.get_by_series(&saved.series).and_then(|record| record.enum_type());
-            let Some(current) = current.filter(|own| saved.labels.iter().all(|label| own.labels.contains(label)))
+            let Some(current) =
+                current.filter(|enum_type| saved.labels.iter().all(|label| enum_type.labels.contains(label)))
             else {
                 self.notes
                     .push(format!("restored a column as text, because enum \"{}\" is missing or differs", saved.name));
@@ -456,34 +486,40 @@ impl TableRestorer<'_> {
         let precision = self.database.options.precision;
         let mut matched = Vec::new();
         // If this is still the same relation, match by id, because a column keeps its id when it is renamed.
-        let by_id = source.created_ms == target.created_ms;
+        let is_same_relation = source.created_ms == target.created_ms;
         for column in old {
-            let is_it = |now: &&Column| if by_id { now.id == column.id } else { now.name == column.name };
-            let Some(now) = new.iter().find(is_it) else {
+            let is_match = |current: &&Column| {
+                if is_same_relation { current.id == column.id } else { current.name == column.name }
+            };
+            let Some(current) = new.iter().find(is_match) else {
                 self.notes.push(format!("skipped column \"{}\", which \"{}\" no longer has", column.name, target.name));
                 continue;
             };
-            let was = column.data_type;
-            let is = now.data_type;
+
+            let old_type = column.data_type;
+            let new_type = current.data_type;
             if target.is_widened()
-                && target.columns.contains(now)
-                && now.id != ColumnId::SECOND_KEY
-                && was.widens_to(is)
+                && target.columns.contains(current)
+                && current.id != ColumnId::SECOND_KEY
+                && old_type.widens_to(new_type)
             {
-                matched.push((column.id, Column { data_type: was, ..now.clone() }));
+                matched.push((column.id, Column { data_type: old_type, ..current.clone() }));
                 continue;
             }
-            if was.name() != is.name()
-                || was.query_arrow(precision) != is.query_arrow(precision)
-                || was.length_limit() > is.length_limit()
+
+            if old_type.name() != new_type.name()
+                || old_type.query_arrow(precision) != new_type.query_arrow(precision)
+                || old_type.length_limit() > new_type.length_limit()
             {
                 return Err(error!(
                     DatatypeMismatch,
-                    "column \"{}\" of \"{}\" is {was} in the backup, but is now {is}", now.name, target.name
+                    "column \"{}\" of \"{}\" is {old_type} in the backup, but is now {new_type}",
+                    current.name,
+                    target.name
                 )
                 .with_hint("Restore the table into another database: RESTORE TABLE … AS database.table"));
             }
-            matched.push((column.id, now.clone()));
+            matched.push((column.id, current.clone()));
         }
         Ok(matched)
     }
@@ -506,6 +542,7 @@ impl TableRestorer<'_> {
             TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Tags(request))).await?;
+
         while let Some((batch, rest)) = next_batch(&self.worker, batches).await? {
             batches = rest;
             let names: Vec<String> = batch.column(1).as_string::<i32>().iter().flatten().map(str::to_owned).collect();
@@ -525,11 +562,13 @@ impl TableRestorer<'_> {
                 .flatten()
                 .map(describe)
                 .collect();
+
             for old in &names {
                 // Only the child's own name may have dots, not a prefix or a new name.
                 let (old, new) = (old.as_str(), self.new_name(mapping, old.as_str()));
                 check_table_name(&new.replacen(old, &old.replace('.', "_"), 1))?;
             }
+
             let created = write_changes(
                 &self.service.links,
                 database,
@@ -537,7 +576,9 @@ impl TableRestorer<'_> {
             );
             created.await.map_err(|error| match error.state() {
                 SqlState::DuplicateTable if mapping.child_prefix.is_some() => {
-                    let is_unfinished = |of: &&Arc<Relation>| of.name.starts_with(RESTORING_PREFIX) && of.suid != suid;
+                    let is_unfinished = |relation: &&Arc<Relation>| {
+                        relation.name.starts_with(RESTORING_PREFIX) && relation.suid != suid
+                    };
                     error.with_hint(match self.database.relations.values().find(is_unfinished) {
                         Some(other) => format!(
                             "Another RESTORE TABLE is unfinished. If it was interrupted, run DROP STABLE {} and retry",
@@ -549,6 +590,9 @@ impl TableRestorer<'_> {
                 _ => error,
             })?;
         }
+
+        // Without a new relation to drop, the only thing to undo is the child table that joined an existing super
+        // table.
         if self.undo.is_none() {
             let links = Arc::clone(&self.service.links);
             let names = vec![self.table.new_name.clone()];
@@ -579,17 +623,20 @@ impl TableRestorer<'_> {
             overlay: Vec::new(),
             cachemodel: CacheModel::None,
         };
+
         let floor = self.service.context.catalog().retention_cutoff(
             &self.database,
             mapping.target.suid,
             self.service.context.wall_clock_ms(),
         );
+
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Rows(request))).await?;
         let mut changes = Vec::new();
         let mut bytes = 0;
         let mut count = 0;
         let mut expired = 0;
+
         while let Some((batch, rest)) = next_batch(&self.worker, batches).await? {
             batches = rest;
             if batch.num_rows() == 0 {
@@ -599,7 +646,8 @@ impl TableRestorer<'_> {
             if let Keys::Given(ticks) = &rows.keys {
                 expired += ticks.iter().filter(|tick| **tick < floor).count();
             }
-            (bytes, count) = (bytes + rows.bytes(), count + rows.rows());
+            bytes += rows.bytes();
+            count += rows.rows();
             changes.push(Change::Rows(rows));
             if bytes >= WRITE_BYTES {
                 write_changes(&self.service.links, database, std::mem::take(&mut changes)).await?;

@@ -34,8 +34,8 @@ impl RestoreService {
     /// Returns the replicas of a restore that this dnode still has to build.
     pub(crate) fn replicas_to_restore<'a>(&'a self, restore: &'a Restore) -> impl Iterator<Item = (&'a Vgroup, u64)> {
         restore.slice.vgroups.iter().filter_map(|vgroup| {
-            let own = vgroup.vnodes().find(|replica| replica.dnode == self.context.dnode())?;
-            (!restore.built.contains_key(&own.id)).then_some((vgroup, own.id))
+            let replica = vgroup.vnodes().find(|replica| replica.dnode == self.context.dnode())?;
+            (!restore.built.contains_key(&replica.id)).then_some((vgroup, replica.id))
         })
     }
 
@@ -51,30 +51,29 @@ impl RestoreService {
     async fn try_restore_replicas(self: &Arc<Self>, transaction: u64, restore: &Arc<Restore>) -> Result<()> {
         let archive = self.stores.open_store(&restore.options.url)?;
         let mut pin = Some(self.stores.pin_backup(&archive, &restore.point.backup).await);
-        let route = self.progress.retry_transient(transaction, || archive.load_plan(&restore.point)).await?;
-        self.progress.retry_transient(transaction, || self.cold.attach(restore, &route)).await?;
-        let builder = VnodeRestorer {
-            service: self,
-            restore,
-            archive,
-            plan: route,
-            progress: self.progress.job_progress(transaction),
-        };
+        let plan = self.progress.retry_transient(transaction, || archive.load_plan(&restore.point)).await?;
+        self.progress.retry_transient(transaction, || self.cold.attach(restore, &plan)).await?;
+        let builder =
+            VnodeRestorer { service: self, restore, archive, plan, progress: self.progress.job_progress(transaction) };
+
+        // Add up the download sizes first, to report progress. The first range is the backup's own log, which `blobs`
+        // includes.
         let mut replicas = Vec::new();
         for (vgroup, replica) in self.replicas_to_restore(restore) {
-            let (part, legs) = builder.plan.replay_ranges(vgroup.hash_begin)?;
+            let (part, ranges) = builder.plan.replay_ranges(vgroup.hash_begin)?;
             replicas.push((
                 vgroup,
                 replica,
-                total_blob_bytes(part.blobs().chain(legs[1..].iter().flat_map(|leg| leg.log))),
+                total_blob_bytes(part.blobs().chain(ranges[1..].iter().flat_map(|range| range.log))),
             ));
         }
-        let mut done = 0;
-        let all = replicas.iter().map(|(.., bytes)| bytes).sum();
+
+        let mut done_bytes = 0;
+        let total_bytes = replicas.iter().map(|(.., bytes)| bytes).sum();
         let last = replicas.last().map(|(_, replica, _)| *replica);
         for (vgroup, replica, bytes) in replicas {
             let build = || {
-                builder.progress.set(done, all);
+                builder.progress.set(done_bytes, total_bytes);
                 builder.restore_replica(vgroup)
             };
             let built = RecoveryChange::Built {
@@ -87,7 +86,7 @@ impl RestoreService {
                 pin.release().await;
             }
             self.progress.retry_transient(transaction, || self.router.apply_recovery_change(built.clone())).await?;
-            done += bytes;
+            done_bytes += bytes;
         }
         Ok(())
     }
@@ -121,13 +120,13 @@ impl VnodeRestorer<'_> {
     /// Rebuilds one vgroup's data in a temporary vnode, by downloading its base backup and replaying the archived log
     /// up to the restore time. Also returns a notice for each damaged object that was skipped.
     pub(super) async fn restore_vnode(&self, vgroup: &Vgroup) -> Result<(RestoringVnode, Vec<String>)> {
-        let (part, legs) = self.plan.replay_ranges(vgroup.hash_begin)?;
+        let (part, ranges) = self.plan.replay_ranges(vgroup.hash_begin)?;
         let mut damaged = Vec::new();
-        let draft = self.download_base_backup(vgroup.id, part, legs[0].vgroup, &mut damaged).await?;
+        let draft = self.download_base_backup(vgroup.id, part, ranges[0].vgroup, &mut damaged).await?;
         self.attach_cold_runs(&draft.vnode, &mut damaged).await?;
-        let mut draft = self.replay_log(draft, &legs, &mut damaged).await?;
+        let mut draft = self.replay_log(draft, &ranges, &mut damaged).await?;
         // The last split may have happened after the last entry.
-        if let Some(last) = legs.last().map(|leg| leg.vgroup.clone()) {
+        if let Some(last) = ranges.last().map(|range| range.vgroup.clone()) {
             draft = run_disk_io(move || draft.apply_split(&last)).await?;
         }
         while draft.vnode.has_recalled_runs() {
@@ -192,7 +191,7 @@ impl VnodeRestorer<'_> {
         source: &Vgroup,
         damaged: &mut Vec<String>,
     ) -> Result<RestoringVnode> {
-        let Self { service, archive, progress: tally, .. } = self;
+        let Self { service, archive, progress, .. } = self;
         let needed = total_blob_bytes(part.blobs());
         let free = service.storage.space.free_bytes().unwrap_or(u64::MAX);
         // Leave an eighth of the free space for the other databases.
@@ -205,26 +204,29 @@ impl VnodeRestorer<'_> {
                 "dnode {dnode} has {free} MiB free, but restoring a vgroup needs {needed} MiB"
             ));
         }
+
         let folder = service.vnodes.create_scratch_dir(id, "restore")?;
-        let pieces: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
-        let mut files = archive.read_ahead(pieces, service.stores.throttle.memory_bytes());
+        let blobs: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
+        let mut files = archive.read_ahead(blobs, service.stores.throttle.memory_bytes());
         let meta = folder.0.join("meta");
         let mut runs = Vec::new();
-        files.next_file(part.meta.len(), &meta, &tally.done_bytes).await.map_err(|error| {
+        files.next_file(part.meta.len(), &meta, &progress.done_bytes).await.map_err(|error| {
             error.with_detail(format!(
                 "The object holds the table metadata of vgroup {}, which cannot be skipped.",
                 source.id.0
             ))
         })?;
+
         let database = &self.restore.slice.database;
         for (number, run) in part.runs.iter().enumerate() {
             let path = folder.0.join(format!("run-{number}"));
             let lost = format!("{} in vgroup {}", run.describe(database.options.precision), source.id.0);
-            match files.next_file(run.pieces.len(), &path, &tally.done_bytes).await {
+            match files.next_file(run.pieces.len(), &path, &progress.done_bytes).await {
                 Ok(()) => runs.push(path),
                 Err(error) => self.skip_damaged(error, lost, damaged)?,
             }
         }
+
         let options = VnodeOptions {
             vgroup: id,
             database: source.database,
@@ -234,12 +236,12 @@ impl VnodeRestorer<'_> {
         let options = VnodeOptions { flush_bytes_max: options.flush_bytes_max / 2, ..options };
         let source = source.id;
         let env = Arc::clone(&service.storage.env);
-        let kept = self.restore.suids.keys().copied().collect();
+        let live_relations = self.restore.suids.keys().copied().collect();
         run_disk_io(move || {
             let directory = folder.0.join(source.0.to_string());
             Vnode::import(&directory, &meta, &runs, &options, &env)?;
             let vnode = Vnode::open(&directory, options.clone(), Arc::clone(&env))?;
-            Ok(RestoringVnode { vnode, source, options, env, live_relations: kept, folder })
+            Ok(RestoringVnode { vnode, source, options, env, live_relations, folder })
         })
         .await
     }
@@ -247,31 +249,31 @@ impl VnodeRestorer<'_> {
     async fn replay_log(
         &self,
         mut draft: RestoringVnode,
-        legs: &[ReplayRange<'_>],
+        ranges: &[ReplayRange<'_>],
         damaged: &mut Vec<String>,
     ) -> Result<RestoringVnode> {
-        let pieces: Vec<_> = legs.iter().flat_map(|leg| leg.log.iter().map(move |piece| (leg, piece))).collect();
+        let blobs: Vec<_> = ranges.iter().flat_map(|range| range.log.iter().map(move |blob| (range, blob))).collect();
         let bytes_max = self.service.stores.throttle.memory_bytes();
-        let mut contents = self.archive.read_ahead(legs.iter().flat_map(|leg| leg.log), bytes_max);
-        for (leg, piece) in pieces {
+        let mut contents = self.archive.read_ahead(ranges.iter().flat_map(|range| range.log), bytes_max);
+        for (range, blob) in blobs {
             let content = match contents.next_blob().await {
                 Ok(content) => content,
                 Err(error) => {
                     let lost =
-                        format!("the writes to vgroup {} after {}", leg.vgroup.id.0, format_time_ms(leg.since_ms));
+                        format!("the writes to vgroup {} after {}", range.vgroup.id.0, format_time_ms(range.since_ms));
                     return self.skip_damaged(error, lost, damaged).map(|()| draft);
                 }
             };
-            let source = leg.vgroup.clone();
-            let time_ms = leg.time_ms;
-            let goes_on;
-            (goes_on, draft) = run_disk_io(move || {
+            let source = range.vgroup.clone();
+            let time_ms = range.time_ms;
+            let has_more;
+            (has_more, draft) = run_disk_io(move || {
                 let draft = draft.apply_split(&source)?;
                 Ok((draft.apply_log_blob(content, time_ms)?, draft))
             })
             .await?;
-            self.progress.add(piece.bytes);
-            if !goes_on {
+            self.progress.add(blob.bytes);
+            if !has_more {
                 break;
             }
         }
@@ -294,12 +296,12 @@ pub(super) struct RestoringVnode {
 
 impl RestoringVnode {
     /// Applies the entries of a log blob up to `time_ms`. Returns `false` once an entry after that time is reached.
-    fn apply_log_blob(&self, piece: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
+    fn apply_log_blob(&self, blob: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
         #[cfg(test)]
         let time_ms =
             time_ms.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
-        for next in decode_log_blob(piece) {
-            let (position, entry) = next?;
+        for record in decode_log_blob(blob) {
+            let (position, entry) = record?;
             let applied = self.vnode.applied().unwrap_or(INITIAL_POSITION);
             if position == applied || position.index < applied.index {
                 continue;
@@ -318,9 +320,9 @@ impl RestoringVnode {
                     return Ok(false);
                 }
                 Some(mut entry) => {
-                    entry.operations.retain(
-                        |of| !matches!(of, Operation::DropRelation { suid } if self.live_relations.contains(suid)),
-                    );
+                    entry.operations.retain(|operation| {
+                        !matches!(operation, Operation::DropRelation { suid } if self.live_relations.contains(suid))
+                    });
                     self.vnode.apply(position, &entry)?;
                 }
             }
@@ -332,7 +334,9 @@ impl RestoringVnode {
     /// damaged blob. A table with such a row cannot be read.
     fn delete_torn_rows(&self, restore: &Restore) -> Result<(), Halt> {
         let old: BTreeMap<Suid, Suid> = restore.suids.iter().map(|(old, new)| (*new, *old)).collect();
-        for relation in restore.slice.database.relations.values().filter(|of| of.kind == RelationKind::Plain) {
+        for relation in
+            restore.slice.database.relations.values().filter(|relation| relation.kind == RelationKind::Plain)
+        {
             let Some(&suid) = old.get(&relation.suid).filter(|_| relation.has_original_nullability()) else { continue };
             let keys = self.vnode.torn_rows(&Relation { suid, ..Relation::clone(relation) })?;
             if keys.is_empty() {
@@ -420,8 +424,8 @@ async fn install_restored_vnode(
         Vnode::split_off(&copy, directory, &draft.options, begin, &draft.env)?;
         Vnode::remap_ids(directory, &options, &adoption, &draft.env)
     };
-    let made = service.vnodes.build_seeded_vnode((&catalog, database, &vgroup), make).await;
-    made.map_err(|fault| {
+    let result = service.vnodes.build_seeded_vnode((&catalog, database, &vgroup), make).await;
+    result.map_err(|fault| {
         fault.downcast().unwrap_or_else(|fault| error!(IoError, "dnode {}: {fault}", service.context.dnode().0))
     })
 }

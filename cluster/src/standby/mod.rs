@@ -77,9 +77,9 @@ struct ReplayedSegment {
 }
 
 impl From<&ArchiveSegment> for ReplayedSegment {
-    fn from(cut: &ArchiveSegment) -> Self {
-        let interval_s = if cut.interval_s == 0 { DEFAULT_ARCHIVE_INTERVAL_S } else { cut.interval_s };
-        Self { number: cut.number, ended: cut.ended, interval_s, catalog_index: cut.catalog_index }
+    fn from(segment: &ArchiveSegment) -> Self {
+        let interval_s = if segment.interval_s == 0 { DEFAULT_ARCHIVE_INTERVAL_S } else { segment.interval_s };
+        Self { number: segment.number, ended: segment.ended, interval_s, catalog_index: segment.catalog_index }
     }
 }
 
@@ -115,19 +115,20 @@ impl StandbyFollower {
     /// Polls the source's object store once, and restores each database or replays its next archive segments. Returns
     /// `true` if the standby now has everything that was stored when the call began.
     pub(crate) async fn advance_standby(&self) -> Result<bool> {
-        let (mut follower, mut troubles) = (self.follower.lock().await, Vec::new());
-        let outcome = self.run_standby_step(&mut follower, &mut troubles).await;
+        let mut follower = self.follower.lock().await;
+        let mut problems = Vec::new();
+        let outcome = self.run_standby_step(&mut follower, &mut problems).await;
         if let Some(error) = outcome.as_ref().err().map(ToString::to_string)
-            && !troubles.iter().any(|known| known.ends_with(&error))
+            && !problems.iter().any(|known| known.ends_with(&error))
         {
-            troubles.insert(0, error);
+            problems.insert(0, error);
         }
-        self.record_standby_problems(troubles).await;
+        self.record_standby_problems(problems).await;
         outcome
     }
 
-    async fn run_standby_step(&self, follower: &mut StandbyCache, troubles: &mut Vec<String>) -> Result<bool> {
-        let StandbyCache { backups, restores, dropped, last_segments: last_cuts } = follower;
+    async fn run_standby_step(&self, follower: &mut StandbyCache, problems: &mut Vec<String>) -> Result<bool> {
+        let StandbyCache { backups, restores, dropped, last_segments } = follower;
         let catalog = self.router.refresh().await?;
         let standby = catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
         let archive = self.stores.open_store(&standby.options.url)?;
@@ -136,7 +137,7 @@ impl StandbyFollower {
         let heir = find_new_owner(&archive, standby).await;
         let promoted = archive.find_promotion(standby.cluster).await?.filter(|other| *other != catalog.cluster_id);
         *backups = archive.list_backups(std::mem::take(backups)).await?;
-        last_cuts.retain(|id, _| catalog.database_by_id(*id).is_some());
+        last_segments.retain(|id, _| catalog.database_by_id(*id).is_some());
         let mut step = StandbyStep {
             service: self,
             catalog: &catalog,
@@ -144,8 +145,8 @@ impl StandbyFollower {
             archive,
             restores,
             dropped,
-            last_segments: last_cuts,
-            problems: troubles,
+            last_segments,
+            problems,
             catalog_index: 0,
         };
         match (step.run(backups).await, heir?) {
@@ -162,11 +163,11 @@ impl StandbyFollower {
         }
     }
 
-    async fn record_standby_problems(&self, troubles: Vec<String>) {
-        let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
-        if self.context.catalog().recovery.standby.as_ref().is_some_and(|own| own.error != trouble) {
+    async fn record_standby_problems(&self, problems: Vec<String>) {
+        let message = (!problems.is_empty()).then(|| problems.join("; "));
+        if self.context.catalog().recovery.standby.as_ref().is_some_and(|standby| standby.error != message) {
             // If this fails, it is recorded after the next step.
-            let _ = self.router.apply_recovery_change(RecoveryChange::StandbyError(trouble)).await;
+            let _ = self.router.apply_recovery_change(RecoveryChange::StandbyError(message)).await;
         }
     }
 }
@@ -217,17 +218,17 @@ impl StandbyStep<'_> {
         let failed = outcomes.iter().filter_map(|(name, outcome)| Some((name, outcome.as_ref().err()?)));
         self.problems.extend(failed.map(|(name, error)| format!("database \"{name}\": {error}")));
         self.report_lags();
-        outcomes.into_iter().try_fold(true, |all, (_, current)| Ok(current? && all))
+        outcomes.into_iter().try_fold(true, |are_all_current, (_, current)| Ok(current? && are_all_current))
     }
 
     /// Reads the last replayed segments after a start or a restore. The replay reports those that cannot be read.
     async fn load_last_segments(&mut self) {
         for (name, followed) in &self.standby.databases {
-            if let Some((own, link)) = self.catalog.database(name).zip(followed.link)
-                && !self.last_segments.contains_key(&own.id)
+            if let Some((database, link)) = self.catalog.database(name).zip(followed.link)
+                && !self.last_segments.contains_key(&database.id)
                 && let Ok(last) = self.archive.read_segment(link.timeline, link.cut).await
             {
-                self.last_segments.insert(own.id, ReplayedSegment::from(&last));
+                self.last_segments.insert(database.id, ReplayedSegment::from(&last));
             }
         }
     }
@@ -237,8 +238,8 @@ impl StandbyStep<'_> {
         let catalog = self.service.context.catalog();
         let now_ms = self.service.context.wall_clock_ms();
         for (name, followed) in catalog.recovery.standby.iter().flat_map(|standby| &standby.databases) {
-            let Some(own) = catalog.database(name).filter(|_| followed.link.is_some()) else { continue };
-            let last = self.last_segments.get(&own.id);
+            let Some(database) = catalog.database(name).filter(|_| followed.link.is_some()) else { continue };
+            let last = self.last_segments.get(&database.id);
             let until = format_time_ms(followed.until_ms);
             let interval_ms = i64::from(last.map_or(DEFAULT_ARCHIVE_INTERVAL_S, |last| last.interval_s)) * 1_000;
             if last.is_some_and(|last| last.ended) {
@@ -254,8 +255,8 @@ impl StandbyStep<'_> {
     /// Returns whether it is caught up.
     async fn replay_without_base_backup(&mut self, name: &str, followed: &ReplayState) -> Result<bool> {
         let catalog = self.service.context.catalog();
-        let Some((own, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
-        let current = self.replay_segments(own, followed, link).await?;
+        let Some((database, link)) = catalog.database(name).zip(followed.link) else { return Ok(true) };
+        let current = self.replay_segments(database, followed, link).await?;
         current.ok_or_else(|| error!(UndefinedObject, "the source split a vgroup, so a new base backup is needed"))
     }
 
@@ -294,22 +295,28 @@ impl StandbyStep<'_> {
             self.restores.insert(name.to_owned(), (id, Instant::now()));
             return Ok(false);
         }
+
         // A running restore has already brought users, which may be newer.
         if CatalogVersion::from(manifest).index >= self.catalog_index && restores(self.catalog).next().is_none() {
             let version = CatalogVersion { index: manifest.catalog_index, ..manifest.into() };
             self.sync_users(manifest.users.as_ref(), &base.presets, &base.access.cluster, version).await?;
         }
-        let Some((followed, own)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
+
+        let Some((followed, database)) = self.standby.databases.get(name).zip(self.catalog.database(name)) else {
             return if should_restore(base) { self.start_restore(manifest, base).await } else { Ok(true) };
         };
-        match followed.link.zip(base.link).filter(|(own, newest)| own.timeline == newest.timeline) {
-            Some((link, newest)) => match self.replay_segments(own, followed, link).await {
+
+        // Continue with the archive if the newest base backup belongs to the same timeline.
+        match followed.link.zip(base.link).filter(|(replayed, newest)| replayed.timeline == newest.timeline) {
+            Some((link, newest)) => match self.replay_segments(database, followed, link).await {
                 Ok(Some(current)) => return Ok(current),
                 #[cfg(test)]
                 Ok(None) if crate::tests::simulation::rules::SafetyRule::StandbysSurviveSplits.is_broken() => {
                     return Ok(true);
                 }
+                // The source has split a vgroup.
                 Ok(None) => {}
+                // The newest base backup may lie beyond the damage.
                 Err(error) if error.state() == SqlState::DataCorrupted && newest.cut > link.cut => {}
                 Err(error) => return Err(error),
             },
@@ -326,12 +333,14 @@ impl StandbyStep<'_> {
                     ));
                     return self.replay_without_base_backup(name, followed).await;
                 }
+
                 // Nothing shows that a backup without an archive has all that a running archive has.
-                let has_ended = self.last_segments.get(&own.id).is_some_and(|last| last.ended);
+                let has_ended = self.last_segments.get(&database.id).is_some_and(|last| last.ended);
                 if is_same && followed.link.is_some() && base.link.is_none() && !has_ended {
                     let is_current = self.replay_without_base_backup(name, followed).await?;
-                    return Ok(is_current && !self.last_segments.get(&own.id).is_some_and(|last| last.ended));
+                    return Ok(is_current && !self.last_segments.get(&database.id).is_some_and(|last| last.ended));
                 }
+
                 if manifest.id < followed.backup
                     && backups.iter().all(|backup| backup.id != followed.backup)
                     && self.archive.restorable_until(manifest, base).await? < followed.until_ms
@@ -343,6 +352,7 @@ impl StandbyStep<'_> {
                 }
             }
         }
+
         self.start_restore(manifest, base).await
     }
 
@@ -350,35 +360,43 @@ impl StandbyStep<'_> {
     /// more remain. Returns `None` without replaying if the source split a vgroup, which requires a new restore.
     async fn replay_segments(
         &mut self,
-        own: &Database,
+        local: &Database,
         followed: &ReplayState,
         link: TimelinePosition,
     ) -> Result<Option<bool>> {
-        let behind = self.archive.segments_after(link).await?;
-        let cuts: Vec<ArchiveSegment> =
-            self.archive.read_segments(link.timeline, behind.clone()).take(SEGMENTS_PER_STEP_MAX).try_collect().await?;
-        let Some(last) = cuts.last() else {
-            return self.apply_idle_time(own.id, followed, link).await.map(|()| Some(true));
+        let pending = self.archive.segments_after(link).await?;
+        let segments: Vec<ArchiveSegment> = self
+            .archive
+            .read_segments(link.timeline, pending.clone())
+            .take(SEGMENTS_PER_STEP_MAX)
+            .try_collect()
+            .await?;
+        let Some(last) = segments.last() else {
+            return self.apply_idle_time(local.id, followed, link).await.map(|()| Some(true));
         };
+
         let service = self.service;
-        let database = own.id;
+        let database = local.id;
         self.sync_users(last.users.as_ref(), &last.presets, &last.access.cluster, last.into()).await?;
         if !last.dropped {
             let mut tasks = Vec::new();
-            for (&vgroup, &source) in own.vgroups.iter().zip(&followed.sources) {
+            for (&vgroup, &source) in local.vgroups.iter().zip(&followed.sources) {
                 let hash = self.catalog.vgroups[&vgroup].hash_begin;
-                let stretches: Vec<_> = cuts.iter().filter_map(|cut| cut.range_continuing(source, hash)).collect();
+                let stretches: Vec<_> =
+                    segments.iter().filter_map(|segment| segment.range_continuing(source, hash)).collect();
                 if stretches.iter().any(|stretch| stretch.vgroup.id != source) {
                     return Ok(None);
                 }
                 let log = stretches.iter().flat_map(|stretch| stretch.log.clone()).collect();
+                // These requests are sent only when they are awaited below, after the DDL.
                 tasks.push(service.tasks.run_on_leader(vgroup, RecoveryTask::Replay { vgroup, source, log }));
             }
+
             // While the DDL is replayed, both the old and the new objects need their owners and conditions.
             let mut both = self.catalog.access.for_backup(database).database;
             Arc::make_mut(&mut both).acls.extend(last.access.database.acls.clone());
             self.sync_grants(database, &both).await?;
-            self.replay_ddl(own, &cuts).await?;
+            self.replay_ddl(local, &segments).await?;
             self.sync_grants(database, &last.access.database).await?;
             let presets = restore::presets_to_restore(last.presets.database.clone(), &self.standby.options);
             if presets != self.catalog.presets.for_backup(database, false).database {
@@ -386,26 +404,35 @@ impl StandbyStep<'_> {
             }
             try_join_all(tasks).await?;
         }
-        let cut = last.number;
+
+        let number = last.number;
         let until_ms = last.moment.began_ms;
         let dropped = last.dropped;
-        service.router.apply_recovery_change(RecoveryChange::Replayed { database, cut, until_ms, dropped }).await?;
+        service
+            .router
+            .apply_recovery_change(RecoveryChange::Replayed { database, cut: number, until_ms, dropped })
+            .await?;
         self.last_segments.insert(database, last.into());
-        Ok(Some(cut == *behind.end()))
+        Ok(Some(number == *pending.end()))
     }
 
     /// Applies the DDL in the given archive segments to the standby's catalog. It must run before their writes are
     /// replayed, so that a promotion at any moment finds a definition for all stored data.
-    async fn replay_ddl(&self, own: &Database, cuts: &[ArchiveSegment]) -> Result<()> {
-        let epoch = cuts.iter().flat_map(|cut| &cut.stretches).map(|stretch| stretch.vgroup.epoch).max().unwrap_or(0);
-        let numbers = cuts.last().map(|last| last.numbers.clone()).unwrap_or_default();
-        let edits: Vec<_> = cuts.iter().flat_map(|cut| cut.edits.clone()).collect();
+    async fn replay_ddl(&self, database: &Database, segments: &[ArchiveSegment]) -> Result<()> {
+        let epoch = segments
+            .iter()
+            .flat_map(|segment| &segment.stretches)
+            .map(|stretch| stretch.vgroup.epoch)
+            .max()
+            .unwrap_or(0);
+        let numbers = segments.last().map(|last| last.numbers.clone()).unwrap_or_default();
+        let edits: Vec<_> = segments.iter().flat_map(|segment| segment.edits.clone()).collect();
         // Apply the edits one at a time, so that each fits in a log entry as it did at the source.
         for edit in edits.into_iter().map(Some).chain([None]) {
             self.service
                 .router
                 .apply_recovery_change(RecoveryChange::ReplayMetadata {
-                    database: own.id,
+                    database: database.id,
                     edit,
                     numbers: numbers.clone(),
                     epoch,
@@ -434,8 +461,10 @@ impl StandbyStep<'_> {
     ) -> Result<()> {
         let is_newest = version.index >= self.catalog_index.max(1);
         self.catalog_index = self.catalog_index.max(version.index);
-        let other = |user: &&User| user.name != ROOT;
-        let names = users.into_iter().flatten().filter(other).map(|user| &user.name);
+
+        // Find the users whose settings differ from the standby's.
+        let is_not_root = |user: &&User| user.name != ROOT;
+        let names = users.into_iter().flatten().filter(is_not_root).map(|user| &user.name);
         let changed = names.filter(|name| presets.users.get(*name) != self.catalog.presets.users.get(*name));
         let changed: BTreeMap<_, _> =
             changed.map(|name| (name.clone(), presets.users.get(name).cloned().unwrap_or_default())).collect();
@@ -443,25 +472,33 @@ impl StandbyStep<'_> {
             // Always record the first list of users. From then on, users cannot be changed on the standby.
             self.standby.users_ms == 0
                 || !changed.is_empty()
-                || users.iter().filter(other).map(convert_user).ne(self
+                || users.iter().filter(is_not_root).map(convert_user).ne(self
                     .catalog
                     .users
                     .values()
-                    .filter(other)
+                    .filter(is_not_root)
                     .map(convert_user))
         };
-        let newest_ms = self.standby.databases.values().map(|of| of.until_ms).fold(self.standby.users_ms + 1, i64::max);
-        let now = self.service.context.catalog();
+
+        let newest_ms =
+            self.standby.databases.values().map(|followed| followed.until_ms).fold(self.standby.users_ms + 1, i64::max);
+        let catalog = self.service.context.catalog();
         // The catalog accepts only a later time, but the source's clock may have been ahead.
-        let accepted_ms =
-            now.recovery.standby.as_ref().map_or(0, |standby| standby.users_ms).max(now.access_times.standby_ms) + 1;
+        let accepted_ms = catalog
+            .recovery
+            .standby
+            .as_ref()
+            .map_or(0, |standby| standby.users_ms)
+            .max(catalog.access_times.standby_ms)
+            + 1;
         let time_ms = if is_newest { version.time_ms.max(newest_ms).max(accepted_ms) } else { version.time_ms };
-        let followed = standby_access(&now, saved, users.is_some());
-        let has_new_rights = time_ms > now.access_times.standby_ms
-            && (followed.enforced, &followed.roles) != (now.access.enforced, &now.access.roles);
+
+        let followed = standby_access(&catalog, saved, users.is_some());
+        let has_new_rights = time_ms > catalog.access_times.standby_ms
+            && (followed.enforced, &followed.roles) != (catalog.access.enforced, &catalog.access.roles);
         if time_ms >= newest_ms
             && (has_new_rights || users.as_ref().is_some_and(differ))
-            && let Some(change) = access::import_change(&now, users.cloned(), saved.clone(), time_ms)
+            && let Some(change) = access::import_change(&catalog, users.cloned(), saved.clone(), time_ms)
         {
             self.service.restores.changes.define(change.into()).await?;
             if !changed.is_empty() {
@@ -478,27 +515,27 @@ impl StandbyStep<'_> {
         if timeline.is_some_and(|timeline| self.dropped.contains(&timeline)) {
             return Ok(true);
         }
-        let lately = self.restores.get(base.name()).filter(|(_, seen)| seen.elapsed() < RESTORE_RETRY_DELAY);
-        lately.and_then(|(id, _)| self.catalog.recovery.outcome(*id)).transpose()?;
-        let mut route = RestorePlan::new(manifest, base, None);
-        self.archive.extend_plan(&mut route).await?;
-        if route.is_dropped() {
+        let recent_restore = self.restores.get(base.name()).filter(|(_, seen)| seen.elapsed() < RESTORE_RETRY_DELAY);
+        recent_restore.and_then(|(id, _)| self.catalog.recovery.outcome(*id)).transpose()?;
+        let mut plan = RestorePlan::new(manifest, base, None);
+        self.archive.extend_plan(&mut plan).await?;
+        if plan.is_dropped() {
             self.drop_database(base.name()).await?;
             self.dropped.extend(timeline);
             return Ok(true);
         }
         let replayed = self.standby.databases.get(base.name()).and_then(|followed| followed.link);
-        if let Some((damage, (own, new))) = route.damage.clone().zip(replayed.zip(route.replay_state().link))
-            && own.timeline == new.timeline
-            && new.cut < own.cut
+        if let Some((damage, (replayed, new))) = plan.damage.clone().zip(replayed.zip(plan.replay_state().link))
+            && replayed.timeline == new.timeline
+            && new.cut < replayed.cut
         {
             return Err(damage);
         }
         let mut options = self.standby.options.clone();
         // A copy that does not depend on the source's store must stay independent of it.
-        options.downloads_cold |= crate::cold::attaches_store(&route, &options) && self.has_independent_copy(base);
-        self.sync_users(route.users(), &route.presets(), &route.access().cluster, route.catalog_version()).await?;
-        let id = self.service.router.begin_transaction(restore_change(&route, base.name(), &options, true)?).await?;
+        options.downloads_cold |= crate::cold::attaches_store(&plan, &options) && self.has_independent_copy(base);
+        self.sync_users(plan.users(), &plan.presets(), &plan.access().cluster, plan.catalog_version()).await?;
+        let id = self.service.router.begin_transaction(restore_change(&plan, base.name(), &options, true)?).await?;
         self.restores.insert(base.name().to_owned(), (id, Instant::now()));
         Ok(false)
     }
@@ -523,7 +560,7 @@ impl StandbyStep<'_> {
     /// database under its new name.
     async fn drop_missing_databases(&self, bases: &[(&Manifest, &DatabaseBackup)]) -> Result<()> {
         for (name, followed) in &self.standby.databases {
-            let timeline = |of: &ReplayState| of.link.map(|link| link.timeline);
+            let timeline = |state: &ReplayState| state.link.map(|link| link.timeline);
             let is_same = |other: &ReplayState| {
                 timeline(other) == timeline(followed) && (other.link.is_some() || other.sources == followed.sources)
             };
@@ -532,10 +569,11 @@ impl StandbyStep<'_> {
             let index = self
                 .catalog
                 .database(name)
-                .and_then(|own| self.last_segments.get(&own.id))
+                .and_then(|database| self.last_segments.get(&database.id))
                 .map_or(0, |last| last.catalog_index);
-            let is_newer =
-                |whole: &Manifest| whole.whole && followed.until_ms < whole.moment.began_ms && index <= whole.index;
+            let is_newer = |manifest: &Manifest| {
+                manifest.whole && followed.until_ms < manifest.moment.began_ms && index <= manifest.index
+            };
             if (is_renamed || bases.iter().any(|(manifest, _)| is_newer(manifest)))
                 && bases.iter().all(|(_, base)| base.name() != name)
             {
@@ -546,10 +584,15 @@ impl StandbyStep<'_> {
     }
 
     async fn drop_database(&self, name: &str) -> Result<()> {
-        let Some(own) = self.catalog.database(name) else { return Ok(()) };
+        let Some(database) = self.catalog.database(name) else { return Ok(()) };
         self.service
             .router
-            .apply_recovery_change(RecoveryChange::Replayed { database: own.id, cut: 0, until_ms: 0, dropped: true })
+            .apply_recovery_change(RecoveryChange::Replayed {
+                database: database.id,
+                cut: 0,
+                until_ms: 0,
+                dropped: true,
+            })
             .await
             .map(drop)
     }

@@ -16,6 +16,7 @@ impl StandbyFollower {
     pub(crate) async fn promote_standby(&self, force: bool) -> Result<Vec<String>> {
         let mut catalog = self.router.refresh().await?;
         let is_rehearsal = !self.context.settings.promotion_fences;
+
         if let Some(standby) = catalog.recovery.standby.as_ref().filter(|_| !force) {
             let way_out = "The object store may have newer data. Use PROMOTE STANDBY FORCE to promote without it";
             if !is_rehearsal {
@@ -23,8 +24,10 @@ impl StandbyFollower {
             }
             catalog = self.restores.catch_up_standby().await.map_err(|error| error.with_hint(way_out))?;
         }
+
         let Standby { databases: followed, error: trouble, options, cluster, .. } =
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
+
         if is_rehearsal {
             self.stores.ownership.withhold([options.url.clone()].into(), WithholdReason::Rehearsal(*cluster)).await?;
             // The standby may have backed up beside its source. Other stores are checked at their first use.
@@ -32,21 +35,28 @@ impl StandbyFollower {
                 self.stores.withhold_if_rehearsed(&self.stores.open_store(url)?).await?;
             }
         }
+
         let is_fenced = !is_rehearsal && self.stores.fence_source(&options.url, *cluster).await;
         self.router.apply_recovery_change(RecoveryChange::Promote).await?;
-        let notes =
-            followed.iter().map(|(name, own)| format!("database \"{name}\" as of {}", format_time_ms(own.until_ms)));
-        let missing =
-            restores(&catalog).map(|(_, of)| &of.slice.database.name).filter(|name| !followed.contains_key(*name));
+
+        // Tell the operator what the promoted cluster has, and what it lacks.
+        let notes = followed
+            .iter()
+            .map(|(name, state)| format!("database \"{name}\" as of {}", format_time_ms(state.until_ms)));
+        let missing = restores(&catalog)
+            .map(|(_, restore)| &restore.slice.database.name)
+            .filter(|name| !followed.contains_key(*name));
         let notes =
             notes.chain(missing.map(|name| format!("database \"{name}\" was not restored yet: run RESTORE DATABASE")));
         let mut notes: Vec<String> = notes.collect();
-        let mut named = access::named_roles(catalog.access.databases.values().flat_map(|own| own.acls.values()));
+        let mut named = access::named_roles(catalog.access.databases.values().flat_map(|access| access.acls.values()));
         named.extend(catalog.access.roles.keys().cloned());
         notes.extend(access::describe_import(&catalog, &catalog, &named));
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(
-            self.archiver.protection_notices(&catalog.databases.values().map(|own| own.id).collect::<Vec<_>>()).await,
+            self.archiver
+                .protection_notices(&catalog.databases.values().map(|database| database.id).collect::<Vec<_>>())
+                .await,
         );
         if catalog.backup_schedules.is_empty() {
             notes
@@ -55,6 +65,7 @@ impl StandbyFollower {
         notes.extend(
             self.context.catalog().store_ownership.check(&options.url).err().map(|error| format_with_hint(&error)),
         );
+
         let risk = if is_fenced { "it accepts writes until it reads the object store" } else { "it was not fenced" };
         let unless = if is_rehearsal { "unless this is a rehearsal, " } else { "" };
         notes.push(format!("{unless}make sure that the old cluster stays down: {risk}"));

@@ -35,9 +35,11 @@ fn to_standby_entry(entry: Option<Entry>, vgroup: VgroupId, index: u64, database
 
 /// Returns the index of the last entry from `source` that a replica has applied.
 fn last_replayed_index(replica: &Replica, source: VgroupId) -> Result<u64> {
-    let known =
+    let position =
         replica.shard.vnode().map_err(halt_to_error)?.bookmarks().sources.remove(&(LogConsumer::Standby, source));
-    known.map(|known| known.index).ok_or_else(|| Error::internal(format!("{} does not follow {source}", replica.id())))
+    position
+        .map(|position| position.index)
+        .ok_or_else(|| Error::internal(format!("{} does not follow {source}", replica.id())))
 }
 
 impl StandbyFollower {
@@ -48,6 +50,7 @@ impl StandbyFollower {
         let archive = self.stores.open_store(
             &self.context.catalog().recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?.options.url,
         )?;
+
         let _slot = self.stores.shipping.acquire().await;
         let mut contents = archive.read_ahead(log, BLOB_BYTES);
         for _ in log {
@@ -57,14 +60,19 @@ impl StandbyFollower {
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
             let database = catalog.vgroups.get(&vgroup).ok_or_else(|| vgroup_gone_error(vgroup))?.database;
             self.storage.check_vnode_capacity(0)?;
+
             let content = contents.next_blob().await?;
             let mut last = last_replayed_index(&replica, source)?;
             let encode =
                 move |index, entry| (index, storage::entry::encode(&to_standby_entry(entry, source, index, database)));
             let entries = run_disk_io(move || {
-                decode_log_blob(content).map(|of| of.map(|(at, entry)| encode(at.index, entry))).collect()
+                decode_log_blob(content)
+                    .map(|record| record.map(|(position, entry)| encode(position.index, entry)))
+                    .collect()
             });
-            let (entries, mut proposed): (Vec<_>, _) = (entries.await?, None);
+            let entries: Vec<_> = entries.await?;
+            let mut proposed = None;
+
             for (index, bytes) in entries {
                 if index > last + 1 || bytes.len() > RECORD_PAYLOAD_BYTES_MAX {
                     fail!(
@@ -78,6 +86,8 @@ impl StandbyFollower {
                     (last, proposed) = (index, Some(replica.group.propose(bytes).await.map_err(not_leader_error)?));
                 }
             }
+
+            // Entries are applied in order, so it is enough to wait for the last one.
             if let Some(proposed) = proposed {
                 replica.group.await_proposal(proposed, self.context.deadline()).await.map_err(not_leader_error)?;
             }
@@ -85,6 +95,7 @@ impl StandbyFollower {
                 return Err(not_leader_error("leadership was lost during the replay"));
             }
         }
+
         // Sync regardless of WAL_LEVEL, because the catalog is about to record these entries as stored.
         replica.group.store.sync().await.map_err(not_leader_error)
     }

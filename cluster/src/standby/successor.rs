@@ -32,9 +32,10 @@ pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir:
         );
     }
     let bases = choose_base_backups(backups, BackupCriteria { cluster: Some(heir), ..BackupCriteria::default() })?;
-    let is_missing =
-        |own: &&Database| !is_empty_initial_database(own) && bases.iter().all(|(_, base)| base.name() != own.name);
-    if let Some(Database { name, .. }) = catalog.databases.values().map(|own| &**own).find(is_missing) {
+    let is_missing = |database: &&Database| {
+        !is_empty_initial_database(database) && bases.iter().all(|(_, base)| base.name() != database.name)
+    };
+    if let Some(Database { name, .. }) = catalog.databases.values().map(|database| &**database).find(is_missing) {
         fail!(
             ObjectNotInPrerequisiteState,
             "{taken_over}, but has no backup of database \"{name}\": restore and archive the database in that \
@@ -60,7 +61,7 @@ pub(super) fn check_no_successor(catalog: &Catalog, backups: &[ListedBackup], pr
     for (name, followed) in &standby.databases {
         // A restore preserves the creation time, which distinguishes a copy from an unrelated database of the same
         // name.
-        let created_ms = catalog.database(name).map(|own| own.created_ms);
+        let created_ms = catalog.database(name).map(|database| database.created_ms);
         let continues = |other: &&Manifest| {
             let mut databases = other.databases.iter().map(|saved| &saved.slice.database);
             other.moment.began_ms > followed.until_ms

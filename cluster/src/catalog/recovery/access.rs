@@ -23,7 +23,7 @@ pub(super) fn begin_restore(
     let outcome = restore::begin(
         catalog,
         wanted.clone(),
-        Some(presets).filter(|own| **own != DatabasePresets::default()),
+        Some(presets).filter(|presets| **presets != DatabasePresets::default()),
         stamp_ms,
     )?;
     let begun = restores(catalog).map(|(_, restore)| restore).find(|restore| restore.slice.database.id == id);
@@ -49,12 +49,12 @@ pub(super) fn import(catalog: &mut Catalog, users: Option<&[User]>, saved: &Clus
         let kept = if knows_defaults { Privileges::SAFE_DEFAULTS.with(Privileges::STRICT) } else { Privileges::NONE };
         catalog.access.enforced = saved.enforced || catalog.access.enforced && had_safe_defaults;
         for (name, role) in saved.roles.iter() {
-            let own = catalog.access.role_mut(name);
-            if own.member_of.is_empty() && !own.everywhere.overlaps(Privileges::ALL) {
-                own.member_of.clone_from(&role.member_of);
-                own.everywhere = role.everywhere.with(own.everywhere.within(kept));
+            let local_role = catalog.access.role_mut(name);
+            if local_role.member_of.is_empty() && !local_role.everywhere.overlaps(Privileges::ALL) {
+                local_role.member_of.clone_from(&role.member_of);
+                local_role.everywhere = role.everywhere.with(local_role.everywhere.within(kept));
             }
-            own.everywhere = own.everywhere.with(role.everywhere.within(kept.with(Privileges::STRICT)));
+            local_role.everywhere = local_role.everywhere.with(role.everywhere.within(kept.with(Privileges::STRICT)));
         }
     } else if time_ms >= catalog.access_times.standby_ms {
         let followed = standby_access(catalog, saved, users.is_some());
@@ -81,7 +81,7 @@ pub(crate) fn standby_access(catalog: &Catalog, saved: &ClusterAccess, with_user
     let mut followed = saved.clone();
     if !with_users {
         followed.restrict(
-            catalog.users.keys().filter(|name| catalog.access.roles.get(*name).is_some_and(|own| own.restricted)),
+            catalog.users.keys().filter(|name| catalog.access.roles.get(*name).is_some_and(|role| role.restricted)),
         );
     }
     followed

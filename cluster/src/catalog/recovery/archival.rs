@@ -28,7 +28,9 @@ pub(super) fn apply(catalog: &mut Catalog, change: &ArchivalChange, stamp_ms: i6
                 fail!(ObjectInUse, "database \"{name}\" is being dropped by another session");
             }
         }
-        ArchivalChange::Unlock(id, lock) => catalog.archival.drop_locks.retain(|of, held| (of, &*held) != (id, lock)),
+        ArchivalChange::Unlock(id, lock) => {
+            catalog.archival.drop_locks.retain(|database, held| (database, &*held) != (id, lock))
+        }
         ArchivalChange::RegisterStopAuthor(dnode, author) => {
             let all = &mut catalog.archival.stop_authors;
             all.retain(|dnode, _| catalog.dnodes.contains_key(dnode));
@@ -64,7 +66,7 @@ pub(crate) fn in_cluster_archive(catalog: &Catalog) -> Vec<DatabaseId> {
     let url = catalog.archival.cluster.as_ref().map(|setting| &setting.url);
     let archives = catalog.recovery.archives.iter();
     archives
-        .filter(|(id, own)| Some(&own.url) == url && !catalog.remote_wals.contains_key(id))
+        .filter(|(id, state)| Some(&state.url) == url && !catalog.remote_wals.contains_key(id))
         .map(|(id, _)| *id)
         .collect()
 }

@@ -26,8 +26,8 @@ pub(super) fn configure(
     let name = crate::catalog::database(catalog, database)?.name.clone();
     let recovery = &mut catalog.recovery;
     let before = recovery.archives.remove(&database);
-    let interval_s = interval_s.or(before.as_ref().map(|own| own.interval_s)).unwrap_or(DEFAULT_ARCHIVE_INTERVAL_S);
-    let own = match (url, before) {
+    let interval_s = interval_s.or(before.as_ref().map(|state| state.interval_s)).unwrap_or(DEFAULT_ARCHIVE_INTERVAL_S);
+    let state = match (url, before) {
         (Some(""), _) => return Ok(()),
         (url, Some(before)) if url.is_none_or(|url| url == before.url) => before,
         (Some(url), _) => {
@@ -41,30 +41,30 @@ pub(super) fn configure(
                 .with_hint("Specify WAL_ARCHIVE 'url' together with ARCHIVE_INTERVAL"));
         }
     };
-    recovery.archives.insert(database, ArchiveState { interval_s, ..own });
+    recovery.archives.insert(database, ArchiveState { interval_s, ..state });
     Ok(())
 }
 
 /// Records an event of a WAL archive, such as a written segment or a failure. `timeline` identifies the archive. The
 /// event is ignored if that archive has since been removed or has started a new timeline.
-pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, news: &ArchiveEvent) {
-    let Some(own) = catalog.recovery.archives.values_mut().find(|own| own.timeline == timeline) else { return };
-    match news {
-        ArchiveEvent::Author(author) => drop(own.authors.insert(*author)),
-        ArchiveEvent::Segment { number, until_ms, edited, author } if *number == own.segments => {
-            (own.segments, own.until_ms, own.health, own.authors) =
+pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, event: &ArchiveEvent) {
+    let Some(state) = catalog.recovery.archives.values_mut().find(|state| state.timeline == timeline) else { return };
+    match event {
+        ArchiveEvent::Author(author) => drop(state.authors.insert(*author)),
+        ArchiveEvent::Segment { number, until_ms, edited, author } if *number == state.segments => {
+            (state.segments, state.until_ms, state.health, state.authors) =
                 (number + 1, *until_ms, ArchiveHealth::Busy, [*author].into());
-            own.edits.retain(|edit| edit.number > *edited);
+            state.edits.retain(|edit| edit.number > *edited);
         }
         ArchiveEvent::Segment { .. } => {}
-        ArchiveEvent::Health(health) => own.health = health.clone(),
+        ArchiveEvent::Health(health) => state.health = health.clone(),
         ArchiveEvent::Gap { reason, timeline } => {
             // Without a base backup, nothing in this timeline could be restored, so the previous gap simply continues.
-            if let Some((_, newest_ms)) = own.bases_ms.take() {
-                own.gaps.push(Gap { from_ms: own.until_ms.max(newest_ms), to_ms: None, reason: reason.clone() });
-                own.gaps.drain(..own.gaps.len().saturating_sub(GAPS_MAX));
+            if let Some((_, newest_ms)) = state.bases_ms.take() {
+                state.gaps.push(Gap { from_ms: state.until_ms.max(newest_ms), to_ms: None, reason: reason.clone() });
+                state.gaps.drain(..state.gaps.len().saturating_sub(GAPS_MAX));
             }
-            (own.timeline, own.segments) = (*timeline, 0);
+            (state.timeline, state.segments) = (*timeline, 0);
         }
     }
 }
@@ -72,11 +72,11 @@ pub(super) fn record_report(catalog: &mut Catalog, timeline: u64, news: &Archive
 /// Records the schema changes of archived databases, so that a restore can find the schema as of any millisecond.
 pub(super) fn record_schema_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     for (name, now) in &catalog.databases {
-        let Some(own) = catalog.recovery.archives.get_mut(&now.id) else { continue };
+        let Some(state) = catalog.recovery.archives.get_mut(&now.id) else { continue };
         if let Some(before) = old.database(name).filter(|before| !Arc::ptr_eq(before, now) && *before != now) {
-            own.edited += 1;
-            own.edits.push(Arc::new(DdlEdit::between(before, now, own.edited, stamp_ms)));
-            own.edits.drain(..own.edits.len().saturating_sub(EDITS_MAX));
+            state.edited += 1;
+            state.edits.push(Arc::new(DdlEdit::between(before, now, state.edited, stamp_ms)));
+            state.edits.drain(..state.edits.len().saturating_sub(EDITS_MAX));
         }
     }
 }

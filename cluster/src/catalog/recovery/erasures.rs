@@ -30,12 +30,12 @@ pub(super) fn record(catalog: &mut Catalog, database: DatabaseId, statement: &st
 pub(super) fn prune(catalog: &mut Catalog) {
     catalog.erasures.retain(|database, pending| {
         let Some(archiving) = catalog.recovery.archives.get(database) else { return false };
-        pending.retain(|of| of.timeline == archiving.timeline && of.cut + 1 >= archiving.segments);
+        pending.retain(|entry| entry.timeline == archiving.timeline && entry.cut + 1 >= archiving.segments);
         !pending.is_empty()
     });
 }
 
 /// Returns the recorded DROP TABLE and TRUNCATE statements to include in a database's next archive segment.
 pub(crate) fn pending(catalog: &Catalog, database: DatabaseId) -> Vec<DestructiveDdl> {
-    catalog.erasures.get(&database).into_iter().flatten().map(|of| of.erasure.clone()).collect()
+    catalog.erasures.get(&database).into_iter().flatten().map(|entry| entry.erasure.clone()).collect()
 }

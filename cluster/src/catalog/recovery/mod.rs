@@ -39,7 +39,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             databases.iter().for_each(|(database, timeline)| record_backup(catalog, *database, *timeline, *time_ms));
             finish_job(catalog, *transaction, Ok(notes.clone()));
         }
-        RecoveryChange::Restore(wanted) => return restore::begin(catalog, Restore::clone(wanted), None, stamp_ms),
+        RecoveryChange::Restore(request) => return restore::begin(catalog, Restore::clone(request), None, stamp_ms),
         RecoveryChange::Built { transaction, replica, damaged } => {
             restore::record_built_replica(catalog, *transaction, *replica, damaged)
         }
@@ -50,22 +50,22 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
         RecoveryChange::Archive { database, url, interval_s, timeline } => {
             archive::configure(catalog, *database, (url.as_deref(), *interval_s), *timeline, stamp_ms)?;
         }
-        RecoveryChange::Archived(timeline, news) => archive::record_report(catalog, *timeline, news),
+        RecoveryChange::Archived(timeline, event) => archive::record_report(catalog, *timeline, event),
         RecoveryChange::Follow(options, cluster) => standby::begin(catalog, options, *cluster)?,
         RecoveryChange::ReplayMetadata { database, edit, numbers, epoch } => {
             standby::apply_source_schema(catalog, *database, edit.as_deref(), numbers, *epoch)?;
         }
-        RecoveryChange::Replayed { database, cut, until_ms, dropped } => {
-            standby::record_replay_progress(catalog, *database, *cut, *until_ms, *dropped)?;
+        RecoveryChange::Replayed { database, cut: number, until_ms, dropped } => {
+            standby::record_replay_progress(catalog, *database, *number, *until_ms, *dropped)?;
         }
-        RecoveryChange::StandbyError(trouble) => standby::standby_mut(catalog)?.error.clone_from(trouble),
+        RecoveryChange::StandbyError(problem) => standby::standby_mut(catalog)?.error.clone_from(problem),
         RecoveryChange::Promote => standby::promote(catalog)?,
-        RecoveryChange::RestoreWithPresets(wanted, presets) => {
-            return restore::begin(catalog, Restore::clone(wanted), Some(presets), stamp_ms);
+        RecoveryChange::RestoreWithPresets(request, presets) => {
+            return restore::begin(catalog, Restore::clone(request), Some(presets), stamp_ms);
         }
         RecoveryChange::DatabasePresets(id, presets) => drop(catalog.presets.databases.insert(*id, presets.clone())),
-        RecoveryChange::RestoreWithAccess(wanted, presets, saved) => {
-            return access::begin_restore(catalog, wanted, presets, saved, stamp_ms);
+        RecoveryChange::RestoreWithAccess(request, presets, saved) => {
+            return access::begin_restore(catalog, request, presets, saved, stamp_ms);
         }
         RecoveryChange::DatabaseAccess(id, saved) => {
             standby::standby_mut(catalog)?;
@@ -84,7 +84,7 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RecoveryChange, stamp_ms: i6
             cold::record_partial_backup(catalog, *database, url, rows.as_deref())
         }
         RecoveryChange::MarkStore(store) => stores::record_marker(catalog, store),
-        RecoveryChange::Rename(wanted, base) => return rename::apply(catalog, wanted, base, stamp_ms),
+        RecoveryChange::Rename(request, base) => return rename::apply(catalog, request, base, stamp_ms),
         RecoveryChange::Schedule(change) => return schedule::apply(catalog, change, stamp_ms),
         RecoveryChange::StoreUnusable(dnode, why) => {
             catalog.stores.unusable.remove(dnode);
@@ -131,13 +131,15 @@ pub(super) fn remove_database_state(catalog: &mut Catalog, database: DatabaseId)
 pub(crate) fn backups(catalog: &Catalog) -> impl Iterator<Item = (u64, &Backup)> {
     let all = catalog.work.transactions.iter();
     all.filter_map(
-        |(id, own)| if let TransactionKind::Backup(backup) = &own.purpose { Some((*id, backup)) } else { None },
+        |(id, transaction)| {
+            if let TransactionKind::Backup(backup) = &transaction.purpose { Some((*id, backup)) } else { None }
+        },
     )
 }
 
 /// Returns the restores in progress, with their transaction ids.
 pub(crate) fn restores(catalog: &Catalog) -> impl Iterator<Item = (u64, &Arc<Restore>)> {
-    catalog.work.transactions.iter().filter_map(|(id, own)| match &own.purpose {
+    catalog.work.transactions.iter().filter_map(|(id, transaction)| match &transaction.purpose {
         TransactionKind::Restore(restore) => Some((*id, restore)),
         _ => None,
     })
@@ -173,9 +175,9 @@ fn record_backup(catalog: &mut Catalog, database: DatabaseId, timeline: Option<u
     if catalog.database_by_id(database).is_some() {
         catalog.recovery.backed_up.insert(database, time_ms);
     }
-    if let Some(own) = catalog.recovery.archives.get_mut(&database).filter(|own| Some(own.timeline) == timeline) {
-        own.bases_ms = Some((own.bases_ms.map_or(time_ms, |(first, _)| first), time_ms));
-        own.gaps.iter_mut().for_each(|gap| gap.to_ms = gap.to_ms.or(Some(time_ms)));
+    if let Some(state) = catalog.recovery.archives.get_mut(&database).filter(|state| Some(state.timeline) == timeline) {
+        state.bases_ms = Some((state.bases_ms.map_or(time_ms, |(first, _)| first), time_ms));
+        state.gaps.iter_mut().for_each(|gap| gap.to_ms = gap.to_ms.or(Some(time_ms)));
     }
 }
 

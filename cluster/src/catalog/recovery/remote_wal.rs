@@ -23,13 +23,13 @@ pub(super) fn configure(catalog: &mut Catalog, id: DatabaseId, linger_ms: Option
 /// archive.
 pub(in crate::catalog) fn check(old: &Catalog, catalog: &Catalog) -> Result<()> {
     for id in catalog.remote_wals.keys() {
-        let own = database(catalog, *id)?;
-        if own.options.replica != 1 {
+        let entry = database(catalog, *id)?;
+        if entry.options.replica != 1 {
             return Err(remote_wal_replica_error());
         }
-        let number = |of: &Catalog| of.recovery.archives.get(id).map(|archive| archive.number);
+        let number = |catalog: &Catalog| catalog.recovery.archives.get(id).map(|archive| archive.number);
         if number(catalog).is_none() || number(catalog) != number(old) {
-            let name = &own.name;
+            let name = &entry.name;
             return Err(error!(
                 ObjectInUse,
                 "cannot change the WAL archive of database \"{name}\": its remote WAL depends on it"

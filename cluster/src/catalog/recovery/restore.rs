@@ -47,6 +47,7 @@ pub(super) fn begin(
         None if catalog.is_standby() => return Err(standby::read_only_error()),
         None => reassign_suids(catalog, &mut restore),
     }
+
     let database = &mut restore.slice.database;
     let vgroups = &mut restore.slice.vgroups;
     let options = &mut database.options;
@@ -54,6 +55,7 @@ pub(super) fn begin(
     options.keep_minutes = restore.options.keep_minutes.unwrap_or(options.keep_minutes);
     options.vgroups = u32::try_from(vgroups.len()).unwrap_or(u32::MAX);
     limits::check_options(options, catalog.level)?;
+
     database.id = catalog.next.database;
     catalog.next.database = database.id.next();
     // The epoch must exceed all that the vnodes have seen. It must not be 1, which would initialize an empty group.
@@ -61,11 +63,14 @@ pub(super) fn begin(
     let id = database.id;
     place_vgroups(catalog, &mut restore.slice, |_, _| true)
         .map_err(add_hint("Start more dnodes, or request fewer replicas: WITH (REPLICA = 1)"))?;
+
+    // A standby keeps the relation ids of its source. Any other restore has assigned new ones.
     if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
         let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
-        let lifetimes = lifetimes.into_iter().filter_map(|(suid, own)| Some((renamed(suid)?, own))).collect();
+        let lifetimes = lifetimes.into_iter().filter_map(|(suid, lifetime)| Some((renamed(suid)?, lifetime))).collect();
         catalog.presets.databases.insert(id, DatabasePresets { settings, lifetimes });
     }
+
     Ok(CatalogOutcome::Transaction(moves::begin_transaction(
         catalog,
         TransactionKind::Restore(Arc::new(restore)),
@@ -108,8 +113,8 @@ fn relocate_waiting_vgroups(catalog: &mut Catalog, transaction: u64, restore: &R
     let replicas: BTreeSet<u64> =
         moved.slice.vgroups.iter().flat_map(Vgroup::vnodes).map(|replica| replica.id).collect();
     moved.built.retain(|replica, _| replicas.contains(replica));
-    if let Some(own) = catalog.work.transactions.get_mut(&transaction) {
-        own.purpose = TransactionKind::Restore(Arc::new(moved));
+    if let Some(record) = catalog.work.transactions.get_mut(&transaction) {
+        record.purpose = TransactionKind::Restore(Arc::new(moved));
     }
 }
 
@@ -132,7 +137,7 @@ fn reassign_suids(catalog: &mut Catalog, restore: &mut Restore) {
 /// object store.
 pub(super) fn record_built_replica(catalog: &mut Catalog, transaction: u64, replica: u64, damaged: &[String]) {
     if let Some(TransactionKind::Restore(restore)) =
-        catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
+        catalog.work.transactions.get_mut(&transaction).map(|record| &mut record.purpose)
     {
         Arc::make_mut(restore).built.entry(replica).or_insert_with(|| damaged.to_vec());
     }
@@ -160,7 +165,8 @@ pub(super) fn finish_restores(catalog: &mut Catalog) {
 /// Returns whether a vgroup counts as restored: a majority of its replicas have finished, and all others are
 /// unreachable. The unreachable ones copy the data from the majority later.
 fn is_built(catalog: &Catalog, restore: &Restore, vgroup: &Vgroup) -> bool {
-    let (built, rest): (Vec<&Replica>, Vec<_>) = vgroup.vnodes().partition(|of| restore.built.contains_key(&of.id));
+    let (built, rest): (Vec<&Replica>, Vec<_>) =
+        vgroup.vnodes().partition(|replica| restore.built.contains_key(&replica.id));
     built.len() > rest.len() && rest.iter().all(|replica| catalog.work.unreachable.contains_key(&replica.dnode))
 }
 

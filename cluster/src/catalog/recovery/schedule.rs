@@ -59,9 +59,9 @@ fn create(catalog: &mut Catalog, name: &str, schedule: &Schedule) -> Result<()> 
     // The shorter retention would delete the backups that the other schedule promises to keep.
     let url = &schedule.options.url;
     let overlaps = |other: &Schedule| {
-        let own = &schedule.databases;
+        let databases = &schedule.databases;
         let others = &other.databases;
-        own.is_empty() || others.is_empty() || own.iter().any(|name| others.contains(name))
+        databases.is_empty() || others.is_empty() || databases.iter().any(|name| others.contains(name))
     };
     let conflicts = |other: &Schedule| other.options.url == *url && other.retention != schedule.retention;
     if let Some((other, _)) = schedules.iter().find(|(_, other)| conflicts(other) && overlaps(other)) {

@@ -71,16 +71,16 @@ pub(super) fn begin(catalog: &mut Catalog, options: &RestoreOptions, cluster: u6
         );
     }
     let restored = restores(catalog).map(|(_, restore)| &restore.slice.database);
-    if let Some(own) = catalog
+    if let Some(database) = catalog
         .databases
         .values()
-        .map(|own| &**own)
-        .filter(|own| !is_empty_initial_database(own))
+        .map(|database| &**database)
+        .filter(|database| !is_empty_initial_database(database))
         .chain(restored)
         .next()
     {
         return Err(error!(ObjectNotInPrerequisiteState, "only an empty cluster can become a standby")
-            .with_detail(format!("Database \"{}\" is in use on this cluster.", own.name))
+            .with_detail(format!("Database \"{}\" is in use on this cluster.", database.name))
             .with_hint("Create a new cluster for the standby"));
     }
     let standby = Standby { options: options.clone(), cluster, databases: BTreeMap::new(), users_ms: 0, error: None };
@@ -107,15 +107,15 @@ pub(super) fn apply_source_schema(
         database_state_mut(catalog, id)?.link.as_mut().zip(edit).filter(|(link, edit)| link.edited < edit.number)
     {
         link.edited = edit.number;
-        let own = database_mut(catalog, id)?;
-        let DatabaseOptions { replica, vgroups, .. } = own.options;
-        edit.apply(own);
-        (own.options.replica, own.options.vgroups) = (replica, vgroups);
-        own.options.keep_minutes = keep.unwrap_or(own.options.keep_minutes);
+        let database = database_mut(catalog, id)?;
+        let DatabaseOptions { replica, vgroups, .. } = database.options;
+        edit.apply(database);
+        (database.options.replica, database.options.vgroups) = (replica, vgroups);
+        database.options.keep_minutes = keep.unwrap_or(database.options.keep_minutes);
     }
     advance_counters(catalog, numbers);
-    let own = catalog.vgroups.values_mut().filter(|vgroup| vgroup.database == id);
-    own.for_each(|vgroup| vgroup.epoch = vgroup.epoch.max(epoch + EPOCHS));
+    let vgroups = catalog.vgroups.values_mut().filter(|vgroup| vgroup.database == id);
+    vgroups.for_each(|vgroup| vgroup.epoch = vgroup.epoch.max(epoch + EPOCHS));
     Ok(())
 }
 
@@ -123,13 +123,13 @@ pub(super) fn apply_source_schema(
 pub(super) fn record_replay_progress(
     catalog: &mut Catalog,
     id: DatabaseId,
-    cut: u64,
+    segment_number: u64,
     until_ms: i64,
     dropped: bool,
 ) -> Result<()> {
-    let own = database_state_mut(catalog, id)?;
-    own.until_ms = own.until_ms.max(until_ms);
-    own.link.iter_mut().for_each(|link| link.cut = link.cut.max(cut));
+    let state = database_state_mut(catalog, id)?;
+    state.until_ms = state.until_ms.max(until_ms);
+    state.link.iter_mut().for_each(|link| link.cut = link.cut.max(segment_number));
     if dropped {
         let name = database(catalog, id)?.name.clone();
         standby_mut(catalog)?.databases.remove(&name);
@@ -141,7 +141,11 @@ pub(super) fn record_replay_progress(
 /// Changes the standby's source to the cluster with the id `heir`. Each database is then restored again from the new
 /// source. An empty `postgres` database is left out, because the new source may have no backup of it.
 pub(super) fn switch_source(catalog: &mut Catalog, heir: u64) -> Result<()> {
-    let empty = catalog.databases.values().find(|own| is_empty_initial_database(own)).map(|own| own.name.clone());
+    let empty = catalog
+        .databases
+        .values()
+        .find(|database| is_empty_initial_database(database))
+        .map(|database| database.name.clone());
     let standby = standby_mut(catalog)?;
     standby.cluster = heir;
     standby.databases.retain(|name, _| Some(name) != empty.as_ref());
