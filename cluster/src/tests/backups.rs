@@ -29,12 +29,13 @@ async fn back_up(cluster: &Cluster, at: usize, database: DatabaseId) -> model::R
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_is_complete_from_any_replica() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = folder.path().into()).await;
+    let mut cluster =
+        Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.backup_dir = folder.path().into()).await;
     let options = DatabaseOptions { vgroups: 1, replica: 3, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b"], 0, 3_000)).await.expect("written");
-    let worker = |of: &Manifest| of.databases[0].parts[0].dnode.0 as usize - 1;
+    let worker = |manifest: &Manifest| manifest.databases[0].parts[0].dnode.0 as usize - 1;
     let dead = worker(&back_up(&cluster, 0, database).await.expect("saved"));
     assert_eq!(worker(&back_up(&cluster, 1, database).await.expect("saved")), dead, "it has the same files");
 
@@ -60,7 +61,9 @@ async fn backup_is_complete_from_any_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_not_shared_by_all_dnodes_is_rejected() {
-    let cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = own.data_dir.join("b")).await;
+    let cluster =
+        Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.backup_dir = settings.data_dir.join("b"))
+            .await;
     let options = DatabaseOptions { vgroups: 6, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let refused = back_up(&cluster, 0, database).await.expect_err("it is not shared");

@@ -57,8 +57,8 @@ async fn start(network: &LocalNetwork, settings: Settings, watch: &Arc<TestClock
 /// Returns the settings of dnode `number`. Dnode 1 creates the cluster.
 fn dnode_settings(directory: &Path, number: usize) -> Settings {
     let first_ep = if number == 1 { String::new() } else { "d1:6030".to_owned() };
-    let own = settings(&directory.join(number.to_string()));
-    Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 20, ..own }
+    let config = settings(&directory.join(number.to_string()));
+    Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 20, ..config }
 }
 
 /// Creates a database with flushed rows.
@@ -77,13 +77,13 @@ async fn create_filled_database(plane: &dyn DataPlane, replica: u8) -> (Database
 async fn start_with_clock_ahead_deletes_nothing() {
     let directory = tempfile::tempdir().expect("a directory");
     let watch = TestClock::new();
-    let own = dnode_settings(directory.path(), 1);
-    let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
+    let config = dnode_settings(directory.path(), 1);
+    let node = start(&LocalNetwork::new(), config.clone(), &watch).await;
     let (database, meters) = create_filled_database(&*node.plane(), 1).await;
     stop(node).await;
 
     watch.set(WRONG_DAY);
-    let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
+    let node = start(&LocalNetwork::new(), config.clone(), &watch).await;
     assert!(node.plane().clock_lead_ms() > 29 * DAY_MS, "what is read is as before");
     assert_eq!(read(&*node.plane(), &meters).await.len(), 100);
     let refused = node.plane().admin(Command::Trim(database)).await.expect_err("in doubt");
@@ -95,7 +95,7 @@ async fn start_with_clock_ahead_deletes_nothing() {
     stop(node).await;
 
     // The clock has now run without jumps for long enough.
-    let proven = Settings { clock_proven_s: 0, ..own };
+    let proven = Settings { clock_proven_s: 0, ..config };
     let node = start(&LocalNetwork::new(), proven, &watch).await;
     let vgroup = node.catalog().database("d").expect("there").vgroups[0];
     let vnode = node.replica(vgroup).expect("here").shard.vnode().expect("open");
@@ -188,8 +188,8 @@ async fn trim_is_not_reported_done_for_unreachable_dnode() {
 async fn timestamps_increase_after_clean_restart_with_clock_set_back() {
     let directory = tempfile::tempdir().expect("a directory");
     let watch = TestClock::new();
-    let own = dnode_settings(directory.path(), 1);
-    let node = start(&LocalNetwork::new(), own.clone(), &watch).await;
+    let config = dnode_settings(directory.path(), 1);
+    let node = start(&LocalNetwork::new(), config.clone(), &watch).await;
     create_filled_database(&*node.plane(), 1).await;
     let vgroup = node.catalog().databases.values().next().expect("there").vgroups[0];
     let stamp = |node: &Node| node.replica(vgroup).expect("it is open").shard.hlc();
@@ -197,7 +197,7 @@ async fn timestamps_increase_after_clean_restart_with_clock_set_back() {
     assert!(before > 0);
     stop(node).await;
     watch.set(0);
-    let node = start(&LocalNetwork::new(), own, &watch).await;
+    let node = start(&LocalNetwork::new(), config, &watch).await;
     wait_until("the vnode is open", async || node.replica(vgroup).is_some()).await;
     assert!(stamp(&node) >= before, "{} is not above {before}", stamp(&node));
     stop(node).await;
@@ -207,9 +207,9 @@ async fn timestamps_increase_after_clean_restart_with_clock_set_back() {
 async fn archive_gets_daily_base_backup_and_automatic_retention_spares_restored_rows() {
     let directory = tempfile::tempdir().expect("a directory");
     let watch = TestClock::new();
-    let own = Settings { backup_dir: directory.path().join("store"), ..dnode_settings(directory.path(), 1) };
-    let url = format!("file://{}", own.backup_dir.display());
-    let node = start(&LocalNetwork::new(), own, &watch).await;
+    let config = Settings { backup_dir: directory.path().join("store"), ..dnode_settings(directory.path(), 1) };
+    let url = format!("file://{}", config.backup_dir.display());
+    let node = start(&LocalNetwork::new(), config, &watch).await;
     let (database, _) = create_filled_database(&*node.plane(), 1).await;
     let archive =
         |url| node.jobs.execute_backup_command(BackupCommand::Archive { database, url: Some(url), interval_s: None });
@@ -274,7 +274,7 @@ async fn lifetimes_expire_by_majority_of_clocks() {
     let (database, meters) = create_filled_database(&*plane, 3).await;
     let short = set_lifetimes(&*plane, database, &meters).await;
     let vgroup = plane.catalog().databases["d"].vgroups[0];
-    let leads = |node: &Arc<Node>| node.replica(vgroup).is_some_and(|of| of.group.leading_term().is_some());
+    let leads = |node: &Arc<Node>| node.replica(vgroup).is_some_and(|replica| replica.group.leading_term().is_some());
     let leader = nodes.iter().position(leads).unwrap_or(0);
 
     watches[leader].set(7);
@@ -296,12 +296,12 @@ async fn lifetimes_expire_by_majority_of_clocks() {
 async fn lifetimes_expire_automatically_but_spare_restored_data_for_a_day() {
     let directory = tempfile::tempdir().expect("a directory");
     let watch = TestClock::new();
-    let own = Settings {
+    let config = Settings {
         backup_dir: directory.path().join("store"),
         clock_proven_s: 0,
         ..dnode_settings(directory.path(), 1)
     };
-    let node = start(&LocalNetwork::new(), own, &watch).await;
+    let node = start(&LocalNetwork::new(), config, &watch).await;
     let plane = node.plane();
     let (database, meters) = create_filled_database(&*plane, 1).await;
     set_lifetimes(&*plane, database, &meters).await;

@@ -106,9 +106,9 @@ impl Cluster {
         };
         let first_ep = self.settings.first().map_or(String::new(), |first: &Settings| first.endpoint.clone());
         let path = self.directory.path().join(number.to_string());
-        let mut own = Settings { endpoint, first_ep, leader_wait_ms: 60_000, ..settings(&path) };
-        change(&mut own);
-        self.settings.push(own);
+        let mut config = Settings { endpoint, first_ep, leader_wait_ms: 60_000, ..settings(&path) };
+        change(&mut config);
+        self.settings.push(config);
         self.nodes.push(None);
         self.servers.push(None);
         self.start_dnode(number - 1).await.expect("starts");

@@ -62,7 +62,7 @@ async fn create_crashed_directory(directory: &Path) -> (VgroupId, Arc<Relation>,
     let node = start(&settings).await;
     let plane = node.plane();
     let (vgroup, meters) = create_filled_database(&*plane, "d", 1).await;
-    let purged = || node.replica(vgroup).and_then(|own| own.group.last_purged());
+    let purged = || node.replica(vgroup).and_then(|replica| replica.group.last_purged());
     wait_until("the log is purged", async || purged().is_some()).await;
     let all = read(&*plane, &meters).await;
     // Corruption in the last synced record is indistinguishable from a torn write, so add a record that does not
@@ -182,7 +182,7 @@ fn corruptions() -> [(&'static str, Corruption); 5] {
 /// Waits until a dnode's own replica has all rows, and none of its vnodes is broken.
 async fn wait_for_repair(node: &Arc<Node>, vgroup: VgroupId, meters: &Arc<Relation>, all: &[Row], what: &str) {
     let whole = || {
-        let replica = node.replica(vgroup).filter(|own| !own.group.is_unsynced())?;
+        let replica = node.replica(vgroup).filter(|replica| !replica.group.is_unsynced())?;
         let vnode = replica.shard.vnode().ok()?;
         (read_vnode(&vnode, meters).ok()? == all).then_some(())
     };

@@ -15,7 +15,8 @@ use crate::peers::local::LocalNetwork;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_abandoned_lock_is_released_and_no_drop_succeeds_without_one() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = folder.path().into()).await;
+    let mut cluster =
+        Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.backup_dir = folder.path().into()).await;
     let options = DatabaseOptions { vgroups: 1, replica: 3, ..DatabaseOptions::default() };
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;

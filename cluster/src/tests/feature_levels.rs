@@ -35,14 +35,14 @@ impl MixedCluster {
 
     fn settings(&self, number: u32) -> Settings {
         let first_ep = if number == 1 { String::new() } else { "d1:6030".to_owned() };
-        let own = settings(&self.directory.path().join(number.to_string()));
+        let config = settings(&self.directory.path().join(number.to_string()));
         Settings {
             endpoint: format!("d{number}:6030"),
             first_ep,
             background_ms: 40,
             num_of_mnodes: self.mnodes,
-            leader_wait_ms: if self.mnodes > 1 { 60_000 } else { own.leader_wait_ms },
-            ..own
+            leader_wait_ms: if self.mnodes > 1 { 60_000 } else { config.leader_wait_ms },
+            ..config
         }
     }
 

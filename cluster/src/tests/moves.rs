@@ -180,7 +180,7 @@ async fn replicas_move_and_resize_during_writes() {
     // Move one replica to the dnode that does not host the vgroup.
     let catalog = cluster.plane(0).refresh().await.expect("led");
     let vgroup = catalog.vgroups[&catalog.database("d").expect("there").vgroups[0]].clone();
-    let absent = (1..=4).map(DnodeId).find(|dnode| vgroup.replicas.iter().all(|of| of.dnode != *dnode));
+    let absent = (1..=4).map(DnodeId).find(|dnode| vgroup.replicas.iter().all(|replica| replica.dnode != *dnode));
     let absent = absent.expect("three of four");
     let mut dnodes: Vec<DnodeId> = vgroup.replicas.iter().map(|replica| replica.dnode).collect();
     dnodes[0] = absent;
@@ -306,14 +306,15 @@ async fn killed_transaction_is_rolled_back() {
     write(&*cluster.plane(0), database, rows(&meters, &["a", "b", "c", "d"], 0, 10)).await.expect("written");
     let before = cluster.plane(0).catalog().vgroups.clone();
     // Partition the third dnode, so that the move cannot finish before it is killed.
-    let on_three = |vgroup: &model::catalog::Vgroup| vgroup.replicas.iter().any(|of| of.dnode == DnodeId(3));
-    let vgroup = before.values().find(|of| of.database == database && !on_three(of)).expect("two on three").id;
+    let on_three = |vgroup: &model::catalog::Vgroup| vgroup.replicas.iter().any(|replica| replica.dnode == DnodeId(3));
+    let vgroup =
+        before.values().find(|vgroup| vgroup.database == database && !on_three(vgroup)).expect("two on three").id;
     network.partition(&cluster.settings[2].endpoint);
     let redistribute = CatalogChange::Redistribute { vgroup, dnodes: vec![DnodeId(3)] };
     let gateway = (0..2).find(|at| *at != 2).expect("one");
     cluster.define(gateway, redistribute).await.expect("begun");
     let has_added_a_member =
-        |at: usize| cluster.node(at).replica(vgroup).is_some_and(|of| of.group.members().len() > 1);
+        |at: usize| cluster.node(at).replica(vgroup).is_some_and(|replica| replica.group.members().len() > 1);
     wait_until("the move begins", async || (0..2).any(has_added_a_member)).await;
     let catalog = cluster.plane(gateway).refresh().await.expect("led");
     let transaction = *catalog.work.transactions.keys().next().expect("under way");
@@ -426,7 +427,7 @@ async fn leaders_are_balanced_on_request() {
         let mut led = BTreeMap::new();
         for node in cluster.nodes.iter().flatten() {
             for vgroup in &vgroups {
-                if node.replica(*vgroup).is_some_and(|own| own.group.is_leader()) {
+                if node.replica(*vgroup).is_some_and(|replica| replica.group.is_leader()) {
                     *led.entry(node.dnode().0).or_insert(0) += 1;
                 }
             }
@@ -446,7 +447,8 @@ async fn leaders_are_balanced_on_request() {
         for (vgroups, at) in [(&vgroups, 0), (&other, 2)] {
             let dnode = cluster.nodes[at].as_ref().expect("running").dnode();
             for vgroup in vgroups {
-                let to = catalog.vgroups[vgroup].replicas.iter().find(|of| of.dnode == dnode).expect("on each").id;
+                let to =
+                    catalog.vgroups[vgroup].replicas.iter().find(|replica| replica.dnode == dnode).expect("on each").id;
                 while cluster.leader(*vgroup).await != at {
                     for node in cluster.nodes.iter().flatten() {
                         let _ = node.mover.transfer_leadership(*vgroup, to).await;

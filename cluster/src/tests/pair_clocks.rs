@@ -106,17 +106,17 @@ impl Pair {
     }
 
     async fn start(&self, at: usize) -> Arc<Node> {
-        let own = settings(&self.directory.path().join(at.to_string()));
-        let own = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..own };
+        let config = settings(&self.directory.path().join(at.to_string()));
+        let config = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..config };
         let sources: Arc<dyn SourceConnector> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
         let feature_level = if self.machines[at].is_old { RELEASE_1_1 - 1 } else { NEWEST };
         let world = World {
             feature_level,
             clock: self.machines[at].clone(),
             sources: Some(sources),
-            ..LocalNetwork::new().world(&own)
+            ..LocalNetwork::new().world(&config)
         };
-        let node = Node::start(world, own).await.expect("starts");
+        let node = Node::start(world, config).await.expect("starts");
         *self.machines[at].node.lock() = Arc::downgrade(&node);
         node
     }
@@ -230,7 +230,9 @@ async fn future_versions_interrupt_link_until_accepted() {
     pair.set_clock(0, 0).await;
     let says_why = || {
         let catalog = pair.nodes[1].catalog();
-        catalog.inbound(pair.database(1)).is_some_and(|own| own.notes.values().any(|note| note.contains("CLOCK LEAD")))
+        catalog
+            .inbound(pair.database(1))
+            .is_some_and(|inbound| inbound.notes.values().any(|note| note.contains("CLOCK LEAD")))
     };
     wait_until("the link says why it is interrupted", async || says_why()).await;
     pair.run_command(1, ReplicationCommand::Change(None, Action::AcceptClockLead)).await;

@@ -38,7 +38,7 @@ fn count_by_zone(catalog: &Catalog, dnodes: impl IntoIterator<Item = DnodeId>) -
 /// Counts the voters of each group by zone. The mnode group comes first.
 fn voters_by_zone(catalog: &Catalog) -> Vec<Vec<usize>> {
     let vgroups =
-        catalog.vgroups.values().map(|own| count_by_zone(catalog, own.replicas.iter().map(|place| place.dnode)));
+        catalog.vgroups.values().map(|vgroup| count_by_zone(catalog, vgroup.replicas.iter().map(|place| place.dnode)));
     [count_by_zone(catalog, catalog.mnodes.keys().copied())].into_iter().chain(vgroups).collect()
 }
 
@@ -56,8 +56,8 @@ fn create(catalog: &mut Catalog, replica: u8) {
 /// Simulates the rebalancing that the leaders do after a dnode has joined.
 fn simulate_rebalance(catalog: &mut Catalog) {
     apply_change(catalog, CatalogChange::Balance);
-    while let Some((vgroup, own)) = catalog.work.moves.clone().pop_first() {
-        apply_change(catalog, CatalogChange::MoveDone { vgroup, transaction: own.transaction });
+    while let Some((vgroup, pending)) = catalog.work.moves.clone().pop_first() {
+        apply_change(catalog, CatalogChange::MoveDone { vgroup, transaction: pending.transaction });
     }
     while let Some((from, to)) = mnodes::find_mnode_move(catalog, DnodeId(1), |_| true) {
         apply_change(catalog, CatalogChange::MoveMnode { from, to });
@@ -92,13 +92,13 @@ fn build_catalog(zones: &[usize], level: u32) -> Catalog {
 #[test]
 fn no_zone_holds_majority_for_any_join_order() {
     let orders = (0..3_usize.pow(6)).map(|order| (0..6).map(|at| order / 3_usize.pow(at) % 3).collect::<Vec<_>>());
-    let two_each = |zones: &Vec<usize>| (0..3).all(|zone| zones.iter().filter(|own| **own == zone).count() == 2);
+    let two_each = |zones: &Vec<usize>| (0..3).all(|zone| zones.iter().filter(|other| **other == zone).count() == 2);
     // Skip orders that differ only in the names of the zones.
     let named = |zones: &Vec<usize>| zones[0] == 0 && zones.iter().find(|zone| **zone != 0) == Some(&1);
     for zones in orders.filter(two_each).filter(named) {
         let catalog = build_catalog(&zones, feature_level::NEWEST);
-        for of in voters_by_zone(&catalog) {
-            assert!(of == [1, 1, 1] || of == [2, 2, 1], "{of:?} after {zones:?}");
+        for voters in voters_by_zone(&catalog) {
+            assert!(voters == [1, 1, 1] || voters == [2, 2, 1], "{voters:?} after {zones:?}");
         }
     }
     let before = build_catalog(&[0, 0, 1, 1, 2, 2], feature_level::ZONED_VOTES - 1);

@@ -82,8 +82,8 @@ impl Site {
 
     fn dnode(&self, name: &str) -> (World, Settings) {
         let backup_key_file = self.folder.path().join("key");
-        let own = settings(&self.folder.path().join(name));
-        let settings = Settings { backup_key_file, background_ms: 50, leader_wait_ms: 60_000, ..own };
+        let config = settings(&self.folder.path().join(name));
+        let settings = Settings { backup_key_file, background_ms: 50, leader_wait_ms: 60_000, ..config };
         (World { objects: Some(self.store.clone()), ..LocalNetwork::new().world(&settings) }, settings)
     }
 
@@ -175,7 +175,8 @@ async fn hung_store_gets_no_more_uploads_and_claim_alone_fences_owner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_through_any_dnode_wait_for_object_store() {
     let folder = tempfile::tempdir().expect("a folder");
-    let mut cluster = Cluster::start_with(Some(LocalNetwork::new()), |own| own.backup_dir = folder.path().into()).await;
+    let mut cluster =
+        Cluster::start_with(Some(LocalNetwork::new()), |settings| settings.backup_dir = folder.path().into()).await;
     let url = format!("file://{}", folder.path().display());
     let database = create_remote_wal_database(cluster.node(1), &url, 3).await;
     let meters = create(&*cluster.plane(2), database, "s", RelationKind::Super).await;
@@ -190,8 +191,8 @@ async fn writes_through_any_dnode_wait_for_object_store() {
     for at in 0..3 {
         cluster.kill(at).await;
     }
-    let heir = Cluster::start_single(Some(LocalNetwork::new()), |own| {
-        (own.backup_dir, own.recover_from) = (folder.path().into(), url.clone());
+    let heir = Cluster::start_single(Some(LocalNetwork::new()), |settings| {
+        (settings.backup_dir, settings.recover_from) = (folder.path().into(), url.clone());
     });
     let mut heir = heir.await;
     assert_eq!(count_rows(heir.node(0)).await, 18);

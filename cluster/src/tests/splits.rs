@@ -38,11 +38,11 @@ impl Cluster {
         for vgroup in self.vgroups(0) {
             let leader = self.node(self.leader(vgroup).await).replica(vgroup).expect("leads");
             let last = leader.group.read_barrier().await.expect("leads");
-            let own = read_vnode(&leader.shard.vnode().expect("open"), meters).expect("reads");
+            let expected = read_vnode(&leader.shard.vnode().expect("open"), meters).expect("reads");
             for node in self.nodes.iter().flatten() {
                 let Some(replica) = node.replica(vgroup) else { continue };
                 assert!(replica.group.wait_applied(last, wait_timeout()).await, "it catches up");
-                let same = read_vnode(&replica.shard.vnode().expect("open"), meters).expect("reads") == own;
+                let same = read_vnode(&replica.shard.vnode().expect("open"), meters).expect("reads") == expected;
                 assert!(same, "{vgroup} on dnode {}", node.dnode());
             }
         }

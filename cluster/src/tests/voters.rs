@@ -236,10 +236,10 @@ impl Cluster {
         let mut disks = Vec::new();
         let mut voters = BTreeMap::new();
         for number in 1..=3 {
-            let own = directory.path().join(number.to_string());
-            std::fs::create_dir_all(&own).expect("made");
+            let data_dir = directory.path().join(number.to_string());
+            std::fs::create_dir_all(&data_dir).expect("made");
             let files = SimulatedFiles::new;
-            let disk = Disk { directory: own, wal: files(), catalog: files(), markers: files() };
+            let disk = Disk { directory: data_dir, wal: files(), catalog: files(), markers: files() };
             voters.insert(number, Voter::start(number, &disk, &network, false).await);
             disks.push(disk);
         }

@@ -115,7 +115,8 @@ impl WitnessCluster {
 
     /// Waits until both replicas have the same log, and the witness is not ahead of them.
     async fn wait_for_sync(&self) {
-        let last = |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|own| own.group.last_position());
+        let last =
+            |at: usize| self.cluster.node(at).replica(self.vgroup).and_then(|replica| replica.group.last_position());
         let told = || self.witness_last_index();
         wait_until("both have everything", async || {
             last(0).is_some() && last(0) == last(1) && told() <= last(0).map(|last| last.index)
@@ -129,7 +130,7 @@ impl WitnessCluster {
     }
 
     fn role(&self, at: usize) -> Option<&'static str> {
-        self.cluster.nodes[at].as_ref().and_then(|node| node.replica(self.vgroup)).map(|own| own.group.role())
+        self.cluster.nodes[at].as_ref().and_then(|node| node.replica(self.vgroup)).map(|replica| replica.group.role())
     }
 }
 
@@ -138,11 +139,15 @@ async fn arbitrator_may_fail_but_is_rejected_after_losing_its_state() {
     let mut pair = WitnessCluster::start().await;
     let catalog = pair.cluster.plane(0).catalog();
     let replicas = &catalog.vgroups[&pair.vgroup].replicas;
-    assert_eq!(replicas.iter().map(|of| (of.dnode.0, of.is_witness())).collect::<Vec<_>>()[2], (3, true));
+    assert_eq!(
+        replicas.iter().map(|replica| (replica.dnode.0, replica.is_witness())).collect::<Vec<_>>()[2],
+        (3, true)
+    );
     assert_eq!(replicas.len(), 3);
     let status = pair.cluster.status(1).await;
-    let of = |dnode: u32| status.vnodes.iter().find(|of| of.vgroup == pair.vgroup && of.dnode == DnodeId(dnode));
-    assert_eq!(of(3).expect("shown").role, "arb");
+    let status_on =
+        |dnode: u32| status.vnodes.iter().find(|vnode| vnode.vgroup == pair.vgroup && vnode.dnode == DnodeId(dnode));
+    assert_eq!(status_on(3).expect("shown").role, "arb");
 
     pair.cluster.kill(ARBITRATOR).await;
     for at in [0, 1] {
@@ -198,9 +203,9 @@ async fn either_in_sync_replica_may_fail() {
 async fn leader_continues_after_failed_transfer() {
     let mut pair = WitnessCluster::start().await;
     let (leads, follows) = pair.roles().await;
-    let of = |at: usize| pair.cluster.node(at).replica(pair.vgroup).expect("open").group.clone();
-    let leader = of(leads);
-    let heir = of(follows).replica;
+    let group_on = |at: usize| pair.cluster.node(at).replica(pair.vgroup).expect("open").group.clone();
+    let leader = group_on(leads);
+    let heir = group_on(follows).replica;
     pair.network.partition(&pair.cluster.settings[follows].endpoint);
     let late = leader.transfer_leadership(heir).await.expect_err("it cannot be asked");
     assert!(late.to_string().contains("timed out"), "{late}");
@@ -312,7 +317,7 @@ async fn returning_witness_catches_up_past_purged_log() {
     flip_bit(&state, 9, 3);
     pair.cluster.start_dnode(ARBITRATOR).await.expect("starts again");
     wait_until("the witness is made anew", async || {
-        pair.cluster.node(ARBITRATOR).status.local_status().vnodes.iter().any(|own| own.role == "arb")
+        pair.cluster.node(ARBITRATOR).status.local_status().vnodes.iter().any(|vnode| vnode.role == "arb")
     })
     .await;
     pair.cluster.kill(leads).await;
@@ -329,12 +334,13 @@ async fn replica_counts_from_one_to_five_work() {
     let writers = Writers::start(cluster.planes(), database, &meters, 0);
     let witnesses = |cluster: &Cluster| {
         let catalog = cluster.plane(0).catalog();
-        let of = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
-        for vgroup in of.clone() {
-            let dnodes: std::collections::BTreeSet<DnodeId> = vgroup.replicas.iter().map(|of| of.dnode).collect();
+        let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
+        for vgroup in vgroups.clone() {
+            let dnodes: std::collections::BTreeSet<DnodeId> =
+                vgroup.replicas.iter().map(|replica| replica.dnode).collect();
             assert_eq!(dnodes.len(), vgroup.replicas.len(), "{vgroup:?}");
         }
-        of.flat_map(|vgroup| &vgroup.replicas).filter(|replica| is_witness(replica.id)).count()
+        vgroups.flat_map(|vgroup| &vgroup.replicas).filter(|replica| is_witness(replica.id)).count()
     };
     // With three dnodes, all of them are needed, so a vnode must replace a witness and vice versa.
     for (replica, expected) in [(2, 2), (3, 0), (2, 2)] {
@@ -347,11 +353,14 @@ async fn replica_counts_from_one_to_five_work() {
     cluster.add_dnode(no_balancing).await;
     // A replica can move to the dnode that hosts the witness.
     let catalog = cluster.plane(0).refresh().await.expect("led");
-    let of = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
-    let host = of.flat_map(|vgroup| &vgroup.replicas).find(|replica| replica.is_witness()).expect("two").dnode;
-    let dnodes = catalog.vgroups.values().find(|of| of.replicas.iter().any(|of| of.is_witness() && of.dnode == host));
+    let vgroups = catalog.vgroups.values().filter(|vgroup| vgroup.database == database);
+    let host = vgroups.flat_map(|vgroup| &vgroup.replicas).find(|replica| replica.is_witness()).expect("two").dnode;
+    let dnodes = catalog
+        .vgroups
+        .values()
+        .find(|vgroup| vgroup.replicas.iter().any(|replica| replica.is_witness() && replica.dnode == host));
     let vgroup = dnodes.expect("it has one").id;
-    let mut rows_on: Vec<DnodeId> = catalog.vgroups[&vgroup].vnodes().map(|of| of.dnode).collect();
+    let mut rows_on: Vec<DnodeId> = catalog.vgroups[&vgroup].vnodes().map(|replica| replica.dnode).collect();
     rows_on[0] = host;
     let redistribute = CatalogChange::Redistribute { vgroup, dnodes: rows_on };
     cluster.define(3, redistribute).await.expect("the witness makes room");

@@ -74,8 +74,8 @@ impl EventCounts {
     /// Adds the counts of another history.
     pub(super) fn add(&mut self, other: &Self) {
         let mut other = *other;
-        for ((_, own), (_, other)) in self.fields_mut().into_iter().zip(other.fields_mut()) {
-            *own += *other;
+        for ((_, count), (_, other)) in self.fields_mut().into_iter().zip(other.fields_mut()) {
+            *count += *other;
         }
     }
 
@@ -95,9 +95,9 @@ impl EventCounts {
     /// Parses the output of `Display`.
     pub(super) fn parse(text: &str) -> Self {
         let mut counts = Self::default();
-        for ((name, own), word) in counts.fields_mut().into_iter().zip(text.split(' ')) {
+        for ((name, count), word) in counts.fields_mut().into_iter().zip(text.split(' ')) {
             let number = word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
-            *own = number.and_then(|number| number.parse().ok()).expect("counts are in one order");
+            *count = number.and_then(|number| number.parse().ok()).expect("counts are in one order");
         }
         counts
     }
@@ -105,7 +105,7 @@ impl EventCounts {
 
 impl Display for EventCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut own = *self;
-        f.write_str(&own.fields_mut().map(|(name, number)| format!("{name}={number}")).join(" "))
+        let mut counts = *self;
+        f.write_str(&counts.fields_mut().map(|(name, number)| format!("{name}={number}")).join(" "))
     }
 }

@@ -100,14 +100,14 @@ impl SimulatedNetwork {
     }
 
     /// Returns the network interface for the dnode with this number.
-    pub(super) fn interface(&self, own: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
+    pub(super) fn interface(&self, number: usize, trace: &Trace, ledger: &Ledger) -> Arc<dyn Network> {
         let caller = RwLock::default();
         let lanes = Lanes::default();
         let links = Arc::new(Links::default());
-        self.0.lock().links.insert(own, Arc::clone(&links));
+        self.0.lock().links.insert(number, Arc::clone(&links));
         Arc::new(SimulatedInterface {
             network: self.clone(),
-            own,
+            own: number,
             caller,
             lanes,
             links,

@@ -172,7 +172,8 @@ impl Sites {
             self.add_dnode(site, if at == site.first { recover_from } else { "" });
             self.start(at..at + 1)?;
         }
-        let has_voters = |own: &Self| own.dnodes[site.first].node().is_some_and(|of| of.mnode().voters().len() == size);
+        let has_voters =
+            |sites: &Self| sites.dnodes[site.first].node().is_some_and(|node| node.mnode().voters().len() == size);
         self.run_until("every dnode carries an mnode", has_voters).map(|()| site)
     }
 
@@ -250,8 +251,9 @@ impl Sites {
         for at in site.dnodes() {
             self.disconnect(at);
             let Some(node) = self.dnodes[at].node() else { continue };
-            stops
-                .extend(self.dnodes[at].spawn(async move { node.shutdown(SHUTDOWN_TIMEOUT).await }).map(|of| (at, of)));
+            stops.extend(
+                self.dnodes[at].spawn(async move { node.shutdown(SHUTDOWN_TIMEOUT).await }).map(|stop| (at, stop)),
+            );
         }
         while !stops.is_empty() {
             self.run_until("a dnode has stopped", |_| stops.values().any(JoinHandle::is_finished))?;
@@ -394,14 +396,16 @@ impl Sites {
     /// Stops the editors and waits for them. The writers continue.
     pub(super) fn stop_editors(&mut self) -> SimResult {
         self.editing.store(false, Ordering::Relaxed);
-        self.run_until("the editors have ended", |own| own.clients.values().all(|clients| clients.editor.is_finished()))
+        self.run_until("the editors have ended", |sites| {
+            sites.clients.values().all(|clients| clients.editor.is_finished())
+        })
     }
 
     /// Waits until all clients have received their last response, and disconnects them.
     pub(super) fn stop_clients(&mut self) -> SimResult {
         self.ledger.close();
         self.stop_editors()?;
-        self.run_until("every write has ended", |own| own.ledger.close())?;
+        self.run_until("every write has ended", |sites| sites.ledger.close())?;
         std::mem::take(&mut self.clients).into_values().for_each(|clients| clients.writer.abort());
         Ok(())
     }
@@ -414,7 +418,7 @@ impl Sites {
     /// Waits until a write that started after this call is acknowledged.
     pub(super) fn await_write(&mut self) -> SimResult {
         let enough = self.acknowledged() + self.clients.len() as u64 + 1;
-        self.run_until("writes are acknowledged", |own| own.acknowledged() >= enough)
+        self.run_until("writes are acknowledged", |sites| sites.acknowledged() >= enough)
     }
 
     /// Returns the newest catalog of a site.
@@ -425,7 +429,10 @@ impl Sites {
 
     /// Returns the id of a database at a site.
     pub(super) fn database(&self, site: Site, name: &str) -> SimResult<DatabaseId> {
-        self.catalog(site).database(name).map(|own| own.id).ok_or_else(|| format!("{site} has no database {name}"))
+        self.catalog(site)
+            .database(name)
+            .map(|database| database.id)
+            .ok_or_else(|| format!("{site} has no database {name}"))
     }
 
     /// Retries a statement at a site until it succeeds. Fails after [`TIMEOUT_MS`].

@@ -62,8 +62,8 @@ pub(super) async fn create_table(plane: &dyn DataPlane, database: DatabaseId, va
     table.replace_property(Property::Series(plane.catalog().databases[DATABASE].choose_series(BOOK, placement)));
     if placement != Placement::Spread {
         table.replace_property(Property::Hypertable(Hypertable { time: ColumnId(1), ..Hypertable::default() }));
-        table.edit_hypertable_options(|own| {
-            (own.interval, own.segments, own.cold_after_ms) = (Some(DAY_US), vec![ColumnId(3)], Some(0))
+        table.edit_hypertable_options(|options| {
+            (options.interval, options.segments, options.cold_after_ms) = (Some(DAY_US), vec![ColumnId(3)], Some(0))
         });
     }
     let edit = RelationEdit { relations: vec![table], ..RelationEdit::default() };

@@ -19,7 +19,7 @@ const JUMPING_DNODE: usize = 0;
 impl Simulation {
     /// Changes the clock of a dnode.
     pub(super) fn skew_clock(&mut self, at: usize) {
-        if self.recovery.as_ref().is_some_and(|of| of.correct_clocks) {
+        if self.recovery.as_ref().is_some_and(|recovery| recovery.correct_clocks) {
             return;
         }
         let little_ms = self.rng.random_range(-SKEW_MS_MAX..SKEW_MS_MAX);
@@ -42,7 +42,7 @@ impl Simulation {
         let trace = self.trace.clone();
         self.dnodes[at].spawn(async move {
             let plane = node.plane();
-            let Some(database) = plane.catalog().database(DATABASE).map(|own| own.id) else { return };
+            let Some(database) = plane.catalog().database(DATABASE).map(|database| database.id) else { return };
             if let Err(error) = plane.admin(Command::Trim(database)).await {
                 trace.note(format!("d{}", at + 1), format!("trims not everything: {error}"));
             }

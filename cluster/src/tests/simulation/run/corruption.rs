@@ -27,9 +27,11 @@ impl Simulation {
             })
         };
         let has_all = |vgroup: VgroupId, other: usize| {
-            let own = self.last_applied(at, vgroup);
-            let theirs = self.last_applied(other, vgroup);
-            own.is_some() && theirs >= own && (self.policy == FsyncPolicy::Always || votes(vgroup, other))
+            let applied = self.last_applied(at, vgroup);
+            let other_applied = self.last_applied(other, vgroup);
+            applied.is_some()
+                && other_applied >= applied
+                && (self.policy == FsyncPolicy::Always || votes(vgroup, other))
         };
         let vgroups = self.vgroups().into_iter().filter(|(vgroup, places)| {
             places.contains(&at) && places.iter().all(|other| *other == at || has_all(*vgroup, *other))

@@ -30,16 +30,23 @@ impl ReadChecker {
             let vgroups = node.vnodes.replicas().into_iter().map(|replica| replica.group.clone());
             for group in vgroups.chain([node.context.mnode.clone()]).collect::<Vec<_>>() {
                 let Some(term) = group.leading_term() else { continue };
-                let own = (term, group.replica);
+                let leadership = (term, group.replica);
                 let newest = self.0.lock().get(&group.id).copied();
                 let read = tokio::time::timeout(READ_INTERVAL, group.read_barrier());
-                if newest == Some(own) || !matches!(read.await, Ok(Ok(_))) || group.term() != term {
+                if newest == Some(leadership) || !matches!(read.await, Ok(Ok(_))) || group.term() != term {
                     continue;
                 }
-                if newest > Some(own) {
-                    ledger.record_violation(format!("a stale read of {} from {own:?}, after {newest:?}", group.id));
+                if newest > Some(leadership) {
+                    ledger.record_violation(format!(
+                        "a stale read of {} from {leadership:?}, after {newest:?}",
+                        group.id
+                    ));
                 }
-                self.0.lock().entry(group.id).and_modify(|newest| *newest = own.max(*newest)).or_insert(own);
+                self.0
+                    .lock()
+                    .entry(group.id)
+                    .and_modify(|newest| *newest = leadership.max(*newest))
+                    .or_insert(leadership);
             }
         }
     }
@@ -63,7 +70,7 @@ impl Simulation {
         }
         let started = system::now_ms();
         self.refuse(leader, &(0..DNODES).filter(|at| *at != leader).collect::<Vec<_>>());
-        self.run_until("another replica leads", |own| followers.iter().any(|at| own.is_leader(*at, vgroup)))?;
+        self.run_until("another replica leads", |run| followers.iter().any(|at| run.is_leader(*at, vgroup)))?;
         let took = system::now_ms() - started;
         self.note(leader, format!("is replaced after {took} ms"));
         self.run_for(FAILOVER_MS)?;
@@ -74,11 +81,11 @@ impl Simulation {
     /// Runs until all replicas and witnesses know their leaders. A new witness gets the members' addresses with its
     /// first entries, which the leader holds back for a second.
     pub(super) fn await_known_leaders(&mut self) -> SimResult {
-        self.run_until("all replicas and witnesses know their leaders", |own| {
-            let nodes: Vec<_> = own.dnodes.iter().filter_map(|dnode| dnode.node()).collect();
+        self.run_until("all replicas and witnesses know their leaders", |run| {
+            let nodes: Vec<_> = run.dnodes.iter().filter_map(|dnode| dnode.node()).collect();
             let find_witnesses = |vgroup| nodes.iter().filter_map(move |node| node.vnodes.witness(vgroup));
-            let witnesses = own.vgroups().into_keys().flat_map(find_witnesses).map(|witness| witness.group.clone());
-            let mut groups = own.groups().into_iter().flatten().chain(witnesses);
+            let witnesses = run.vgroups().into_keys().flat_map(find_witnesses).map(|witness| witness.group.clone());
+            let mut groups = run.groups().into_iter().flatten().chain(witnesses);
             groups.all(|group| group.is_leader() || group.leader_id().is_some())
         })
     }

@@ -29,7 +29,7 @@ impl Simulation {
         self.run_scenario()?;
         // Catching up over a narrow link can take longer than the whole phase, and has its own timeout.
         let deadline = end.max(system::now_ms()) + TIMEOUT_MS;
-        let written = |own: &Self| own.ledger.acknowledged().values().sum::<u64>();
+        let written = |run: &Self| run.ledger.acknowledged().values().sum::<u64>();
         while system::now_ms() < end || self.counts.power_losses < POWER_LOSSES_MIN || written(self) < WRITES_MIN {
             if system::now_ms() < end {
                 self.inject_fault()
@@ -189,7 +189,7 @@ impl Simulation {
         let catalog = node.catalog();
         let Some(database) = catalog.database(DATABASE) else { return };
         let vgroup = *database.vgroups.choose(&mut self.rng).expect("a database has vgroups");
-        let mut dnodes: Vec<DnodeId> = catalog.vgroups[&vgroup].vnodes().map(|of| of.dnode).collect();
+        let mut dnodes: Vec<DnodeId> = catalog.vgroups[&vgroup].vnodes().map(|replica| replica.dnode).collect();
         let absent = (1..=DNODES as u32).map(DnodeId).find(|dnode| !dnodes.contains(dnode));
         let gone = self.rng.random_range(0..dnodes.len());
         dnodes[gone] = absent.expect("there are more dnodes than replicas");

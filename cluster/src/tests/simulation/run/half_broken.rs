@@ -58,8 +58,8 @@ impl Simulation {
 
         self.heal();
         self.await_writes(&(0..DNODES).collect::<Vec<_>>())?;
-        self.run_until("all links are sound", |own| {
-            own.dnodes
+        self.run_until("all links are sound", |run| {
+            run.dnodes
                 .iter()
                 .filter_map(|dnode| dnode.node())
                 .all(|node| node.context.world.network.link_faults().is_empty())
@@ -69,9 +69,9 @@ impl Simulation {
 
     /// Runs until every replica could take over from its leader.
     fn await_caught_up_replicas(&mut self) -> SimResult {
-        self.run_until("all replicas have caught up", |own| {
-            let leaders = own.groups().into_iter().flatten().filter(|group| group.is_leader());
-            leaders.filter(|group| group.caught_up_replicas(0) == group.membership().all).count() >= own.vgroups().len()
+        self.run_until("all replicas have caught up", |run| {
+            let leaders = run.groups().into_iter().flatten().filter(|group| group.is_leader());
+            leaders.filter(|group| group.caught_up_replicas(0) == group.membership().all).count() >= run.vgroups().len()
         })?;
         // One more write lets the leader of two replicas notice that.
         self.await_writes(&(0..DNODES).collect::<Vec<_>>())
@@ -80,25 +80,25 @@ impl Simulation {
     /// Runs until each of these dnodes has written to all its tables in a row.
     fn await_writes(&mut self, dnodes: &[usize]) -> SimResult {
         self.ledger.reset_streaks();
-        self.run_until("writes succeed", |own| dnodes.iter().all(|at| own.ledger.has_written_all_tables(at + 1)))
+        self.run_until("writes succeed", |run| dnodes.iter().all(|at| run.ledger.has_written_all_tables(at + 1)))
     }
 
     /// Moves a replica with a copy that outlasts several flushes.
     pub(super) fn test_slow_copy(&mut self) -> SimResult {
-        self.run_until("the logs are purged", |own| {
-            let replicas = own.dnodes.iter().filter_map(|dnode| dnode.node()).flat_map(|node| node.vnodes.replicas());
-            let vgroups = own.vgroups();
+        self.run_until("the logs are purged", |run| {
+            let replicas = run.dnodes.iter().filter_map(|dnode| dnode.node()).flat_map(|node| node.vnodes.replicas());
+            let vgroups = run.vgroups();
             replicas
                 .filter(|replica| vgroups.contains_key(&replica.id()))
                 .all(|replica| replica.group.last_purged().is_some())
         })?;
         self.network.delay_snapshots(SLOW_COPY_MS);
         self.begin_move(0);
-        self.run_until("the move has begun", |own| own.ledger.moves() > 0)?;
+        self.run_until("the move has begun", |run| run.ledger.moves() > 0)?;
 
         let started = system::now_ms();
         self.await_writes(&(0..DNODES).collect::<Vec<_>>())?;
-        self.run_until("the move has ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+        self.run_until("the move has ended", |run| run.newest_catalog().work.transactions.is_empty())?;
         let took = system::now_ms() - started;
         self.heal();
         self.await_caught_up_replicas()?;

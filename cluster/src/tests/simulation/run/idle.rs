@@ -69,7 +69,7 @@ impl Simulation {
             }
         }
         self.network.heal();
-        self.run_until("all dnodes are back", |own| own.restarts.is_empty())?;
+        self.run_until("all dnodes are back", |run| run.restarts.is_empty())?;
         self.run_until("all vgroups are quiet again", Self::is_quiescent)?;
         self.ledger.set_paused(false);
         self.run_for(1_000)
@@ -123,8 +123,8 @@ impl Simulation {
 
     fn expect_failover(&mut self, QuiescentVgroup { id, term, .. }: QuiescentVgroup) -> SimResult {
         let begun = system::now_ms();
-        self.run_until("a quiet vgroup has a new leader", |own| {
-            (0..DNODES).filter_map(|at| own.group(at, id)).any(|group| group.leading_term() > Some(term))
+        self.run_until("a quiet vgroup has a new leader", |run| {
+            (0..DNODES).filter_map(|at| run.group(at, id)).any(|group| group.leading_term() > Some(term))
         })?;
         let elapsed = system::now_ms() - begun;
         let outcome = format!("the failover of quiet vgroup {} took {elapsed} ms", id.0);

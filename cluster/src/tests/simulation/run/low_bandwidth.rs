@@ -76,9 +76,11 @@ impl Simulation {
             let Some(leader) = places.iter().copied().find(|at| self.is_leader(*at, vgroup)) else { continue };
             let Some(node) = self.dnodes[leader].node() else { continue };
             let replicas = &node.catalog().vgroups[&vgroup].replicas;
-            let Some(own) = replicas.iter().find(|of| of.dnode == DnodeId(away as u32 + 1)) else { continue };
+            let Some(replica) = replicas.iter().find(|replica| replica.dnode == DnodeId(away as u32 + 1)) else {
+                continue;
+            };
             let ages = node.replica(vgroup).map(|replica| replica.group.contact_ages()).unwrap_or_default();
-            let Some(age) = ages.get(&own.id) else { continue };
+            let Some(age) = ages.get(&replica.id) else { continue };
             let known = heard.entry(vgroup).or_default();
             if *known && *age > CONTACT_GAP_MAX {
                 return Err(format!("d{} is not heard by vgroup {} over a full link", away + 1, vgroup.0));

@@ -103,14 +103,17 @@ impl Driver for Simulation {
     fn step(&mut self) -> SimResult {
         system::advance(STEP_MS);
         self.network.deliver(&self.dnodes);
-        self.dnodes.iter().chain(self.recovery.as_ref().map(|of| &of.standby)).for_each(Dnode::run_ready_tasks);
+        self.dnodes
+            .iter()
+            .chain(self.recovery.as_ref().map(|recovery| &recovery.standby))
+            .for_each(Dnode::run_ready_tasks);
         self.restart_due_dnodes()?;
         self.ledger.violation().or_else(super::task_panic).map_or(Ok(()), Err)
     }
 
     /// Returns the dnode with this index. The standby's index follows those of the cluster's dnodes.
     fn dnode(&self, at: usize) -> &Dnode {
-        self.dnodes.get(at).or(self.recovery.as_ref().map(|of| &of.standby)).expect("there is one")
+        self.dnodes.get(at).or(self.recovery.as_ref().map(|recovery| &recovery.standby)).expect("there is one")
     }
 }
 
@@ -167,9 +170,9 @@ impl Simulation {
     fn create_cluster(&mut self, seed: u64) -> SimResult {
         for at in 0..DNODES {
             self.dnodes[at].start();
-            self.run_until("a dnode is ready", |own| own.dnodes[at].node().is_some())?;
+            self.run_until("a dnode is ready", |run| run.dnodes[at].node().is_some())?;
         }
-        let voters = |own: &Self| own.dnodes[0].node().is_some_and(|node| node.mnode().voters().len() == 3);
+        let voters = |run: &Self| run.dnodes[0].node().is_some_and(|node| node.mnode().voters().len() == 3);
         self.run_until("three dnodes carry three mnodes", voters)?;
         let (wal_level, wal_fsync_period_ms) = match self.policy {
             FsyncPolicy::Always => (2, 0),
@@ -248,33 +251,33 @@ impl Simulation {
         self.trace.note("network", "is left in peace");
         self.heal();
         self.dnodes.iter().for_each(|dnode| dnode.set_clock_skew(0));
-        self.run_until("all dnodes are back", |own| own.restarts.is_empty())?;
+        self.run_until("all dnodes are back", |run| run.restarts.is_empty())?;
         let before = self.ledger.acknowledged();
-        let gets_on = |own: &Self| {
-            let now = own.ledger.acknowledged();
+        let gets_on = |run: &Self| {
+            let now = run.ledger.acknowledged();
             (1..=DNODES).all(|number| now.get(&number) > before.get(&number))
         };
         self.run_until("writes are acknowledged through every dnode again", gets_on)?;
         if self.ledger.moves() == 0 {
             // The dnode that receives the request must know about a split that has just ended.
-            let can_begin = |own: &Self| {
-                let newest = own.newest_catalog();
-                let first = own.dnodes[0].node();
+            let can_begin = |run: &Self| {
+                let newest = run.newest_catalog();
+                let first = run.dnodes[0].node();
                 newest.work.transactions.is_empty() && first.is_some_and(|node| node.catalog().index == newest.index)
             };
             self.run_until("moves can begin", can_begin)?;
             self.begin_move(0);
-            self.run_until("one has begun", |own| own.ledger.moves() > 0)?;
+            self.run_until("one has begun", |run| run.ledger.moves() > 0)?;
         }
-        self.run_until("moves have ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+        self.run_until("moves have ended", |run| run.newest_catalog().work.transactions.is_empty())?;
         // A split amid faults often leaves a gap in the archive. This one tests the standby without a gap.
         if splits {
             self.run_for(2_000)?;
             self.begin_split(0);
             self.run_for(3_000)?;
-            self.run_until("the split has ended", |own| own.newest_catalog().work.transactions.is_empty())?;
+            self.run_until("the split has ended", |run| run.newest_catalog().work.transactions.is_empty())?;
         }
-        self.run_until("every write has ended", |own| own.ledger.close())?;
+        self.run_until("every write has ended", |run| run.ledger.close())?;
         self.run_until("all replicas have applied the same", Self::has_converged)
     }
 

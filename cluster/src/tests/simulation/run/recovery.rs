@@ -64,9 +64,9 @@ impl Simulation {
 
     /// Enables the WAL archive and starts the standby. A flush while the object store is down must not leave a gap.
     pub(super) fn start_archive_and_standby(&mut self) -> SimResult {
-        let Some(own) = &mut self.recovery else { return Ok(()) };
-        let store = own.store.clone();
-        own.standby.start();
+        let Some(recovery) = &mut self.recovery else { return Ok(()) };
+        let store = recovery.store.clone();
+        recovery.standby.start();
         let database = self.newest_catalog().databases[DATABASE].id;
         self.run_backup_command(
             0,
@@ -91,16 +91,16 @@ impl Simulation {
 
     /// Randomly takes down the object store or the standby, or starts a backup.
     pub(super) fn inject_recovery_fault(&mut self) {
-        let Some(own) = &mut self.recovery else { return };
+        let Some(recovery) = &mut self.recovery else { return };
         match self.rng.random_range(0..20) {
             0 => {
                 self.trace.note("store", "goes away");
-                own.store.start_outage(self.rng.random_range(0..6_000));
+                recovery.store.start_outage(self.rng.random_range(0..6_000));
             }
             1..4 => {
                 self.trace.note("standby", "loses its power");
-                own.standby.crash(Some(self.rng.random()));
-                own.standby.start();
+                recovery.standby.crash(Some(self.rng.random()));
+                recovery.standby.start();
             }
             4 => {
                 let dnode = &self.dnodes[self.rng.random_range(0..DNODES)];
@@ -118,20 +118,20 @@ impl Simulation {
     /// Restores the latest state, a backup and a point in time, and promotes the standby. Checks each against the
     /// ledger.
     pub(super) fn check_restores(&mut self) -> SimResult {
-        let Some(own) = &self.recovery else { return Ok(()) };
-        let true_clocks = own.correct_clocks;
+        let Some(recovery) = &self.recovery else { return Ok(()) };
+        let true_clocks = recovery.correct_clocks;
         let database = self.newest_catalog().databases[DATABASE].id;
-        own.store.set_flaky(false);
-        own.store.start_outage(0);
+        recovery.store.set_flaky(false);
+        recovery.store.start_outage(0);
         self.run_backup_command(0, BackupCommand::Archive { database, url: Some(URL.to_owned()), interval_s: None })?;
-        self.run_until("the archive has a base", |own| {
-            own.newest_catalog().recovery.archives[&database].bases_ms.is_some()
+        self.run_until("the archive has a base", |run| {
+            run.newest_catalog().recovery.archives[&database].bases_ms.is_some()
         })?;
         let gaps = self.newest_catalog().recovery.archives[&database].gaps.clone();
         gaps.iter().for_each(|gap| self.trace.note("archive", format!("has a gap: {}", gap.reason)));
         self.counts.gaps = gaps.len() as u64;
         self.restore(restore_command(None), (u64::MAX, u64::MAX))?;
-        self.run_until("the standby is back", |own| own.dnode(STANDBY).node().is_some())?;
+        self.run_until("the standby is back", |run| run.dnode(STANDBY).node().is_some())?;
         self.run_backup_command(STANDBY, BackupCommand::Promote { force: false })?;
         let found = self.read_all(STANDBY, DATABASE)?;
         self.ledger.compare("the promoted standby", &found)?;

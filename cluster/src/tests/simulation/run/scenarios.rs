@@ -32,8 +32,10 @@ impl Simulation {
     /// Kills the target of a leader transfer during the transfer. With two replicas, only the old leader can then lead.
     fn run_transfer_scenario(&mut self, vgroup: VgroupId, leader: usize, heir: usize) -> SimResult {
         let Some(node) = self.dnodes[leader].node() else { return Ok(()) };
-        let replica =
-            node.catalog().vgroups[&vgroup].vnodes().find(|of| of.dnode.0 as usize == heir + 1).map(|of| of.id);
+        let replica = node.catalog().vgroups[&vgroup]
+            .vnodes()
+            .find(|replica| replica.dnode.0 as usize == heir + 1)
+            .map(|replica| replica.id);
         let replica = replica.expect("it has one");
         self.note(leader, format!("is to hand vgroup {} over to d{}", vgroup.0, heir + 1));
         self.dnodes[leader].spawn(async move { node.mover.transfer_leadership(vgroup, replica).await });
