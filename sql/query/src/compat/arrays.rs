@@ -67,7 +67,8 @@ pub(super) fn element_type(data_type: &DataType) -> Option<&DataType> {
 
 /// Converts an array literal to `ARRAY[…]`. Returns `None` if it is empty.
 fn literal_to_constructor(literal: ArrayLiteral) -> Option<Expr> {
-    let mut parts: Vec<Expr> = literal.elements.iter().map(|of| of.as_deref().map_or_else(null, text)).collect();
+    let mut parts: Vec<Expr> =
+        literal.elements.iter().map(|element| element.as_deref().map_or_else(null, text)).collect();
     for length in literal.dimensions.into_iter().rev() {
         parts =
             parts.chunks(length.max(1)).map(|elem| Expr::Array(Array { elem: elem.to_vec(), named: true })).collect();
@@ -106,7 +107,7 @@ fn is_constant(expr: &Expr) -> bool {
 fn rewrite_access(root: &Expr, chain: &[AccessExpr]) -> Option<Expr> {
     let is_subscript = |step: &AccessExpr| matches!(step, AccessExpr::Subscript(_));
     let mut value = root.clone();
-    for steps in chain.chunk_by(|one, next| is_subscript(one) && is_subscript(next)) {
+    for steps in chain.chunk_by(|step, next| is_subscript(step) && is_subscript(next)) {
         value = match (value, steps) {
             (Expr::Identifier(table), [AccessExpr::Dot(Expr::Identifier(name))]) => {
                 Expr::CompoundIdentifier(vec![table, name.clone()])

@@ -15,6 +15,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     if let DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) = data_type {
         return rewrite_array_cast(inner, element);
     }
+
     rewrite_bit_cast(inner, data_type);
     if let Some((precision, scale)) = numeric_modifiers(data_type) {
         // Keep the cast, because it determines the type of the parameter.
@@ -25,6 +26,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         let modifier = [precision, scale].into_iter().flatten().map(syntax::build::number);
         return Some(call("pg_numeric", std::iter::once(take(inner)).chain(modifier).collect()));
     }
+
     if let Some((function, length)) = text_cast_function(data_type)
         && (function != "pg_varchar" || length.is_some() || !is_placeholder(inner))
     {
@@ -32,11 +34,13 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         let length = length.map(|length| syntax::build::number(i64::try_from(length).unwrap_or(i64::MAX)));
         return Some(call(function, std::iter::once(value).chain(length).collect()));
     }
+
     if let Some(digits) = take_time_precision(data_type) {
         let mut value = cast(take(inner), data_type.clone());
         super::exprs::rewrite(&mut value);
         return Some(call("pg_precision", vec![value, digits]));
     }
+
     let name = type_name(data_type)?;
     let function = match name.as_str() {
         "regclass" => "pg_regclass",
@@ -149,15 +153,16 @@ fn rewrite_text_cast(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr>
 /// for `varchar(10)`. Covers varchar, char, json, jsonb, uuid and inet, which are stored as text. Returns `None` for
 /// other types.
 pub fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<u64>)> {
-    let length = |of: &Option<CharacterLength>| match of {
+    let length = |declared: &Option<CharacterLength>| match declared {
         Some(CharacterLength::IntegerLength { length, .. }) => Some(*length),
         _ => None,
     };
     Some(match data_type {
-        DataType::Varchar(of) | DataType::CharacterVarying(of) | DataType::CharVarying(of) | DataType::Nvarchar(of) => {
-            ("pg_varchar", length(of))
-        }
-        DataType::Char(of) | DataType::Character(of) => ("pg_bpchar", length(of).or(Some(1))),
+        DataType::Varchar(limit)
+        | DataType::CharacterVarying(limit)
+        | DataType::CharVarying(limit)
+        | DataType::Nvarchar(limit) => ("pg_varchar", length(limit)),
+        DataType::Char(limit) | DataType::Character(limit) => ("pg_bpchar", length(limit).or(Some(1))),
         // TDengine's names for text types.
         DataType::Binary(length) => ("pg_varchar", *length),
         DataType::Custom(name, length) if system_name(name).as_deref() == Some("nchar") => {

@@ -89,7 +89,7 @@ fn is_always_null(expr: &Expr) -> bool {
         Expr::CompoundIdentifier(parts) => parts.last(),
         _ => None,
     };
-    column.is_some_and(|of| UNSET.contains(&of.value.to_ascii_lowercase().as_str()))
+    column.is_some_and(|ident| UNSET.contains(&ident.value.to_ascii_lowercase().as_str()))
 }
 
 /// Returns whether a query returns no rows regardless of the data, for example because it inner-joins an empty catalog.
@@ -157,9 +157,8 @@ fn typed_placeholder(expr: &Expr) -> Expr {
         Expr::AnyOp { .. } | Expr::AllOp { .. } | Expr::Exists { .. } | Expr::InSubquery { .. } => {
             typed_null(DataType::Boolean)
         }
-        Expr::Subquery(query) => {
-            typed_empty_query(query).map_or_else(|| typed_null(DataType::Text), |of| Expr::Subquery(Box::new(of)))
-        }
+        Expr::Subquery(query) => typed_empty_query(query)
+            .map_or_else(|| typed_null(DataType::Text), |subquery| Expr::Subquery(Box::new(subquery))),
         Expr::Function(function) => match (system_name(&function.name).as_deref(), arguments(function).as_deref()) {
             (Some("unnest"), Some([array])) if !is_hard_to_plan(array) => {
                 call("array_element", vec![(*array).clone(), number(1)])

@@ -15,7 +15,7 @@ use syntax::build::{arguments, as_string_literal, call, cast, number, take, text
 /// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
 /// subexpressions must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
-    let new = match expr {
+    let replacement = match expr {
         Expr::BinaryOp { left, op, right } => {
             unqualify_operator(op);
             operator_function(op).map(|function| call(function, vec![take(left), take(right)]))
@@ -67,14 +67,15 @@ pub(super) fn rewrite(expr: &mut Expr) {
             casts::rewrite(&mut inner, &mut typed.data_type.clone())
         }),
         Expr::Identifier(ident) => rewrite_keyword_function(ident),
-        Expr::Value(of) => match &of.value {
+        Expr::Value(literal) => match &literal.value {
             Value::Number(digits, _) => cast_oversized_number(digits),
             _ => None,
         },
         _ => None,
     };
-    if let Some(new) = new {
-        *expr = new;
+
+    if let Some(replacement) = replacement {
+        *expr = replacement;
     }
 }
 
@@ -130,11 +131,11 @@ fn may_be_unsigned(operand: &Expr) -> bool {
 
 /// Rewrites `LIKE pattern ESCAPE 'c'` so that the pattern uses a backslash as its escape character.
 fn rewrite_like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
-    let Some(of) = escape.take() else { return };
-    match &of.value {
+    let Some(character) = escape.take() else { return };
+    match &character.value {
         Value::SingleQuotedString(c) if c == "\\" => {}
-        Value::SingleQuotedString(_) => *pattern = call("pg_like_escape", vec![take(pattern), Expr::Value(of)]),
-        _ => *escape = Some(of),
+        Value::SingleQuotedString(_) => *pattern = call("pg_like_escape", vec![take(pattern), Expr::Value(character)]),
+        _ => *escape = Some(character),
     }
 }
 
@@ -144,7 +145,7 @@ fn cast_oversized_number(digits: &str) -> Option<Expr> {
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(i64::MAX);
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let count = |of: &str| i64::try_from(of.len()).unwrap_or(i64::MAX);
+    let count = |part: &str| i64::try_from(part.len()).unwrap_or(i64::MAX);
     let whole = count(whole).saturating_add(exponent).max(0);
     let scale = count(fraction).saturating_sub(exponent).max(0);
     (whole.saturating_add(scale) > DIGITS_MAX).then(|| cast(text(digits), DataType::DoublePrecision))
@@ -225,8 +226,8 @@ fn rewrite_any_as_not_all(left: &mut Expr, op: &BinaryOperator, right: &mut Expr
         _ => return None,
     };
     mark_untyped_array(left, right);
-    let all = Expr::AllOp { left: Box::new(take(left)), compare_op, right: Box::new(take(right)) };
-    Some(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(all) })
+    let all_op = Expr::AllOp { left: Box::new(take(left)), compare_op, right: Box::new(take(right)) };
+    Some(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(all_op) })
 }
 
 /// Makes a literal or parameter in `member < ALL(array)` take its type from `member`.
@@ -258,9 +259,9 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
         }))
     };
     let elements = flatten_elements(array);
-    let all = elements.iter().map(compare);
+    let comparisons = elements.iter().map(compare);
     let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: joined.clone(), right: Box::new(right) };
-    all.reduce(join).map(|of| Expr::Nested(Box::new(of)))
+    comparisons.reduce(join).map(|condition| Expr::Nested(Box::new(condition)))
 }
 
 /// Replaces `array_cat` with `||` if one operand is untyped, because the operator gives it the type of the other.
@@ -280,13 +281,14 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
     if matches!(name.as_str(), "sum" | "avg") {
         aggregates::unquote_numbers(function);
     }
+
     let args = || arguments(function).map(|args| args.into_iter().cloned().collect::<Vec<_>>());
     let unnest = |inner: &str| Some(call("unnest", vec![call(inner, args()?)]));
-    let quoted =
-        matches!(function.name.0.as_slice(), [part] if part.as_ident().is_some_and(|of| of.quote_style.is_some()));
-    if quoted {
+    let is_quoted = |ident: &Ident| ident.quote_style.is_some();
+    if matches!(function.name.0.as_slice(), [part] if part.as_ident().is_some_and(is_quoted)) {
         return None;
     }
+
     match name.as_str() {
         "_pg_expandarray" => unnest("pg_expandarray"),
         "server_status" => syntax::parser::parse_expression(
@@ -300,8 +302,8 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
         "generate_series" => Some(super::series::unnest_series(args()?)),
         "gen_random_uuid" => Some(call("pg_uuid", vec![call("uuid", args()?)])),
         "variance" | "every" => {
-            let other = if name == "variance" { "var_samp" } else { "bool_and" };
-            function.name = ObjectName::from(vec![Ident::new(other)]);
+            let new_name = if name == "variance" { "var_samp" } else { "bool_and" };
+            function.name = ObjectName::from(vec![Ident::new(new_name)]);
             None
         }
         "localtime" => {
@@ -404,7 +406,7 @@ pub(super) fn deduplicate_names(items: &mut [SelectItem]) {
 /// `(1), ('2')`, the wrapper also hides the types from DataFusion.
 pub(super) fn mark_values(values: &mut Values) {
     let kind = |expr: &Expr| match expr {
-        Expr::Value(of) => match &of.value {
+        Expr::Value(literal) => match &literal.value {
             Value::Number(digits, _) if digits.bytes().all(|c| c.is_ascii_digit()) && digits.len() < 10 => 'i',
             Value::Number(..) => 'n',
             Value::SingleQuotedString(_) => 't',
@@ -424,12 +426,12 @@ pub(super) fn mark_values(values: &mut Values) {
         if plain {
             continue;
         }
-        let own = kinds.len() <= 1;
+        let has_one_kind = kinds.len() <= 1;
         // Strings and parameters take the type of the first expression beside them.
         let mut needs_type = kinds.iter().all(|kind| "*t?".contains(*kind));
         for expr in values.rows.iter_mut().filter_map(|row| row.content.get_mut(at)) {
             let inner = take(expr);
-            let args = if own || kind(&inner) == '*' && std::mem::take(&mut needs_type) {
+            let args = if has_one_kind || kind(&inner) == '*' && std::mem::take(&mut needs_type) {
                 vec![inner]
             } else {
                 vec![inner, number(0)]

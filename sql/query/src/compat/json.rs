@@ -91,7 +91,7 @@ pub(crate) fn populated_table(factor: &TableFactor) -> Option<&ObjectName> {
     };
     let [FunctionArg::Unnamed(FunctionArgExpr::Expr(base)), _] = args.as_slice() else { return None };
     let has_types = alias.iter().flat_map(|alias| &alias.columns).any(|column| column.data_type.is_some());
-    let table = null_row_type(base).filter(|of| system_name(of).as_deref() != Some("record"))?;
+    let table = null_row_type(base).filter(|name| system_name(name).as_deref() != Some("record"))?;
     (returns_records(&system_name(name)?) && !has_types).then_some(table)
 }
 
@@ -122,7 +122,7 @@ pub(super) fn record_objects(function: &str, args: &[Expr]) -> Result<Expr> {
 /// type.
 pub(super) fn record_column(object: Expr, column: &TableAliasColumnDef) -> Option<Expr> {
     let data_type = column.data_type.as_ref()?;
-    let is_json = |of: &DataType| matches!(of, DataType::JSON | DataType::JSONB);
+    let is_json = |data_type: &DataType| matches!(data_type, DataType::JSON | DataType::JSONB);
     let (function, option) = match arrays::element_type(data_type) {
         Some(element) => ("pg_json_column_array", Some(boolean(!is_json(element)))),
         None if is_json(data_type) => ("pg_json_column", None),

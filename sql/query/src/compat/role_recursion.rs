@@ -13,7 +13,7 @@ use super::system_name;
 /// The column that carries the key of the row at which a recursion started.
 const START: &str = "_recursion_start";
 
-/// Rewrites a recursion over `pg_auth_members` that starts `WHERE own.key = outer.key`, because a CTE cannot refer to
+/// Rewrites a recursion over `pg_auth_members` that starts `WHERE inner.key = outer.key`, because a CTE cannot refer to
 /// an outer query. The result starts at every row, and applies the condition afterwards. Returns `None` for other
 /// queries.
 pub(super) fn decorrelate(query: &Query) -> Option<Query> {
@@ -26,6 +26,7 @@ pub(super) fn decorrelate(query: &Query) -> Option<Query> {
     let SetExpr::SetOperation { op: SetOperator::Union, left, right, .. } = cte.query.body.as_mut() else {
         return None;
     };
+
     let mut result = Query { with: None, ..query.clone() };
     let first = as_column_select(left)?;
     let step = as_column_select(right)?;
@@ -34,21 +35,24 @@ pub(super) fn decorrelate(query: &Query) -> Option<Query> {
     if reads_members.is_continue() || !cte.alias.columns.is_empty() || find_only_table(reader)? != name {
         return None;
     }
+
     let Expr::BinaryOp { left, op: BinaryOperator::Eq, right } = first.selection.take()? else { return None };
     let table = find_only_table(first)?;
     let is_outer = |expr: &Expr| {
         matches!(expr, Expr::CompoundIdentifier(parts)
             if parts.len() == 2 && fold_ident(&parts[0]) != table)
     };
-    let (own, outer) = match (is_outer(&left), is_outer(&right)) {
+    let (inner, outer) = match (is_outer(&left), is_outer(&right)) {
         (false, true) => (left, right),
         (true, false) => (right, left),
         _ => return None,
     };
-    first.projection.push(build::aliased_item(*own, START));
+
+    // Each row carries the key at which its recursion started, so that the condition can be applied to the result.
+    first.projection.push(build::aliased_item(*inner, START));
     step.projection.push(SelectItem::UnnamedExpr(build::column(START)));
-    let all = Query { with: Some(with), ..build::query(build::select_star(vec![build::ident(&name)])) };
-    reader.from = build::from(build::derived(all, &name));
+    let all_rows = Query { with: Some(with), ..build::query(build::select_star(vec![build::ident(&name)])) };
+    reader.from = build::from(build::derived(all_rows, &name));
     build::add_condition(&mut reader.selection, build::binary(build::column(START), BinaryOperator::Eq, *outer));
     Some(result)
 }

@@ -19,6 +19,7 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
         true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
         false => expr,
     };
+
     Ok(Some(match expr {
         Expr::BinaryOp { left, op, right } => match (row_fields(left), row_fields(right)) {
             (Some(left), Some(right)) if is_comparison(op) => compare_rows(&left, op, &right)?,
@@ -29,17 +30,18 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
         },
         Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right) => {
             let (Some(left), Some(right)) = (row_fields(left), row_fields(right)) else { return Ok(None) };
-            let distinct = matches!(expr, Expr::IsDistinctFrom(..));
-            let field = |left: Expr, right: Expr| match distinct {
+            let is_distinct = matches!(expr, Expr::IsDistinctFrom(..));
+            let compare_field = |left: Expr, right: Expr| match is_distinct {
                 true => Expr::IsDistinctFrom(Box::new(left), Box::new(right)),
                 false => Expr::IsNotDistinctFrom(Box::new(left), Box::new(right)),
             };
-            let op = if distinct { BinaryOperator::Or } else { BinaryOperator::And };
+            let op = if is_distinct { BinaryOperator::Or } else { BinaryOperator::And };
             combine_balanced(
-                zip_fields(&left, &right)?.map(|(left, right)| parenthesize(field(left, right))).collect(),
+                zip_fields(&left, &right)?.map(|(left, right)| parenthesize(compare_field(left, right))).collect(),
                 &op,
             )
         }
+        // These are the same as IN and NOT IN, and are exempt from the error below.
         Expr::AnyOp { compare_op: BinaryOperator::Eq, .. } | Expr::AllOp { compare_op: BinaryOperator::NotEq, .. } => {
             return Ok(None);
         }
@@ -49,13 +51,14 @@ pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
             fail!(FeatureNotSupported, "a row can be compared with a subquery only by = ANY, <> ALL or IN")
         }
         Expr::IsNull(row) | Expr::IsNotNull(row) => {
+            // Both tests must hold for all fields, so a row with some NULL fields satisfies neither.
             let Some(fields) = row_fields(row) else { return Ok(None) };
-            let null = matches!(expr, Expr::IsNull(_));
-            let field = |field: &&Expr| match null {
+            let is_null_test = matches!(expr, Expr::IsNull(_));
+            let test_field = |field: &&Expr| match is_null_test {
                 true => Expr::IsNull(Box::new((*field).clone())),
                 false => Expr::IsNotNull(Box::new((*field).clone())),
             };
-            combine_balanced(fields.iter().map(field).collect(), &BinaryOperator::And)
+            combine_balanced(fields.iter().map(test_field).collect(), &BinaryOperator::And)
         }
         Expr::Between { expr: row, negated, low, high } => {
             let (Some(row), Some(low), Some(high)) = (row_fields(row), row_fields(low), row_fields(high)) else {
@@ -166,8 +169,8 @@ fn compare_pairwise(left: &[&Expr], op: &BinaryOperator, right: &[&Expr], betwee
 
 /// Builds the comparison of two fields, which may be rows themselves.
 fn compare_fields(left: Expr, op: &BinaryOperator, right: Expr) -> Result<Expr> {
-    let one = Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
-    Ok(parenthesize(rewrite(&one)?.unwrap_or(one)))
+    let comparison = Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
+    Ok(parenthesize(rewrite(&comparison)?.unwrap_or(comparison)))
 }
 
 fn parenthesize(expr: Expr) -> Expr {

@@ -109,11 +109,11 @@ fn cast_arguments(args: Vec<Expr>) -> Vec<Expr> {
     let narrow = args.iter().all(fits) && !args.iter().all(is_placeholder);
     let has_fraction = types.iter().any(is_fractional) || args.iter().any(|arg| literal_scale(arg).is_some());
     let parameter_type = if has_fraction { DataType::Numeric(ExactNumberInfo::None) } else { DataType::BigInt(None) };
-    let one = |arg: Expr| match literal_scale(&arg) {
+    let cast_argument = |arg: Expr| match literal_scale(&arg) {
         Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale as i64))),
         None if narrow => cast(arg, DataType::Int(None)),
         None if is_placeholder(&arg) => cast(arg, parameter_type.clone()),
         None => arg,
     };
-    args.into_iter().map(one).collect()
+    args.into_iter().map(cast_argument).collect()
 }

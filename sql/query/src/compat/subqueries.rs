@@ -106,6 +106,8 @@ fn inline_array_agg(query: &mut Query) -> Option<Expr> {
     if query.with.is_some() || query.limit_clause.is_some() || query.fetch.is_some() {
         return None;
     }
+
+    // ORDER BY is taken out here, and must be put back wherever the rewrite gives up.
     select_of(query)?;
     let order = query.order_by.take();
     let select = select_of(query)?;
@@ -124,22 +126,25 @@ fn inline_array_agg(query: &mut Query) -> Option<Expr> {
         query.order_by = order;
         return None;
     };
-
     if contains_set_returning(item) || any_expr(&*item, syntax::build::is_window_call) {
         query.order_by = order;
         return None;
     }
+
+    // A sort key that refers to the output, by alias or by position, must repeat its expression inside the aggregate.
     let value = take(item);
     let mut clauses = Vec::new();
     if let Some(OrderByKind::Expressions(mut exprs)) = order.map(|order| order.kind) {
         for by in &mut exprs {
             let is_alias = matches!(&by.expr, Expr::Identifier(name) if Some(fold_ident(name)) == alias);
-            if is_alias || matches!(&by.expr, Expr::Value(of) if of.value == Value::Number("1".into(), false)) {
+            if is_alias || matches!(&by.expr, Expr::Value(literal) if literal.value == Value::Number("1".into(), false))
+            {
                 by.expr = value.clone();
             }
         }
         clauses.push(FunctionArgumentClause::OrderBy(exprs));
     }
+
     let select = select_of(query)?;
     select.projection = vec![SelectItem::UnnamedExpr(call_with_clauses("array_agg", vec![value], clauses))];
     Some(Expr::Subquery(Box::new(std::mem::replace(query, empty_query()))))

@@ -35,7 +35,8 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
         // Lowering calls this again after it has added the columns of that table.
         return Ok(());
     }
-    let (function, args, ordinality, alias) = match table {
+
+    let (function, args, has_ordinality, alias) = match table {
         TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. } => {
             (system_name(name), args.args.iter().map(argument_expr).collect(), *with_ordinality, alias)
         }
@@ -56,6 +57,7 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
         _ => return Ok(()),
     };
     let (Some(function), Some(args)) = (function, args) else { return Ok(()) };
+
     if let Some((_, rows)) = TABLE_FUNCTIONS.iter().find(|(name, _)| *name == function) {
         let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
         *table = build::table(ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]), alias.take());
@@ -70,10 +72,10 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
         let alias = alias.take().or_else(|| Some(build::alias(&function)));
         *table = TableFactor::Derived { lateral: true, subquery, alias, sample: None };
     } else if function == "generate_series" {
-        *table = super::series::rewrite_table_call(args, ordinality, alias.take());
+        *table = super::series::rewrite_table_call(args, has_ordinality, alias.take());
     } else if function != "range" {
         let alias = alias.take().unwrap_or_else(|| build::alias(&function));
-        *table = function_subquery(&function, args, ordinality, alias)?;
+        *table = function_subquery(&function, args, has_ordinality, alias)?;
     }
     Ok(())
 }
@@ -91,12 +93,20 @@ pub(super) fn remove_outer_lateral(select: &mut Select) {
 }
 
 /// Rewrites a function call in FROM into a lateral subquery.
-fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alias: TableAlias) -> Result<TableFactor> {
+fn function_subquery(
+    function: &str,
+    args: Vec<Expr>,
+    has_ordinality: bool,
+    mut alias: TableAlias,
+) -> Result<TableFactor> {
     let table_name = fold_ident(&alias.name);
+
+    // Determine the name and value of each column. `lists` holds the lists that are unnested, for WITH ORDINALITY.
     let (mut columns, lists): (Vec<(String, Expr)>, Vec<Expr>) = if json::returns_records(function) {
         let objects = json::record_objects(function, &args)?;
-        let column =
-            |of: &TableAliasColumnDef| Some((fold_ident(&of.name), json::record_column(unnest(&objects), of)?));
+        let column = |definition: &TableAliasColumnDef| {
+            Some((fold_ident(&definition.name), json::record_column(unnest(&objects), definition)?))
+        };
         match alias.columns.iter().map(column).collect::<Option<Vec<_>>>() {
             Some(columns) if !columns.is_empty() => (columns, vec![objects]),
             _ => fail!(SyntaxError, "a column definition list is required for functions returning \"record\""),
@@ -113,16 +123,18 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
         }
         (vec![(table_name.clone(), value)], Vec::new())
     };
-    let is_scalar = columns.len() == 1 && !ordinality && !json::returns_records(function);
-    if ordinality {
+    let is_scalar = columns.len() == 1 && !has_ordinality && !json::returns_records(function);
+    if has_ordinality {
         columns.push(("ordinality".to_owned(), unnest(&call("pg_ordinals", lists))));
     }
-    let has = columns.len();
+
+    // The names in the alias replace those of the first columns.
+    let available = columns.len();
     let given = alias.columns.len();
-    if given > has {
+    if given > available {
         fail!(
             InvalidColumnReference,
-            "table \"{table_name}\" has {has} columns available but {given} columns specified"
+            "table \"{table_name}\" has {available} columns available but {given} columns specified"
         );
     }
     let mut names: Vec<String> = alias.columns.iter().map(|column| fold_ident(&column.name)).collect();
@@ -131,14 +143,19 @@ fn function_subquery(function: &str, args: Vec<Expr>, ordinality: bool, mut alia
         // strips.
         names.push(if names.contains(name) { format!("{name}\u{1}{at}") } else { name.clone() });
     }
+
     let mut select = build::empty_select();
-    select.projection =
-        columns.iter().enumerate().map(|(at, of)| build::aliased_item(of.1.clone(), format!("_f{at}"))).collect();
+    select.projection = columns
+        .iter()
+        .enumerate()
+        .map(|(at, column)| build::aliased_item(column.1.clone(), format!("_f{at}")))
+        .collect();
     // The table alias also refers to the table's only column.
     if is_scalar && given == 0 && names[0] != table_name {
         select.projection.push(build::aliased_item(columns.swap_remove(0).1, WHOLE_ROW));
         names.push(table_name);
     }
+
     alias.columns =
         names.iter().map(|name| TableAliasColumnDef { name: build::ident(name), data_type: None }).collect();
     Ok(TableFactor::Derived {

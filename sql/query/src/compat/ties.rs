@@ -15,6 +15,7 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
     let last = binary(count.clone(), BinaryOperator::Plus, build::call("coalesce", skipped));
     // A LIMIT remains for a count that is zero, or negative and so an error.
     *limit = Some(build::case(binary(count.clone(), BinaryOperator::Gt, build::number(0)), build::null(), count));
+
     let Some(OrderByKind::Expressions(order)) = query.order_by.as_mut().map(|order| &mut order.kind) else {
         fail!(SyntaxError, "WITH TIES cannot be specified without ORDER BY clause");
     };
@@ -34,6 +35,7 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
         outer.from = build::from(build::derived(build::query_from_body((*query.body).clone()), "ranked"));
         *query.body = SetExpr::Select(Box::new(outer));
     }
+
     if let SetExpr::Select(select) = &mut *query.body {
         let rank = build::over("rank", Vec::new(), Vec::new(), keys);
         build::add_condition(&mut select.qualify, binary(rank, BinaryOperator::LtEq, last));

@@ -96,9 +96,9 @@ fn merge_with_base(mut spec: WindowSpec, known: &[(String, WindowSpec)]) -> Resu
 }
 
 fn find_window<'k>(known: &'k [(String, WindowSpec)], name: &Ident) -> Result<&'k WindowSpec> {
-    let wanted = fold_ident(name);
-    let found = known.iter().find(|(known, _)| *known == wanted).map(|(_, spec)| spec);
-    found.ok_or_else(|| locate_error(error!(UndefinedObject, "window \"{wanted}\" does not exist"), name))
+    let window_name = fold_ident(name);
+    let found = known.iter().find(|(known, _)| *known == window_name).map(|(_, spec)| spec);
+    found.ok_or_else(|| locate_error(error!(UndefinedObject, "window \"{window_name}\" does not exist"), name))
 }
 
 fn locate_error(error: Error, name: &Ident) -> Error {

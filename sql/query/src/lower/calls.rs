@@ -23,6 +23,8 @@ use syntax::visit::{break_on, visit_expressions_mut};
 /// Returns the expression that replaces the function call `expr`, or `None` if the call needs no rewrite.
 pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let Some(args) = plain_args(function) else { return Ok(None) };
+
+    // These forms are recognized by their shape, before the table of functions is consulted.
     match (name, args.as_slice(), function.within_group.as_slice()) {
         ("match" | "nmatch", &[left, right], _) => {
             let op = if name == "match" { BinaryOperator::PGRegexMatch } else { BinaryOperator::PGRegexNotMatch };
@@ -42,18 +44,21 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
         ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
         _ => {}
     }
-    let Some(known) = functions::Function::lookup(name).filter(|known| known.kind != FunctionKind::DialectDependent)
+
+    let Some(definition) =
+        functions::Function::lookup(name).filter(|known| known.kind != FunctionKind::DialectDependent)
     else {
         return Ok(None);
     };
+
     let args: Vec<Expr> = args.into_iter().cloned().collect();
-    let error = match known.kind {
-        _ if !known.accepts_arity(args.len()) => {
+    let error = match definition.kind {
+        _ if !definition.accepts_arity(args.len()) => {
             error!(UndefinedFunction, "wrong number of arguments for function {name}")
-                .with_hint(format!("Call it as {name}({}).", known.arguments))
+                .with_hint(format!("Call it as {name}({}).", definition.arguments))
         }
         FunctionKind::Unsupported => {
-            error!(FeatureNotSupported, "function {name} is not supported").with_hint(known.about)
+            error!(FeatureNotSupported, "function {name} is not supported").with_hint(definition.about)
         }
         // Check this first, because lowering copies the argument at every level of nesting.
         FunctionKind::Aggregate if name != "cols" && function.over.is_none() && contains_aggregate(&args[0]) => {
@@ -87,11 +92,11 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
 /// The rewritten `irate` gets an extra timestamp argument, whose type tells it the database's time precision.
 fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
     let call = |name: &str, args| with_args(function, name, args);
-    let of_value = |name| call(name, vec![args[0].clone()]);
+    let call_on_value = |name| call(name, vec![args[0].clone()]);
     let time = || {
-        let own = super::join::asof_join::window_side_time(&args[0], scope)
+        let source_time = super::join::asof_join::window_side_time(&args[0], scope)
             .or_else(|| scope.source_table_key(&args[..1], matches!(name, "first" | "last")));
-        match own.map_or_else(|| require_time_column(scope, expr), Ok) {
+        match source_time.map_or_else(|| require_time_column(scope, expr), Ok) {
             // The order of constants does not matter, so no time column is needed.
             Err(_) if name == "leastsquares" && columns_in(&args[0]).is_empty() => {
                 Ok(cast_to_timestamptz(build::text("epoch")))
@@ -99,40 +104,43 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
             time => time,
         }
     };
-    let by_time = |name| time().map(|key| call(name, vec![args[0].clone(), scope.row_key(&key)]));
-    let value = |to| build::cast(args[0].clone(), to);
+    let call_by_time = |name| time().map(|key| call(name, vec![args[0].clone(), scope.row_key(&key)]));
+    let cast_value = |to| build::cast(args[0].clone(), to);
+
     Ok(Some(match name {
-        "first" | "last" | "last_row" | "twa" => by_time(name)?,
-        "spread" => build::call("__spread", vec![of_value("max"), of_value("min")]),
+        "first" | "last" | "last_row" | "twa" => call_by_time(name)?,
+        "spread" => build::call("__spread", vec![call_on_value("max"), call_on_value("min")]),
         "elapsed" => {
             let unit = args.get(1).cloned().unwrap_or_else(|| build::number(0));
-            build::call("__elapsed", vec![of_value("min"), of_value("max"), unit])
+            build::call("__elapsed", vec![call_on_value("min"), call_on_value("max"), unit])
         }
-        "std" => of_value("stddev_pop"),
+        "std" => call_on_value("stddev_pop"),
         "rate" | "increase" | "histogram_quantile" => {
             super::window::counters::lower_call(function, name, args, scope).map_err(|error| at_expr(error, expr))?
         }
         "irate" => {
             let errors =
                 call("__irate_points", vec![build::call("__rounding_error", args.to_vec()), scope.row_key(&time()?)]);
-            build::call("__irate", vec![by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
+            build::call("__irate", vec![call_by_time("__irate_points")?, errors, call("__at_last", vec![time()?; 3])])
         }
-        "leastsquares" => build::call("__leastsquares", [&[by_time("__leastsquares_points")?], &args[1..]].concat()),
-        "hyperloglog" => build::cast(call("approx_distinct", vec![value(DataType::Text)]), DataType::BigInt(None)),
+        "leastsquares" => {
+            build::call("__leastsquares", [&[call_by_time("__leastsquares_points")?], &args[1..]].concat())
+        }
+        "hyperloglog" => build::cast(call("approx_distinct", vec![cast_value(DataType::Text)]), DataType::BigInt(None)),
         "apercentile" => {
             check_apercentile_algorithm(args.get(2))?;
-            call("approx_percentile_cont", vec![value(DataType::DoublePrecision), percent_to_fraction(&args[1])?])
+            call("approx_percentile_cont", vec![cast_value(DataType::DoublePrecision), percent_to_fraction(&args[1])?])
         }
         "percentile" => {
-            let at = |percent| {
+            let percentile_at = |percent| {
                 Ok(build::call(
                     "pg_percentile_cont",
-                    vec![of_value("array_agg"), percent_to_fraction(percent)?, build::boolean(false)],
+                    vec![call_on_value("array_agg"), percent_to_fraction(percent)?, build::boolean(false)],
                 ))
             };
             match &args[1..] {
-                [one] => at(one)?,
-                several => build::call("__percentiles", several.iter().map(at).collect::<Result<_>>()?),
+                [percent] => percentile_at(percent)?,
+                several => build::call("__percentiles", several.iter().map(percentile_at).collect::<Result<_>>()?),
             }
         }
         "group_concat" => {
@@ -178,8 +186,8 @@ fn lower_scalar(name: &str, args: &[Expr], scope: &Scope) -> Option<Expr> {
 }
 
 /// Casts an expression to `timestamptz`.
-pub(super) fn cast_to_timestamptz(of: Expr) -> Expr {
-    build::cast(of, DataType::Timestamp(None, TimezoneInfo::Tz))
+pub(super) fn cast_to_timestamptz(value: Expr) -> Expr {
+    build::cast(value, DataType::Timestamp(None, TimezoneInfo::Tz))
 }
 
 /// Parses `expr` as a `T` if it is a number literal.
@@ -233,7 +241,7 @@ fn unit_argument(unit: &Expr, in_nanos: bool) -> Result<Expr> {
         _ => None,
     };
     let duration = syntax::parser::markers::as_duration(unit)
-        .or_else(|| syntax::parser::markers::Duration::parse(text?).filter(|of| of.unit != Unit::Tick));
+        .or_else(|| syntax::parser::markers::Duration::parse(text?).filter(|duration| duration.unit != Unit::Tick));
     match duration {
         Some(duration) if in_nanos => {
             let nanos = duration.unit.nanos().and_then(|nanos| nanos.checked_mul(duration.count));

@@ -120,9 +120,11 @@ fn rewrite_expr(expr: &mut Expr) -> Option<Expr> {
         | Expr::IsNotFalse(expr) => as_condition(expr),
         Expr::Substring { .. } => return call_substring("__substr", expr),
         Expr::Trim { expr, trim_where, trim_what: Some(part), .. } => {
-            let ends = [TrimWhereField::Trailing, TrimWhereField::Leading]
+            // The two flags tell whether to trim the start and the end. Each is set unless only the other end was
+            // named.
+            let trims_ends = [TrimWhereField::Trailing, TrimWhereField::Leading]
                 .map(|other| build::boolean(*trim_where != Some(other)));
-            return Some(call("__trim", [[take(expr), take(part)], ends].concat()));
+            return Some(call("__trim", [[take(expr), take(part)], trims_ends].concat()));
         }
         Expr::Cast {
             kind: CastKind::Cast,
@@ -185,6 +187,7 @@ fn truncate(number: Expr) -> Expr {
     }
 }
 
+/// Applies TDengine's semantics to a function call. Either renames the function in place or returns a replacement.
 fn rewrite_call(function: &mut Function) -> Option<Expr> {
     let name = function_name(function)?;
     if matches!(name.as_str(), "repeat" | "substring_index") {
@@ -192,25 +195,28 @@ fn rewrite_call(function: &mut Function) -> Option<Expr> {
         let count = truncate(args.pop()?);
         return Some(call(&name, [args, vec![count]].concat()));
     }
-    let known = functions::Function::lookup(if name == "power" { "pow" } else { &name })?;
+
+    let definition = functions::Function::lookup(if name == "power" { "pow" } else { &name })?;
     let args = || {
-        let args = build::arguments(function).filter(|args| known.accepts_arity(args.len()))?;
+        let args = build::arguments(function).filter(|args| definition.accepts_arity(args.len()))?;
         Some(args.into_iter().cloned().collect::<Vec<_>>())
     };
-    let other = match known.name {
+
+    // Some functions only need another name. The others return their replacement at once.
+    let new_name = match definition.name {
         "stddev" => "stddev_pop",
         "variance" => "var_pop",
         "length" => "octet_length",
         "log" | "ln" => return Some(call("__log", args()?)),
         "char" => return Some(call("char", args()?.into_iter().map(truncate).collect())),
-        "sqrt" | "asin" | "acos" | "pow" | "exp" => return Some(call(&format!("__{}", known.name), args()?)),
+        "sqrt" | "asin" | "acos" | "pow" | "exp" => return Some(call(&format!("__{}", definition.name), args()?)),
         "mod" => {
             let [left, right] = args()?.try_into().ok()?;
             return Some(call("mod", vec![left, null_if_zero(right)]));
         }
         "concat" | "concat_ws" => {
             let mut texts = args()?.into_iter().map(|arg| build::cast(arg, DataType::Text));
-            let separator = if known.name == "concat" { build::text("") } else { texts.next()? };
+            let separator = if definition.name == "concat" { build::text("") } else { texts.next()? };
             let texts = call("__complete", vec![call("make_array", texts.collect())]);
             return Some(call("array_to_string", vec![texts, separator]));
         }
@@ -224,7 +230,8 @@ fn rewrite_call(function: &mut Function) -> Option<Expr> {
         }
         _ => return None,
     };
-    function.name = vec![Ident::new(other)].into();
+
+    function.name = vec![Ident::new(new_name)].into();
     None
 }
 

@@ -175,8 +175,9 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
         },
         Expr::Identifier(ident) => match fold_ident(ident).as_str() {
             name @ ("ctid" | "tableoid" | "xmin" | "xmax") => {
-                let mut known = scope.items.iter().filter_map(|item| system_column(item, name));
-                Ok(known.next().filter(|_| known.next().is_none()))
+                // A system column without a qualifier must belong to exactly one table.
+                let mut candidates = scope.items.iter().filter_map(|item| system_column(item, name));
+                Ok(candidates.next().filter(|_| candidates.next().is_none()))
             }
             _ if ident.quote_style.is_some() => Ok(None),
             "_c0" | "_rowts" => scope.key().map(Some).ok_or_else(|| no_time_column_error(expr)),
@@ -188,6 +189,7 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
             if let ([.., table, name], true) = (names.as_slice(), position_of(expr) > 0) {
                 scope.check_qualified(table, name, expr)?;
             }
+
             match names.as_slice() {
                 [table, name]
                     if matches!(name.as_str(), "ctid" | "tableoid" | "xmin" | "xmax")

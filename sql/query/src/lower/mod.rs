@@ -250,8 +250,8 @@ impl<'a> Lowering<'a> {
 
     /// Makes the scan of `table` return one row per child table, without reading any data rows.
     fn use_tags_scan(&mut self, table: &str) {
-        if let Some(own) = self.stored_tables.remove(table) {
-            self.stored_tables.insert(table.to_owned(), own.with_tags_only());
+        if let Some(stored) = self.stored_tables.remove(table) {
+            self.stored_tables.insert(table.to_owned(), stored.with_tags_only());
         }
     }
 

@@ -41,7 +41,7 @@ fn is_shadowed(key: &Expr, items: &[SelectItem], scope: &Scope, grouped: bool) -
     let is_hidden = |expr: &Expr| {
         let Some(name) = column_ident(expr).map(fold_ident) else { return false };
         let is_other = |(value, alias): (&Expr, &Ident)| {
-            strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|own| fold_ident(own) != name)
+            strip_name_suffix(&alias.value) == name && column_ident(value).is_none_or(|ident| fold_ident(ident) != name)
         };
         // Beside aggregates, `x` in `ORDER BY x + 1` means the output column. PostgreSQL would reject such a query.
         let means_output = grouped && matches!(expr, Expr::Identifier(_));
@@ -137,39 +137,48 @@ impl Lowering<'_> {
     /// The keys become extra columns of the inner SELECT. The outer one returns only the original columns, `outs`.
     pub(super) fn lower_sort_keys(&mut self, outs: &[QueryColumn], parts: &mut Clauses<'_>, scope: &Scope) {
         let hidden_outputs = list_hidden_outputs(&parts.select.projection, scope);
-        let by_keys = match &parts.select.distinct {
+        let has_distinct_on = match &parts.select.distinct {
             None => false,
             Some(Distinct::On(_)) => true,
             // With plain DISTINCT, all sort keys are already in the select list.
             Some(_) if hidden_outputs.is_empty() => return,
             Some(_) => false,
         };
+
+        // Decide whether the sort must move. A shadowed key that is also in the select list can use its alias instead.
         let items = std::mem::take(&mut parts.select.projection);
-        let listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
-        let mut apart = by_keys && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
-        let grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
-        let unnests = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_set_returning(value));
+        let find_listed = |key: &Expr| items.iter().filter_map(as_aliased_expr).find(|(value, _)| *value == key);
+        let mut needs_outer_sort =
+            has_distinct_on && items.iter().filter_map(as_aliased_expr).any(|(value, _)| has_subquery(value));
+        let is_grouped = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_aggregate(value));
+        let has_set_function = items.iter().filter_map(as_aliased_expr).any(|(value, _)| contains_set_returning(value));
         for key in parts.order_exprs().into_iter().filter(|key| !is_output(key, outs)) {
-            match listed(key).filter(|_| !by_keys && is_shadowed(key, &items, scope, false)) {
+            match find_listed(key).filter(|_| !has_distinct_on && is_shadowed(key, &items, scope, false)) {
                 Some((_, alias)) => *key = Expr::Identifier(alias.clone()),
-                None => apart |= unnests || has_subquery(key) || is_shadowed(key, &items, scope, grouped),
+                None => {
+                    needs_outer_sort |=
+                        has_set_function || has_subquery(key) || is_shadowed(key, &items, scope, is_grouped)
+                }
             }
         }
         // PostgreSQL expands such a set after sorting, so its elements keep their order.
-        let keeps_sets = unnests
-            && !by_keys
+        let keeps_sets = has_set_function
+            && !has_distinct_on
             && parts.order_by.is_some()
             && !parts.order_exprs().iter().any(|key| reads_set(key, &items));
         parts.select.projection = items;
-        if !apart && !keeps_sets && hidden_outputs.is_empty() {
+        if !needs_outer_sort && !keeps_sets && hidden_outputs.is_empty() {
             return;
         }
+
+        // The inner SELECT also returns the keys of ORDER BY and DISTINCT ON.
         let mut rows = std::mem::replace(parts.select, build::empty_select());
         parts.order_exprs().into_iter().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
-        if let Some(Distinct::On(mut keys)) = rows.distinct.take_if(|_| by_keys) {
+        if let Some(Distinct::On(mut keys)) = rows.distinct.take_if(|_| has_distinct_on) {
             keys.iter_mut().for_each(|key| project_sort_key(key, outs, &mut rows.projection));
             parts.select.distinct = Some(Distinct::On(keys));
         }
+
         let mut inner_names: Vec<String> = outs.iter().map(|out| out.name.clone()).collect();
         for at in hidden_outputs {
             inner_names[at] = self.unique_name("output");
@@ -177,6 +186,8 @@ impl Lowering<'_> {
                 *alias = Ident::with_quote('"', &inner_names[at]);
             }
         }
+
+        // Number the expanded rows, and sort by that number last, so that the elements of each set stay in order.
         if keeps_sets && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
             let position = self.unique_name("position");
             let number = build::over("row_number", vec![], vec![], vec![]);
@@ -187,6 +198,7 @@ impl Lowering<'_> {
                 ..build::empty_select()
             };
         }
+
         parts.select.projection = inner_names
             .iter()
             .zip(outs)

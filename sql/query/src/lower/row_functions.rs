@@ -85,8 +85,9 @@ fn choose_time(calls: &[Expr], first: &Expr, scope: &Scope) -> Result<Expr> {
         is_call_of(call, &["top", "bottom", "sample"])
             || columns_in(call).is_empty() && !is_call_of(call, &["stateduration"])
     };
-    let own = super::join::asof_join::window_side_time(first, scope).or_else(|| scope.source_table_key(calls, false));
-    match own.map_or_else(|| require_time_column(scope, first), Ok) {
+    let source_time =
+        super::join::asof_join::window_side_time(first, scope).or_else(|| scope.source_table_key(calls, false));
+    match source_time.map_or_else(|| require_time_column(scope, first), Ok) {
         Err(_) if !calls.is_empty() && calls.iter().all(is_unordered) => {
             Ok(build::over("row_number", Vec::new(), Vec::new(), Vec::new()))
         }
@@ -106,9 +107,11 @@ impl Lowering<'_> {
     ) -> Result<Option<Vec<QueryColumn>>> {
         reject_misplaced_calls(parts)?;
         let mut exprs: Vec<&Expr> = list.iter().map(|listed| &listed.expr).collect();
-        let order: Vec<Expr> = parts.order_exprs().into_iter().map(|expr| expr.clone()).collect();
-        exprs.extend(&order);
+        let order_exprs: Vec<Expr> = parts.order_exprs().into_iter().map(|expr| expr.clone()).collect();
+        exprs.extend(&order_exprs);
         let calls: Vec<Expr> = exprs.iter().flat_map(|expr| find_row_functions(expr)).collect();
+
+        // Without a row function, a plain column beside a window clause also makes the query return rows.
         let first = match calls.first() {
             Some(call) => call.clone(),
             None => match find_plain_column(&exprs, windowing, scope)? {
@@ -117,15 +120,19 @@ impl Lowering<'_> {
             },
         };
         let partition = validate_clauses(&first, &exprs, list, parts, windowing, scope)?;
+
+        // The direction matters only for TDengine's results: TAIL returns the newest row first, and so do the functions
+        // that follow an input which is sorted that way.
         let time = choose_time(&calls, &first, scope)?;
-        let sorted = scope.resolve(&time).and_then(|(_, column)| column.sort_key);
+        let sort_key = scope.resolve(&time).and_then(|(_, column)| column.sort_key);
         let follows_input =
             !calls.is_empty() && calls.iter().all(|call| is_call_of(call, &["diff", "csum", "mavg", "statecount"]));
         let is_descending =
-            is_call_of(&first, &["tail"]) || follows_input && sorted.is_some_and(SortKey::leads_descending);
+            is_call_of(&first, &["tail"]) || follows_input && sort_key.is_some_and(SortKey::leads_descending);
+
         let bounds = extract_time_bounds(parts.select.selection.as_ref(), &time, scope);
         let window = windowing.has_window().then(|| self.resolve_window(windowing, parts, scope)).transpose()?;
-        let rows = RowQueryBuilder {
+        let builder = RowQueryBuilder {
             scope,
             window,
             bounds,
@@ -136,8 +143,10 @@ impl Lowering<'_> {
             columns: RefCell::default(),
             failure: RefCell::default(),
         };
-        let (mut middle, hidden) = rows.build_middle(list, parts, &calls)?;
-        let inner = rows.build_inner(parts, partition, time, &calls)?;
+        let (mut middle, hidden) = builder.build_middle(list, parts, &calls)?;
+
+        // Nest the three SELECTs, and make the outer one read the outputs of the middle one.
+        let inner = builder.build_inner(parts, partition, time, &calls)?;
         middle.from = build::from(build::derived(build::query(inner), &self.unique_name("rows")));
         parts.select.from = build::from(build::derived(build::query(middle), &self.unique_name("rows")));
         for (n, listed) in list.iter_mut().enumerate() {
@@ -148,13 +157,20 @@ impl Lowering<'_> {
                 *expr = output_column(n);
             }
         }
-        let columns = rows.partition_columns();
+
+        let partition_columns = builder.partition_columns();
         let is_unordered = parts.order_by.is_none();
-        apply_default_order(parts, &rows.row_set_keys(), &[]);
+        apply_default_order(parts, &builder.row_set_keys(), &[]);
         if is_unordered && let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = parts.order_by {
-            keys.extend(rows.order());
+            keys.extend(builder.order());
         }
-        apply_partition_limits(parts, list, &columns, &PartitionRange::from_windowing(windowing), &rows.time_columns());
+        apply_partition_limits(
+            parts,
+            list,
+            &partition_columns,
+            &PartitionRange::from_windowing(windowing),
+            &builder.time_columns(),
+        );
         Ok(Some(finish_select_list(std::mem::take(list), parts.select)))
     }
 }
@@ -243,6 +259,7 @@ fn validate_clauses(
     if windowing.fill.as_ref().is_some_and(|fill| fill.mode != FillMode::None) {
         return Err(at_expr(error!(FeatureNotSupported, "FILL cannot be used together with {name}"), first));
     }
+
     let keys = match &mut parts.select.group_by {
         GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => std::mem::take(keys),
         _ => return Err(error!(FeatureNotSupported, "{name} cannot be used with GROUP BY ALL or GROUP BY ... WITH")),
@@ -326,6 +343,7 @@ impl RowQueryBuilder<'_> {
         if calls.first().is_some_and(|call| is_call_of(call, &["sample"])) {
             inner.projection.push(build::aliased_item(build::call("random", Vec::new()), RANDOM_COLUMN));
         }
+
         inner.from = std::mem::take(&mut parts.select.from);
         inner.selection = parts.select.selection.take();
         Ok(inner)
@@ -345,6 +363,7 @@ impl RowQueryBuilder<'_> {
         for name in self.partition_columns().into_iter().chain(self.time_columns()) {
             middle.projection.push(build::aliased_item(name.clone(), name.to_string().trim_matches('"')));
         }
+
         let mut outputs: Vec<Expr> = Vec::new();
         for listed in list {
             outputs.push(self.rewrite(listed.expr.clone())?);
@@ -361,6 +380,7 @@ impl RowQueryBuilder<'_> {
         }
         let named = outputs.into_iter().enumerate().map(|(n, expr)| build::aliased_item(expr, format!("_e{n}")));
         middle.projection.extend(named);
+
         let mut conditions = self.row_conditions(calls)?;
         for condition in
             self.window.iter().flat_map(WindowClause::conditions).cloned().chain(parts.select.qualify.take())
@@ -379,12 +399,12 @@ impl RowQueryBuilder<'_> {
             None => replace_range_columns(&mut expr, &self.bounds, &build::column(TIME_COLUMN)),
         }
         replace_exprs(&mut expr, &|candidate| {
-            let made = match candidate {
+            let lowered = match candidate {
                 _ if as_row_function(candidate).is_some() => self.lower_call(candidate),
                 Expr::Function(call) if is_aggregate(candidate) => self.lower_aggregate(call),
                 _ => return self.inner_column(candidate).or_else(|| self.lower_window_edge(candidate)),
             };
-            made.map_err(|error| self.failure.replace(Some(error))).ok()
+            lowered.map_err(|error| self.failure.replace(Some(error))).ok()
         });
         self.failure.take().map_or(Ok(expr), Err)
     }
@@ -484,25 +504,29 @@ impl RowQueryBuilder<'_> {
     /// earlier row wins.
     fn selection_conditions(&self, call: &Expr) -> Result<Vec<Expr>> {
         let Some((_, name, args)) = as_row_function(call) else { return Ok(Vec::new()) };
-        let most = if name == "sample" { 1000 } else { 100 };
+        let count_max = if name == "sample" { 1000 } else { 100 };
         let count = args
             .get(1)
-            .map_or(Ok(1), |count| integer_in_range(count, 1..=most, &format!("the second argument of {name}")))?;
+            .map_or(Ok(1), |count| integer_in_range(count, 1..=count_max, &format!("the second argument of {name}")))?;
         let skipped =
             args.get(2).map_or(Ok(0), |skipped| integer_in_range(skipped, 0..=100, "the third argument of tail"))?;
         let value = self.rewrite(args[0].clone())?;
-        let mut together = self.row_set_keys();
+
+        // Number the rows of each set from the best to the worst, and keep the first ones. For UNIQUE, each value is a
+        // set of its own.
+        let mut set_keys = self.row_set_keys();
         let best = match name.as_str() {
             "top" | "bottom" => Some(value.clone()),
             "sample" => Some(build::case(build::not_null(value.clone()), build::column(RANDOM_COLUMN), build::null())),
             _ => None,
         };
-        together.extend((name == "unique").then(|| value.clone()));
+        set_keys.extend((name == "unique").then(|| value.clone()));
         let mut conditions = Vec::from_iter(best.as_ref().map(|_| build::not_null(value)));
         let mut order = Vec::from_iter(best.map(|best| build::ordered(best, name == "bottom")));
         order.extend(self.key_columns().map(|column| build::ordered(column, name != "tail")));
         order[0].options.nulls_first = Some(false);
-        let rank = build::over("row_number", Vec::new(), together, order);
+        let rank = build::over("row_number", Vec::new(), set_keys, order);
+
         conditions
             .extend((skipped > 0).then(|| build::binary(rank.clone(), BinaryOperator::Gt, build::number(skipped))));
         conditions.push(build::binary(rank, BinaryOperator::LtEq, build::number(skipped + count)));

@@ -93,6 +93,7 @@ impl Lowering<'_> {
         limit: &mut Option<LimitClause>,
         env: &Env,
     ) -> Result<Vec<QueryColumn>> {
+        // Take TDengine's clauses out of the SELECT, and resolve FROM and the select list.
         super::group::histogram::unnest_bins(select, order_by, limit.is_some())?;
         let windowing = Markers::take(select);
         super::scope::sample::lower(select)?;
@@ -108,12 +109,16 @@ impl Lowering<'_> {
         let mut list = expand_select_list(std::mem::take(&mut select.projection), &scope)?;
         let aliased = list.iter().filter(|listed| default_column_name(&listed.expr) != listed.name);
         let aliases: Vec<String> = aliased.map(|listed| listed.name.clone()).collect();
+
         if self.context.tdengine_results && order_by.is_some() {
             // ORDER BY merges the partitions, so SLIMIT and SOFFSET no longer apply.
-            (windowing.slimit, windowing.soffset) = (None, None);
+            windowing.slimit = None;
+            windowing.soffset = None;
         }
-        let limits_whole = self.context.tdengine_results && (order_by.is_some() || windowing.range.is_some());
-        let mut parts = Clauses { select, order_by, limit, has_global_limit: limits_whole };
+        let has_global_limit = self.context.tdengine_results && (order_by.is_some() || windowing.range.is_some());
+        let mut parts = Clauses { select, order_by, limit, has_global_limit };
+
+        // Lower the expressions of all clauses, and apply the rewrites that all kinds of SELECT share.
         resolve_partition(&mut windowing, &list, &scope)?;
         for listed in &mut list {
             self.lower_expr(&mut listed.expr, &scope, env)?;
@@ -127,6 +132,8 @@ impl Lowering<'_> {
         super::order::match_distinct_outputs(&list, &mut parts, &scope);
         self.lower_tags_query(&list, &mut parts, &mut windowing, &scope)?;
         super::join::asof_join::finish_asof_joins(&list, &mut parts, &mut windowing, &scope)?;
+
+        // The special kinds of SELECT finish the lowering themselves.
         if let Some(gapfill) = super::window::gapfill::find_gapfill_call(&list, &parts, &scope)? {
             return self.lower_gapfill(&gapfill, list, parts, &windowing, &scope);
         }
@@ -137,8 +144,8 @@ impl Lowering<'_> {
             let lowered = self.lower_interp(list, parts, &windowing, range, &scope);
             return lowered.map_err(|error| at_clause(error, &windowing));
         }
-        if let Some(outs) = self.lower_row_functions(&mut list, &mut parts, &windowing, &scope)? {
-            return Ok(outs);
+        if let Some(outputs) = self.lower_row_functions(&mut list, &mut parts, &windowing, &scope)? {
+            return Ok(outputs);
         }
         super::window::counters::bind_to_groups(&mut list, &mut parts, &windowing, &scope)?;
         if windowing.interval.is_some() {
@@ -146,6 +153,8 @@ impl Lowering<'_> {
         } else if windowing.row_window.is_some() {
             return self.lower_row_windows(list, parts, &windowing, &scope);
         }
+
+        // This is a plain or grouped SELECT.
         super::subquery_order::inherit_order(&mut list, &mut parts, &windowing, &scope);
         super::group::dependent_columns::add_to_group_by(&list, &mut parts, &scope);
         self.lower_grouping(&mut list, &mut parts, &windowing, &scope)?;
@@ -153,11 +162,12 @@ impl Lowering<'_> {
         if self.context.tdengine_results {
             self.adjust_empty_groups(&mut list, &mut parts, &scope);
         }
-        let outs = finish_select_list(list, parts.select);
-        self.lower_sort_keys(&outs, &mut parts, &scope);
-        Ok(outs)
+        let outputs = finish_select_list(list, parts.select);
+        self.lower_sort_keys(&outputs, &mut parts, &scope);
+        Ok(outputs)
     }
 
+    /// Lowers the expressions in all clauses other than FROM and the select list.
     fn lower_clauses(
         &mut self,
         list: &[SelectColumn],
@@ -175,23 +185,28 @@ impl Lowering<'_> {
         for expr in windowing.expressions_mut() {
             self.lower_expr(expr, scope, env)?;
         }
+
+        // A sort key that names an output column is left as it is.
         super::order::strip_parentheses(parts);
         for expr in parts.order_exprs() {
             if !is_output_name(expr, list, scope)? {
                 self.lower_expr(expr, scope, env)?;
             }
         }
+
         let select = &mut *parts.select;
-        let optional = [&mut select.selection, &mut select.having, &mut select.qualify];
-        for expr in optional.into_iter().flatten() {
+        let conditions = [&mut select.selection, &mut select.having, &mut select.qualify];
+        for expr in conditions.into_iter().flatten() {
             self.lower_expr(expr, scope, env)?;
         }
+
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
             for key in keys {
                 self.lower_expr(key, scope, env)?;
             }
         }
         super::group::subtotals::resolve_positions(&mut select.group_by, list, scope)?;
+
         if let Some(Distinct::On(exprs)) = &mut select.distinct {
             for expr in exprs {
                 check_position(expr, list.len(), "DISTINCT ON")?;
@@ -213,44 +228,51 @@ impl Lowering<'_> {
         windowing: &mut WindowClauses,
         scope: &Scope,
     ) -> Result<()> {
-        let asked = windowing.tags;
-        let distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
+        let has_tags_keyword = windowing.tags;
+        let is_distinct = matches!(parts.select.distinct, Some(Distinct::Distinct));
         // TDengine also lists the tables for a GROUP BY without aggregates.
         let keys = parts.group_keys(list, scope);
         let lists_tables =
-            if has_group_by(parts.select) { self.context.tdengine_results && !keys.is_empty() } else { distinct };
+            if has_group_by(parts.select) { self.context.tdengine_results && !keys.is_empty() } else { is_distinct };
         let order: Vec<Expr> = parts.order_exprs().into_iter().map(|key| resolve_group_key(key, list, scope)).collect();
         let counts_rows = || {
-            let is_of_rows = |expr: &Expr| {
+            let depends_on_rows = |expr: &Expr| {
                 contains_aggregate(expr)
                     || super::row_functions::has_row_function(expr)
                     || reject_window_functions(expr, "").is_err()
             };
-            list.iter().map(|listed| &listed.expr).chain(&order).any(is_of_rows)
+            list.iter().map(|listed| &listed.expr).chain(&order).any(depends_on_rows)
                 || parts.select.having.is_some()
                 || parts.select.qualify.is_some()
                 || (!windowing.partition.is_empty() && parts.limit.is_some())
         };
-        if !asked && (!lists_tables || windowing.has_window() || windowing.range.is_some() || counts_rows()) {
+        if !has_tags_keyword && (!lists_tables || windowing.has_window() || windowing.range.is_some() || counts_rows())
+        {
             return Ok(());
         }
+
+        // The list of tables is enough only if the query reads nothing but the tags and names of one super table.
         let mut exprs: Vec<&Expr> = list.iter().map(|listed| &listed.expr).collect();
         exprs.extend(parts.select.selection.iter().chain(&keys).chain(&windowing.partition));
-        let names = exprs.iter().flat_map(|expr| super::window::columns_in(expr)).collect::<Vec<_>>();
-        let plain = |expr: &Expr| {
+        let columns = exprs.iter().flat_map(|expr| super::window::columns_in(expr)).collect::<Vec<_>>();
+        let is_table_property = |expr: &Expr| {
             scope.resolve(expr).is_some_and(|(_, column)| matches!(column.role, ColumnRole::Tag | ColumnRole::Hidden))
         };
         let source = scope.single_source().filter(|(_, source)| source.kind == model::schema::RelationKind::Super);
         // A subquery may refer to a data column of the outer rows.
-        let is_correlated = !asked && exprs.iter().any(|expr| super::group::empty_groups::reads_rows(expr, scope));
-        let fits = !is_correlated && source.is_some() && !names.is_empty() && names.iter().all(plain);
+        let is_correlated =
+            !has_tags_keyword && exprs.iter().any(|expr| super::group::empty_groups::reads_rows(expr, scope));
+        let reads_only_tags =
+            !is_correlated && source.is_some() && !columns.is_empty() && columns.iter().all(is_table_property);
+
+        // Only the TAGS keyword makes it an error if the list is not enough.
         match source {
-            Some((_, source)) if fits => {
+            Some((_, source)) if reads_only_tags => {
                 let table = source.table.clone();
                 self.use_tags_scan(&table);
                 Ok(())
             }
-            _ if asked => {
+            _ if has_tags_keyword => {
                 let error = error!(
                     InvalidColumnReference,
                     "SELECT TAGS can select only the tags and tbname of a single super table"
@@ -459,7 +481,7 @@ pub(super) fn select_column(expr: Expr, alias: Option<String>, scope: &Scope) ->
 /// Returns whether an expression is certain to be a timestamp: a timestamp column, a value derived from one, or a cast
 /// to timestamp.
 fn is_time(expr: &Expr, scope: &Scope) -> bool {
-    let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..));
+    let of_time = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..));
     let length = |expr: &Expr| matches!(expr, Expr::Interval(_) | Expr::Value(_));
     match expr {
         Expr::Nested(inner) => is_time(inner, scope),

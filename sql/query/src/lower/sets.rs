@@ -53,15 +53,17 @@ impl SetOpChain {
         };
         // A right operand is itself a set operation only where the parser has flattened a long chain. It is then of the
         // same kind.
-        let is_one = |of: SetOperator, this: SetQuantifier, beside: Option<SetQuantifier>| match beside {
-            None => of == op && can_chain(op, this, quantifier),
-            Some(beside) => of == op && this == beside && op != SetOperator::Except,
+        let is_one = |operator: SetOperator, this: SetQuantifier, beside: Option<SetQuantifier>| match beside {
+            None => operator == op && can_chain(op, this, quantifier),
+            Some(beside) => operator == op && this == beside && op != SetOperator::Except,
         };
         let mut sides = Vec::new();
         let mut open = vec![(*right, Some(quantifier)), (*left, None)];
         while let Some((body, beside)) = open.pop() {
             match body {
-                SetExpr::SetOperation { op: of, set_quantifier: this, left, right } if is_one(of, this, beside) => {
+                SetExpr::SetOperation { op: operator, set_quantifier: this, left, right }
+                    if is_one(operator, this, beside) =>
+                {
                     open.extend([(*right, Some(this)), (*left, beside)]);
                 }
                 side => sides.push(side),
@@ -76,19 +78,19 @@ impl SetOpChain {
         if matches!(op, SetOperator::Intersect | SetOperator::Except) {
             return build_grouping(op, quantifier == SetQuantifier::All, sides, outs);
         }
-        let mut all = union_all(sides);
+        let mut rows = union_all(sides);
         // Remove duplicates only once, at the end.
-        if let SetExpr::SetOperation { set_quantifier, .. } = &mut all {
+        if let SetExpr::SetOperation { set_quantifier, .. } = &mut rows {
             *set_quantifier = quantifier;
         }
-        all
+        rows
     }
 }
 
 /// Returns whether `a op b op c` can run as one operation over three inputs. `this` and `next` are the quantifiers (ALL
 /// or DISTINCT) of the first and second operator.
 fn can_chain(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool {
-    let distinct = |of| matches!(of, SetQuantifier::None | SetQuantifier::Distinct);
+    let distinct = |quantifier| matches!(quantifier, SetQuantifier::None | SetQuantifier::Distinct);
     match op {
         // Duplicates need not be removed here if the next operation removes them.
         SetOperator::Union => {
@@ -120,14 +122,16 @@ fn union_all(sides: Vec<SetExpr>) -> SetExpr {
 }
 
 /// Builds INTERSECT or EXCEPT as a grouping SELECT over the union of all inputs.
-fn build_grouping(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[QueryColumn]) -> SetExpr {
+fn build_grouping(op: SetOperator, is_all: bool, sides: Vec<SetExpr>, outs: &[QueryColumn]) -> SetExpr {
     let name = SIDE_MARKERS[usize::from(op == SetOperator::Except)].1;
     let count = sides.len() as i64;
-    let both = union_all((1..).zip(sides).map(|(at, side)| add_side_column(side, at, name)).collect());
+    let all_rows = union_all((1..).zip(sides).map(|(at, side)| add_side_column(side, at, name)).collect());
     let columns: Vec<Expr> = (0..outs.len()).map(|at| build::column(&column_name(at))).collect();
-    let mut from = derived_table(both, "_sides", (0..outs.len()).map(column_name).chain([SIDE_COLUMN.to_owned()]));
+    let mut from = derived_table(all_rows, "_sides", (0..outs.len()).map(column_name).chain([SIDE_COLUMN.to_owned()]));
     let mut keys = columns.clone();
-    if all {
+
+    // With ALL, the copies of a row are numbered in each input, and each number forms a group of its own.
+    if is_all {
         let mut partition = columns.clone();
         partition.push(build::column(SIDE_COLUMN));
         let mut select = build::empty_select();
@@ -140,12 +144,15 @@ fn build_grouping(op: SetOperator, all: bool, sides: Vec<SetExpr>, outs: &[Query
         from = derived_table(SetExpr::Select(Box::new(select)), "_copies", names);
         keys.push(build::column(DUPLICATE_COLUMN));
     }
+
+    // Keep a group if only the first input has it (EXCEPT), or if all inputs do (INTERSECT).
     let side = |function: &str| build::call(function, vec![build::column(SIDE_COLUMN)]);
     let kept = match op {
         SetOperator::Except => build::binary(side("max"), BinaryOperator::Eq, build::number(1)),
         _ if count == 2 => build::binary(side("min"), BinaryOperator::NotEq, side("max")),
         _ => build::binary(count_inputs_with_row(), BinaryOperator::Eq, build::number(count)),
     };
+
     let named = columns.into_iter().zip(outs);
     let mut select: Select = build::empty_select();
     select.projection =
@@ -220,7 +227,10 @@ pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[QueryColumn]) -> R
 /// Casts the literals of LIMIT and OFFSET to integers, and rejects column references and subqueries in them.
 pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error> {
     let Some(LimitClause::LimitOffset { limit, offset, .. }) = clause else { return Ok(()) };
-    let exprs = limit.iter_mut().map(|of| (of, "LIMIT")).chain(offset.iter_mut().map(|of| (&mut of.value, "OFFSET")));
+    let exprs = limit
+        .iter_mut()
+        .map(|count| (count, "LIMIT"))
+        .chain(offset.iter_mut().map(|offset| (&mut offset.value, "OFFSET")));
     for (expr, name) in exprs {
         if let Some(column) = super::window::columns_in(expr).first() {
             let error = error!(InvalidColumnReference, "argument of {name} must not contain variables");

@@ -80,30 +80,32 @@ impl Lowering<'_> {
             }
             _ => {}
         }
+
         let SetExpr::Select(select) = body else { return None };
-        let same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key );
+        let is_same = |item: &SelectItem| matches!(item, SelectItem::ExprWithAlias { expr, .. } if expr == key );
         if select.projection.len() != outs.len() {
             return None;
         }
-        if let Some(at) = select.projection.iter().position(same) {
+        if let Some(at) = select.projection.iter().position(is_same) {
             return Some(at);
         }
         if select.distinct.is_some() {
             return None;
         }
+
         let name = self.unique_name("order");
         select.projection.push(build::aliased_item(key.clone(), &name));
-        let sorted = Some(SortKey { position: NO_POSITION, options: OrderByOptions::default(), hidden: true });
+        let sort_key = Some(SortKey { position: NO_POSITION, options: OrderByOptions::default(), hidden: true });
         // A window query has a time column even if its select list omits it.
-        let time = !outs.iter().any(|out| out.is_time)
+        let is_time = !outs.iter().any(|out| out.is_time)
             && [WINDOW_START, FIRST_TIME].iter().any(|start| *key == build::column(start));
         outs.push(QueryColumn {
             name,
             is_key: false,
             is_second_key: false,
-            is_time: time,
+            is_time,
             is_nchar: false,
-            sort_key: sorted,
+            sort_key,
             time_origin: TimeOrigin::Unrelated,
         });
         Some(outs.len() - 1)
@@ -118,38 +120,43 @@ pub(super) fn inherit_order(
     scope: &Scope,
 ) {
     let [item] = scope.items.as_slice() else { return };
-    let mut sorted: Vec<_> = item
+    let mut sorted_columns: Vec<_> = item
         .columns
         .iter()
         .filter_map(|column| Some((column.sort_key?, column)))
         .filter(|(sorted, _)| sorted.position != NO_POSITION)
         .collect();
-    if sorted.is_empty() || !windowing.partition.is_empty() {
+    if sorted_columns.is_empty() || !windowing.partition.is_empty() {
         return;
     }
-    sorted.sort_by_key(|(sorted, _)| sorted.position);
-    let by = sorted.into_iter().map(|(sorted, column)| OrderByExpr {
+
+    sorted_columns.sort_by_key(|(sorted, _)| sorted.position);
+    let keys = sorted_columns.into_iter().map(|(sorted, column)| OrderByExpr {
         expr: scope.reference(item, &column.name),
         options: sorted.options,
         with_fill: None,
     });
-    let order: Vec<OrderByExpr> = by.collect();
-    let ordered = OrderInjector { order };
+    let order: Vec<OrderByExpr> = keys.collect();
+
+    // Calls whose result depends on the order of their input get an ORDER BY of their own.
+    let injector = OrderInjector { order };
     for listed in list.iter_mut() {
         let _: ControlFlow<()> = visit_own_expressions_mut(&mut listed.expr, |expr| {
             if let Expr::Function(function) = expr {
-                ordered.add_order_by(function);
+                injector.add_order_by(function);
             }
             ControlFlow::Continue(())
         });
     }
-    let grouped = has_group_by(parts.select) || parts.select.having.is_some();
+
+    // The result keeps the order, unless the SELECT sorts, groups or removes duplicates.
+    let is_grouped = has_group_by(parts.select) || parts.select.having.is_some();
     if parts.order_by.is_none()
         && parts.select.distinct.is_none()
-        && !grouped
+        && !is_grouped
         && !list.iter().any(|listed| contains_aggregate(&listed.expr))
     {
-        *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(ordered.order), interpolate: None });
+        *parts.order_by = Some(OrderBy { kind: OrderByKind::Expressions(injector.order), interpolate: None });
     }
 }
 

@@ -48,8 +48,8 @@ pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: 
         let _ = has_calls.then(|| expander.expand_tree(&mut query.clone()));
         expander.nodes as u64
     };
-    let own = context.catalog.database(&context.database).map_or(0, |database| measure(database, query));
-    own + names.view_queries().map(|(database, query)| measure(database, query)).sum::<u64>()
+    let query_size = context.catalog.database(&context.database).map_or(0, |database| measure(database, query));
+    query_size + names.view_queries().map(|(database, query)| measure(database, query)).sum::<u64>()
 }
 
 /// Expands the functions and enums of `database` in a query or expression. `double_division` tells whether the
@@ -186,12 +186,16 @@ impl Expander<'_> {
         Some(enums::encode(&*record.enum_type()?))
     }
 
+    /// Returns the body of the SQL function that `call` refers to, with its arguments in place and its own calls
+    /// expanded.
     fn expand_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
         let parts = build::fold_name_parts(&call.name);
         let records = self.database.find_called_functions(self.path, &parts);
         let Some(name) = records.first().map(|record| record.defined_name()) else {
             return Ok(list_labels(call, &parts));
         };
+
+        // Exactly one overload must accept the arguments.
         let given = list_arguments(call).filter(|_| call.over.is_none() && call.filter.is_none());
         let given = given.ok_or_else(|| error!(WrongObjectType, "{name} is not an aggregate or window function"))?;
         let mut matches = records
@@ -204,6 +208,7 @@ impl Expander<'_> {
             }
             _ => fail!(AmbiguousFunction, "function {name} is not unique with these {} arguments", given.len()),
         };
+
         if self.depth == DEPTH_MAX || self.nodes > QUERY_NODES_MAX {
             fail!(StatementTooComplex, "function {name} is recursive, or the query calls too many functions");
         }
@@ -212,6 +217,8 @@ impl Expander<'_> {
             // A default may call a function that turns out to be volatile.
             arguments.iter_mut().try_for_each(|argument| self.expand_tree(argument))?;
         }
+
+        // A division in the body follows the setting under which the function was created, not that of the session.
         let mark_divisor = |divisor| match record.dialect() {
             Some([division, ..]) if division == "double" => build::cast(divisor, DataType::DoublePrecision),
             Some(_) if self.double_division => build::call(sql_functions::pg::EXACT_DIVISOR, vec![divisor]),
@@ -226,6 +233,7 @@ impl Expander<'_> {
                 *argument = build::call(sql_functions::pg::INTEGER_ARGUMENT, vec![build::take(argument)]);
             }
         }
+
         let mut body = inline_function(name, &self.qualify_sequences(function)?, &arguments, &mark_divisor)?;
         let (nodes, bytes) = measure_tree(&body);
         self.nodes += nodes + bytes / BYTES_PER_NODE;
@@ -298,14 +306,17 @@ pub fn inline_function(
     arguments: &[Expr],
     mark_divisor: &dyn Fn(Expr) -> Expr,
 ) -> Result<Expr> {
+    // The result is cast to the declared type. A strict function returns NULL if any argument is NULL.
     let mut text = format!("CAST(({}) AS {})", function.body, function.returns);
     let nullable = (1..).zip(arguments).filter(|(_, argument)| !is_random_value(argument));
     let conditions: Vec<_> = nullable.map(|(number, _)| format!("${number} IS NOT NULL")).collect();
     if function.is_strict && !conditions.is_empty() {
         text = format!("CASE WHEN {} THEN {text} END", conditions.join(" AND "));
     }
-    let find_named = |given: &ast::Ident| {
-        function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(given))
+
+    // Replace each reference to a parameter, by name or by number, with its argument.
+    let find_named = |ident: &ast::Ident| {
+        function.parameters.iter().position(|parameter| parameter.name == build::fold_ident(ident))
     };
     let mut body = parse_expression(&text)?;
     let mut is_used = vec![false; arguments.len()];
@@ -338,16 +349,20 @@ pub fn inline_function(
             _ => None,
         };
         let Some(at) = at else { return Ok(()) };
+
+        // Each further reference copies the argument. That would evaluate a volatile one twice, and nested calls could
+        // make the expression grow exponentially.
         let is_copy = std::mem::replace(&mut is_used[at], true);
-        let size = measure_tree(&arguments[at]);
+        let (argument_nodes, argument_bytes) = measure_tree(&arguments[at]);
         if is_copy && has_volatile_call(&arguments[at]) {
             return Err(repeated_call_error(name));
         }
-        nodes += size.0;
-        copied_bytes += usize::from(is_copy) * size.1;
+        nodes += argument_nodes;
+        copied_bytes += usize::from(is_copy) * argument_bytes;
         if nodes > CALL_NODES_MAX || copied_bytes > COPIED_BYTES_MAX {
             fail!(StatementTooComplex, "the arguments of function {name} are too large: compute them in a subquery");
         }
+
         *expr = parse_expression(&format!("CAST($1 AS {})", function.parameters[at].data_type))?;
         try_visit(expr, |part| {
             if build::is_placeholder(part) {

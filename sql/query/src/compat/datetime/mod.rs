@@ -20,14 +20,16 @@ const INTERVAL_TYPE: DataType = DataType::Interval { fields: None, precision: No
 /// Rewrites a PostgreSQL interval literal, such as `INTERVAL '1 02:03' DAY TO MINUTE`, into a form that DataFusion can
 /// evaluate. Returns `None` for forms that PostgreSQL lacks, such as `INTERVAL 2 WEEK`, which DataFusion handles
 /// itself.
-pub(super) fn rewrite_interval(of: &Interval) -> Option<Expr> {
-    as_string_literal(&of.value)?;
-    let (fields, digits) = match (&of.leading_field, &of.last_field) {
-        (None | Some(DateTimeField::Second), None) => (None, of.fractional_seconds_precision.or(of.leading_precision)),
+pub(super) fn rewrite_interval(interval: &Interval) -> Option<Expr> {
+    as_string_literal(&interval.value)?;
+    let (fields, digits) = match (&interval.leading_field, &interval.last_field) {
+        (None | Some(DateTimeField::Second), None) => {
+            (None, interval.fractional_seconds_precision.or(interval.leading_precision))
+        }
         (first, None) => (Some(first.as_ref()?.to_string()), None),
-        (first, Some(last)) => (Some(format!("{} TO {last}", first.as_ref()?)), of.fractional_seconds_precision),
+        (first, Some(last)) => (Some(format!("{} TO {last}", first.as_ref()?)), interval.fractional_seconds_precision),
     };
-    cast_to_interval(&of.value, fields, digits)
+    cast_to_interval(&interval.value, fields, digits)
 }
 
 /// Converts `value` to an interval. Returns a literal that DataFusion can parse if the value is already known, and a
@@ -45,11 +47,11 @@ fn cast_to_interval(value: &Expr, fields: Option<String>, digits: Option<u64>) -
 }
 
 /// Returns the negated interval, or `None` if it is not a literal in one of PostgreSQL's formats.
-pub(super) fn negate_interval(of: &Interval) -> Option<Interval> {
-    if of.leading_field.is_some() {
+pub(super) fn negate_interval(interval: &Interval) -> Option<Interval> {
+    if interval.leading_field.is_some() {
         return None;
     }
-    let length = parse_interval_literal(as_string_literal(&of.value)?, IntervalQualifier::NONE)?;
+    let length = parse_interval_literal(as_string_literal(&interval.value)?, IntervalQualifier::NONE)?;
     let months = length.months.checked_neg()?;
     let days = length.days.checked_neg()?;
     let turned = IntervalMonthDayNano::new(months, days, length.nanoseconds.checked_neg()?);
@@ -77,9 +79,9 @@ fn interval_literal(length: IntervalMonthDayNano) -> Interval {
 
 /// Rewrites a literal such as `TIMESTAMP '2017-03-01 12:00'` so that it is parsed by PostgreSQL's rules instead of
 /// Arrow's. Returns `None` if it needs no rewrite.
-pub(super) fn rewrite_typed_literal(of: &TypedString) -> Option<Expr> {
-    match &of.value.value {
-        Value::SingleQuotedString(given) => rewrite_literal_cast(&text(given), &of.data_type),
+pub(super) fn rewrite_typed_literal(literal: &TypedString) -> Option<Expr> {
+    match &literal.value.value {
+        Value::SingleQuotedString(given) => rewrite_literal_cast(&text(given), &literal.data_type),
         _ => None,
     }
 }

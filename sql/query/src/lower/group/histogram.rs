@@ -24,38 +24,42 @@ pub(crate) fn unnest_bins(select: &mut Select, order_by: &mut Option<OrderBy>, h
     });
     let Some((at, call)) = found else { return Ok(()) };
     let bins = lower_call(call).map_err(|error| at_expr(error, call))?;
-    let name = |item: &SelectItem| match item {
+
+    let output_name = |item: &SelectItem| match item {
         SelectItem::ExprWithAlias { expr, alias } if called_name(expr).as_deref() != Some("histogram") => {
             Ok(alias.value.clone())
         }
         _ => Err(error!(FeatureNotSupported, "histogram cannot be used together with {item}")),
     };
-    let names = select.projection.iter().map(name).collect::<Result<Vec<_>>>()?;
+    let names = select.projection.iter().map(output_name).collect::<Result<Vec<_>>>()?;
     if has_limit
         && order_by.is_none()
         && Markers::take(&mut select.clone()).is_some_and(|clauses| !clauses.partition.is_empty())
     {
         fail!(FeatureNotSupported, "histogram with PARTITION BY and LIMIT requires an ORDER BY clause");
     }
-    let read = |query: Query| {
+
+    // Number the aggregated rows in the order of the query, which the outermost SELECT restores.
+    let select_from = |query: Query| {
         let projection = names.iter().map(|name| build::aliased_item(build::column(name), name)).collect();
         Select { projection, from: build::from(build::derived(query, "histogram")), ..build::empty_select() }
     };
-    let mut numbered = read(Query { order_by: order_by.take(), ..build::query(select.clone()) });
+    let mut numbered = select_from(Query { order_by: order_by.take(), ..build::query(select.clone()) });
     numbered
         .projection
         .push(build::aliased_item(build::over("row_number", Vec::new(), Vec::new(), Vec::new()), ROW_COLUMN));
 
+    // Unnest the values together with the numbers of their bins.
     let unnest = |list| build::call("unnest", vec![list]);
     let numbers = build::call("make_array", (0..).take(bins).map(build::number).collect());
-    let mut unnested = read(build::query(numbered));
+    let mut unnested = select_from(build::query(numbered));
     unnested.projection[at] = build::aliased_item(unnest(build::column(&names[at])), &names[at]);
     unnested.projection.extend([
         build::aliased_item(build::column(ROW_COLUMN), ROW_COLUMN),
         build::aliased_item(unnest(numbers), BIN_COLUMN),
     ]);
 
-    *select = read(build::query(unnested));
+    *select = select_from(build::query(unnested));
     let keys = [ROW_COLUMN, BIN_COLUMN].map(|key| build::ordered(build::column(key), true));
     *order_by = Some(OrderBy { kind: OrderByKind::Expressions(keys.into()), interpolate: None });
     Ok(())

@@ -67,8 +67,8 @@ impl<'s> Aggregation<'s> {
 
     /// Returns the position of `expr` among the grouping keys.
     pub(super) fn group_position(&self, expr: &Expr) -> Option<usize> {
-        let wanted = self.canonical_text(expr);
-        self.groups.iter().position(|group| self.canonical_text(group) == wanted)
+        let canonical = self.canonical_text(expr);
+        self.groups.iter().position(|group| self.canonical_text(group) == canonical)
     }
 
     /// Returns whether two expressions refer to the same column.
@@ -100,51 +100,54 @@ impl<'s> Aggregation<'s> {
     /// Replaces the ungrouped columns in `expr`, such as `ts` in `SELECT max(v), ts`. Each becomes `take(aggregate)`,
     /// where the aggregate reads the column from the selected row (here, that of the maximum).
     ///
-    /// Set `outer` if `expr` is evaluated above the subquery that groups. Grouping keys then become that subquery's
+    /// Set `is_outer` if `expr` is evaluated above the subquery that groups. Grouping keys then become that subquery's
     /// columns `_p0`, `_p1` and so on. Aggregates and generated columns are left alone.
     fn replace_companions(
         &mut self,
         expr: &mut Expr,
         take: &mut dyn FnMut(&Self, Expr) -> Expr,
-        outer: bool,
+        is_outer: bool,
     ) -> Result<()> {
-        let mut made: Vec<(Expr, Expr)> = Vec::new();
+        let mut replacements: Vec<(Expr, Expr)> = Vec::new();
         for column in self.ungrouped_columns(expr) {
-            let Some((item, of)) = self.scope.resolve(&column) else { continue };
+            let Some((item, resolved)) = self.scope.resolve(&column) else { continue };
             if self.group_position(&column).is_some() {
                 continue;
             }
-            if self.is_constant_in_group(item, of) {
+            if self.is_constant_in_group(item, resolved) {
+                // Adding such a column to the keys does not change the groups.
                 self.groups.push(column);
             } else if let Some(companion) =
-                self.selection.as_ref().and_then(|of| companion_aggregate(of, &column, self.scope))
+                self.selection.as_ref().and_then(|selection| companion_aggregate(selection, &column, self.scope))
             {
                 let stand_in = take(self, companion);
-                made.push((column, stand_in));
+                replacements.push((column, stand_in));
             } else {
-                let name = &of.name;
+                let name = &resolved.name;
                 let error = model::error!(
                     GroupingError,
                     "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate function"
                 );
-                let is_time = of.is_time || self.scope.is_key(&column);
+                let is_time = resolved.is_time || self.scope.is_key(&column);
                 let error =
                     if is_time { error.with_hint("With INTERVAL or another window, select _wstart.") } else { error };
                 return Err(super::expressions::at_expr(error, &column));
             }
         }
+
+        // Replacing an expression with itself keeps its subexpressions from being replaced.
         let this = &*self;
         replace_exprs(expr, &|candidate| {
             if is_aggregate(candidate) {
                 return Some(candidate.clone());
             }
-            if outer && let Some(at) = this.group_position(candidate) {
+            if is_outer && let Some(at) = this.group_position(candidate) {
                 return Some(build::column(&format!("_p{at}")));
             }
-            if !outer && this.group_position(candidate).is_some() {
+            if !is_outer && this.group_position(candidate).is_some() {
                 return Some(candidate.clone());
             }
-            made.iter().find(|(column, _)| column == candidate).map(|(_, stand_in)| stand_in.clone())
+            replacements.iter().find(|(column, _)| column == candidate).map(|(_, stand_in)| stand_in.clone())
         });
         Ok(())
     }
@@ -403,8 +406,8 @@ pub(super) fn is_aggregate_name(name: &str) -> bool {
     let names = NAMES.get_or_init(|| {
         let stock = datafusion::functions_aggregate::all_default_aggregate_functions();
         let ours = sql_functions::aggregate::all();
-        let all = stock.iter().map(std::convert::AsRef::as_ref).chain(ours.iter());
-        all.flat_map(|f| f.aliases().iter().cloned().chain([f.name().to_owned()])).collect()
+        let functions = stock.iter().map(std::convert::AsRef::as_ref).chain(ours.iter());
+        functions.flat_map(|f| f.aliases().iter().cloned().chain([f.name().to_owned()])).collect()
     });
     names.contains(name)
 }

@@ -51,12 +51,15 @@ impl Lowering<'_> {
         left: LeftSide,
         env: &Env,
     ) -> Result<Expr> {
+        // The outer side, whose rows are preserved, comes first.
         let mut sides = [left.items.0..left.items.1, left.items.1..scope.items.len()];
         if matches!(kind, JoinOperator::Right(_)) {
             sides.reverse();
         }
-        let kept = sides[0].start;
+        let preserved = sides[0].start;
         let sides = sides.map(|items| scope.subscope(items));
+
+        // Collect the conditions. USING columns are compared for equality, and a named time column with `>=`.
         let mut conditions = Vec::new();
         if let Some(mut condition) = join.condition.take() {
             self.lower_expr(&mut condition, scope, env)?;
@@ -64,29 +67,36 @@ impl Lowering<'_> {
         }
         for (n, name) in join.using_columns.iter().chain(&join.time).enumerate() {
             let (left, right, _) = scope.merge_column(&build::fold_ident(name), left, n, kind)?;
-            let (own, theirs) = if reads_only_side(&left, &sides[0]) { (left, right) } else { (right, left) };
+            let (outer, inner) = if reads_only_side(&left, &sides[0]) { (left, right) } else { (right, left) };
             let op = if n < join.using_columns.len() { BinaryOperator::Eq } else { BinaryOperator::GtEq };
-            conditions.push(build::binary(own, op, theirs));
+            conditions.push(build::binary(outer, op, inner));
         }
-        let window = join.syntax == JoinSyntax::Window;
-        let written = find_time_comparison(&conditions, &sides).filter(|_| !window);
-        let (own, op, theirs) = match written.and_then(|at| orient_comparison(&conditions.remove(at), &sides)) {
+
+        // Take out the comparison of the times. If there is none, the time columns of the two sides are compared.
+        let is_window_join = join.syntax == JoinSyntax::Window;
+        let comparison_index = find_time_comparison(&conditions, &sides).filter(|_| !is_window_join);
+        let (outer, op, inner) = match comparison_index.and_then(|at| orient_comparison(&conditions.remove(at), &sides))
+        {
             Some(times) => times,
             None => (side_time_column(&sides[0], at)?, BinaryOperator::GtEq, side_time_column(&sides[1], at)?),
         };
-        let keys = conditions.iter().filter_map(|condition| orient_comparison(condition, &sides)).map(|(own, ..)| own);
-        let matched = (join.syntax == JoinSyntax::Bare && written.is_some() && op != BinaryOperator::Eq)
-            .then(|| build::not_null(theirs.clone()));
+
+        // Record what `finish_asof_joins` must add to the other clauses.
+        let keys =
+            conditions.iter().filter_map(|condition| orient_comparison(condition, &sides)).map(|(outer, ..)| outer);
+        let matched = (join.syntax == JoinSyntax::Bare && comparison_index.is_some() && op != BinaryOperator::Eq)
+            .then(|| build::not_null(inner.clone()));
         let has_no_rows = self.context.tdengine_results && join.limit == Some(0);
         let matched = if has_no_rows { Some(build::boolean(false)) } else { matched };
-        scope.asof_joins.push(AsofJoinInfo { preserved: kept, window_keys: window.then(|| keys.collect()), matched });
-        let second_key = scope.second_key(&theirs);
-        let marker = build_marker(&join, (own, op, theirs), second_key).map_err(|error| at_expr(error, at))?;
-        Ok(conditions.into_iter().fold(marker, |all, one| build::binary(all, BinaryOperator::And, one)))
+        scope.asof_joins.push(AsofJoinInfo { preserved, window_keys: is_window_join.then(|| keys.collect()), matched });
+
+        let second_key = scope.second_key(&inner);
+        let marker = build_marker(&join, (outer, op, inner), second_key).map_err(|error| at_expr(error, at))?;
+        Ok(conditions.into_iter().fold(marker, |chain, condition| build::binary(chain, BinaryOperator::And, condition)))
     }
 }
 
-fn build_marker(join: &TimeJoinClause, (own, op, theirs): SideComparison, second_key: Option<Expr>) -> Result<Expr> {
+fn build_marker(join: &TimeJoinClause, (outer, op, inner): SideComparison, second_key: Option<Expr>) -> Result<Expr> {
     if join.limit > Some(JLIMIT_MAX) {
         fail!(InvalidParameterValue, "JLIMIT must be an integer from 0 to {JLIMIT_MAX}");
     }
@@ -105,7 +115,7 @@ fn build_marker(join: &TimeJoinClause, (own, op, theirs): SideComparison, second
     let newest = asof && matches!(op, BinaryOperator::Gt | BinaryOperator::GtEq);
     Ok(build::call(
         ASOF_MARKER,
-        [own, theirs, from, to, limit, build::boolean(newest)].into_iter().chain(second_key).collect(),
+        [outer, inner, from, to, limit, build::boolean(newest)].into_iter().chain(second_key).collect(),
     ))
 }
 
@@ -117,9 +127,9 @@ fn reads_only_side(expr: &Expr, side: &Scope) -> bool {
 fn orient_comparison(condition: &Expr, [kept, other]: &[Scope; 2]) -> Option<SideComparison> {
     let Expr::BinaryOp { left, op, right } = condition else { return None };
     let both = [(left, op.clone(), right), (right, crate::lower::window::range::swap_operator(op)?, left)];
-    let (own, op, theirs) =
-        both.into_iter().find(|(own, _, theirs)| reads_only_side(own, kept) && reads_only_side(theirs, other))?;
-    Some((*own.clone(), op, *theirs.clone()))
+    let (outer, op, inner) =
+        both.into_iter().find(|(outer, _, inner)| reads_only_side(outer, kept) && reads_only_side(inner, other))?;
+    Some((*outer.clone(), op, *inner.clone()))
 }
 
 /// Returns the index of the condition that compares the times of an ASOF join's two sides.
@@ -131,10 +141,12 @@ fn find_time_comparison(conditions: &[Expr], sides: &[Scope; 2]) -> Option<usize
         Expr::Function(call) => function_name(call).as_deref() == Some("timetruncate"),
         column => side.resolve(column).is_some_and(|(_, column)| column.role == ColumnRole::Key),
     };
-    let all = || conditions.iter().map(|condition| orient_comparison(condition, sides));
-    let unequal = all().position(|of| of.is_some_and(|(_, op, _)| op != BinaryOperator::Eq));
+    let comparisons = || conditions.iter().map(|condition| orient_comparison(condition, sides));
+    let unequal = comparisons().position(|comparison| comparison.is_some_and(|(_, op, _)| op != BinaryOperator::Eq));
     unequal.or_else(|| {
-        all().position(|of| of.is_some_and(|(own, _, theirs)| is_time(&own, &sides[0]) && is_time(&theirs, &sides[1])))
+        comparisons().position(|comparison| {
+            comparison.is_some_and(|(outer, _, inner)| is_time(&outer, &sides[0]) && is_time(&inner, &sides[1]))
+        })
     })
 }
 
@@ -164,33 +176,39 @@ pub(crate) fn finish_asof_joins(
     windowing: &mut WindowClauses,
     scope: &Scope,
 ) -> Result<()> {
-    for AsofJoinInfo { preserved: kept, window_keys: window, matched } in &scope.asof_joins {
-        let item = &scope.items[*kept];
-        let in_subquery = |what: &str| {
+    for AsofJoinInfo { preserved, window_keys, matched } in &scope.asof_joins {
+        let item = &scope.items[*preserved];
+        let unsupported = |what: &str| {
             Err(error!(FeatureNotSupported, "{what} is not supported").with_hint("move the join into a subquery"))
         };
+        // An inner join is planned as an outer join, whose unmatched rows WHERE removes.
         match matched {
-            Some(_) if item.nullable => return in_subquery("an inner ASOF JOIN inside an outer join"),
+            Some(_) if item.nullable => return unsupported("an inner ASOF JOIN inside an outer join"),
             Some(matched) => build::add_condition(&mut parts.select.selection, matched.clone()),
             None => {}
         }
+
+        // The rest applies only to a WINDOW join with aggregates or row functions, and without a grouping of its own.
         let mut exprs: Vec<Expr> = parts.order_exprs().into_iter().map(|expr| expr.clone()).collect();
         exprs.extend(list.iter().map(|listed| &listed.expr).chain(&parts.select.having).cloned());
-        let grouped = has_group_by(parts.select) || windowing.has_window() || !windowing.partition.is_empty();
+        let is_grouped = has_group_by(parts.select) || windowing.has_window() || !windowing.partition.is_empty();
         let returns_rows = exprs.iter().any(crate::lower::row_functions::has_row_function);
-        let Some(keys) = window.as_ref().filter(|_| !grouped && (returns_rows || exprs.iter().any(contains_aggregate)))
+        let Some(keys) =
+            window_keys.as_ref().filter(|_| !is_grouped && (returns_rows || exprs.iter().any(contains_aggregate)))
         else {
             continue;
         };
         let Some(source) = item.relation.as_ref().filter(|_| scope.items.len() == 2) else {
-            return in_subquery(
+            return unsupported(
                 "an aggregate without GROUP BY over a WINDOW JOIN that does not join exactly two tables",
             );
         };
-        let alone = source.child || source.kind == model::schema::RelationKind::Normal;
+
+        // A row of the outer table is identified by its key, and in a super table also by its table name.
+        let is_single_table = source.child || source.kind == model::schema::RelationKind::Normal;
         let identity = item.columns.iter().filter(|column| {
             matches!(column.role, ColumnRole::Key | ColumnRole::SecondKey)
-                || column.role == ColumnRole::Hidden && !alone
+                || column.role == ColumnRole::Hidden && !is_single_table
         });
         let identity: Vec<Expr> = identity.map(|column| scope.reference(item, &column.name)).collect();
         parts.has_global_limit = true;
@@ -199,15 +217,19 @@ pub(crate) fn finish_asof_joins(
             continue;
         }
         apply_default_order(parts, &[], &identity);
-        let mut rows = Aggregation::new(scope, keys.clone(), &[])?;
-        let own = |column: &Expr| scope.resolve(column).is_some_and(|(of, _)| of.qualifier == item.qualifier);
-        let named: Vec<Expr> = exprs.iter().flat_map(|expr| rows.ungrouped_columns(expr)).filter(own).collect();
-        for column in identity.into_iter().chain(named) {
-            if rows.group_position(&column).is_none() {
-                rows.groups.push(column);
+
+        // Group by that identity, and by the other columns of the outer table that the query reads.
+        let mut aggregation = Aggregation::new(scope, keys.clone(), &[])?;
+        let is_from_item =
+            |column: &Expr| scope.resolve(column).is_some_and(|(owner, _)| owner.qualifier == item.qualifier);
+        let outer_columns: Vec<Expr> =
+            exprs.iter().flat_map(|expr| aggregation.ungrouped_columns(expr)).filter(is_from_item).collect();
+        for column in identity.into_iter().chain(outer_columns) {
+            if aggregation.group_position(&column).is_none() {
+                aggregation.groups.push(column);
             }
         }
-        parts.select.group_by = GroupByExpr::Expressions(rows.groups, Vec::new());
+        parts.select.group_by = GroupByExpr::Expressions(aggregation.groups, Vec::new());
     }
     Ok(())
 }

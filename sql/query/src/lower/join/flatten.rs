@@ -25,6 +25,8 @@ impl Lowering<'_> {
         let flat_name = |item: &FromItem, column: &ScopeColumn| format!("{}.{}", item.qualifier, column.name);
         let mut rows = build::empty_select();
         let mut flat = derived_item(self.unique_name("join"), &[]);
+
+        // The subquery returns the join's time as its key, and every column under a name that includes its table.
         if let Some(key) = scope.key() {
             rows.projection.push(build::aliased_item(key, TIME_COLUMN));
             flat.columns.push(ScopeColumn {
@@ -37,6 +39,7 @@ impl Lowering<'_> {
                 time_origin: TimeOrigin::Unrelated,
             });
         }
+
         let second_key = scope.key().and_then(|key| scope.second_key(&key));
         for item in &scope.items {
             for column in &item.columns {
@@ -50,6 +53,7 @@ impl Lowering<'_> {
                 flat.columns.push(ScopeColumn { name, role, sort_key: None, ..column.clone() });
             }
         }
+
         rows.from = std::mem::take(&mut parts.select.from);
         rows.selection = parts.select.selection.take();
         parts.select.from = build::from(build::derived(build::query(rows), &flat.qualifier));

@@ -26,6 +26,7 @@ impl Lowering<'_> {
         let (outer_left, outer_right) = nullable_sides(&kind);
         scope.items[first..before].iter_mut().for_each(|item| item.nullable |= outer_left);
         scope.items[before..].iter_mut().for_each(|item| item.nullable |= outer_right);
+
         let constraint = match &mut join.join_operator {
             JoinOperator::Join(c)
             | JoinOperator::Inner(c)
@@ -43,6 +44,7 @@ impl Lowering<'_> {
             | JoinOperator::RightAnti(c) => c,
             _ => fail!(FeatureNotSupported, "unsupported join type; use INNER, LEFT, RIGHT, FULL or CROSS JOIN"),
         };
+
         match constraint {
             JoinConstraint::On(condition) => match TimeJoinClause::from_marker(condition) {
                 Some(join) => *condition = self.lower_asof_join(join, condition, &kind, scope, left, env)?,
@@ -63,9 +65,10 @@ impl Lowering<'_> {
             JoinConstraint::Natural => {
                 scope.has_natural_join = true;
                 // Hidden columns have the same names in all tables, so expand NATURAL over the visible columns only.
-                let own: Vec<_> = scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
+                let left_columns: Vec<_> =
+                    scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
                 let right = scope.items[before..].iter().flat_map(|item| &item.columns);
-                let shared = right.filter(|c| c.in_star && own.iter().any(|l| l.in_star && l.name == c.name));
+                let shared = right.filter(|c| c.in_star && left_columns.iter().any(|l| l.in_star && l.name == c.name));
                 let shared: Vec<String> = shared.map(|column| column.name.clone()).collect();
                 let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
                 *constraint = match merge_using_columns(&shared, scope, left, &kind)? {
@@ -80,6 +83,8 @@ impl Lowering<'_> {
                     .to_owned(),
             ),
         }
+
+        // The side that a SEMI or ANTI join only tests is not visible to the rest of the query.
         match kind {
             JoinOperator::Semi(_) | JoinOperator::LeftSemi(_) | JoinOperator::Anti(_) | JoinOperator::LeftAnti(_) => {
                 scope.hide_tables(before..scope.items.len());
@@ -114,9 +119,9 @@ fn merge_using_columns(
     let mut pairs = Vec::new();
     let mut again = false;
     for (at, name) in names.iter().enumerate() {
-        let (one, other, merged) = scope.merge_column(name, left, at, join)?;
+        let (left_key, right_key, merged) = scope.merge_column(name, left, at, join)?;
         again |= merged;
-        let equality = build::binary(one, BinaryOperator::Eq, other);
+        let equality = build::binary(left_key, BinaryOperator::Eq, right_key);
         super::window::time_origin::follow_join(&equality, scope);
         pairs.push(equality);
     }

@@ -20,23 +20,27 @@ use syntax::build::strip_parentheses;
 pub(super) fn lower_json_access(expr: &Expr) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op, right } => {
-            let of = |name: &str| {
+            let call_operator = |name: &str| {
                 Some(build::call(name, vec![strip_parentheses(left).clone(), strip_parentheses(right).clone()]))
             };
             match op {
-                BinaryOperator::Arrow => of("__json_get"),
-                BinaryOperator::LongArrow => of("__json_text"),
-                BinaryOperator::Question => of("__json_has"),
+                BinaryOperator::Arrow => call_operator("__json_get"),
+                BinaryOperator::LongArrow => call_operator("__json_text"),
+                BinaryOperator::Question => call_operator("__json_has"),
                 _ if is_comparison(op) => lower_comparison(left, op, right),
                 _ => None,
             }
         }
-        Expr::Like { expr: of, .. } | Expr::ILike { expr: of, .. } | Expr::SimilarTo { expr: of, .. } => {
-            let field = extract_field(of, "__json_string")?;
+        Expr::Like { expr: operand, .. }
+        | Expr::ILike { expr: operand, .. }
+        | Expr::SimilarTo { expr: operand, .. } => {
+            let field = extract_field(operand, "__json_string")?;
             with_operand(expr, field)
         }
-        Expr::InList { expr: of, list, .. } => with_operand(expr, extract_field(of, choose_extractor(list.first()?))?),
-        Expr::Between { expr: of, low, .. } => with_operand(expr, extract_field(of, choose_extractor(low))?),
+        Expr::InList { expr: operand, list, .. } => {
+            with_operand(expr, extract_field(operand, choose_extractor(list.first()?))?)
+        }
+        Expr::Between { expr: operand, low, .. } => with_operand(expr, extract_field(operand, choose_extractor(low))?),
         _ => None,
     }
 }

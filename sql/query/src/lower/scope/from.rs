@@ -45,6 +45,7 @@ impl Lowering<'_> {
         Ok(())
     }
 
+    /// Lowers one item of FROM, and adds it to `scope`.
     fn lower_table_factor(&mut self, factor: &mut TableFactor, env: &Env, scope: &mut Scope) -> Result<()> {
         self.populate_record(factor, env)?;
         match factor {
@@ -68,11 +69,14 @@ impl Lowering<'_> {
                 let lateral_env = lateral.then(|| env.clone().with_outer_columns(scope));
                 let outs = self.lower_derived_table(subquery, lateral_env.as_ref().unwrap_or(env))?;
                 let alias = alias.get_or_insert_with(|| build::alias("unnamed_subquery"));
+
+                // Columns that only carry the subquery's sort keys do not count.
                 let width = outs.iter().filter(|out| out.sort_key.is_none_or(|sorted| !sorted.hidden)).count();
                 if alias.name.value == ROWS_ALIAS && alias.columns.len() != width {
-                    let much = if alias.columns.len() < width { "many" } else { "few" };
-                    fail!(SyntaxError, "subquery has too {much} columns");
+                    let quantity = if alias.columns.len() < width { "many" } else { "few" };
+                    fail!(SyntaxError, "subquery has too {quantity} columns");
                 }
+
                 let whole_row = outs.iter().position(|out| out.name == build::WHOLE_ROW);
                 let outs = apply_column_aliases(outs, alias)?;
                 let mut item = derived_item(fold_ident(&alias.name), &outs);
@@ -124,8 +128,8 @@ impl Lowering<'_> {
     ) -> Result<(TableFactor, FromItem)> {
         let parts = fold_name_parts(name);
         reject_reserved_word(name)?;
-        let own = parts.last().cloned().unwrap_or_default();
-        let qualifier = alias.as_ref().map_or_else(|| own.clone(), |alias| fold_ident(&alias.name));
+        let table_name = parts.last().cloned().unwrap_or_default();
+        let qualifier = alias.as_ref().map_or_else(|| table_name.clone(), |alias| fold_ident(&alias.name));
         if let [single] = parts.as_slice()
             && let Some(known) = env.ctes.iter().rev().find(|known| known.name == *single)
         {
@@ -192,7 +196,7 @@ impl Lowering<'_> {
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
         });
-        let oid = relations::find(schema_name, table).map(|of| of.oid);
+        let oid = relations::find(schema_name, table).map(|relation| relation.oid);
         let mut item =
             FromItem { qualifier, columns: columns.collect(), relation: None, view: None, oid, nullable: false };
         alias_columns(&mut item, &mut alias)?;
@@ -201,6 +205,8 @@ impl Lowering<'_> {
         Ok((named_table(&unique, alias), item))
     }
 
+    /// Registers a stored table or one of its child tables under a unique name. Returns the FROM item that reads it,
+    /// and its columns.
     fn lower_relation(
         &mut self,
         database: &Arc<model::catalog::Database>,
@@ -220,27 +226,29 @@ impl Lowering<'_> {
             );
             return Err(error.with_hint("Use the REFRESH MATERIALIZED VIEW command."));
         }
+
         let oid = crate::tables::system::table_oid(relation.suid);
         let provider = self.context.table_provider(self.plane, &self.names.catalog, database, relation, child);
-        let unique = self.unique_name(child.unwrap_or(&relation.name));
-        self.stored_tables.insert(unique.clone(), provider.with_condition(condition));
-        let time_series = relation.is_time_series();
-        self.time_series += usize::from(time_series);
-        let column = |(at, of): (usize, &model::schema::Column)| ScopeColumn {
-            name: of.name.clone(),
-            role: match of.id {
+        let unique_name = self.unique_name(child.unwrap_or(&relation.name));
+        self.stored_tables.insert(unique_name.clone(), provider.with_condition(condition));
+        let is_time_series = relation.is_time_series();
+        self.time_series += usize::from(is_time_series);
+
+        let data_column = |(at, stored): (usize, &model::schema::Column)| ScopeColumn {
+            name: stored.name.clone(),
+            role: match stored.id {
                 model::ColumnId::SECOND_KEY => ColumnRole::SecondKey,
-                _ if at == 0 && time_series => ColumnRole::Key,
+                _ if at == 0 && is_time_series => ColumnRole::Key,
                 _ => ColumnRole::Data,
             },
-            is_time: of.data_type.is_timestamp(),
-            is_nchar: matches!(of.data_type, model::DataType::NChar(_)),
+            is_time: stored.data_type.is_timestamp(),
+            is_nchar: matches!(stored.data_type, model::DataType::NChar(_)),
             in_star: true,
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
         };
-        let mut columns: Vec<ScopeColumn> = relation.columns.iter().enumerate().map(column).collect();
-        let tag = |tag: &model::schema::Column| ScopeColumn {
+        let mut columns: Vec<ScopeColumn> = relation.columns.iter().enumerate().map(data_column).collect();
+        let tag_column = |tag: &model::schema::Column| ScopeColumn {
             name: tag.name.clone(),
             role: ColumnRole::Tag,
             is_time: false,
@@ -249,10 +257,10 @@ impl Lowering<'_> {
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
         };
-        columns.extend(relation.tags.iter().map(tag));
-        let hidden = if time_series { "tbname" } else { "_rowid" };
+        columns.extend(relation.tags.iter().map(tag_column));
+        let hidden_name = if is_time_series { "tbname" } else { "_rowid" };
         columns.push(ScopeColumn {
-            name: hidden.to_owned(),
+            name: hidden_name.to_owned(),
             role: ColumnRole::Hidden,
             is_time: false,
             is_nchar: false,
@@ -260,16 +268,18 @@ impl Lowering<'_> {
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
         });
+
         let mut item = FromItem { qualifier, columns, relation: None, view: None, oid: Some(oid), nullable: false };
         alias_columns(&mut item, &mut alias)?;
+        // The primary key is recorded under the columns' aliases.
         let aliased = relation.columns.iter().zip(&item.columns);
-        let key = aliased.filter(|(stored, _)| !time_series && relation.primary_key.contains(&stored.id));
+        let key = aliased.filter(|(stored, _)| !is_time_series && relation.primary_key.contains(&stored.id));
         let primary_key = key.map(|(_, column)| column.name.clone()).collect();
         let suid = relation.suid;
         let kind = relation.kind;
-        let table = unique.clone();
+        let table = unique_name.clone();
         item.relation = Some(StoredRelation { suid, kind, table, child: child.is_some(), primary_key });
-        Ok((named_table(&unique, alias), item))
+        Ok((named_table(&unique_name, alias), item))
     }
 }
 

@@ -160,8 +160,8 @@ impl Scope {
         if let Some(column) = item.columns.iter().find(hidden).filter(|_| item.relation.is_some()) {
             return self.reference(item, &column.name);
         }
-        let all = item.columns.iter().map(|column| self.reference(item, &column.name));
-        let known = all.map(|column| Expr::IsNotNull(Box::new(column)));
+        let references = item.columns.iter().map(|column| self.reference(item, &column.name));
+        let known = references.map(|column| Expr::IsNotNull(Box::new(column)));
         let some = known.reduce(|left, right| build::binary(left, BinaryOperator::Or, right));
         build::call("nullif", vec![some.unwrap_or_else(|| build::boolean(true)), build::boolean(false)])
     }
@@ -220,15 +220,15 @@ impl Scope {
     /// Looks up an unqualified column name in FROM, skipping the first `from` tables. Columns joined by USING or
     /// NATURAL count as one match.
     fn lookup_name(&self, name: &str, from: usize) -> NameMatch<'_> {
-        let merged: Vec<&MergedColumn> = self.merged_columns().filter(|of| of.name == name).collect();
-        let apart = |item: &&FromItem| !merged.iter().any(|of| of.members.contains(&item.qualifier));
-        let own =
+        let merged: Vec<&MergedColumn> = self.merged_columns().filter(|merged| merged.name == name).collect();
+        let apart = |item: &&FromItem| !merged.iter().any(|merged| merged.members.contains(&item.qualifier));
+        let count_matches =
             |item: &FromItem| item.columns.iter().filter(|column| strip_name_suffix(&column.name) == name).count();
-        let others: usize = self.items[from..].iter().filter(apart).map(own).sum();
+        let others: usize = self.items[from..].iter().filter(apart).map(count_matches).sum();
         match (merged.as_slice(), others) {
             ([], 0) => NameMatch::NotFound,
             ([], 1) => NameMatch::Column,
-            ([one], 0) => NameMatch::Merged(one),
+            ([column], 0) => NameMatch::Merged(column),
             _ => NameMatch::Ambiguous,
         }
     }
@@ -253,7 +253,7 @@ impl Scope {
             item.columns.clear();
         }
         let closed = |table: &String| self.hidden_tables.iter().any(|hidden| hidden.qualifier == *table);
-        self.order.retain(|place| !matches!(place, StarEntry::Merged(of) if of.members.iter().all(closed)));
+        self.order.retain(|place| !matches!(place, StarEntry::Merged(merged) if merged.members.iter().all(closed)));
     }
 
     /// Returns the FROM items that have columns, including the columns that a SEMI or ANTI join hides.
@@ -309,8 +309,9 @@ impl Scope {
             JoinOperator::FullOuter(_) => build::call("coalesce", vec![left_value.clone(), right_value.clone()]),
             _ => left_value.clone(),
         };
-        let replaced = |of: &MergedColumn| of.name == name && of.members.iter().any(|member| members.contains(member));
-        self.order.retain(|place| !matches!(place, StarEntry::Merged(of) if replaced(of)));
+        let replaced =
+            |merged: &MergedColumn| merged.name == name && merged.members.iter().any(|member| members.contains(member));
+        self.order.retain(|place| !matches!(place, StarEntry::Merged(merged) if replaced(merged)));
         self.order.insert(
             side.order + at,
             StarEntry::Merged(Box::new(MergedColumn { name: name.to_owned(), value, members })),
@@ -322,12 +323,12 @@ impl Scope {
     /// USING columns of joins among them.
     pub(super) fn subscope(&self, places: Range<usize>) -> Self {
         let items = self.items[places].to_vec();
-        let of = |table: &String| items.iter().any(|item| item.qualifier == *table);
-        let own = |place: &&StarEntry| match place {
-            StarEntry::Table(table) => of(table),
-            StarEntry::Merged(merged) => merged.members.iter().all(of),
+        let has_table = |table: &String| items.iter().any(|item| item.qualifier == *table);
+        let is_inside = |place: &&StarEntry| match place {
+            StarEntry::Table(table) => has_table(table),
+            StarEntry::Merged(merged) => merged.members.iter().all(has_table),
         };
-        let order = self.order.iter().filter(own).cloned().collect();
+        let order = self.order.iter().filter(is_inside).cloned().collect();
         Self { items, order, ..Self::default() }
     }
 
@@ -379,26 +380,27 @@ impl Scope {
     /// Expands `*` into an expression and a name for each column.
     pub(super) fn expand_star(&self) -> Vec<(Expr, String)> {
         let joined = self.items.len() > 1;
-        let mut all = Vec::new();
+        let mut expansion = Vec::new();
         for place in &self.order {
             match place {
-                StarEntry::Merged(merged) => all.push((merged.value.clone(), merged.name.clone())),
+                StarEntry::Merged(merged) => expansion.push((merged.value.clone(), merged.name.clone())),
                 StarEntry::Table(table) => {
-                    let apart =
-                        |name: &str| !self.merged_columns().any(|of| of.name == name && of.members.contains(table));
+                    let apart = |name: &str| {
+                        !self.merged_columns().any(|merged| merged.name == name && merged.members.contains(table))
+                    };
                     let columns = self.item(table).map(|item| self.expand_table_star(item, joined)).unwrap_or_default();
-                    all.extend(columns.into_iter().filter(|(_, name)| apart(name)));
+                    expansion.extend(columns.into_iter().filter(|(_, name)| apart(name)));
                 }
             }
         }
-        all
+        expansion
     }
 
     /// Expands `t.*` into an expression and a name for each column. Tags are omitted if the table is `joined` with
     /// others.
     pub(super) fn expand_table_star(&self, item: &FromItem, joined: bool) -> Vec<(Expr, String)> {
-        let wanted = |column: &&ScopeColumn| column.in_star && !(joined && column.role == ColumnRole::Tag);
-        let columns = item.columns.iter().filter(wanted);
+        let is_listed = |column: &&ScopeColumn| column.in_star && !(joined && column.role == ColumnRole::Tag);
+        let columns = item.columns.iter().filter(is_listed);
         columns.map(|column| (self.reference(item, &column.name), column.name.clone())).collect()
     }
 }

@@ -27,13 +27,14 @@ impl Lowering<'_> {
             ResolvedTable::View(database, view, _) if self.find_tenant(database, view).is_some() => return Ok(None),
             ResolvedTable::View(database, view, _)
                 if database.views.contains_key(&view.name)
-                    || database.relations.get(&view.name).is_some_and(|own| own.is_table()) =>
+                    || database.relations.get(&view.name).is_some_and(|relation| relation.is_table()) =>
             {
                 (database, view.suid, &view.name)
             }
             // System tables, and the functions that read a sequence, make their own checks.
             ResolvedTable::View(..) | ResolvedTable::System(..) => return Ok(None),
         };
+
         if self.view_owners.is_empty() && !matches!(self.context.read_access, ReadAccess::Unchecked) {
             self.access_check().require_entry(database, &Object::Relation(suid), name, &self.context.database)?;
         }
@@ -48,6 +49,7 @@ impl Lowering<'_> {
             }
             ReadAccess::Checked | ReadAccess::Narrowed(_) | ReadAccess::Deferred | ReadAccess::WriteTarget(..) => {}
         }
+
         let mut condition =
             self.access_check().require(Need::Any(Privileges::SELECT), database, &Object::Relation(suid), name)?;
         if let ReadAccess::Narrowed(further) = &self.context.read_access {

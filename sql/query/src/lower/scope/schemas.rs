@@ -49,6 +49,8 @@ struct ReferenceShortener<'a> {
 }
 
 impl ReferenceShortener<'_> {
+    /// Adds the tables of one FROM item to `level`. A table gets an alias if a visible table of another schema has its
+    /// name.
     fn add_tables(&self, from: &mut TableWithJoins, level: &mut Vec<VisibleTable>) {
         for factor in [&mut from.relation].into_iter().chain(from.joins.iter_mut().map(|join| &mut join.relation)) {
             let table = match factor {
@@ -61,8 +63,9 @@ impl ReferenceShortener<'_> {
                     let location = self.names.get(self.scope, &parts).map(ResolvedTable::location);
                     let name = parts.last().cloned().unwrap_or_default();
                     let mut qualifier = name.clone();
-                    let is_namesake =
-                        |of: &VisibleTable| of.name == name && of.location.is_some() && of.location != location;
+                    let is_namesake = |visible: &VisibleTable| {
+                        visible.name == name && visible.location.is_some() && visible.location != location
+                    };
                     if let Some((database, schema)) = &location
                         && self.levels.iter().flatten().chain(&*level).any(is_namesake)
                     {
@@ -74,10 +77,11 @@ impl ReferenceShortener<'_> {
                 }
                 TableFactor::Table { name, alias: Some(alias), .. } => {
                     let parts = fold_name_parts(name);
-                    let location = match self.context.find_changed_rows(&parts).and_then(|of| of.target.as_ref()) {
-                        Some((database, table)) => Some((database.clone(), table.schema_name().to_owned())),
-                        None => self.names.get(self.scope, &parts).map(ResolvedTable::location),
-                    };
+                    let location =
+                        match self.context.find_changed_rows(&parts).and_then(|changed| changed.target.as_ref()) {
+                            Some((database, table)) => Some((database.clone(), table.schema_name().to_owned())),
+                            None => self.names.get(self.scope, &parts).map(ResolvedTable::location),
+                        };
                     VisibleTable { name: fold_ident(&alias.name), location, qualifier: fold_ident(&alias.name) }
                 }
                 TableFactor::Derived { alias: Some(alias), .. } | TableFactor::UNNEST { alias: Some(alias), .. } => {
@@ -94,7 +98,9 @@ impl ReferenceShortener<'_> {
         let [.., written, name] = parts else { return false };
         let mut locations =
             self.levels.iter().flatten().filter(|table| table.name == *name).flat_map(|table| &table.location);
-        locations.any(|(database, _)| self.names.catalog.database(database).is_some_and(|own| own.has_schema(written)))
+        locations.any(|(database, _)| {
+            self.names.catalog.database(database).is_some_and(|database| database.has_schema(written))
+        })
     }
 
     /// Returns the qualifiers of the items that the table name `parts` matches, in the innermost SELECT that has any.
@@ -103,9 +109,10 @@ impl ReferenceShortener<'_> {
         let is_named = |written: &str, schema: &str| self.context.search_path.expand_alias(written) == schema;
         let is_match = |table: &&VisibleTable| match (prefix, &table.location) {
             ([], _) => true,
-            ([one], Some((database, schema))) => {
-                let is_schema = || self.names.catalog.database(database).is_some_and(|own| own.has_schema(one));
-                is_named(one, schema) || (one == database && !is_schema())
+            ([qualifier], Some((database, schema))) => {
+                let is_schema =
+                    || self.names.catalog.database(database).is_some_and(|database| database.has_schema(qualifier));
+                is_named(qualifier, schema) || (qualifier == database && !is_schema())
             }
             ([first, second], Some((database, schema))) => first == database && is_named(second, schema),
             _ => false,

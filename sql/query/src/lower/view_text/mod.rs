@@ -46,8 +46,12 @@ impl ColumnChange {
         for (old, columns, offset) in groups {
             // A renamed column keeps its id, and a column of a new type keeps its name.
             let find_origin = |column: &Column| {
-                let is_replaced = |of: &Column| of.name == column.name && columns.iter().all(|kept| kept.id != of.id);
-                old.iter().position(|of| of.id == column.id).or_else(|| old.iter().position(is_replaced))
+                let is_replaced = |old_column: &Column| {
+                    old_column.name == column.name && columns.iter().all(|kept| kept.id != old_column.id)
+                };
+                old.iter()
+                    .position(|old_column| old_column.id == column.id)
+                    .or_else(|| old.iter().position(is_replaced))
             };
             new.extend(columns.iter().map(|column| (column.name.clone(), find_origin(column).map(|at| at + offset))));
         }
@@ -93,6 +97,7 @@ pub(crate) fn rewrite_view(
     context: &PlanContext,
     catalogs: &Arc<CatalogContext>,
 ) -> Result<RewrittenView> {
+    // Lower the query only to learn the scope of each SELECT.
     let mut lowering = Lowering { scopes: Some(Vec::new()), ..Lowering::new(names, context, catalogs) };
     lowering.lower_statement(&query)?;
     let mut scopes = BTreeMap::new();
@@ -103,14 +108,17 @@ pub(crate) fn rewrite_view(
             fail!(FeatureNotSupported, "it reads the table in a join that has an alias");
         }
     }
+
     super::scope::schemas::shorten_references(&mut query, SESSION_SCOPE, names, context)?;
     let found = find_references(&query, &scopes);
     let editor = QueryEditor::new(&view.query)?;
-    let (renamed, lost_columns) = Default::default();
+    let renamed = Default::default();
+    let lost_columns = Default::default();
     let mut rewriter = ViewRewriter { change, scopes: &scopes, found: &found, editor, renamed, lost_columns };
     let reserved = rewriter.list_reserved_names();
     rewriter.alias_tables(&reserved);
     rewriter.rewrite_references(&reserved);
+
     // Programs for earlier releases may rely on a `*` that follows the table. A materialized view has fixed columns.
     if catalogs.settings.snapshot().postgres_tables() || names.catalog.relation(view.suid).is_some() {
         found.wildcards.iter().for_each(|wildcard| rewriter.expand_wildcard(wildcard));
@@ -216,7 +224,8 @@ impl ViewRewriter<'_> {
             let mut others = tables.iter().filter(|(_, other)| !other.has_alias && other.name.last() == name.last());
             others.any(|((_, qualifier), _)| *qualifier != item.qualifier)
         };
-        let table = tables.get(&(select, item.qualifier.clone())).filter(|of| !of.has_alias && has_namesake(&of.name));
+        let table =
+            tables.get(&(select, item.qualifier.clone())).filter(|table| !table.has_alias && has_namesake(&table.name));
         let parts = match table.map(|table| table.name.as_slice()) {
             None => vec![item.qualifier.as_str()],
             Some([name]) => vec![PUBLIC, name],

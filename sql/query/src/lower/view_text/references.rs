@@ -131,16 +131,19 @@ impl ReferenceFinder<'_> {
     fn add_column(&mut self, table: Option<&str>, ident: &Ident) {
         let name = fold_ident(ident);
         let position = ident.span.start.column;
-        let is_output = table.is_none() && self.levels.last().is_some_and(|own| own.outputs.contains(&name));
+        let is_output = table.is_none() && self.levels.last().is_some_and(|level| level.outputs.contains(&name));
         let is_sort_key = self.sort_keys.contains(&position) && (is_output || self.bodies.last() == Some(&false));
         if is_sort_key || self.found.columns.contains_key(&position) {
             return;
         }
-        let is_match = |item: &&FromItem| table.is_none_or(|of| of == item.qualifier) && item.column(&name).is_some();
+        let is_match = |item: &&FromItem| {
+            table.is_none_or(|qualifier| qualifier == item.qualifier) && item.column(&name).is_some()
+        };
         for (depth, level) in self.levels.iter().enumerate().rev() {
             let Some(item) = level.items[..level.visible].iter().find(is_match) else { continue };
             let inner = &self.levels[depth + 1..];
-            let is_shadowed = inner.iter().flat_map(|of| of.items).any(|of| of.qualifier == item.qualifier);
+            let is_shadowed =
+                inner.iter().flat_map(|level| level.items).any(|inner_item| inner_item.qualifier == item.qualifier);
             let is_qualified = table.is_some();
             let is_only_table = level.items.len() == 1 && inner.is_empty();
             let reference =
@@ -203,12 +206,12 @@ impl Visitor for ReferenceFinder<'_> {
                 level.visible = level.items.iter().take_while(|item| item.qualifier != fold_ident(&alias.name)).count();
             }
             (TableFactor::Table { name, alias, args: None, .. }, Some(level))
-                if let Some(own) = name.0.last().and_then(ObjectNamePart::as_ident) =>
+                if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) =>
             {
-                let qualifier = alias.as_ref().map_or(own, |alias| &alias.name);
+                let qualifier = alias.as_ref().map_or(ident, |alias| &alias.name);
                 // A generated alias has no position.
-                let end = qualifier.span.end.column.max(own.span.end.column);
-                let table = TableReference { name: fold_name_parts(name), has_alias: end > own.span.end.column, end };
+                let end = qualifier.span.end.column.max(ident.span.end.column);
+                let table = TableReference { name: fold_name_parts(name), has_alias: end > ident.span.end.column, end };
                 self.found.tables.insert((level.select, fold_ident(qualifier)), table);
             }
             _ => {}

@@ -82,6 +82,7 @@ pub(in crate::lower) fn bind_to_groups(
     scope: &Scope,
 ) -> Result<()> {
     let Some((time, _)) = find_series(scope) else { return Ok(()) };
+    // This pass replaces nothing. It only finds out whether there is a call.
     let is_used = Cell::new(false);
     replace_counters(list, parts, &|_, _| {
         is_used.set(true);
@@ -90,6 +91,8 @@ pub(in crate::lower) fn bind_to_groups(
     if !is_used.get() {
         return Ok(());
     }
+
+    // The bounds come from WHERE, so each of its conditions on the time must be understood.
     let is_time = |expr: &Expr| scope.normalize(expr) == scope.normalize(&time);
     for condition in parts.select.selection.iter().flat_map(build::conjuncts) {
         if columns_in(condition).iter().any(is_time) && extract_time_bounds(Some(condition), &time, scope).is_empty() {
@@ -100,6 +103,8 @@ pub(in crate::lower) fn bind_to_groups(
     if windowing.interval.is_some() || windowing.row_window.is_some() {
         return Ok(());
     }
+
+    // Only the keys that depend on the time affect the bounds of a group.
     let mut keys = parts.group_keys(list, scope);
     if matches!(&parts.select.group_by, GroupByExpr::Expressions(written, _) if written.len() != keys.len()) {
         fail!(FeatureNotSupported, "rate and increase do not support grouping sets");
@@ -109,6 +114,7 @@ pub(in crate::lower) fn bind_to_groups(
     }
     keys.extend(windowing.partition.iter().cloned());
     keys.retain(|key| TimeOrigin::trace(key, scope) != TimeOrigin::Unrelated);
+
     let bounds = extract_time_bounds(parts.select.selection.as_ref(), &time, scope);
     let sample = build::call("min", vec![time.clone()]);
     let window = match &keys[..] {
@@ -121,6 +127,7 @@ pub(in crate::lower) fn bind_to_groups(
                 .with_hint("Group by one time bucket, from INTERVAL, time_bucket, date_bin or date_trunc."));
         }
     };
+
     replace_counters(list, parts, &|name, points| {
         Some(build::call(name, [points].into_iter().chain(&window).cloned().collect()))
     });

@@ -48,9 +48,11 @@ impl Lowering<'_> {
             (None, None) => "1".to_owned(),
             _ => fail!(InvalidParameterValue, "RANGE requires an EVERY clause with a positive duration"),
         };
+
+        // Collect the INTERP calls, and make the select list, ORDER BY and HAVING read the subquery's columns.
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &[])?;
         let calls = RefCell::new(Vec::new());
-        let mut outer = |expr: &mut Expr, is_listed: bool| {
+        let mut rewrite_for_outer = |expr: &mut Expr, is_listed: bool| {
             if contains_aggregate(expr) {
                 return Err(at_expr(
                     error!(GroupingError, "INTERP cannot be used together with aggregate functions")
@@ -61,8 +63,8 @@ impl Lowering<'_> {
             replace_exprs(expr, &|candidate| lower_point_expr(candidate, &mut calls.borrow_mut(), is_listed, scope));
             aggregation.rewrite_references(expr, &mut |column| column)
         };
-        list.iter_mut().try_for_each(|listed| outer(&mut listed.expr, true))?;
-        let listed = calls.borrow().len();
+        list.iter_mut().try_for_each(|listed| rewrite_for_outer(&mut listed.expr, true))?;
+        let listed_calls = calls.borrow().len();
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
         let mut having = parts.select.having.take();
         parts
@@ -70,14 +72,20 @@ impl Lowering<'_> {
             .into_iter()
             .filter(|expr| !is_output(expr, &names))
             .chain(&mut having)
-            .try_for_each(|expr| outer(expr, false))?;
+            .try_for_each(|expr| rewrite_for_outer(expr, false))?;
         let calls = calls.into_inner();
-        let groups = aggregation.groups.len();
+        let group_count = aggregation.groups.len();
         if calls.is_empty() {
             fail!(SyntaxError, "RANGE requires INTERP in the select list");
         }
-        let spec =
-            FillSpec { width, anchored: true, calls: calls.len(), ..self.resolve_fill(windowing, groups, listed)? };
+
+        // The subquery groups the rows into the windows between the points, and FILL computes the points from those.
+        let spec = FillSpec {
+            width,
+            anchored: true,
+            calls: calls.len(),
+            ..self.resolve_fill(windowing, group_count, listed_calls)?
+        };
         let first = lower_range_bound(from, &key)?;
         let last = lower_range_bound(to.as_ref().unwrap_or(from), &key)?;
         let point = vec![key.clone(), build::text(&spec.width), first, build::text(""), build::text(&spec.zone), last];
@@ -90,7 +98,8 @@ impl Lowering<'_> {
         );
         parts.select.from = build::from(self.wrap_in_fill(windows, spec, fill_values(windowing)));
         parts.select.selection = having;
-        let partition = partition_columns(groups);
+
+        let partition = partition_columns(group_count);
         let order = [build::column(WINDOW_START)];
         apply_default_order(&mut parts, &partition, &order);
         apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &order);
@@ -149,7 +158,7 @@ fn sample_aggregates(calls: &[Vec<Expr>], key: &Expr, second_key: Option<&Expr>)
         let value = |name| {
             build::call(name, vec![args[0].clone(), row_key(if name == "first" { ROW_KEY } else { REVERSED_ROW_KEY })])
         };
-        let time = |name, of: &Expr| build::call(name, vec![key.clone(), of.clone(), key.clone()]);
+        let time = |name, value: &Expr| build::call(name, vec![key.clone(), value.clone(), key.clone()]);
         if args.get(1).map_or(Ok(0), |skips| integer_in_range(skips, 0..=1, "the second argument of interp"))? == 1 {
             firsts.extend([time("__at_first", &args[0]), value("first")]);
             lasts.extend([time("__at_last", &args[0]), value("last")]);

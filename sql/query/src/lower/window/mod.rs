@@ -80,8 +80,9 @@ impl Lowering<'_> {
         let mut having = parts.select.having.take();
         // HAVING is evaluated after FILL.
 
-        let after_fill =
-            having.take_if(|_| is_filled).map(|of| window.extract_aggregates(of, &mut aggregation, &mut columns));
+        let after_fill = having
+            .take_if(|_| is_filled)
+            .map(|condition| window.extract_aggregates(condition, &mut aggregation, &mut columns));
         let after_fill = after_fill.transpose()?;
         if let Some(having) = &mut having {
             aggregation.resolve_ungrouped(having)?;
@@ -449,8 +450,11 @@ pub(super) fn apply_partition_limits(
     if partition.is_empty() {
         return;
     }
+
+    // Both limits become conditions in QUALIFY: LIMIT on a row's number within its partition, and SLIMIT on the rank of
+    // the partition.
     let mut conditions: Vec<Expr> = parts.select.qualify.take().into_iter().collect();
-    let between = |rank: Expr, offset: Expr, limit: Option<Expr>, conditions: &mut Vec<Expr>| {
+    let add_bounds = |rank: Expr, offset: Expr, limit: Option<Expr>, conditions: &mut Vec<Expr>| {
         let rank = build::cast(rank, DataType::BigInt(None));
         if let Some(limit) = limit {
             let last = build::binary(offset.clone(), BinaryOperator::Plus, limit);
@@ -461,6 +465,7 @@ pub(super) fn apply_partition_limits(
         }
     };
     let ascending = |exprs: &[Expr]| exprs.iter().cloned().map(|expr| build::ordered(expr, true)).collect::<Vec<_>>();
+
     if !parts.has_global_limit
         && let Some((limit, offset)) = take_limit(parts.limit)
     {
@@ -468,6 +473,7 @@ pub(super) fn apply_partition_limits(
             Some(OrderBy { kind: OrderByKind::Expressions(exprs), .. }) => exprs.clone(),
             _ => Vec::new(),
         };
+        // A window's ORDER BY cannot refer to output columns.
         for by in &mut order {
             if let Some(output) = resolve_output(&by.expr, list) {
                 by.expr = output.clone();
@@ -476,13 +482,15 @@ pub(super) fn apply_partition_limits(
         order.extend(ascending(times));
         let rank = build::over("row_number", Vec::new(), partition.to_vec(), order);
         let offset = offset.map_or_else(|| build::number(0), |offset| limit_as_bigint(offset, 0));
-        between(rank, offset, limit.map(|limit| limit_as_bigint(limit, i64::MAX / 2)), &mut conditions);
+        add_bounds(rank, offset, limit.map(|limit| limit_as_bigint(limit, i64::MAX / 2)), &mut conditions);
     }
+
     if slices.limit.is_some() || slices.offset > 0 {
         let rank = build::over("dense_rank", Vec::new(), Vec::new(), ascending(partition));
-        let whole = |n: u64| build::number(i64::try_from(n).unwrap_or(i64::MAX / 2));
-        between(rank, whole(slices.offset), slices.limit.map(whole), &mut conditions);
+        let to_number = |n: u64| build::number(i64::try_from(n).unwrap_or(i64::MAX / 2));
+        add_bounds(rank, to_number(slices.offset), slices.limit.map(to_number), &mut conditions);
     }
+
     parts.select.qualify = build::all_of(conditions);
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct WindowNumbering {
 
 /// Moves FROM and WHERE of `parts` into a subquery that assigns a window number to each row.
 pub(crate) fn assign_window_numbers(
-    other: &RowWindowClause,
+    clause: &RowWindowClause,
     windowing: &WindowClauses,
     parts: &mut Clauses<'_>,
     scope: &Scope,
@@ -51,6 +51,8 @@ pub(crate) fn assign_window_numbers(
     let [item] = scope.items.as_slice() else {
         fail!(FeatureNotSupported, "SESSION, STATE_WINDOW, EVENT_WINDOW and COUNT_WINDOW require a FROM clause");
     };
+
+    // WHERE moves into the subquery. In its place, the SELECT drops the rows that belong to no window.
     let name = format!("{SUFFIX_MARKER}window");
     let mut numbers = WindowNumbering {
         number: build::column(&name),
@@ -62,14 +64,18 @@ pub(crate) fn assign_window_numbers(
     if item.relation.as_ref().is_none_or(|source| source.kind == RelationKind::Plain) {
         build::add_condition(&mut rows.selection, build::not_null(key.clone()));
     }
-    let (walk, arguments) = match other {
+
+    let (function, arguments) = match clause {
         RowWindowClause::Session(_, gap) if gap.count < 0 => {
             fail!(InvalidParameterValue, "gap of SESSION must not be negative")
         }
         RowWindowClause::Session(_, gap) => ("__session", vec![shift_time(key.clone(), &gap.to_string())]),
         RowWindowClause::Event(start, end) => {
             numbers.conditions.push(build::call("bool_or", vec![*end.clone()]));
-            ("__event_window", [start, end].map(|of| Expr::IsTrue(Box::new(Expr::Nested(of.clone())))).into())
+            (
+                "__event_window",
+                [start, end].map(|condition| Expr::IsTrue(Box::new(Expr::Nested(condition.clone())))).into(),
+            )
         }
         RowWindowClause::State(states) => {
             numbers.conditions.extend(zeroth_state_condition(states, &windowing.zeroth)?);
@@ -82,14 +88,18 @@ pub(crate) fn assign_window_numbers(
             ("__count_window", vec![lower_count_window(arguments, &mut numbers.number, &mut rows.selection)?])
         }
     };
+
     // Order rows with equal timestamps by table name, so that the result does not depend on the vgroups.
-    let several = item.relation.as_ref().is_some_and(|source| source.kind == RelationKind::Super && !source.child);
-    let order = scope.key_columns(key).into_iter().chain(several.then(|| build::column("tbname")));
+    let has_several_tables =
+        item.relation.as_ref().is_some_and(|source| source.kind == RelationKind::Super && !source.child);
+    let order = scope.key_columns(key).into_iter().chain(has_several_tables.then(|| build::column("tbname")));
     let order = order.map(|by| build::ordered(by, true)).collect();
-    let walk = build::over(walk, [vec![key.clone()], arguments].concat(), windowing.partition.clone(), order);
+    let window_number =
+        build::over(function, [vec![key.clone()], arguments].concat(), windowing.partition.clone(), order);
+
     rows.projection =
         item.columns.iter().map(|column| build::aliased_item(build::column(&column.name), &column.name)).collect();
-    rows.projection.push(build::aliased_item(walk, name));
+    rows.projection.push(build::aliased_item(window_number, name));
     parts.select.from = build::from(build::derived(build::query(rows), &item.qualifier));
     Ok(numbers)
 }
@@ -133,7 +143,7 @@ fn zeroth_state_condition(states: &[Expr], zeroth: &[Expr]) -> Result<Option<Exp
     }
     let equal =
         states.iter().zip(zeroth).map(|(state, zero)| build::binary(state.clone(), BinaryOperator::Eq, zero.clone()));
-    Ok(build::all_of(equal.collect()).map(|all| Expr::IsNotTrue(Box::new(build::call("bool_or", vec![all])))))
+    Ok(build::all_of(equal.collect()).map(|is_match| Expr::IsNotTrue(Box::new(build::call("bool_or", vec![is_match])))))
 }
 
 fn true_for_condition(windowing: &WindowClauses, key: &Expr) -> Option<Expr> {
@@ -187,6 +197,8 @@ impl Lowering<'_> {
                 matches!(name, Expr::Identifier(_)).then(|| resolve_group_key(name, &list, scope))
             });
         }
+
+        // Collect the aggregates, and make the select list, ORDER BY and HAVING read the subquery's columns.
         let mut aggregation = Aggregation::new(scope, windowing.partition.clone(), &list)?;
         let mut columns = AggregateColumns::default();
         let names: Vec<String> = list.iter().map(|listed| listed.name.clone()).collect();
@@ -195,8 +207,10 @@ impl Lowering<'_> {
             aggregate_states(expr, state_exprs(windowing), &window.key, &aggregation);
             *expr = window.rewrite_for_outer(build::take(expr), &mut aggregation, &mut columns)?;
         }
-        let groups = aggregation.groups.len();
-        let outputs = columns.0.len();
+
+        // The subquery returns one row for each window, with the times of its first and last row.
+        let group_count = aggregation.groups.len();
+        let output_count = columns.0.len();
         let ends = [("min", FIRST_TIME), ("max", LAST_TIME)]
             .map(|(end, name)| (build::call(end, vec![window.key.clone()]), name.to_owned()));
         let mut windows = grouped_select(
@@ -207,11 +221,12 @@ impl Lowering<'_> {
             None,
         );
         if let Some(extend @ 1..) = windowing.extend {
-            windows = self.extend_windows(windows, extend == 1, groups, outputs);
+            windows = self.extend_windows(windows, extend == 1, group_count, output_count);
         }
+
         parts.select.from = build::from(build::derived(windows, &self.unique_name("window")));
         parts.select.selection = having;
-        let partition = partition_columns(groups);
+        let partition = partition_columns(group_count);
         let order = [FIRST_TIME, WINDOW_START].map(build::column);
         apply_default_order(&mut parts, &partition, &order);
         apply_partition_limits(&mut parts, &list, &partition, &PartitionRange::from_windowing(windowing), &order);

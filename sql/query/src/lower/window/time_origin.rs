@@ -70,16 +70,17 @@ fn find_bucket(key: &Expr, value: Expr, scope: &Scope) -> Option<[Expr; 2]> {
         }
         // Grafana writes `floor(extract(epoch FROM time) / width) * width`.
         Expr::BinaryOp { left, op: BinaryOperator::Multiply, right: width } if let [time] = &columns_in(key)[..] => {
-            let spell = |text: String| text.to_lowercase().replace([' ', '(', ')'], "");
+            let normalize = |text: String| text.to_lowercase().replace([' ', '(', ')'], "");
             let is_bucket = [format!("extract epoch from {time}"), format!("pg_extract 'epoch', {time}")]
                 .iter()
-                .any(|epoch| spell(format!("floor {epoch} / {width}")) == spell(left.to_string()));
+                .any(|epoch| normalize(format!("floor {epoch} / {width}")) == normalize(left.to_string()));
             let bounds = [value.clone(), add(&value, Expr::clone(width))];
             return (is_bucket && is_time(time, scope))
                 .then(|| bounds.map(|seconds| build::call("to_timestamp", vec![seconds])));
         }
         _ => {}
     }
+
     let (name, args) = as_call(key)?;
     let (width, zone) = match (name.as_str(), &args[..]) {
         ("to_timestamp", [seconds]) => {
@@ -99,6 +100,8 @@ fn find_bucket(key: &Expr, value: Expr, scope: &Scope) -> Option<[Expr; 2]> {
         }
         _ => return None,
     };
+
+    // The width is added in the bucket's time zone. The first `at_zone` converts to local time, and the second back.
     let at_zone =
         |time| zone.into_iter().fold(time, |time, zone| build::call("timezone", vec![build::text(zone), time]));
     let width = build::cast(width, DataType::Interval { fields: None, precision: None });
@@ -110,7 +113,8 @@ fn find_bucket(key: &Expr, value: Expr, scope: &Scope) -> Option<[Expr; 2]> {
 pub(in crate::lower) fn follow_join(condition: &Expr, scope: &mut Scope) {
     let mut terms = build::conjuncts(condition);
     terms.retain(|term| TimeOrigin::trace(term, scope) != TimeOrigin::Unrelated);
-    let locate = |column: &Expr| scope.resolve(column).map(|(item, own)| (item.qualifier.clone(), own.name.clone()));
+    let locate =
+        |column: &Expr| scope.resolve(column).map(|(item, resolved)| (item.qualifier.clone(), resolved.name.clone()));
     let compared: Vec<_> =
         terms.iter().flat_map(|term| columns_in(term)).filter_map(|column| locate(&column)).collect();
     let bucket = find_joined_bucket(&terms, scope).and_then(|(column, origin)| Some((locate(column)?, origin)));
@@ -119,8 +123,9 @@ pub(in crate::lower) fn follow_join(condition: &Expr, scope: &mut Scope) {
             continue;
         }
         for column in &mut item.columns {
-            let own = bucket.as_ref().filter(|((table, name), _)| *table == item.qualifier && *name == column.name);
-            column.time_origin = own.map_or(TimeOrigin::Derived, |(_, origin)| origin.clone());
+            let column_bucket =
+                bucket.as_ref().filter(|((table, name), _)| *table == item.qualifier && *name == column.name);
+            column.time_origin = column_bucket.map_or(TimeOrigin::Derived, |(_, origin)| origin.clone());
         }
     }
 }

@@ -55,20 +55,22 @@ pub(crate) fn build_boundary_query(
     having: Option<Expr>,
     name: &str,
 ) -> Result<Query> {
-    let above = BoundaryRewriter { window, aggregation, calls: RefCell::default(), failure: RefCell::default() };
-    let columns = columns.into_iter().map(|column| above.rewrite(column)).collect::<Result<Vec<_>>>()?;
-    let having = having.map(|having| above.rewrite(having)).transpose()?;
-    let calls = above.calls.into_inner().into_iter().enumerate().map(|(n, call)| (call, format!("_a{n}")));
+    let rewriter = BoundaryRewriter { window, aggregation, calls: RefCell::default(), failure: RefCell::default() };
+    let columns = columns.into_iter().map(|column| rewriter.rewrite(column)).collect::<Result<Vec<_>>>()?;
+    let having = having.map(|having| rewriter.rewrite(having)).transpose()?;
+    let calls = rewriter.calls.into_inner().into_iter().enumerate().map(|(n, call)| (call, format!("_a{n}")));
     let inner = grouped_select(parts, window.start(), &aggregation.groups, calls.collect(), None);
-    let groups = aggregation.groups.len();
+
+    let group_count = aggregation.groups.len();
     let outputs: Vec<String> = (0..columns.len()).map(|n| format!("_e{n}")).collect();
-    let mut select = passthrough_select(groups);
+    let mut select = passthrough_select(group_count);
     select.projection.extend(columns.into_iter().zip(&outputs).map(|(column, name)| build::aliased_item(column, name)));
     select.from = build::from(build::derived(inner, name));
     let Some(having) = having else { return Ok(build::query(select)) };
+
     // A window that HAVING rejects still counts as a neighbour, so apply the filter one level higher.
     select.projection.push(build::aliased_item(having, HAVING_COLUMN));
-    let mut above = passthrough_select(groups);
+    let mut above = passthrough_select(group_count);
     above.projection.extend(outputs.iter().map(|name| build::aliased_item(build::column(name), name)));
     above.from = build::from(build::derived(build::query(select), &format!("{name}+")));
     above.selection = Some(build::column(HAVING_COLUMN));
@@ -89,12 +91,12 @@ impl BoundaryRewriter<'_> {
         self.window.replace_pseudo_columns(&mut expr);
         replace_exprs(&mut expr, &|candidate| {
             if let Some((function, name)) = as_boundary_call(candidate) {
-                let made = match name.as_str() {
+                let lowered = match name.as_str() {
                     "twa" => self.lower_twa(function),
                     "__elapsed" => self.lower_elapsed(function),
                     _ => self.lower_counter(function, &name),
                 };
-                return made.map_err(|error| self.failure.replace(Some(error))).ok();
+                return lowered.map_err(|error| self.failure.replace(Some(error))).ok();
             }
             if is_aggregate(candidate) {
                 return Some(self.add_aggregate(candidate.clone()));
@@ -156,8 +158,9 @@ impl BoundaryRewriter<'_> {
         }
         let min = self.add_aggregate(min);
         let max = self.add_aggregate(max);
-        let of_all =
-            |name: &str, own: &Expr| build::over(name, vec![own.clone()], self.partition_columns(), Vec::new());
+        let of_all = |name: &str, argument: &Expr| {
+            build::over(name, vec![argument.clone()], self.partition_columns(), Vec::new())
+        };
         let first = of_all("min", &min);
         let last = of_all("max", &max);
         let args = vec![min, max, unit, first, last, build::column(WINDOW_START), self.window.end()];
