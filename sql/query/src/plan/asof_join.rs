@@ -134,9 +134,10 @@ impl AsofJoinPlanner {
         context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let Some(AsofJoinNode(join)) = node.as_any().downcast_ref() else { return Ok(None) };
-        let plain = join.join_type == JoinType::Left && join.null_equality == NullEquality::NullEqualsNothing;
+        let is_left_join = join.join_type == JoinType::Left && join.null_equality == NullEquality::NullEqualsNothing;
         let (marker, second_key) =
-            join.filter.as_ref().and_then(marker_arguments).filter(|_| plain).ok_or_else(unsupported)?;
+            join.filter.as_ref().and_then(marker_arguments).filter(|_| is_left_join).ok_or_else(unsupported)?;
+
         let side = |at: usize| -> Result<JoinInput> {
             let physical = |expr| planner.create_physical_expr(expr, logical[at].schema(), session, context);
             let keys = join.on.iter().map(|(left, right)| physical([left, right][at])).collect::<Result<_>>()?;
@@ -149,13 +150,14 @@ impl AsofJoinPlanner {
                 needs_sort: false,
             })
         };
-        let kept = side(0)?;
-        let mut other = side(1)?;
-        let reach = parse_match_range(marker, &time_type(&kept, &other)?)?;
-        if let Some(scan) = narrow_other_scan(&kept, &other, &reach).await? {
-            other.input = replace_scan(&other.input, scan)?;
+
+        let outer = side(0)?;
+        let mut inner = side(1)?;
+        let reach = parse_match_range(marker, &time_type(&outer, &inner)?)?;
+        if let Some(scan) = narrow_other_scan(&outer, &inner, &reach).await? {
+            inner.input = replace_scan(&inner.input, scan)?;
         }
-        Ok(Some(Arc::new(NearestExec::new([kept, other], reach, Arc::clone(join.schema.inner())))))
+        Ok(Some(Arc::new(NearestExec::new([outer, inner], reach, Arc::clone(join.schema.inner())))))
     }
 }
 
@@ -163,19 +165,24 @@ impl ExtensionPlanner for AsofJoinPlanner {
     asynchronous!(plan_extension);
 }
 
-fn time_type(kept: &JoinInput, other: &JoinInput) -> Result<DataType> {
-    let one = kept.time.data_type(&kept.input.schema())?;
-    let other = other.time.data_type(&other.input.schema())?;
-    let whole = |of: &DataType| of.is_integer() && *of != DataType::UInt64;
-    match (&one, &other) {
-        (DataType::Timestamp(_, zone), DataType::Timestamp(_, other)) if zone.is_some() == other.is_some() => Ok(one),
-        (DataType::Date32, DataType::Date32) => Ok(one),
-        _ if whole(&one) && whole(&other) => Ok(one),
+fn time_type(outer: &JoinInput, inner: &JoinInput) -> Result<DataType> {
+    let outer_type = outer.time.data_type(&outer.input.schema())?;
+    let inner_type = inner.time.data_type(&inner.input.schema())?;
+    let is_integer = |data_type: &DataType| data_type.is_integer() && *data_type != DataType::UInt64;
+    match (&outer_type, &inner_type) {
+        (DataType::Timestamp(_, zone), DataType::Timestamp(_, inner_zone))
+            if zone.is_some() == inner_zone.is_some() =>
+        {
+            Ok(outer_type)
+        }
+        (DataType::Date32, DataType::Date32) => Ok(outer_type),
+        _ if is_integer(&outer_type) && is_integer(&inner_type) => Ok(outer_type),
         _ => {
-            let [one, other] = [&one, &other].map(|of| PgType::from_arrow(of).name);
+            let [outer_name, inner_name] =
+                [&outer_type, &inner_type].map(|data_type| PgType::from_arrow(data_type).name);
             let error = error!(
                 DatatypeMismatch,
-                "ASOF or WINDOW JOIN cannot match a time column of type {one} with one of type {other}"
+                "ASOF or WINDOW JOIN cannot match a time column of type {outer_name} with one of type {inner_name}"
             );
             Err(to_datafusion(error.with_hint("Cast both columns to the same timestamp type, to date or to bigint.")))
         }
@@ -184,7 +191,7 @@ fn time_type(kept: &JoinInput, other: &JoinInput) -> Result<DataType> {
 
 fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataType) -> Result<MatchRange> {
     let ticks = |length: &Expr| {
-        let Some(length) = length.as_literal().and_then(|of| of.try_as_str()?) else { return Ok(None) };
+        let Some(length) = length.as_literal().and_then(|literal| literal.try_as_str()?) else { return Ok(None) };
         let ticks = match time {
             DataType::Timestamp(unit, _) => parse_duration_ticks(length, *unit),
             _ => length
@@ -205,19 +212,21 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
     Ok(MatchRange { from, to, limit, newest: newest.as_literal() == Some(&ScalarValue::from(true)) })
 }
 
-/// Returns a copy of the inner input's scan that reads only the times that can match an outer row. `kept` is the join's
-/// outer input and `other` its inner input. Returns `None` if the scan cannot be restricted.
-async fn narrow_other_scan(kept: &JoinInput, other: &JoinInput, reach: &MatchRange) -> Result<Option<VgroupScanExec>> {
-    let [own, theirs] = [kept, other]
+/// Returns a copy of the inner input's scan that reads only the times that can match an outer row. Returns `None` if
+/// the scan cannot be restricted.
+async fn narrow_other_scan(outer: &JoinInput, inner: &JoinInput, reach: &MatchRange) -> Result<Option<VgroupScanExec>> {
+    let [outer_time, inner_time] = [outer, inner]
         .map(|side| trace_to_scan(&side.input, &side.time).filter(|time| time.output == Output::Column(ColumnId::KEY)));
-    let Some((own, theirs)) = own.zip(theirs) else { return Ok(None) };
-    let Some((_, ScanRequest::Rows(rows))) = own.scan.requests().first() else { return Ok(None) };
+    let Some((outer_time, inner_time)) = outer_time.zip(inner_time) else { return Ok(None) };
+    let Some((_, ScanRequest::Rows(rows))) = outer_time.scan.requests().first() else { return Ok(None) };
+
     let mut range = TimeRange { min: reach.earliest_match(rows.range.min), max: reach.latest_match(rows.range.max) };
-    let of_tables = |key| trace_to_scan(&other.input, key).is_some_and(|key| !matches!(key.output, Output::Column(_)));
-    if reach.from.is_none() && reach.limit == 1 && !theirs.filtered && other.keys.iter().all(of_tables) {
-        range.min = find_lookback_start(theirs.scan, reach.latest_match(rows.range.min)).await?;
+    let is_table_key =
+        |key| trace_to_scan(&inner.input, key).is_some_and(|key| !matches!(key.output, Output::Column(_)));
+    if reach.from.is_none() && reach.limit == 1 && !inner_time.filtered && inner.keys.iter().all(is_table_key) {
+        range.min = find_lookback_start(inner_time.scan, reach.latest_match(rows.range.min)).await?;
     }
-    Ok(theirs.scan.map_requests(|rows| rows.range = rows.range.intersect(range)))
+    Ok(inner_time.scan.map_requests(|rows| rows.range = rows.range.intersect(range)))
 }
 
 /// Returns how far back `scan` must read to include each table's newest row at or before the time `until`. The vgroups

@@ -61,6 +61,7 @@ impl CompiledExpressions {
         state: &QueryState,
         context: &PlanContext,
     ) -> Option<Self> {
+        // Replace each use of a parameter with an extra input column, so that the compiled form holds for any values.
         let mut parameters = Vec::new();
         let mut fields = Vec::new();
         let mut items = Vec::new();
@@ -75,6 +76,7 @@ impl CompiledExpressions {
             {
                 return None;
             }
+
             let may_be_time = has_type(DataType::is_temporal);
             let to_column = |part: Expr| {
                 let Some(index) = parameter_index(&part) else { return Ok(Transformed::no(part)) };
@@ -85,11 +87,12 @@ impl CompiledExpressions {
             };
             items.push(expr.unalias().transform_up(to_column).ok()?.data.alias(position.to_string()));
         }
+
+        // Types are coerced on plans, so the expressions are placed in a projection over a placeholder input.
         let schema = Arc::new(input.join(&DFSchema::try_from(Schema::new(fields)).ok()?).ok()?);
         let rows = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::clone(&schema) });
-        let plan =
-            super::coerce::coerce(LogicalPlan::Projection(Projection::try_new(items, Arc::new(rows)).ok()?), context)
-                .ok()?;
+        let projection = LogicalPlan::Projection(Projection::try_new(items, Arc::new(rows)).ok()?);
+        let plan = super::coerce::coerce(projection, context).ok()?;
         let exprs = plan
             .expressions()
             .into_iter()

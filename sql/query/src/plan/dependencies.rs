@@ -57,15 +57,19 @@ impl PlanDependencies {
             return true;
         }
         let [(tables, views), newer] = [before, after].map(|database| {
-            let tables = database.relations.values().filter(|own| {
-                own.definition().is_some()
-                    || self.names.contains(if own.is_schema() { own.schema_name() } else { own.local_name() })
+            let tables = database.relations.values().filter(|relation| {
+                relation.definition().is_some()
+                    || self.names.contains(if relation.is_schema() {
+                        relation.schema_name()
+                    } else {
+                        relation.local_name()
+                    })
             });
-            let views = database.views.values().filter(|own| self.names.contains(split_name(&own.name).1));
+            let views = database.views.values().filter(|view| self.names.contains(split_name(&view.name).1));
             (tables.collect::<Vec<_>>(), views.collect::<Vec<_>>())
         });
         let ids = tables.iter().map(|table| table.suid).chain(views.iter().map(|view| view.suid));
-        let acls = [old_access, new_access].into_iter().flatten().flat_map(|own| own.acls.keys());
+        let acls = [old_access, new_access].into_iter().flatten().flat_map(|access| access.acls.keys());
         let schemas = acls.filter(|object| matches!(object, Object::Schema(_))).cloned();
         let mut objects = ids.map(Object::Relation).chain([Object::Database, Object::Contents]).chain(schemas);
         (before.id, &before.options, &before.vgroups) == (after.id, &after.options, &after.vgroups)

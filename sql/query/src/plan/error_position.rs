@@ -136,12 +136,12 @@ impl Visitor for ConstructFinder<'_> {
         match expr {
             Expr::Case { conditions, else_result, .. } if self.construct == "CASE" => {
                 let results = conditions.iter().map(|when| &when.result);
-                let all: Vec<&Expr> = else_result.iter().map(AsRef::as_ref).chain(results).collect();
-                self.record_column(&all);
+                let branches: Vec<&Expr> = else_result.iter().map(AsRef::as_ref).chain(results).collect();
+                self.record_column(&branches);
             }
             Expr::Array(array) if self.construct == "ARRAY" => {
-                let all: Vec<&Expr> = array.elem.iter().collect();
-                self.record_column(&all);
+                let elements: Vec<&Expr> = array.elem.iter().collect();
+                self.record_column(&elements);
             }
             Expr::Function(function) => self.visit_call(function),
             _ => {}
@@ -186,16 +186,16 @@ pub(super) fn add_position(error: Error, query: &Query) -> Error {
 /// statement has that qualifier.
 fn detect_missing_table(error: Error, query: &Query) -> Error {
     let message = &error.fields().message;
-    let may_be_named = |item: &TableFactor, wanted: &str| match item {
+    let may_be_named = |item: &TableFactor, qualifier: &str| match item {
         TableFactor::Table { alias: None, name, .. } => {
-            syntax::build::fold_name_parts(name).pop().is_some_and(|name| name == wanted)
+            syntax::build::fold_name_parts(name).pop().is_some_and(|name| name == qualifier)
         }
         TableFactor::Table { alias, .. }
         | TableFactor::Derived { alias, .. }
         | TableFactor::Function { alias, .. }
         | TableFactor::UNNEST { alias, .. }
         | TableFactor::NestedJoin { alias, .. } => {
-            alias.as_ref().is_some_and(|alias| fold_ident(&alias.name) == wanted)
+            alias.as_ref().is_some_and(|alias| fold_ident(&alias.name) == qualifier)
         }
         _ => true,
     };
@@ -236,10 +236,12 @@ fn at_literal(error: Error, query: &Query) -> Error {
     let Some((from, to)) = message.find('"').zip(message.rfind('"')).filter(|(from, to)| from < to) else {
         return error;
     };
-    let wanted = Some(&message[from + 1..to]);
+    let quoted_name = Some(&message[from + 1..to]);
     let found = find_expr(query, |expr| match expr {
-        Expr::Value(value) if text_of(&value.value) == wanted => Some(position_of(expr)),
-        Expr::TypedString(typed) if text_of(&typed.value.value) == wanted => Some(typed.value.span.start.column as u32),
+        Expr::Value(value) if text_of(&value.value) == quoted_name => Some(position_of(expr)),
+        Expr::TypedString(typed) if text_of(&typed.value.value) == quoted_name => {
+            Some(typed.value.span.start.column as u32)
+        }
         _ => None,
     });
     if let Some(position @ 1..) = found { error.at(position) } else { error }

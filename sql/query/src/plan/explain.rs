@@ -52,18 +52,20 @@ impl Planner {
         values: Vec<ScalarValue>,
         options: ExplainOptions,
     ) -> Result<(SchemaRef, RowStream)> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let ExplainedPlan { plan, obstacle, planning, rows, reports } = match options.analyze {
             true => Box::pin(self.analyze(planned, values)).await?,
             false => Box::pin(self.plan_only(planned, values)).await?,
         };
-        let near = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
-        let leaders = if options.analyze { Some(self.read_sources(&near, reports).await?) } else { None };
+
+        let near_replicas = planned.context.lookup_plane(self.plane.as_ref()).follower_read_dnodes();
+        let sources = if options.analyze { Some(self.read_sources(&near_replicas, reports).await?) } else { None };
+
         let lines = if options.format == ExplainFormat::Xml {
-            let plan = format_xml("Plan", &plan_to_json(&plan, leaders.as_ref()));
+            let plan = format_xml("Plan", &plan_to_json(&plan, sources.as_ref()));
             vec![format!("<explain xmlns=\"http://www.postgresql.org/2009/explain\"><Query>{plan}</Query></explain>")]
         } else if options.format == ExplainFormat::Json {
-            let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, leaders.as_ref()) }]);
+            let tree = serde_json::json!([{ "Plan": plan_to_json(&plan, sources.as_ref()) }]);
             vec![serde_json::to_string_pretty(&tree).map_err(model::Error::internal)?]
         } else {
             let mut lines = Vec::new();
@@ -71,20 +73,21 @@ impl Planner {
                 lines.extend(planned.plan.display_indent().to_string().lines().map(str::to_owned));
                 lines.push(String::new());
             }
-            describe_plan(&plan, 0, leaders.as_ref(), &mut lines);
+            describe_plan(&plan, 0, sources.as_ref(), &mut lines);
+
             lines.extend(obstacle.map(|obstacle| format!("Stages: none, because {obstacle}")));
-            if let Some(leaders) = leaders.filter(|leaders| !leaders.by_vgroup.is_empty()) {
-                let from_stages = leaders.stages.as_ref().map_or(0, |stages| stages.received_bytes as usize);
-                lines.push(format!("Received From Other Dnodes: {} bytes", leaders.remote_bytes(&plan) + from_stages));
+            if let Some(sources) = sources.filter(|sources| !sources.by_vgroup.is_empty()) {
+                let from_stages = sources.stages.as_ref().map_or(0, |stages| stages.received_bytes as usize);
+                lines.push(format!("Received From Other Dnodes: {} bytes", sources.remote_bytes(&plan) + from_stages));
             }
-            if options.analyze && !near.is_empty() {
-                let all: Vec<_> =
-                    near.iter().map(|(vgroup, at)| format!("vgroup {} on dnode {}", vgroup.0, at.0)).collect();
-                lines.push(format!("Near Replicas: {}", all.join(", ")));
+            if options.analyze && !near_replicas.is_empty() {
+                let places: Vec<_> =
+                    near_replicas.iter().map(|(vgroup, at)| format!("vgroup {} on dnode {}", vgroup.0, at.0)).collect();
+                lines.push(format!("Near Replicas: {}", places.join(", ")));
             }
             lines.push(format!("Planning Time: {:.3} ms", planning.as_secs_f64() * 1e3));
             if let Some(rows) = rows {
-                let elapsed = begun.elapsed().saturating_sub(planning);
+                let elapsed = start.elapsed().saturating_sub(planning);
                 lines.push(format!("Execution Time: {:.3} ms, {rows} rows", elapsed.as_secs_f64() * 1e3));
             }
             lines
@@ -93,7 +96,7 @@ impl Planner {
     }
 
     async fn plan_only(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<ExplainedPlan> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let (state, mut plan) = self.build_physical(planned, values, Strategy::FASTEST).await?;
         let mut obstacle = None;
         if let Some(worker) = self.worker_for(&planned.context) {
@@ -102,11 +105,11 @@ impl Planner {
                 Err(reason) => obstacle = Some(reason),
             }
         }
-        Ok(ExplainedPlan { plan, obstacle, planning: begun.elapsed(), rows: None, reports: None })
+        Ok(ExplainedPlan { plan, obstacle, planning: start.elapsed(), rows: None, reports: None })
     }
 
     async fn analyze(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<ExplainedPlan> {
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut rows = 0;
         let (state, plan, obstacle) = match self.worker_for(&planned.context) {
             None => self
@@ -119,13 +122,13 @@ impl Planner {
                     while let Some(batch) = run.next_batch().await? {
                         rows += batch.num_rows();
                     }
-                    let planning = run.started - begun;
+                    let planning = run.started - start;
                     let reports = Some(run.collect_reports().await?);
                     return Ok(ExplainedPlan { plan: run.plan, obstacle: None, planning, rows: Some(rows), reports });
                 }
             },
         };
-        let planning = begun.elapsed();
+        let planning = start.elapsed();
         // Do not let the query restart, so that the statistics of all operators come from a single run.
         let mut stream = self.run_with_slot(Arc::clone(&plan), state.task_ctx(), QuerySlot::non_blocking())?;
         while let Some(batch) = stream.next().await {
@@ -142,8 +145,8 @@ impl Planner {
         let status = fetch_status(self.plane.as_ref()).await?;
         let alone = status.dnodes.len() < 2;
         let leads = status.vnodes.iter().filter(|vnode| !alone && vnode.role == "leader");
-        let of = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
-        Ok(ReadSources { local: status.dnode, by_vgroup: of, stages })
+        let by_vgroup = leads.map(|vnode| (vnode.vgroup, vnode.dnode)).chain(near.clone()).collect();
+        Ok(ReadSources { local: status.dnode, by_vgroup, stages })
     }
 }
 
@@ -178,27 +181,28 @@ impl ReadSources {
     fn stats_by_dnode(&self, plan: &Arc<dyn ExecutionPlan>) -> BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> {
         let scan = plan.downcast_ref::<VgroupScanExec>().map(VgroupScanExec::vgroups);
         let vgroups = scan.or_else(|| plan.downcast_ref::<VgroupAggregateExec>().map(VgroupAggregateExec::vgroups));
-        let mut all: BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> = BTreeMap::new();
-        let (Some(vgroups), Some(metrics)) = (vgroups, plan.metrics()) else { return all };
+        let mut by_dnode: BTreeMap<DnodeId, (ReadStats, Vec<VgroupId>)> = BTreeMap::new();
+        let (Some(vgroups), Some(metrics)) = (vgroups, plan.metrics()) else { return by_dnode };
         // A leaf in a stage has run only on its dnodes.
         if metrics.iter().next().is_none() {
-            return all;
+            return by_dnode;
         }
         for (vgroup, reading) in collect_read_stats(&vgroups, &metrics) {
             let Some(dnode) = self.by_vgroup.get(&vgroup) else { continue };
-            let (sum, vgroups) = all.entry(*dnode).or_default();
+            let (sum, vgroups) = by_dnode.entry(*dnode).or_default();
             sum.rows += reading.rows;
             sum.bytes += reading.bytes;
             sum.waited = sum.waited.max(reading.waited);
             vgroups.push(vgroup);
         }
-        all
+        by_dnode
     }
 
     /// Returns the number of bytes that a plan received from other dnodes.
     fn remote_bytes(&self, plan: &Arc<dyn ExecutionPlan>) -> usize {
         let read = self.stats_by_dnode(plan);
-        let here: usize = read.iter().filter(|(dnode, _)| **dnode != self.local).map(|(_, (of, _))| of.bytes).sum();
+        let here: usize =
+            read.iter().filter(|(dnode, _)| **dnode != self.local).map(|(_, (stats, _))| stats.bytes).sum();
         here + plan.children().into_iter().map(|child| self.remote_bytes(child)).sum::<usize>()
     }
 }
@@ -227,12 +231,12 @@ fn describe_plan(plan: &Arc<dyn ExecutionPlan>, depth: usize, ran: Option<&ReadS
         let _ = write!(line, "  ({})", format_metrics(&metrics.aggregate_by_name()));
     }
     lines.push(line);
-    for (dnode, (of, vgroups)) in ran.map(|leaders| leaders.stats_by_dnode(plan)).unwrap_or_default() {
+    for (dnode, (stats, vgroups)) in ran.map(|leaders| leaders.stats_by_dnode(plan)).unwrap_or_default() {
         let vgroups = vgroups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let indent = "  ".repeat(depth + 2);
-        let waited = of.waited.as_secs_f64() * 1e3;
-        let rows = of.rows;
-        let bytes = of.bytes;
+        let waited = stats.waited.as_secs_f64() * 1e3;
+        let rows = stats.rows;
+        let bytes = stats.bytes;
         lines.push(format!(
             "{indent}dnode {}: rows={rows}, bytes={bytes}, waited={waited:.3} ms, vgroups=[{vgroups}]",
             dnode.0
@@ -304,9 +308,9 @@ fn plan_to_json(plan: &Arc<dyn ExecutionPlan>, ran: Option<&ReadSources>) -> ser
         }
         node["Actual Rows"] = metrics.output_rows().into();
         node["Actual Total Time"] = metrics.elapsed_compute().map(|nanos| nanos as f64 / 1e6).into();
-        let dnode = |(dnode, (of, _)): (DnodeId, (ReadStats, Vec<VgroupId>))| {
-            let waited = of.waited.as_secs_f64() * 1e3;
-            serde_json::json!({ "Dnode": dnode.0, "Rows": of.rows, "Bytes": of.bytes, "Waited": waited })
+        let dnode = |(dnode, (stats, _)): (DnodeId, (ReadStats, Vec<VgroupId>))| {
+            let waited = stats.waited.as_secs_f64() * 1e3;
+            serde_json::json!({ "Dnode": dnode.0, "Rows": stats.rows, "Bytes": stats.bytes, "Waited": waited })
         };
         let dnodes: Vec<_> = leaders.stats_by_dnode(plan).into_iter().map(dnode).collect();
         if !dnodes.is_empty() {

@@ -34,13 +34,13 @@ fn parse_index(id: &str) -> Option<usize> {
 impl ParameterTypes {
     /// Starts with the types that the client declared, for a statement with `count` parameters.
     pub(super) fn from_declared(types: &[Option<PgType>], count: usize) -> Self {
-        let known = |n: usize| types.get(n).copied().flatten().filter(|of| *of != PgType::UNKNOWN);
+        let known = |n: usize| types.get(n).copied().flatten().filter(|pg_type| *pg_type != PgType::UNKNOWN);
         Self((0..count).map(known).collect())
     }
 
-    fn record(&mut self, n: Option<usize>, of: PgType) {
+    fn record(&mut self, n: Option<usize>, pg_type: PgType) {
         if let Some(slot @ None) = n.and_then(|n| self.0.get_mut(n)) {
-            *slot = Some(of);
+            *slot = Some(pg_type);
         }
     }
 
@@ -51,7 +51,7 @@ impl ParameterTypes {
 
     /// Returns the final types. Parameters whose type is still unknown become text.
     pub(super) fn finish(self) -> Vec<PgType> {
-        self.0.into_iter().map(|of| of.unwrap_or(PgType::TEXT)).collect()
+        self.0.into_iter().map(|pg_type| pg_type.unwrap_or(PgType::TEXT)).collect()
     }
 }
 
@@ -114,8 +114,8 @@ impl Visitor for SyntaxInference<'_> {
     fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
         match expr {
             ast::Expr::Cast { expr: inner, data_type, .. } => {
-                if let Some(of) = PgType::from_name(&data_type.to_string()) {
-                    self.0.record(parameter_index(inner), of);
+                if let Some(pg_type) = PgType::from_name(&data_type.to_string()) {
+                    self.0.record(parameter_index(inner), pg_type);
                 }
             }
             ast::Expr::Substring { substring_from, substring_for, .. } => {
@@ -149,11 +149,12 @@ impl SyntaxInference<'_> {
         });
         // A fraction outranks an integer. The step does not tell whether a computed bound has a time zone.
         let types = types.filter(|given| *given != PgType::INTERVAL || !has_computed_bound);
-        let Some(of) = types.min_by_key(|given| *given != PgType::NUMERIC) else { return };
-        let of = if matches!(of, PgType::INTERVAL | PgType::DATE) { PgType::TIMESTAMPTZ } else { of };
+        let Some(series_type) = types.min_by_key(|given| *given != PgType::NUMERIC) else { return };
+        let series_type =
+            if matches!(series_type, PgType::INTERVAL | PgType::DATE) { PgType::TIMESTAMPTZ } else { series_type };
         for (at, arg) in args.iter().enumerate() {
-            let step = at == 2 && matches!(of, PgType::TIMESTAMPTZ | PgType::TIMESTAMP);
-            self.0.record(parameter_index(arg), if step { PgType::INTERVAL } else { of });
+            let step = at == 2 && matches!(series_type, PgType::TIMESTAMPTZ | PgType::TIMESTAMP);
+            self.0.record(parameter_index(arg), if step { PgType::INTERVAL } else { series_type });
         }
     }
 
@@ -229,16 +230,16 @@ fn without_cast(expr: &Expr) -> &Expr {
 }
 
 impl PlanInference<'_> {
-    fn record(&mut self, expr: &Expr, of: Option<PgType>) {
+    fn record(&mut self, expr: &Expr, expected: Option<PgType>) {
         let Some(found) = as_placeholder(expr) else { return };
         // Fall back to the type that the planner inferred from a comparison. Use text for varchar, which has no
         // comparison operators.
-        let own =
+        let inferred =
             found.field.as_ref().filter(|field| !field.data_type().is_null()).map(|field| PgType::from_field(field));
-        let own = own.map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of });
-        let of = if own == Some(PgType::INTERVAL) { own } else { of.or(own) };
-        if let Some(of) = of {
-            self.types.record(parse_index(&found.id), of);
+        let inferred = inferred.map(|pg_type| if pg_type == PgType::VARCHAR { PgType::TEXT } else { pg_type });
+        let chosen = if inferred == Some(PgType::INTERVAL) { inferred } else { expected.or(inferred) };
+        if let Some(chosen) = chosen {
+            self.types.record(parse_index(&found.id), chosen);
         }
     }
 
@@ -258,20 +259,20 @@ impl PlanInference<'_> {
     /// Returns the type in which an expression is compared. This is text for varchar, which has no operators in
     /// PostgreSQL.
     fn comparison_type(&self, expr: &Expr) -> Option<PgType> {
-        self.type_of(expr).map(|of| if of == PgType::VARCHAR { PgType::TEXT } else { of })
+        self.type_of(expr).map(|pg_type| if pg_type == PgType::VARCHAR { PgType::TEXT } else { pg_type })
     }
 
     /// Gives the parameters among `exprs`, which are compared with each other, the comparison type of the first typed
     /// expression.
     fn infer_compared<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
-        let of = exprs.clone().find_map(|expr| self.comparison_type(expr));
-        exprs.for_each(|expr| self.record(expr, of));
+        let shared_type = exprs.clone().find_map(|expr| self.comparison_type(expr));
+        exprs.for_each(|expr| self.record(expr, shared_type));
     }
 
     /// Gives the parameters among `exprs`, which must share one type, the type of the first typed expression.
     fn infer_same_type<'e>(&mut self, exprs: impl Iterator<Item = &'e Expr> + Clone) {
-        let of = exprs.clone().find_map(|expr| self.type_of(expr));
-        exprs.for_each(|expr| self.record(expr, of));
+        let shared_type = exprs.clone().find_map(|expr| self.type_of(expr));
+        exprs.for_each(|expr| self.record(expr, shared_type));
     }
 
     fn infer_node(&mut self, node: &LogicalPlan) {
@@ -286,8 +287,8 @@ impl PlanInference<'_> {
                 for at in 0..union.schema.fields().len() {
                     let columns: Vec<(&Expr, Option<PgType>)> =
                         union.inputs.iter().filter_map(|input| output_column(input, at)).collect();
-                    let of = columns.iter().find_map(|(_, of)| *of);
-                    columns.iter().for_each(|(expr, _)| self.record(expr, of));
+                    let column_type = columns.iter().find_map(|(_, column_type)| *column_type);
+                    columns.iter().for_each(|(expr, _)| self.record(expr, column_type));
                 }
             }
             _ => {}
@@ -306,8 +307,8 @@ impl PlanInference<'_> {
             Expr::Case(case) => self.infer_case(case),
             Expr::ScalarFunction(call) if call.name() == "pg_any" => {
                 if let [member, array] = call.args.as_slice() {
-                    let of = self.comparison_type(member).and_then(PgType::array_type);
-                    self.record(array, of);
+                    let array_type = self.comparison_type(member).and_then(PgType::array_type);
+                    self.record(array, array_type);
                     let member_type = self.type_of(array).and_then(|array| PgType::from_oid(array.element));
                     self.record(member, member_type);
                 }
@@ -340,8 +341,8 @@ impl PlanInference<'_> {
 
     /// Infers the parameters among the arguments that share a type, or are arrays of it.
     fn infer_shared_type(&mut self, signature: &Signature, arguments: &[Expr]) {
-        let select = |wanted: Parameter| -> Vec<&Expr> {
-            signature.bind(arguments).filter(|(parameter, _)| *parameter == wanted).map(|(_, value)| value).collect()
+        let select = |kind: Parameter| -> Vec<&Expr> {
+            signature.bind(arguments).filter(|(parameter, _)| *parameter == kind).map(|(_, value)| value).collect()
         };
         let elements = select(Parameter::Element);
         let arrays = select(Parameter::Array);

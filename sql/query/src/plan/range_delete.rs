@@ -31,26 +31,32 @@ impl Planner {
         let planned = &PlannedQuery { plan, parameters: Vec::new(), ..planned.clone() };
         let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
         let plan = state.optimize(&planned.plan).map_err(planning_error)?;
-        let reads = |node: &LogicalPlan| {
+
+        // The optimized plan must be a bare scan. It has none if the condition is never true.
+        let is_passive = |node: &LogicalPlan| {
             matches!(node, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_))
         };
         if matches!(plan, LogicalPlan::EmptyRelation(_)) {
             return Ok(Some((Tables::Named(Vec::new()), TimeRange::ALL)));
         }
-        let Some((scanned, filters)) = only_scan(&plan).filter(|_| all_nodes(&plan, reads)) else { return Ok(None) };
+        let Some((scanned, filters)) = only_scan(&plan).filter(|_| all_nodes(&plan, is_passive)) else {
+            return Ok(None);
+        };
         let Some(table) = scanned.downcast_ref::<RelationTable>() else { return Ok(None) };
+
         let mut range = TimeRange::ALL;
-        let mut chosen = Vec::new();
+        let mut table_filters = Vec::new();
         for filter in filters {
             match table.classify(&filter) {
                 ScanPredicate::ExactRange(keys) => range = range.intersect(keys),
-                ScanPredicate::Names(_) | ScanPredicate::Tags => chosen.push(filter),
+                ScanPredicate::Names(_) | ScanPredicate::Tags => table_filters.push(filter),
                 _ => return Ok(None),
             }
         }
+
         let tables = match table.single_table() {
-            _ if !chosen.is_empty() || table.has_condition() => {
-                Tables::Named(self.find_matching_tables(planned, Arc::clone(&scanned), chosen).await?)
+            _ if !table_filters.is_empty() || table.has_condition() => {
+                Tables::Named(self.find_matching_tables(planned, Arc::clone(&scanned), table_filters).await?)
             }
             Some(only) => Tables::Named(vec![only.to_owned()]),
             None => Tables::All,

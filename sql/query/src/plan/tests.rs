@@ -346,7 +346,7 @@ async fn query_restarted_after_admission_wait_returns_same_rows() {
     let admission = f.planner.memory.admission();
     // With this many small queries running, any query that needs memory must get a slot.
     let crowd: Vec<_> = (0..4).map(|_| MemoryConsumer::new("a small query").register(&admission.pool())).collect();
-    crowd.iter().for_each(|one| one.try_grow(4 << 20).expect("it is small"));
+    crowd.iter().for_each(|reservation| reservation.try_grow(4 << 20).expect("it is small"));
     for sql in [
         "SELECT v, n FROM meters ORDER BY n, v",
         "SELECT v FROM meters ORDER BY v DESC LIMIT 2 OFFSET 1",
@@ -358,9 +358,9 @@ async fn query_restarted_after_admission_wait_returns_same_rows() {
         let slot = QuerySlot::default();
         admission.acquire_slot(&slot).await;
         let free = async {
-            let begun = std::time::Instant::now();
+            let start = std::time::Instant::now();
             while admission.large_query_counts().1 == 0 {
-                assert!(begun.elapsed() < std::time::Duration::from_secs(60), "{sql} does not wait");
+                assert!(start.elapsed() < std::time::Duration::from_secs(60), "{sql} does not wait");
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
             slot.release();

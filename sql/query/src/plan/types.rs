@@ -77,7 +77,7 @@ pub fn category(pg: PgType) -> char {
         PgType::DATE | PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ => 'D',
         PgType::INTERVAL => 'T',
         PgType::UNKNOWN => 'X',
-        of if of.element != 0 || of.vector_element().is_some() => 'A',
+        pg_type if pg_type.element != 0 || pg_type.vector_element().is_some() => 'A',
         _ => 'U',
     }
 }
@@ -112,8 +112,8 @@ pub fn has_implicit_cast(from: PgType, to: PgType) -> bool {
     if let (Some(from), Some(to)) = (PgType::from_oid(from.element), PgType::from_oid(to.element)) {
         return has_implicit_cast(from, to);
     }
-    let oids = |of| matches!(of, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE);
-    let int = |of| matches!(of, PgType::INT2 | PgType::INT4 | PgType::INT8);
+    let oids = |pg_type| matches!(pg_type, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE);
+    let int = |pg_type| matches!(pg_type, PgType::INT2 | PgType::INT4 | PgType::INT8);
     match (from, to) {
         (PgType::DATE, PgType::TIMESTAMP | PgType::TIMESTAMPTZ) | (PgType::TIMESTAMP, PgType::TIMESTAMPTZ) => true,
         (PgType::TIME, PgType::INTERVAL) => true,
@@ -159,15 +159,15 @@ pub fn has_explicit_cast(from: PgType, to: PgType) -> bool {
     }
 }
 
-/// Returns the common type of `all`, like PostgreSQL's `select_common_type`. This is text if all types are unknown.
+/// Returns the common type of `types`, like PostgreSQL's `select_common_type`. This is text if all types are unknown.
 ///
 /// # Errors
 ///
 /// 42804, with the index of the type that does not match. The message refers to the enclosing syntax as `construct`.
-pub fn common_type(construct: &str, all: &[ExprType]) -> Result<ExprType, (Error, usize)> {
-    let Some(first) = all.first() else { return Ok(ExprType::from_arrow(DataType::Utf8)) };
+pub fn common_type(construct: &str, types: &[ExprType]) -> Result<ExprType, (Error, usize)> {
+    let Some(first) = types.first() else { return Ok(ExprType::from_arrow(DataType::Utf8)) };
     let mut chosen = if first.is_unknown() { PgType::UNKNOWN } else { first.pg };
-    for (at, next) in all.iter().enumerate().skip(1) {
+    for (at, next) in types.iter().enumerate().skip(1) {
         if next.is_unknown() || next.pg == chosen {
             continue;
         }
@@ -184,31 +184,38 @@ pub fn common_type(construct: &str, all: &[ExprType]) -> Result<ExprType, (Error
     if chosen == PgType::UNKNOWN {
         return Ok(ExprType::from_arrow(DataType::Utf8));
     }
-    Ok(ExprType { pg: chosen, arrow: common_arrow_type(chosen, all) })
+    Ok(ExprType { pg: chosen, arrow: common_arrow_type(chosen, types) })
 }
 
-/// Returns the Arrow type for `pg` that can hold the values of all types in `all`.
-fn common_arrow_type(pg: PgType, all: &[ExprType]) -> DataType {
-    let known = || all.iter().filter(|of| !of.is_unknown());
-    let mut same = known().filter(|of| of.pg == pg);
-    let first = same.next().map_or_else(|| pg.arrow(), |of| of.arrow.clone());
-    if pg != PgType::NUMERIC && same.all(|of| of.arrow == first) && known().all(|of| of.pg == pg) {
+/// Returns the Arrow type for `pg` that can hold the values of all `types`.
+fn common_arrow_type(pg: PgType, types: &[ExprType]) -> DataType {
+    let known = || types.iter().filter(|expr_type| !expr_type.is_unknown());
+    let mut same = known().filter(|expr_type| expr_type.pg == pg);
+    let first = same.next().map_or_else(|| pg.arrow(), |expr_type| expr_type.arrow.clone());
+    if pg != PgType::NUMERIC
+        && same.all(|expr_type| expr_type.arrow == first)
+        && known().all(|expr_type| expr_type.pg == pg)
+    {
         return first;
     }
     match pg {
         PgType::NUMERIC => {
-            let shapes = known().filter_map(|of| NumericShape::from_arrow(&of.arrow));
+            let shapes = known().filter_map(|expr_type| NumericShape::from_arrow(&expr_type.arrow));
             shapes.reduce(NumericShape::union).map_or_else(|| NumericShape::VARIABLE.arrow(), NumericShape::arrow)
         }
         PgType::TIMESTAMP | PgType::TIMESTAMPTZ => {
-            let unit = known().map(|of| unit_of(&of.arrow)).max().unwrap_or(TimeUnit::Microsecond);
+            let unit = known().map(|expr_type| unit_of(&expr_type.arrow)).max().unwrap_or(TimeUnit::Microsecond);
             DataType::Timestamp(unit, (pg == PgType::TIMESTAMPTZ).then(|| Arc::from("UTC")))
         }
         PgType::TIME => DataType::Time64(TimeUnit::Nanosecond),
-        of if of.element == PgType::RECORD.oid => first,
-        of if let Some(element) = PgType::from_oid(of.element) => {
-            let elements: Vec<ExprType> = known().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
-            let deepest = known().map(|of| &of.arrow).max_by_key(|of| list_ndims(of)).unwrap_or(&first);
+        pg_type if pg_type.element == PgType::RECORD.oid => first,
+        pg_type if let Some(element) = PgType::from_oid(pg_type.element) => {
+            let elements: Vec<ExprType> =
+                known().map(|expr_type| ExprType::from_arrow(base_type(&expr_type.arrow))).collect();
+            let deepest = known()
+                .map(|expr_type| &expr_type.arrow)
+                .max_by_key(|data_type| list_ndims(data_type))
+                .unwrap_or(&first);
             with_element_type(deepest, &common_arrow_type(element, &elements))
         }
         _ => pg.arrow(),
@@ -231,8 +238,8 @@ mod tests {
         ExprType::from_arrow(arrow)
     }
 
-    fn format_common_type(all: &[ExprType]) -> String {
-        match common_type("UNION", all) {
+    fn format_common_type(types: &[ExprType]) -> String {
+        match common_type("UNION", types) {
             Ok(typed) => typed.name(),
             Err((error, at)) => format!("{} at {at}", error.fields().message),
         }

@@ -36,6 +36,9 @@ pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanCo
         SqlState::UndefinedFunction if MISSING_FUNCTIONS.contains(&name.as_str()) => {
             error!(FeatureNotSupported, "function {name} is not supported")
         }
+        SqlState::UndefinedFunction if name == "time" => error.with_hint(
+            "In place of GROUP BY time(5m), select _wstart and write INTERVAL(5m), or group by time_bucket().",
+        ),
         SqlState::UndefinedColumn if any_table(query, |table| find_table_name(table).as_ref() == Some(&name)) => {
             error!(FeatureNotSupported, "the whole row of \"{name}\" is not supported here")
                 .with_hint("Convert the row in a subquery that reads its table.")

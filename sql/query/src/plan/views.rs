@@ -68,40 +68,47 @@ impl Planner {
         let Some(views) = views.filter(|views| !views.is_empty() && names.lists_columns()) else {
             return Arc::default();
         };
-        if let Some(known) = self.views.get(catalog, context) {
-            return known;
+        if let Some(cached) = self.views.get(catalog, context) {
+            return cached;
         }
+
         let database = context.database.clone();
-        let meaning = [
+        let dialect = [
             context.double_division,
             context.has_safe_defaults,
             context.tdengine_functions,
             context.tdengine_results,
             context.postgres_values,
         ];
+
+        // Plan each view to learn its columns. The user's privileges are not checked, because no rows are read. A view
+        // that cannot be planned is left out.
         let search_path = context.search_path.for_views();
-        let own =
+        let view_context =
             PlanContext { catalog: Arc::clone(catalog), search_path, text: Arc::from(""), ..context.as_ref().clone() };
-        let own = Arc::new(own).with_read_access(ReadAccess::Unchecked);
-        let found = futures::future::join_all(views.values().map(|view| self.resolve_view(view, &own))).await;
-        let all = found.iter().all(Option::is_some);
+        let view_context = Arc::new(view_context).with_read_access(ReadAccess::Unchecked);
+        let resolved_views =
+            futures::future::join_all(views.values().map(|view| self.resolve_view(view, &view_context))).await;
+        let is_complete = resolved_views.iter().all(Option::is_some);
         let mut columns = ViewColumns::new();
-        for (view, found) in views.values().zip(found) {
-            let Some(Ok((query, names))) = found else { continue };
-            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&own), &[], &[]).await {
+        for (view, resolved) in views.values().zip(resolved_views) {
+            let Some(Ok((query, names))) = resolved else { continue };
+            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&view_context), &[], &[]).await {
                 columns.insert(view.suid, planned.columns);
             }
         }
+
+        // If a vgroup did not respond in time, some views are missing, and the result must not be cached.
         let columns = Arc::new(columns);
-        let known = CachedViewColumns {
+        let entry = CachedViewColumns {
             catalog: Arc::downgrade(catalog),
             database,
             temporary: context.search_path.temporary.clone(),
-            dialect: meaning,
+            dialect,
             columns: Arc::clone(&columns),
         };
-        if all {
-            *self.views.0.lock() = Some(known);
+        if is_complete {
+            *self.views.0.lock() = Some(entry);
         }
         columns
     }

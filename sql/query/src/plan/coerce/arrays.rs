@@ -21,46 +21,50 @@ use syntax::pgvalue::numeric::NumericShape;
 
 impl Coercer<'_> {
     /// Type-checks `value[i]` or `value[i:j]`, and converts array subscripts to one-based integers.
-    pub(super) fn coerce_subscript(&self, mut of: ScalarFunction) -> Result<Expr> {
-        let Some(container) = of.args.first().and_then(|value| self.expr_type(value)) else {
-            return Ok(Expr::ScalarFunction(of));
+    pub(super) fn coerce_subscript(&self, mut call: ScalarFunction) -> Result<Expr> {
+        let Some(container) = call.args.first().and_then(|value| self.expr_type(value)) else {
+            return Ok(Expr::ScalarFunction(call));
         };
-        let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && of.name() == "pg_subscript";
+        let is_text = matches!(container.pg, PgType::JSONB | PgType::NAME) && call.name() == "pg_subscript";
         if !is_text && list_ndims(&container.arrow) == 0 && !container.is_unknown() {
             let name = container.name();
-            let what = if of.name() == "pg_slice" { "slices" } else { "subscripting" };
+            let what = if call.name() == "pg_slice" { "slices" } else { "subscripting" };
             let error = error!(DatatypeMismatch, "cannot subscript type {name} because it does not support {what}");
             return Err(to_datafusion(error));
         }
+
+        // An `int2vector` or `oidvector` counts from 0. It is converted to an ordinary array, so its subscripts grow by
+        // one.
         let is_vector = container.pg.vector_element().is_some();
-        for index in &mut of.args[1..] {
-            let Some(given) = self.expr_type(index) else { continue };
-            let is_untyped = given.is_unknown() || given.arrow.is_string();
-            if container.pg == PgType::JSONB && (is_untyped || given.arrow.is_integer()) {
+        for index in &mut call.args[1..] {
+            let Some(index_type) = self.expr_type(index) else { continue };
+            let is_untyped = index_type.is_unknown() || index_type.arrow.is_string();
+            if container.pg == PgType::JSONB && (is_untyped || index_type.arrow.is_integer()) {
                 continue;
             }
-            if container.pg == PgType::JSONB || !is_untyped && !given.arrow.is_numeric() {
+            if container.pg == PgType::JSONB || !is_untyped && !index_type.arrow.is_numeric() {
                 return Err(to_datafusion(error!(
                     DatatypeMismatch,
                     "subscript type {} is not supported",
-                    given.name()
+                    index_type.name()
                 )));
             }
-            if given.is_unknown() {
-                *index = self.convert(std::mem::take(index), &given, &ExprType::from_arrow(DataType::Int32))?;
-            } else if !given.arrow.is_integer() {
+            if index_type.is_unknown() {
+                *index = self.convert(std::mem::take(index), &index_type, &ExprType::from_arrow(DataType::Int32))?;
+            } else if !index_type.arrow.is_integer() {
                 *index = conversion(std::mem::take(index), PgType::INT4, DataType::Int32);
             }
             if is_vector {
                 *index = self.coerce_binary(std::mem::take(index), Operator::Plus, lit(1_i64))?;
             }
         }
+
         if is_vector {
-            of.args[0] = vector_as_array(std::mem::take(&mut of.args[0]));
+            call.args[0] = vector_as_array(std::mem::take(&mut call.args[0]));
         } else if is_text {
-            of.args[0] = attach_label(std::mem::take(&mut of.args[0]), TypeLabel::Scalar(container.pg));
+            call.args[0] = attach_label(std::mem::take(&mut call.args[0]), TypeLabel::Scalar(container.pg));
         }
-        Ok(Expr::ScalarFunction(of))
+        Ok(Expr::ScalarFunction(call))
     }
 
     /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
@@ -70,8 +74,10 @@ impl Coercer<'_> {
         let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
             return Ok(args);
         };
-        if let Some(array) = types.iter().find(|of| {
-            list_ndims(&of.arrow) == 1 && !base_type(&of.arrow).is_string() && !base_type(&of.arrow).is_null()
+        if let Some(array) = types.iter().find(|arg_type| {
+            list_ndims(&arg_type.arrow) == 1
+                && !base_type(&arg_type.arrow).is_string()
+                && !base_type(&arg_type.arrow).is_null()
         }) && let Some(at) =
             args.iter().position(|arg| matches!(arg, Expr::Literal(ScalarValue::Utf8(Some(_)), None)))
         {
@@ -86,8 +92,11 @@ impl Coercer<'_> {
                 self.unify_elements(args)
             };
         }
-        let elements: Vec<ExprType> = types.iter().map(|of| ExprType::from_arrow(base_type(&of.arrow))).collect();
-        let Some(element) = common_type("", &elements).ok().filter(|of| of.arrow.is_numeric()) else { return Ok(args) };
+        let elements: Vec<ExprType> =
+            types.iter().map(|arg_type| ExprType::from_arrow(base_type(&arg_type.arrow))).collect();
+        let Some(element) = common_type("", &elements).ok().filter(|common| common.arrow.is_numeric()) else {
+            return Ok(args);
+        };
         let convert = |(arg, from): (Expr, ExprType)| match from.is_unknown() {
             true => Ok(arg),
             false => self.convert(arg, &from, &ExprType::from_arrow(with_element_type(&from.arrow, &element.arrow))),
@@ -109,8 +118,8 @@ impl Coercer<'_> {
         RawBinaryExpr { op, left, right }: RawBinaryExpr,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
         let adopt = |operand: Expr, beside: &Expr| match (self.expr_type(&operand), self.expr_type(beside)) {
-            (Some(own), Some(array)) if own.is_unknown() && list_ndims(&array.arrow) > 0 => {
-                self.convert(operand, &own, &array)
+            (Some(operand_type), Some(array)) if operand_type.is_unknown() && list_ndims(&array.arrow) > 0 => {
+                self.convert(operand, &operand_type, &array)
             }
             _ => Ok(operand),
         };
@@ -142,8 +151,11 @@ impl Coercer<'_> {
         if let Expr::ScalarFunction(array) = expr
             && array.name() == "make_array"
             && declared.pg.element == PgType::TEXT.oid
-            && let Some(element) =
-                array.args.iter().filter_map(|element| self.expr_type(element)).find(|of| !of.is_unknown())
+            && let Some(element) = array
+                .args
+                .iter()
+                .filter_map(|element| self.expr_type(element))
+                .find(|element_type| !element_type.is_unknown())
         {
             declared.pg = element.pg.array_type().unwrap_or(declared.pg);
         }
@@ -152,7 +164,8 @@ impl Coercer<'_> {
 
     /// Gives a literal in braces or an untyped parameter the type of the other operand, the array `beside`.
     pub(super) fn parse_array_literal(&self, operand: Expr, beside: &Expr) -> Result<Expr> {
-        let has_braces = operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|of| of.starts_with('{'));
+        let has_braces =
+            operand.as_literal().and_then(|literal| literal.try_as_str()?).is_some_and(|text| text.starts_with('{'));
         match self.expr_type(beside) {
             Some(array) if has_braces || matches!(&operand, Expr::Placeholder(open) if open.field.is_none()) => {
                 self.convert(operand, &ExprType::unknown(), &array)

@@ -59,7 +59,7 @@ impl Coercer<'_> {
 
     /// Plans an operator that tests whether one network contains another.
     pub(super) fn plan_subnet_test(&self, RawBinaryExpr { op, left, right }: &RawBinaryExpr) -> Option<Expr> {
-        let is_address = |operand| self.expr_type(operand).is_some_and(|of| of.pg == PgType::INET);
+        let is_address = |operand| self.expr_type(operand).is_some_and(|operand_type| operand_type.pg == PgType::INET);
         let applies = match op {
             BinaryOperator::PGBitwiseShiftLeft | BinaryOperator::PGBitwiseShiftRight | BinaryOperator::PGOverlap => {
                 is_address(left) || is_address(right)

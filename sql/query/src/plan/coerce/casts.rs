@@ -31,22 +31,23 @@ impl Coercer<'_> {
     pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
         let to = ExprType::from_field(&cast.field);
         let Some(from) = self.expr_type(&cast.expr) else { return Ok(Expr::Cast(cast)) };
+
         if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !to.pg.is_oid_alias() {
-            if let (Expr::Literal(value, _), true) = (cast.expr.as_ref(), to.arrow.is_string()) {
+            if matches!(cast.expr.as_ref(), Expr::Literal(..)) && to.arrow.is_string() {
                 // Keep a cast to text, so that the literal's type is no longer unknown.
-                let _ = value;
                 return Ok(Expr::Cast(cast));
             }
             let value = self.convert(*cast.expr, &from, &to)?;
             // The elements of a numeric array keep the scale with which they were written.
             return Ok(match self.expr_type(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
-                Some(read) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &read, &to),
+                Some(value_type) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &value_type, &to),
                 None => value,
             });
         }
         if from.is_unknown() {
             return Ok(Expr::Cast(cast));
         }
+
         if from.pg == PgType::JSONB && (to.arrow.is_numeric() || to.pg == PgType::BOOL) {
             return Ok(super::json::cast_jsonb(*cast.expr, &to));
         }
@@ -54,6 +55,7 @@ impl Coercer<'_> {
             let error = error!(CannotCoerce, "cannot cast type {} to {}", from.name(), to.name());
             return Err(to_datafusion(error));
         }
+
         if matches!(*cast.expr, Expr::Placeholder(_)) && from.pg == to.pg && from.arrow == to.arrow {
             // Drivers add a cast to each parameter. Removing it lets a scan evaluate the predicate.
             return Ok(*cast.expr);
@@ -66,6 +68,7 @@ impl Coercer<'_> {
             // A parameter of unconstrained numeric keeps its own scale.
             return Ok(*cast.expr);
         }
+
         if from.pg.vector_element().is_some()
             && to.pg.vector_element().is_none()
             && matches!(to.arrow, DataType::List(_))
@@ -82,18 +85,21 @@ impl Coercer<'_> {
             let tick_type = self.tick_type(&cast.expr, from.arrow);
             return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
         }
-        let float_or_decimal = from.arrow.is_floating() || from.arrow.is_decimal();
-        let text = from.arrow.is_string() && !to.arrow.is_string() && !to.pg.is_oid_alias();
-        let narrower = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow
+
+        // Arrow's casts differ from PostgreSQL's in the following cases, so they use our own conversion.
+        let is_fractional = from.arrow.is_floating() || from.arrow.is_decimal();
+        let parses_text = from.arrow.is_string() && !to.arrow.is_string() && !to.pg.is_oid_alias();
+        let may_overflow = from.arrow.is_integer() && to.arrow.is_integer() && from.arrow != to.arrow
             || from.arrow == DataType::Float64 && to.arrow == DataType::Float32 && !self.context.tdengine_functions;
-        let length = |of: &DataType| matches!(of, DataType::Interval(_) | DataType::Duration(_));
-        let clock = |of: &DataType| matches!(of, DataType::Time32(_) | DataType::Time64(_));
-        let odd = length(&from.arrow) && (clock(&to.arrow) || length(&to.arrow)) && from.arrow != to.arrow
-            || clock(&from.arrow) && length(&to.arrow);
-        if (to.arrow.is_integer() && float_or_decimal)
-            || narrower
-            || text
-            || odd
+        let is_interval = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
+        let is_time_of_day = |data_type: &DataType| matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
+        let converts_interval =
+            is_interval(&from.arrow) && (is_time_of_day(&to.arrow) || is_interval(&to.arrow)) && from.arrow != to.arrow
+                || is_time_of_day(&from.arrow) && is_interval(&to.arrow);
+        if (to.arrow.is_integer() && is_fractional)
+            || may_overflow
+            || parses_text
+            || converts_interval
             || rounds_twice(&from.arrow, &to.arrow)
         {
             return Ok(conversion(*cast.expr, to.pg, to.arrow));
@@ -138,6 +144,7 @@ impl Coercer<'_> {
         {
             call.func = Arc::new(to_nanosecond_timestamp());
         }
+
         // Only a column has its own precision. Other timestamps use that of the database.
         if matches!(call.name(), "__wrapped" | "__double")
             && let Some(time) = call.args.first_mut().filter(|time| !matches!(time, Expr::Column(_)))
@@ -147,24 +154,27 @@ impl Coercer<'_> {
             *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
         }
         self.cast_to_tick_unit(call.func.name(), &mut call.args);
-        let times = match call.name() {
+
+        // The leading arguments of these functions are times, which may also be given as ticks or as text.
+        let time_count = match call.name() {
             "timediff" => 2,
             "to_iso8601" | "timetruncate" | "week" | "weekday" | "weekofyear" | "dayofweek" => 1,
             _ => 0,
         };
-        for arg in call.args.iter_mut().take(times) {
+        for arg in call.args.iter_mut().take(time_count) {
             *arg = match (self.arrow_type(arg), std::mem::take(arg)) {
-                (Some(of), ticks) if of.is_integer() => self.ticks_to_timestamp(ticks),
-                (Some(of), text) if of.is_string() && self.context.tdengine_functions => {
+                (Some(data_type), ticks) if data_type.is_integer() => self.ticks_to_timestamp(ticks),
+                (Some(data_type), text) if data_type.is_string() && self.context.tdengine_functions => {
                     as_timestamp(self.context.precision().unit()).call(vec![text])
                 }
-                (Some(of), text) if of.is_string() => {
+                (Some(data_type), text) if data_type.is_string() => {
                     conversion(text, PgType::TIMESTAMPTZ, PgType::TIMESTAMPTZ.arrow())
                 }
                 (Some(DataType::Timestamp(unit, None)), local) => self.to_timestamptz(local, unit),
                 (_, time) => time,
             };
         }
+
         if call.name() == "to_iso8601"
             && let Some(DataType::Timestamp(unit, _)) = call.args.first().map(|time| self.time_type(time))
         {
@@ -194,13 +204,13 @@ impl Coercer<'_> {
         }
         let local = matches!(to, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
         if local && let Some(DataType::Timestamp(_, Some(zone))) = &from {
-            let own = self.context.timezone.arrow_name();
-            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != own {
+            let session_zone = self.context.timezone.arrow_name();
+            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != session_zone {
                 // A plain cast would only drop the zone, and leave the time in UTC.
                 return cast_keeping_infinity(self, self.at_session_zone(*cast.expr), to);
             }
         }
-        let of_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
+        let of_time = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
         if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
             return cast_keeping_infinity(self, *cast.expr, to);
         }
@@ -217,6 +227,7 @@ impl Coercer<'_> {
             let label = TypeLabel::Scalar(to.pg);
             return Ok(if label.is_json() { attach_label(value, label) } else { value });
         }
+
         if (from.pg, to.pg) == (PgType::JSON, PgType::JSONB) {
             return Ok(conversion(expr, to.pg, DataType::Utf8));
         }
@@ -227,9 +238,11 @@ impl Coercer<'_> {
             );
             return Err(to_datafusion(error));
         }
+
         if from.arrow == to.arrow && self.arrow_type(&expr).as_ref() == Some(&to.arrow) {
             return Ok(expr);
         }
+        // A numeric literal is converted at once.
         if let Expr::Literal(value, metadata) = &expr {
             if to.arrow == DataType::Float64
                 && let Some(double) = nearest_literal(value, &to.arrow)
@@ -243,6 +256,7 @@ impl Coercer<'_> {
         if from.arrow.is_string() && to.arrow.is_string() {
             return Ok(expr);
         }
+
         // Arrow would not split a difference of times into days and hours.
         let splits_days = matches!((&from.arrow, &to.arrow), (DataType::Duration(_), DataType::Interval(_)));
         if splits_days || rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
@@ -275,11 +289,12 @@ impl Coercer<'_> {
                 if to.arrow.is_string() && category(to.pg) == 'S' {
                     return Ok(Expr::Literal(value, metadata));
                 }
+
                 if let DataType::Timestamp(unit, Some(zone)) = &to.arrow {
                     let has_nanos = parse_instant(text, self.context).is_ok_and(|nanos| nanos % 1000 != 0);
-                    let finest =
+                    let literal_unit =
                         if *unit == TimeUnit::Nanosecond && !has_nanos { TimeUnit::Microsecond } else { *unit };
-                    return self.timestamp_literal(text, finest, zone);
+                    return self.timestamp_literal(text, literal_unit, zone);
                 }
                 let is_local_time = matches!(to.pg, PgType::TIMESTAMP | PgType::DATE);
                 if is_local_time
@@ -294,6 +309,7 @@ impl Coercer<'_> {
                 if let Some(constructor) = find_range_constructor(&to.arrow) {
                     return Ok(constructor.call(vec![Expr::Literal(value, metadata)]));
                 }
+
                 if to.pg == PgType::NUMERIC
                     && let Some(number) = parse_literal(text)
                 {
@@ -306,22 +322,25 @@ impl Coercer<'_> {
                 {
                     return Ok(Expr::Literal(array, metadata));
                 }
-                let mut read =
+
+                // All other types are read as if a client had sent the text.
+                let mut decoded =
                     decode(to.pg, false, text.as_bytes(), &self.context.value_settings()).map_err(to_datafusion)?;
                 if to.arrow == DataType::Timestamp(TimeUnit::Microsecond, None) {
-                    super::times::round_to_micros(&mut read);
+                    super::times::round_to_micros(&mut decoded);
                 }
-                // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
-                // still valid.
-                let is_deeper = list_ndims(&read.data_type()) > list_ndims(&to.arrow);
+                let is_deeper = list_ndims(&decoded.data_type()) > list_ndims(&to.arrow);
                 let arrow = if is_deeper {
-                    with_element_type(&read.data_type(), &base_type(&to.arrow))
+                    with_element_type(&decoded.data_type(), &base_type(&to.arrow))
                 } else {
                     to.arrow.clone()
                 };
-                match read.cast_to(&arrow) {
-                    Err(_) if to.arrow.is_integer() && read.data_type().is_numeric() => {
-                        Ok(Expr::Literal(read, metadata))
+
+                // Clients see UNSIGNED and TINYINT columns as wider types, so a number that fits only the wider type is
+                // still valid.
+                match decoded.cast_to(&arrow) {
+                    Err(_) if to.arrow.is_integer() && decoded.data_type().is_numeric() => {
+                        Ok(Expr::Literal(decoded, metadata))
                     }
                     cast => Ok(Expr::Literal(cast?, metadata)),
                 }
@@ -345,19 +364,19 @@ pub(super) fn cast_keeping_infinity(coercer: &Coercer<'_>, expr: Expr, to: DataT
 /// Casts the elements of an array and preserves its dimensions.
 fn cast_array(cast: Cast, from: &ExprType, to: &ExprType) -> Expr {
     let given = base_type(&from.arrow);
-    let wanted = base_type(&to.arrow);
+    let target = base_type(&to.arrow);
     if list_ndims(&from.arrow) < list_ndims(&to.arrow) || from.arrow == to.arrow {
         return Expr::Cast(cast);
     }
-    let arrow = with_element_type(&from.arrow, &wanted);
+    let arrow = with_element_type(&from.arrow, &target);
     let is_rounded =
-        wanted.is_integer() && (given.is_floating() || given.is_decimal()) || rounds_twice(&given, &wanted);
-    if wanted == PgType::NUMERIC.arrow() && given.is_decimal() {
+        target.is_integer() && (given.is_floating() || given.is_decimal()) || rounds_twice(&given, &target);
+    if target == PgType::NUMERIC.arrow() && given.is_decimal() {
         *cast.expr
-    } else if wanted == PgType::NUMERIC.arrow() && !given.is_null() {
+    } else if target == PgType::NUMERIC.arrow() && !given.is_null() {
         let texts = conversion(*cast.expr, PgType::TEXT, with_element_type(&from.arrow, &DataType::Utf8));
         conversion(texts, to.pg, with_element_type(&from.arrow, &NumericShape::VARIABLE.arrow()))
-    } else if is_rounded || given.is_string() != wanted.is_string() {
+    } else if is_rounded || given.is_string() != target.is_string() {
         conversion(*cast.expr, to.pg, arrow)
     } else {
         cast_to(*cast.expr, arrow)

@@ -27,7 +27,7 @@ pub(super) fn needs_normal_form(data_type: &DataType) -> bool {
 /// Wraps a value in the function that makes equal values identical, unless that has been done.
 pub(super) fn to_normal_form(value: Expr) -> Expr {
     match &value {
-        Expr::ScalarFunction(done) if done.name() == NORMALIZE_FLOAT => value,
+        Expr::ScalarFunction(normalized) if normalized.name() == NORMALIZE_FLOAT => value,
         _ => call(float_normalizer(), vec![value.unalias()]),
     }
 }

@@ -17,8 +17,8 @@ use sql_functions::chain;
 pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
     match expr {
         Expr::BinaryExpr(binary) => Ok(Arc::new(Field::new("", type_of_binary(binary, schema)?, true))),
-        Expr::ScalarFunction(call) if let Some(of) = chain::result_type(call) => {
-            Ok(Arc::new(Field::new("", of.clone(), true)))
+        Expr::ScalarFunction(call) if let Some(data_type) = chain::result_type(call) => {
+            Ok(Arc::new(Field::new("", data_type.clone(), true)))
         }
         Expr::ScalarFunction(call) if operator_of(&call.func).is_some() => {
             let given = call.args.iter().map(|arg| field_of(arg, schema)).collect::<Result<Vec<_>>>()?;

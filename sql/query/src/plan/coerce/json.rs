@@ -44,9 +44,9 @@ impl Coercer<'_> {
     pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
-            Expr::ScalarFunction(of)
+            Expr::ScalarFunction(call)
                 if matches!(
-                    of.name(),
+                    call.name(),
                     "pg_any" | "array_position" | "array_positions" | "array_has_all" | "array_has_any"
                 ) =>
             {
@@ -68,7 +68,7 @@ impl Coercer<'_> {
                         .schema()
                         .columns()
                         .into_iter()
-                        .map(|of| build_ordering_key(Expr::Column(of), &label))
+                        .map(|column| build_ordering_key(Expr::Column(column), &label))
                         .collect();
                     test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
                     *test.expr = build_ordering_key(std::mem::take(&mut test.expr), &label);
@@ -89,42 +89,51 @@ impl Coercer<'_> {
         })?;
         let label_of = |operand: &Expr| self.jsonb_label(compared_field(operand).map_or(operand, |args| &args[0]));
         let Some(label) = operands.iter().find_map(|operand| label_of(operand)) else { return Ok(comparison) };
+
+        // The comparison is one of `jsonb` only if each operand is `jsonb`, or a literal that can be read as such.
         let takes_array = matches!(comparison, Expr::ScalarFunction(_));
         let is_json_literal = |value: &ScalarValue| {
             let is_json = |text: &str| !takes_array && Json::parse(text).is_ok();
             value.is_null() || value.try_as_str().flatten().is_some_and(is_json)
         };
-        let is_nested = |operand: &&Expr| self.arrow_type(operand).is_some_and(|of| of.is_nested());
+        let is_nested = |operand: &&Expr| self.arrow_type(operand).is_some_and(|data_type| data_type.is_nested());
         let has_literals = operands.iter().any(|operand| operand.as_literal().is_some());
-        let fits = |operand: &&Expr| label_of(operand).is_some() || operand.as_literal().is_some_and(is_json_literal);
+        let is_jsonb =
+            |operand: &&Expr| label_of(operand).is_some() || operand.as_literal().is_some_and(is_json_literal);
         let is_json_array = |operand: &&Expr| {
             matches!(self.arrow_type(operand), Some(DataType::List(item)) if item.data_type().is_string())
                 && (label_of(operand).is_some() || operand.as_literal().is_some())
         };
-        let are_comparable = operands.iter().all(fits) && !(has_literals && operands.iter().any(is_nested));
+        let are_comparable = operands.iter().all(is_jsonb) && !(has_literals && operands.iter().any(is_nested));
         if !are_comparable && !operands.iter().all(is_json_array) {
             return Ok(comparison);
         }
+
         // A string field equals a literal with the same text, even if that text is also valid JSON, such as '10'.
         let is_quoted = |operand: &&Expr| {
-            operand.as_literal().and_then(|of| of.try_as_str()?).is_some_and(|text| text.trim_start().starts_with('"'))
+            operand
+                .as_literal()
+                .and_then(|literal| literal.try_as_str()?)
+                .is_some_and(|text| text.trim_start().starts_with('"'))
         };
         let is_string_field =
-            |operand: &&Expr| matches!(operand, Expr::ScalarFunction(of) if of.name() == "__json_string");
-        let as_strings = operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
-        let key = |operand: Expr| {
+            |operand: &&Expr| matches!(operand, Expr::ScalarFunction(call) if call.name() == "__json_string");
+        let compares_strings = operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
+        let to_key = |operand: Expr| {
             let field = compared_field(&operand).map(|args| call(json_field(), args.to_vec()));
             Ok(Transformed::yes(build_ordering_key(field.unwrap_or(operand), &label)))
         };
-        if !as_strings {
-            return comparison.map_children(key).data();
+        if !compares_strings {
+            return comparison.map_children(to_key).data();
         }
+
         // The wrapper keeps a second pass from rewriting this comparison again.
         let wrap = |operand: Expr| {
             Ok(Transformed::yes(if is_string_field(&&operand) { call(as_nullable(), vec![operand]) } else { operand }))
         };
-        let of_strings = comparison.clone().map_children(wrap).data()?;
-        when(of_strings.clone().is_not_null(), of_strings).otherwise(comparison.map_children(key).data()?)
+        let string_comparison = comparison.clone().map_children(wrap).data()?;
+        when(string_comparison.clone().is_not_null(), string_comparison)
+            .otherwise(comparison.map_children(to_key).data()?)
     }
 
     /// Provisionally plans `left - right` as the deletion of a `jsonb` key if `left` is text, because `jsonb` cannot
@@ -134,7 +143,8 @@ impl Coercer<'_> {
         // TDengine converts text to a number if the other operand is a number.
         let is_key = |key: &str| key.starts_with(char::is_alphabetic);
         let is_number = || {
-            self.context.tdengine_functions && !right.as_literal().and_then(|of| of.try_as_str()?).is_some_and(is_key)
+            self.context.tdengine_functions
+                && !right.as_literal().and_then(|literal| literal.try_as_str()?).is_some_and(is_key)
         };
         let [_, without, _] = json_operators();
         (is_text && !is_number()).then(|| call(without, vec![left.clone(), right.clone()]))
@@ -142,8 +152,8 @@ impl Coercer<'_> {
 
     /// Rewrites a call whose meaning depends on whether its first argument is JSON, such as a cast to numeric. Returns
     /// `None` if the call needs no rewriting.
-    pub(super) fn coerce_json_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
-        Ok(match (of.name(), of.args.as_slice()) {
+    pub(super) fn coerce_json_call(&self, function: &ScalarFunction) -> Result<Option<Expr>> {
+        Ok(match (function.name(), function.args.as_slice()) {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
                 Some(self.coerce_binary(left.clone(), Operator::Minus, right.clone())?)
             }
@@ -154,7 +164,7 @@ impl Coercer<'_> {
             ("pg_numeric", [value, modifiers @ ..]) if self.jsonb_label(value).is_some() => {
                 let number =
                     cast_jsonb(value.clone(), &ExprType { pg: PgType::NUMERIC, arrow: NumericShape::VARIABLE.arrow() });
-                Some(if modifiers.is_empty() { number } else { call(&of.func, [&[number], modifiers].concat()) })
+                Some(if modifiers.is_empty() { number } else { call(&function.func, [&[number], modifiers].concat()) })
             }
             _ => None,
         })
@@ -164,7 +174,7 @@ impl Coercer<'_> {
 /// Returns `j` and `'key'` if `operand` is one of the internal calls that stand for `j->'key'` inside a comparison.
 fn compared_field(operand: &Expr) -> Option<&[Expr]> {
     match operand {
-        Expr::ScalarFunction(of) if matches!(of.name(), "__json_string" | "__json_operand") => Some(&of.args),
+        Expr::ScalarFunction(call) if matches!(call.name(), "__json_string" | "__json_operand") => Some(&call.args),
         _ => None,
     }
 }

@@ -24,8 +24,8 @@ use sql_functions::pg::jsonb_extreme;
 use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
 use syntax::pgtype::PgType;
 
-fn is_interval(of: &DataType) -> bool {
-    matches!(of, DataType::Interval(_))
+fn is_interval(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_))
 }
 
 impl Coercer<'_> {
@@ -80,7 +80,7 @@ impl Coercer<'_> {
     pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
         let mut keys = Vec::with_capacity(order.len());
         for mut key in order {
-            if key.nulls_first == key.asc && self.arrow_type(&key.expr).is_some_and(|of| of.is_nested()) {
+            if key.nulls_first == key.asc && self.arrow_type(&key.expr).is_some_and(|data_type| data_type.is_nested()) {
                 keys.push(key.expr.clone().unalias().is_null().sort(!key.nulls_first, false));
                 key.nulls_first = !key.asc;
             }
@@ -91,12 +91,12 @@ impl Coercer<'_> {
 
     /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by normalized keys, so that
     /// values such as 24 hours and one day are equal.
-    pub(super) fn coerce_aggregate_keys(&self, mut of: AggregateFunction) -> AggregateFunction {
-        let params = &mut of.params;
+    pub(super) fn coerce_aggregate_keys(&self, mut call: AggregateFunction) -> AggregateFunction {
+        let params = &mut call.params;
         if !params.distinct {
             params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
         }
-        match (of.func.name(), params.args.as_mut_slice()) {
+        match (call.func.name(), params.args.as_mut_slice()) {
             ("__at_max" | "__at_min", [_, value, _]) => *value = self.sort_key(std::mem::take(value)),
             ("mode", [value]) if let Some(TextOrder::Enum(enum_type)) = self.text_order(value) => {
                 *value = attach_label(std::mem::take(value), TypeLabel::Enum(enum_type));
@@ -104,53 +104,55 @@ impl Coercer<'_> {
             // These two need no sorted input, so several calls can have different orders.
             ("nth_value", [_, position]) if super::as_integer_literal(position) == Some(1) => {
                 params.args.pop();
-                of.func = first_value_udaf();
+                call.func = first_value_udaf();
             }
             (name @ "string_agg", _) if !params.order_by.is_empty() => {
-                of.func = irreversible::find_function(name).unwrap_or(of.func);
+                call.func = irreversible::find_function(name).unwrap_or(call.func);
             }
             _ => {}
         }
-        let [arg] = params.args.as_slice() else { return of };
-        match of.func.name() {
+        let [arg] = params.args.as_slice() else { return call };
+        match call.func.name() {
             // Among intervals of equal length, the last one is returned.
             "min" | "max" if self.returns_interval(arg) || self.text_order(arg).is_some() => {
-                let asc = of.func.name() == "max";
+                let asc = call.func.name() == "max";
                 params.order_by = vec![Sort { expr: self.sort_key(arg.clone()), asc, nulls_first: true }];
                 params.distinct = false;
-                of.func = last_value_udaf();
+                call.func = last_value_udaf();
             }
             "count" if params.distinct => params.args = vec![self.sort_key(arg.clone())],
             _ => {}
         }
-        of
+        call
     }
 
     /// Makes `greatest`, `least` and `nullif` compare intervals and `jsonb` by value, so that 24 hours equal one day.
     /// Returns `None` for other functions or types.
-    pub(super) fn coerce_selection_call(&self, of: &ScalarFunction) -> Result<Option<Expr>> {
-        if !matches!(of.name(), "greatest" | "least" | "nullif") {
+    pub(super) fn coerce_selection_call(&self, selection: &ScalarFunction) -> Result<Option<Expr>> {
+        if !matches!(selection.name(), "greatest" | "least" | "nullif") {
             return Ok(None);
         }
-        let is_jsonb = of.args.iter().any(|arg| self.expr_type(arg).is_some_and(|of| of.pg == PgType::JSONB));
-        let compares_arrays = of.name() == "nullif" && of.args.iter().any(|arg| self.needs_normal_form(arg));
-        if !is_jsonb && !compares_arrays && !of.args.iter().any(|arg| self.returns_interval(arg)) {
+        let is_jsonb =
+            selection.args.iter().any(|arg| self.expr_type(arg).is_some_and(|arg_type| arg_type.pg == PgType::JSONB));
+        let compares_arrays =
+            selection.name() == "nullif" && selection.args.iter().any(|arg| self.needs_normal_form(arg));
+        if !is_jsonb && !compares_arrays && !selection.args.iter().any(|arg| self.returns_interval(arg)) {
             return Ok(None);
         }
-        let args = self.unify_exprs("", of.args.clone())?;
-        if of.name() != "nullif" {
-            let greatest = of.name() == "greatest";
+        let args = self.unify_exprs("", selection.args.clone())?;
+        if selection.name() != "nullif" {
+            let greatest = selection.name() == "greatest";
             return Ok(Some(if is_jsonb {
                 jsonb_extreme(greatest).call(args)
             } else {
                 call(&extreme_function(greatest), args)
             }));
         }
-        let [one, other] = args.as_slice() else { return Ok(None) };
-        let same = self.compare_elements(self.coerce_binary(one.clone(), Operator::Eq, other.clone())?)?;
-        let null = Expr::Literal(ScalarValue::try_from(self.arrow_type(one).unwrap_or(DataType::Null))?, None);
+        let [value, other] = args.as_slice() else { return Ok(None) };
+        let same = self.compare_elements(self.coerce_binary(value.clone(), Operator::Eq, other.clone())?)?;
+        let null = Expr::Literal(ScalarValue::try_from(self.arrow_type(value).unwrap_or(DataType::Null))?, None);
         let when = vec![(Box::new(same), Box::new(null))];
-        Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(one.clone())) })))
+        Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(value.clone())) })))
     }
 }
 
@@ -174,18 +176,25 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Distinct(Distinct::All(input)) => {
             (input, input.schema().columns().into_iter().map(Expr::Column).collect(), Vec::new())
         }
-        LogicalPlan::Aggregate(of) if !matches!(of.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
+        LogicalPlan::Aggregate(aggregate) if !matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
             // A repeated key appears only once in the schema.
-            (&of.input, grouping_set_to_exprlist(&of.group_expr)?.into_iter().cloned().collect(), of.aggr_expr.clone())
+            (
+                &aggregate.input,
+                grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect(),
+                aggregate.aggr_expr.clone(),
+            )
         }
         _ => return Ok(node),
     };
+
     let keys: Vec<_> = groups.iter().zip(schema.fields()).map(|(group, field)| group_key(group, field)).collect();
-    let keyed: Vec<usize> = (0..keys.len()).filter(|at| keys[*at].is_some()).collect();
-    if keyed.is_empty() {
+    let normalized_positions: Vec<usize> = (0..keys.len()).filter(|at| keys[*at].is_some()).collect();
+    if normalized_positions.is_empty() {
         return Ok(node);
     }
-    let first = |at: &usize| {
+
+    // For each normalized key, an extra aggregate keeps the first of its original values.
+    let first_value = |at: &usize| {
         let function = AggregateFunction::new_udf(
             first_value_udaf(),
             vec![groups[*at].clone().unalias()],
@@ -196,19 +205,21 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
         );
         Expr::AggregateFunction(function).alias(format!("__shown_{at}"))
     };
-    let shown = keyed.iter().map(first);
+    let shown = normalized_positions.iter().map(first_value);
     let aggregates: Vec<Expr> = aggregates.into_iter().chain(shown).collect();
-    let by = |(at, key): (usize, Option<Expr>)| {
+    let to_group_expr = |(at, key): (usize, Option<Expr>)| {
         key.map_or_else(|| groups[at].clone(), |key| key.alias(format!("__key_{at}")))
     };
-    let keys = keys.into_iter().enumerate().map(by).collect();
+    let keys = keys.into_iter().enumerate().map(to_group_expr).collect();
     let aggregate = Aggregate::try_new(Arc::clone(input), keys, aggregates)?;
+
+    // Restore the original columns. The extra aggregates follow all of them.
     let columns = schema.iter().enumerate().map(|(at, (qualifier, field))| {
-        let from = match keyed.iter().position(|place| *place == at) {
+        let source = match normalized_positions.iter().position(|place| *place == at) {
             Some(nth) => schema.fields().len() + nth,
             None => at,
         };
-        let column = Expr::Column(Column::from(aggregate.schema.qualified_field(from)));
+        let column = Expr::Column(Column::from(aggregate.schema.qualified_field(source)));
         let label =
             TypeLabel::from_field(field).or_else(|| is_padded(field).then_some(TypeLabel::Scalar(PgType::BPCHAR)));
         super::labels::with_label(column, label).alias_qualified(qualifier.cloned(), field.name())

@@ -48,7 +48,7 @@ impl Coercer<'_> {
     /// Coerces `x = ANY(array)`. It becomes `x IN (…)` if the array is constant and PostgreSQL can compare the types.
     pub(super) fn coerce_any(&self, call: ScalarFunction) -> Result<Expr> {
         let [expr, array] = call.args.as_slice() else { return self.coerce_arguments(call) };
-        if self.arrow_type(array).is_some_and(|of| list_ndims(&of) > 1) {
+        if self.arrow_type(array).is_some_and(|data_type| list_ndims(&data_type) > 1) {
             return Ok(call.func.call(vec![expr.clone(), flatten_function().call(vec![array.clone()])]));
         }
         if self.arrow_type(array).is_some_and(|array| self.needs_doubles(expr, &base_type(&array))) {
@@ -64,27 +64,36 @@ impl Coercer<'_> {
         {
             return Ok(self.rewrite(expr.clone().in_list(elements.args.clone(), false))?.data);
         }
-        let (Some(array), Some(of)) = (literal_value(array), self.expr_type(expr)) else {
+
+        // The rest applies only to a constant array.
+        let (Some(array), Some(operand_type)) = (literal_value(array), self.expr_type(expr)) else {
             return self.coerce_arguments(call);
         };
-        let (values, item): (ArrayRef, _) = match &array {
+        let (values, item_type): (ArrayRef, _) = match &array {
             _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),
             ScalarValue::Utf8(Some(text)) => (Arc::new(StringArray::from(parse_array(text)?)), ExprType::unknown()),
             ScalarValue::List(list) => (list.value(0), ExprType::from_arrow(list.value_type())),
             _ => return self.coerce_arguments(call),
         };
+
         // Numbers that are compared with a timestamp are ticks.
-        let time = matches!(of.arrow, DataType::Timestamp(_, Some(_)));
-        if is_oid_name(&of) || !time && common_type("", &[of.clone(), item.clone()]).is_err() {
-            return match (category(of.pg), category(item.pg)) {
-                ('S', 'N') | ('N', 'S') if !is_oid_name(&of) => Err(undefined_operator(&of, "=", &item)),
+        let is_time = matches!(operand_type.arrow, DataType::Timestamp(_, Some(_)));
+        if is_oid_name(&operand_type)
+            || !is_time && common_type("", &[operand_type.clone(), item_type.clone()]).is_err()
+        {
+            return match (category(operand_type.pg), category(item_type.pg)) {
+                ('S', 'N') | ('N', 'S') if !is_oid_name(&operand_type) => {
+                    Err(undefined_operator(&operand_type, "=", &item_type))
+                }
                 _ => self.coerce_arguments(call),
             };
         }
+
+        // A short array becomes an IN list, and a long one a set.
         if values.is_empty() {
             return Ok(Expr::Literal(ScalarValue::from(false), None));
         }
-        if values.len() <= SHORT_LIST_MAX || matches!(of.pg, PgType::JSONB | PgType::BPCHAR) {
+        if values.len() <= SHORT_LIST_MAX || matches!(operand_type.pg, PgType::JSONB | PgType::BPCHAR) {
             return match self
                 .ignore_padding(self.compare_jsonb(expr.clone().in_list(array_to_literals(&values)?, false))?)?
             {
@@ -92,8 +101,8 @@ impl Coercer<'_> {
                 other => Ok(other),
             };
         }
-        let own = self.arrow_type(expr).unwrap_or(DataType::Null);
-        match in_set_expr(expr, &own, &values)? {
+        let operand_type = self.arrow_type(expr).unwrap_or(DataType::Null);
+        match in_set_expr(expr, &operand_type, &values)? {
             Some(set) => Ok(set),
             None => self.convert_long_list(expr, &values),
         }
@@ -113,8 +122,8 @@ impl Coercer<'_> {
         for start in (0..values.len()).step_by(CHUNK_VALUES) {
             let piece = array_to_literals(&values.slice(start, CHUNK_VALUES.min(values.len() - start)))?;
             let Expr::InList(list) = self.unify_list(InList::new(Box::new(expr.clone()), piece, false))? else { break };
-            let of = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
-            let Some(read) = literals_to_array(&list.list, &of)? else { break };
+            let operand_type = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
+            let Some(read) = literals_to_array(&list.list, &operand_type)? else { break };
             if operand.get_or_insert_with(|| list.expr.clone()) != &list.expr {
                 break;
             }
@@ -123,8 +132,8 @@ impl Coercer<'_> {
         let read: Vec<&dyn Array> = pieces.iter().map(AsRef::as_ref).collect();
         let whole = read.iter().map(|piece| piece.len()).sum::<usize>() == values.len();
         if let (Some(operand), true) = (operand, whole) {
-            let of = self.arrow_type(&operand).unwrap_or(DataType::Null);
-            if let Some(set) = in_set_expr(&operand, &of, &concat(&read)?)? {
+            let operand_type = self.arrow_type(&operand).unwrap_or(DataType::Null);
+            if let Some(set) = in_set_expr(&operand, &operand_type, &concat(&read)?)? {
                 return Ok(set);
             }
         }
@@ -133,9 +142,9 @@ impl Coercer<'_> {
 
     /// Converts a long list to a set, if its values are literals of one type.
     fn list_to_set(&self, list: InList) -> Result<Expr> {
-        let of = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
-        let set = match literals_to_array(&list.list, &of)? {
-            Some(values) => in_set_expr(&list.expr, &of, &values)?,
+        let operand_type = self.arrow_type(&list.expr).unwrap_or(DataType::Null);
+        let set = match literals_to_array(&list.list, &operand_type)? {
+            Some(values) => in_set_expr(&list.expr, &operand_type, &values)?,
             None => None,
         };
         Ok(match set {
@@ -148,8 +157,11 @@ impl Coercer<'_> {
     /// Converts the operand and the members of `x IN (…)` to the type in which PostgreSQL compares them.
     fn unify_list(&self, list: InList) -> Result<Expr> {
         let InList { expr, list, negated } = list;
-        let rest = |expr, list| Ok(Expr::InList(InList { expr, list, negated }));
-        let Some(expr_type) = self.expr_type(&expr) else { return rest(expr, list) };
+        let to_in_list = |expr, list| Ok(Expr::InList(InList { expr, list, negated }));
+        let Some(expr_type) = self.expr_type(&expr) else { return to_in_list(expr, list) };
+
+        // A member that is more precise than the timestamp needs a comparison of its own. In a long list of literals,
+        // the members are reduced to exact ticks instead.
         if matches!(expr_type.arrow, DataType::Timestamp(_, Some(_))) {
             let list: Vec<Expr> =
                 list.into_iter().map(|item| self.coerce_time_operand(&expr, item)).collect::<Result<_>>()?;
@@ -160,43 +172,54 @@ impl Coercer<'_> {
                     return self.list_to_set(InList { expr, list, negated });
                 }
                 let (op, join) = if negated { (Operator::NotEq, Operator::And) } else { (Operator::Eq, Operator::Or) };
-                let each = list.into_iter().map(|item| self.compare_timestamps((*expr).clone(), op, item));
-                return Ok(each.reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
+                let comparisons = list.into_iter().map(|item| self.compare_timestamps((*expr).clone(), op, item));
+                return Ok(comparisons.reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
             }
-            return rest(expr, list);
+            return to_in_list(expr, list);
         }
+
         let Some(types) = list.iter().map(|item| self.expr_type(item)).collect::<Option<Vec<_>>>() else {
-            return rest(expr, list);
+            return to_in_list(expr, list);
         };
         // PostgreSQL looks for a common type only if there are several constants, and otherwise uses `=`.
-        if types.iter().all(|of| self.needs_doubles(&expr, &of.arrow))
+        if types.iter().all(|item_type| self.needs_doubles(&expr, &item_type.arrow))
             && !types.is_empty()
             && list.iter().filter(|item| !varies_by_row(item)).count() < 2
         {
             return self.unify_list(InList::new(Box::new(cast_to(*expr, DataType::Float64)), list, negated));
         }
-        let all: Vec<ExprType> = std::iter::once(expr_type.clone()).chain(types.iter().cloned()).collect();
-        let odd = |of: &ExprType| is_oid_name(of) || category(of.pg) == 'U';
-        if all.iter().any(odd) || all.iter().all(|of| of.arrow.is_integer() || of.arrow.is_null() && !of.is_unknown()) {
-            return rest(expr, list);
+
+        let operand_types: Vec<ExprType> = std::iter::once(expr_type.clone()).chain(types.iter().cloned()).collect();
+        let is_special = |expr_type: &ExprType| is_oid_name(expr_type) || category(expr_type.pg) == 'U';
+        if operand_types.iter().any(is_special)
+            || operand_types
+                .iter()
+                .all(|expr_type| expr_type.arrow.is_integer() || expr_type.arrow.is_null() && !expr_type.is_unknown())
+        {
+            return to_in_list(expr, list);
         }
-        let to = match common_type("", &all) {
+        let to = match common_type("", &operand_types) {
             Ok(to) => to,
             Err(_) => {
-                let wrong = types.iter().find(|of| !of.is_unknown() && category(of.pg) != category(expr_type.pg));
+                let wrong = types
+                    .iter()
+                    .find(|item_type| !item_type.is_unknown() && category(item_type.pg) != category(expr_type.pg));
                 let wrong = wrong.unwrap_or(&expr_type);
                 return Err(undefined_operator(&expr_type, if negated { "<>" } else { "=" }, wrong));
             }
         };
+
+        // Intervals are compared by their length, which only the comparison operators do.
         if matches!(to.arrow, DataType::Interval(_)) {
             let op = if negated { Operator::NotEq } else { Operator::Eq };
             let join = if negated { Operator::And } else { Operator::Or };
-            let each = list.into_iter().map(|item| self.coerce_binary((*expr).clone(), op, item));
-            let each = each.collect::<Result<Vec<_>>>()?;
-            return Ok(each.into_iter().reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
+            let comparisons = list.into_iter().map(|item| self.coerce_binary((*expr).clone(), op, item));
+            let comparisons = comparisons.collect::<Result<Vec<_>>>()?;
+            return Ok(comparisons.into_iter().reduce(|a, b| binary(a, join, b)).unwrap_or(*expr));
         }
-        let items = list.into_iter().zip(&types).map(|(item, of)| self.convert(item, of, &to));
-        rest(Box::new(self.convert(*expr, &expr_type, &to)?), items.collect::<Result<_>>()?)
+
+        let items = list.into_iter().zip(&types).map(|(item, item_type)| self.convert(item, item_type, &to));
+        to_in_list(Box::new(self.convert(*expr, &expr_type, &to)?), items.collect::<Result<_>>()?)
     }
 }
 
@@ -235,14 +258,14 @@ fn array_to_literals(values: &ArrayRef) -> Result<Vec<Expr>> {
     (0..values.len()).map(|at| Ok(Expr::Literal(ScalarValue::try_from_array(values, at)?, None))).collect()
 }
 
-/// Converts literals to an array of type `of`, or of bigint if `of` is an integer type. Returns `None` if a member is
+/// Converts literals to an array of `data_type`, or of bigint if that is an integer type. Returns `None` if a member is
 /// not such a literal.
-fn literals_to_array(list: &[Expr], of: &DataType) -> Result<Option<ArrayRef>> {
+fn literals_to_array(list: &[Expr], data_type: &DataType) -> Result<Option<ArrayRef>> {
     let value = |item: &Expr| match item {
         Expr::Literal(value, _) => Some(value.clone()),
         _ => None,
     };
-    if of.is_integer() {
+    if data_type.is_integer() {
         let number = |item: &Expr| match value(item)? {
             ScalarValue::Null => Some(None),
             ScalarValue::Int64(number) => Some(number),
@@ -255,11 +278,11 @@ fn literals_to_array(list: &[Expr], of: &DataType) -> Result<Option<ArrayRef>> {
         return Ok(numbers.map(|numbers| Arc::new(numbers) as ArrayRef));
     }
     let typed = |item: &Expr| match value(item)? {
-        ScalarValue::Null => ScalarValue::try_from(of).ok(),
-        value => (value.data_type() == *of).then_some(value),
+        ScalarValue::Null => ScalarValue::try_from(data_type).ok(),
+        value => (value.data_type() == *data_type).then_some(value),
     };
     match list.iter().map(typed).collect::<Option<Vec<_>>>() {
-        Some(values) if values.is_empty() => Ok(Some(new_empty_array(of))),
+        Some(values) if values.is_empty() => Ok(Some(new_empty_array(data_type))),
         Some(values) => ScalarValue::iter_to_array(values).map(Some),
         None => Ok(None),
     }

@@ -63,6 +63,6 @@ fn evaluate_integer(coercer: &Coercer<'_>, number: &Expr) -> Option<i64> {
 }
 
 fn find_precision(tick_nanos: i64) -> Precision {
-    let mut all = [Precision::Nano, Precision::Micro].into_iter();
-    all.find(|precision| precision.nanos_per_tick() == tick_nanos).unwrap_or(Precision::Milli)
+    let mut precisions = [Precision::Nano, Precision::Micro].into_iter();
+    precisions.find(|precision| precision.nanos_per_tick() == tick_nanos).unwrap_or(Precision::Milli)
 }

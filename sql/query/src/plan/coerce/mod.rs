@@ -104,32 +104,30 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     if let LogicalPlan::TableScan(scan) = &node {
         schema = scan.projected_schema.as_ref().clone();
     }
-    let limit = matches!(node, LogicalPlan::Limit(_));
-    let numbers = matches!(node, LogicalPlan::Projection(_));
-    let condition = match &node {
-        LogicalPlan::Filter(_) => Some("WHERE"),
-        LogicalPlan::Join(_) => Some("JOIN/ON"),
-        _ => None,
-    };
+
+    let is_limit = matches!(node, LogicalPlan::Limit(_));
+    let is_projection = matches!(node, LogicalPlan::Projection(_));
+    let is_filter = matches!(node, LogicalPlan::Filter(_));
     let rewriter = Coercer { schema: &schema, context };
     let names = NamePreserver::new(&node);
     let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
-        let expr = if limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
-        let expr = if numbers { expr.transform_data(narrow_integers)? } else { expr };
+        let expr = if is_limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
+        let expr = if is_projection { expr.transform_data(narrow_integers)? } else { expr };
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
-        let expr = match condition {
-            Some("WHERE") => {
-                Transformed::new_transformed(rewriter.coerce_to_boolean(expr.data, "WHERE")?, expr.transformed)
-            }
-            _ => expr,
+        let expr = if is_filter {
+            Transformed::new_transformed(rewriter.coerce_to_boolean(expr.data, "WHERE")?, expr.transformed)
+        } else {
+            expr
         };
         Ok(expr.update_data(|expr| name.restore(expr)))
     };
+
     // Each key of a grouping set has a name of its own.
     let mut node = node.rewrite_exprs(|expr| {
         if let Expr::GroupingSet(_) = expr { expr.map_children(&mut coerce_expr) } else { coerce_expr(expr) }
     })?;
+
     rewriter.replace_keys(&mut node.data);
     match &mut node.data {
         LogicalPlan::Sort(sort) => {
@@ -157,6 +155,7 @@ impl ExprPlanner for EarlyCoercion {
         if let Some(test) = (Coercer { schema, context: &self.0 }).plan_subnet_test(&raw) {
             return Ok(PlannerResult::Planned(test));
         }
+
         let op = match raw.op {
             BinaryOperator::Plus => Operator::Plus,
             BinaryOperator::Minus => Operator::Minus,
@@ -182,13 +181,14 @@ impl ExprPlanner for EarlyCoercion {
             _ => return Ok(PlannerResult::Original(raw)),
         };
         let rewriter = Coercer { schema, context: &self.0 };
+
         // Array concatenation is left to DataFusion.
-        let list = |expr: &Expr| matches!(rewriter.arrow_type(expr), Some(DataType::List(_)));
-        if op == Operator::StringConcat && (list(&raw.left) || list(&raw.right)) {
+        let is_array = |expr: &Expr| matches!(rewriter.arrow_type(expr), Some(DataType::List(_)));
+        if op == Operator::StringConcat && (is_array(&raw.left) || is_array(&raw.right)) {
             // An untyped NULL counts as an array here, and concatenating a NULL array changes nothing.
-            let null = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Null, _));
-            if null(&raw.left) || null(&raw.right) {
-                return Ok(PlannerResult::Planned(if null(&raw.left) { raw.right } else { raw.left }));
+            let is_null = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Null, _));
+            if is_null(&raw.left) || is_null(&raw.right) {
+                return Ok(PlannerResult::Planned(if is_null(&raw.left) { raw.right } else { raw.left }));
             }
             let left = rewriter.parse_array_literal(raw.left, &raw.right)?;
             let right = rewriter.parse_array_literal(raw.right, &left)?;
@@ -196,10 +196,12 @@ impl ExprPlanner for EarlyCoercion {
             let right = rewriter.number_as_array(right, &left);
             return Ok(PlannerResult::Original(RawBinaryExpr { op: raw.op, left, right }));
         }
+
         if op == Operator::StringConcat {
             let [left, right] = [raw.left, raw.right].map(|operand| rewriter.print_branches(operand));
             return Ok(PlannerResult::Planned(rewriter.coerce_binary(left, op, right)?));
         }
+
         if op == Operator::Minus
             && let Some(deferred) = rewriter.defer_subtraction(&raw.left, &raw.right)
         {
@@ -208,6 +210,7 @@ impl ExprPlanner for EarlyCoercion {
         if let Some(deferred) = provisional_times::defer_time_operator(&rewriter, &raw.left, op, &raw.right) {
             return Ok(PlannerResult::Planned(deferred));
         }
+
         // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
         // this to [`coerce`], which sees the final types.
         if rewriter.casts_numbers(&raw.left, op, &raw.right) {
@@ -274,6 +277,8 @@ struct Coercer<'a> {
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
         expr.transform_up(|expr| {
+            // These rewrites depend on the types of the operands. They come first, because they can change the kind of
+            // the expression.
             let expr = self.compare_by_keys(reveal_strings(expr))?;
             let expr = self.canonicalize_operands(self.decode_hex_operands(expr)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
@@ -323,17 +328,21 @@ impl Coercer<'_> {
                 }
                 other => Transformed::no(other),
             };
+
             coerced.map_data(|expr| self.compare_elements(expr))
         })
     }
 
     fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {
         let argument = call.args.pop().unwrap_or_default();
-        match self.expr_type(&argument).filter(|own| own.arrow.is_floating() || own.arrow.is_decimal()) {
-            Some(own) => Err(sql_context::error::to_datafusion(model::error!(
+        match self
+            .expr_type(&argument)
+            .filter(|argument_type| argument_type.arrow.is_floating() || argument_type.arrow.is_decimal())
+        {
+            Some(argument_type) => Err(sql_context::error::to_datafusion(model::error!(
                 UndefinedFunction,
                 "the function takes an integer, not {}: add a cast",
-                own.name()
+                argument_type.name()
             ))),
             None => Ok(argument),
         }
@@ -344,7 +353,7 @@ impl Coercer<'_> {
         let Expr::Case(case) = &mut expr else { return expr };
         let results: Vec<_> = case.when_then_expr.iter_mut().map(|(_, then)| then).chain(&mut case.else_expr).collect();
         if results.iter().any(|result| result.as_literal().is_some())
-            && results.iter().all(|result| self.arrow_type(result).is_some_and(|own| own.is_decimal()))
+            && results.iter().all(|result| self.arrow_type(result).is_some_and(|data_type| data_type.is_decimal()))
         {
             for result in results {
                 **result = sql_functions::pg::conversion(std::mem::take(&mut **result), PgType::TEXT, DataType::Utf8);
@@ -428,20 +437,21 @@ impl Coercer<'_> {
         if let Some(answer) = inquire_about_type(self, &call) {
             return Ok(answer);
         }
-        if let Some(read) = self.coerce_json_call(&call)?.or_else(|| self.cast_constant_numeric(&call)) {
-            return Ok(read);
+        if let Some(coerced) = self.coerce_json_call(&call)?.or_else(|| self.cast_constant_numeric(&call)) {
+            return Ok(coerced);
         }
+
         if call.name() == "pg_signed"
-            && let [of] = call.args.as_slice()
-            && let Some(typed) = self.expr_type(of)
+            && let [argument] = call.args.as_slice()
+            && let Some(argument_type) = self.expr_type(argument)
         {
-            return Ok(self.to_signed(of.clone(), &typed));
+            return Ok(self.to_signed(argument.clone(), &argument_type));
         }
         if call.name() == "abs"
-            && let [of] = call.args.as_slice()
-            && self.arrow_type(of) == Some(DataType::Int8)
+            && let [argument] = call.args.as_slice()
+            && self.arrow_type(argument) == Some(DataType::Int8)
         {
-            let args = vec![cast_to(of.clone(), DataType::Int16)];
+            let args = vec![cast_to(argument.clone(), DataType::Int16)];
             return self.coerce_arguments(ScalarFunction { func: call.func, args });
         }
         if call.name() == AS_NULLABLE
@@ -450,6 +460,7 @@ impl Coercer<'_> {
         {
             return Ok(Expr::ScalarFunction(inner.clone()));
         }
+
         if matches!(call.name(), "pg_subscript" | "pg_slice" | "array_element") {
             return self.coerce_subscript(call);
         }
@@ -468,9 +479,11 @@ impl Coercer<'_> {
         if let Some(period) = periods::coerce_period_call(self, &call)? {
             return Ok(period);
         }
-        if let Some(chosen) = self.coerce_selection_call(&call)? {
-            return Ok(chosen);
+        if let Some(selection) = self.coerce_selection_call(&call)? {
+            return Ok(selection);
         }
+
+        // A call may stand for an operator, or for a chain of operators.
         let steps = match chain::steps_of(&call) {
             Some(steps) => steps,
             None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],
@@ -523,16 +536,20 @@ fn may_appear_non_null(query: &Subquery) -> bool {
 /// Returns whether column `at` of a plan may be a computed value, which simplification could prove to be non-null.
 fn is_computed(plan: &LogicalPlan, at: usize) -> bool {
     match plan {
-        LogicalPlan::Projection(of) => match of.expr.get(at).map(|expr| expr.clone().unalias_nested().data) {
-            Some(Expr::Column(column)) => {
-                of.input.schema().maybe_index_of_column(&column).is_none_or(|at| is_computed(&of.input, at))
+        LogicalPlan::Projection(projection) => {
+            match projection.expr.get(at).map(|expr| expr.clone().unalias_nested().data) {
+                Some(Expr::Column(column)) => projection
+                    .input
+                    .schema()
+                    .maybe_index_of_column(&column)
+                    .is_none_or(|at| is_computed(&projection.input, at)),
+                _ => true,
             }
-            _ => true,
-        },
+        }
         LogicalPlan::SubqueryAlias(_) | LogicalPlan::Limit(_) | LogicalPlan::Sort(_) | LogicalPlan::Filter(_) => {
             is_computed(plan.inputs()[0], at)
         }
-        LogicalPlan::Aggregate(of) => !of.group_expr.is_empty(),
+        LogicalPlan::Aggregate(aggregate) => !aggregate.group_expr.is_empty(),
         LogicalPlan::TableScan(_) => false,
         _ => true,
     }

@@ -67,13 +67,15 @@ impl Coercer<'_> {
 
     /// Makes an expression compare sort keys if it orders such values.
     pub(super) fn compare_by_keys(&self, expr: Expr) -> Result<Expr> {
-        let mut found = None;
+        let mut text_order = None;
         expr.apply_children(|operand| {
-            found = found.take().or_else(|| self.text_order(operand));
+            text_order = text_order.take().or_else(|| self.text_order(operand));
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let Some(order) = found else { return Ok(expr) };
-        let by_key = |expr: Expr| expr.map_children(|operand| Ok(Transformed::yes(order.encode_key(operand)))).data();
+        let Some(order) = text_order else { return Ok(expr) };
+
+        let with_keys =
+            |expr: Expr| expr.map_children(|operand| Ok(Transformed::yes(order.encode_key(operand)))).data();
         let has_order = |value: Option<&Expr>| value.is_some_and(|value| self.text_order(value).is_some());
         let is_ordering = |argument: &Expr| {
             matches!(argument.as_literal().and_then(|text| text.try_as_str()?), Some("<" | "<=" | ">" | ">="))
@@ -85,23 +87,25 @@ impl Coercer<'_> {
                     .is_some_and(|known| !known.is_unknown() && known.pg != syntax::pgtype::PgType::INET)
                 && value.as_literal().is_none()
         };
+
+        // Each case either returns its result, or names a use that is not supported.
         let refused = match &expr {
             Expr::BinaryExpr(binary)
                 if matches!(binary.op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq) =>
             {
-                return by_key(expr);
+                return with_keys(expr);
             }
-            Expr::Between(_) => return by_key(expr),
+            Expr::Between(_) => return with_keys(expr),
             // A text can spell the same address in another way.
             other
                 if matches!(order, TextOrder::Inet)
                     && compares_operands(other)
                     && any_operand(other, is_other_text)? =>
             {
-                return by_key(expr);
+                return with_keys(expr);
             }
             Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least") => {
-                return Ok(order.decode_key(by_key(expr)?));
+                return Ok(order.decode_key(with_keys(expr)?));
             }
             Expr::ScalarFunction(call) if call.name() == "pg_any" && call.args.iter().any(is_ordering) => {
                 "ANY or ALL with this operator"
@@ -124,6 +128,7 @@ impl Coercer<'_> {
             other if compares_operands(other) => return check_literals(other, &order).map(|_| expr),
             _ => return Ok(expr),
         };
+
         let name = match &order {
             TextOrder::Enum(enum_type) => format!("enum {}", enum_type.name),
             TextOrder::Inet => "inet".to_owned(),

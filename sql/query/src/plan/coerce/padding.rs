@@ -93,9 +93,9 @@ impl Coercer<'_> {
         expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data()
     }
 
-    /// Converts an operand of type `of` for a comparison in which one side is a CHAR(n).
-    pub(super) fn char_operand(&self, operand: Expr, of: &ExprType) -> Expr {
-        let is_char = of.pg == PgType::BPCHAR && !matches!(operand, Expr::Placeholder(_));
+    /// Converts an operand for a comparison in which one side is a CHAR(n).
+    pub(super) fn char_operand(&self, operand: Expr, operand_type: &ExprType) -> Expr {
+        let is_char = operand_type.pg == PgType::BPCHAR && !matches!(operand, Expr::Placeholder(_));
         if is_char { text_function().call(vec![operand]) } else { self.trim_operand(operand) }
     }
 
@@ -103,9 +103,11 @@ impl Coercer<'_> {
     fn trim_operand(&self, operand: Expr) -> Expr {
         match operand {
             Expr::Literal(ScalarValue::Utf8(Some(text)), None) => lit(text.trim_end_matches(' ')),
-            Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|of| of.is_string()) => unpad(operand),
+            Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|data_type| data_type.is_string()) => {
+                unpad(operand)
+            }
             _ if self.context.postgres_values
-                && self.expr_type(&operand).is_some_and(|of| of.pg == PgType::VARCHAR) =>
+                && self.expr_type(&operand).is_some_and(|operand_type| operand_type.pg == PgType::VARCHAR) =>
             {
                 unpad(operand)
             }

@@ -22,11 +22,13 @@ pub(super) fn plan_range_operator(coercer: &Coercer<'_>, raw: &RawBinaryExpr) ->
     let (Some(left_type), Some(right_type)) = (coercer.expr_type(&raw.left), coercer.expr_type(&raw.right)) else {
         return Ok(None);
     };
-    let Some(constructor) = [&left_type, &right_type].iter().find_map(|own| find_range_constructor(&own.arrow)) else {
+    let Some(constructor) =
+        [&left_type, &right_type].iter().find_map(|operand_type| find_range_constructor(&operand_type.arrow))
+    else {
         return Ok(None);
     };
-    let [left, right] = [(&raw.left, &left_type), (&raw.right, &right_type)].map(|(operand, own)| {
-        if own.is_unknown() || own.arrow.is_string() {
+    let [left, right] = [(&raw.left, &left_type), (&raw.right, &right_type)].map(|(operand, operand_type)| {
+        if operand_type.is_unknown() || operand_type.arrow.is_string() {
             constructor.call(vec![operand.clone()])
         } else {
             operand.clone()
@@ -38,7 +40,7 @@ pub(super) fn plan_range_operator(coercer: &Coercer<'_>, raw: &RawBinaryExpr) ->
         _ => (INTERSECTS, left, right),
     };
 
-    let range_type = coercer.arrow_type(&range).filter(|own| bound_type(own).is_some());
+    let range_type = coercer.arrow_type(&range).filter(|data_type| bound_type(data_type).is_some());
     let other_type = coercer.arrow_type(&other);
     let is_time = function == CONTAINS && matches!(other_type, Some(DataType::Timestamp(..) | DataType::Date32));
     if range_type.is_none() || !is_time && other_type != range_type {
@@ -64,7 +66,7 @@ pub(super) fn coerce_period_call(coercer: &Coercer<'_>, call: &ScalarFunction) -
             [&bounds, brackets].concat()
         }
         (name @ ("__range_lower" | "__range_upper"), [value])
-            if coercer.arrow_type(value).is_none_or(|own| bound_type(&own).is_none()) =>
+            if coercer.arrow_type(value).is_none_or(|data_type| bound_type(&data_type).is_none()) =>
         {
             let function = if name == "__range_lower" { lower() } else { upper() };
             return coercer.coerce_arguments(ScalarFunction::new_udf(function, call.args.clone())).map(Some);
@@ -88,12 +90,14 @@ fn convert_to_bound(coercer: &Coercer<'_>, time: &Expr, range: &Expr) -> Result<
 /// Gives the starts and ends of OVERLAPS one type. An interval in the place of an end is added to its start.
 fn unify_periods(coercer: &Coercer<'_>, mut times: Vec<Expr>) -> Result<Vec<Expr>> {
     let types: Vec<_> = times.iter().map(|time| coercer.expr_type(time).unwrap_or_else(ExprType::unknown)).collect();
-    let is_length = |own: &ExprType| own.pg == PgType::INTERVAL;
-    if let Some(wrong) = types.iter().find(|own| !own.is_unknown() && !own.arrow.is_temporal()) {
+    let is_length = |operand_type: &ExprType| operand_type.pg == PgType::INTERVAL;
+    if let Some(wrong) =
+        types.iter().find(|operand_type| !operand_type.is_unknown() && !operand_type.arrow.is_temporal())
+    {
         return Err(undefined_operator(wrong, "OVERLAPS", wrong));
     }
 
-    let known = types.iter().find(|own| !own.is_unknown() && !is_length(own)).cloned();
+    let known = types.iter().find(|operand_type| !operand_type.is_unknown() && !is_length(operand_type)).cloned();
     let known = known.unwrap_or_else(|| ExprType::from_arrow(PgType::TIMESTAMPTZ.arrow()));
     for start in [0, 2] {
         if types[start].is_unknown() {

@@ -27,29 +27,36 @@ use syntax::pgvalue::numeric::NumericShape;
 /// Coerces both terms of a recursive query to the column types of the non-recursive term.
 pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContext) -> Result<LogicalPlan> {
     let RecursiveQuery { name, static_term, recursive_term, is_distinct, .. } = query;
-    let planned = Arc::clone(static_term.schema());
+
+    // The non-recursive term determines the column types.
+    let planned_schema = Arc::clone(static_term.schema());
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
     let resolved: Vec<ExprType> = column_types(&first).iter().map(choose_column_type).collect();
     // Only the labels of scalar types are part of an `ExprType`.
     let find_label =
-        |field: &Arc<Field>| TypeLabel::from_field(field).filter(|own| !matches!(own, TypeLabel::Scalar(_)));
+        |field: &Arc<Field>| TypeLabel::from_field(field).filter(|label| !matches!(label, TypeLabel::Scalar(_)));
     let labels: Vec<_> = first.schema().fields().iter().map(find_label).collect();
     let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved, &labels)?;
-    let work = work_schema(&first);
-    let second = remove_outdated_casts(Arc::unwrap_or_clone(recursive_term), &planned, &resolved);
+
+    // The recursive term was planned before that, so its work table must be given the final types.
+    let work_table_schema = work_schema(&first);
+    let second = remove_outdated_casts(Arc::unwrap_or_clone(recursive_term), &planned_schema, &resolved);
     let second = second.rewrite_nodes_down(|node| match node {
         LogicalPlan::TableScan(scan) if is_work_table(&scan) && scan.table_name.table() == name => {
-            let table = provider_as_source(Arc::new(CteWorkTable::new(&name, Arc::clone(&work))));
+            let table = provider_as_source(Arc::new(CteWorkTable::new(&name, Arc::clone(&work_table_schema))));
             let scan = LogicalPlanBuilder::scan(scan.table_name, table, None)?.build()?;
             Ok(Transformed::new(scan, true, TreeNodeRecursion::Jump))
         }
         other => Ok(Transformed::no(other)),
     })?;
     let second = super::coerce(second.data, context)?;
-    for (at, (have, got)) in resolved.iter().zip(column_types(&second)).enumerate() {
-        let overall = common_type("UNION", &[have.clone(), got.clone()]).map_err(|(error, _)| to_datafusion(error))?;
-        if overall.pg != have.pg {
-            let have = have.name();
+
+    // As in PostgreSQL, the recursive term must not change the type of a column.
+    for (at, (expected, actual)) in resolved.iter().zip(column_types(&second)).enumerate() {
+        let overall =
+            common_type("UNION", &[expected.clone(), actual.clone()]).map_err(|(error, _)| to_datafusion(error))?;
+        if overall.pg != expected.pg {
+            let have = expected.name();
             let got = overall.name();
             let at = at + 1;
             let error = error!(
@@ -61,6 +68,7 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
             ));
         }
     }
+
     let second = strip_metadata(convert_columns(second, &resolved, context)?, &resolved, &labels)?;
     let query = RecursiveQuery::try_new(name, Arc::new(first), Arc::new(second), is_distinct)?;
     Ok(LogicalPlan::RecursiveQuery(query))
@@ -87,9 +95,9 @@ fn work_schema(first: &LogicalPlan) -> SchemaRef {
 /// Adds a projection that removes all column metadata except the type. DataFusion requires the recursive and the
 /// non-recursive term of a CTE to have the same schema.
 fn strip_metadata(plan: LogicalPlan, types: &[ExprType], labels: &[Option<TypeLabel>]) -> Result<LogicalPlan> {
-    let exprs = plan.schema().iter().zip(types).zip(labels).map(|(((relation, field), own), label)| {
+    let exprs = plan.schema().iter().zip(types).zip(labels).map(|(((relation, field), column_type), label)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-        with_label(conversion(column, own.pg, own.arrow.clone()), label.clone())
+        with_label(conversion(column, column_type.pg, column_type.arrow.clone()), label.clone())
             .alias_qualified(relation.cloned(), field.name())
     });
     let exprs = exprs.collect::<Vec<_>>();

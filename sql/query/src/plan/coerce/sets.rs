@@ -98,8 +98,8 @@ fn widen_for_literals(to: ExprType, literals: Option<NumericShape>) -> ExprType 
 
 /// Returns the precision and scale of column `at` of `plan`, if it is a quoted literal that holds a number.
 fn literal_shape(plan: &LogicalPlan, at: usize) -> Option<NumericShape> {
-    let LogicalPlan::Projection(of) = plan else { return None };
-    let mut expr = of.expr.get(at)?;
+    let LogicalPlan::Projection(projection) = plan else { return None };
+    let mut expr = projection.expr.get(at)?;
     while let Expr::Alias(alias) = expr {
         expr = &alias.expr;
     }
@@ -216,23 +216,27 @@ pub(super) fn coerce_values(values: Values, context: &PlanContext) -> Result<Log
         });
         rows.push(row.collect::<Result<Vec<_>>>()?);
     }
+
     let mut fields = Vec::with_capacity(schema.fields().len());
     for (at, old) in schema.fields().iter().enumerate() {
         let column: Vec<Expr> = rows.iter().map(|row| row[at].clone()).collect();
         let column = rewriter.coerce_values_column(column, at)?;
+        // The column has the type of its first typed value. It keeps a PostgreSQL type only if all its values agree on
+        // one.
         let first = column.iter().find_map(|expr| {
             let field = expr.to_field(&empty).ok()?.1;
             (!field.data_type().is_null()).then_some(field)
         });
-        let all_same = |key: &str| {
-            let of = |expr: &Expr| expr.to_field(&empty).ok().and_then(|(_, field)| field.metadata().get(key).cloned());
-            let mut values = column.iter().map(of);
+        let common_metadata = |key: &str| {
+            let read_metadata =
+                |expr: &Expr| expr.to_field(&empty).ok().and_then(|(_, field)| field.metadata().get(key).cloned());
+            let mut values = column.iter().map(read_metadata);
             let first = values.next().flatten();
             first.filter(|first| values.all(|other| other.as_ref() == Some(first)))
         };
         let data_type = first.map_or(DataType::Null, |field| field.data_type().clone());
         let mut field = Field::new(old.name(), data_type, true);
-        if let Some(oid) = all_same(PG_OID) {
+        if let Some(oid) = common_metadata(PG_OID) {
             field = field.with_metadata([(PG_OID.to_owned(), oid)].into());
         }
         fields.push((None, Arc::new(field)));
@@ -240,6 +244,7 @@ pub(super) fn coerce_values(values: Values, context: &PlanContext) -> Result<Log
             row[at] = expr;
         }
     }
+
     if rows.iter().flatten().any(has_subquery) {
         return values_to_union(rows, &fields);
     }
@@ -255,11 +260,12 @@ fn has_subquery(expr: &Expr) -> bool {
 /// Rewrites a VALUES list that contains subqueries as a union with one SELECT per row. DataFusion would otherwise
 /// evaluate the list before its subqueries have run.
 fn values_to_union(rows: Vec<Vec<Expr>>, fields: &[(Option<TableReference>, FieldRef)]) -> Result<LogicalPlan> {
-    let one = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
-    let one = Arc::new(one);
+    let one_row =
+        LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::new(DFSchema::empty()) });
+    let one_row = Arc::new(one_row);
     let row = |row: Vec<Expr>| {
         let named = row.into_iter().zip(fields).map(|(expr, (_, field))| expr.alias(field.name()));
-        Projection::try_new(named.collect(), Arc::clone(&one)).map(|row| Arc::new(LogicalPlan::Projection(row)))
+        Projection::try_new(named.collect(), Arc::clone(&one_row)).map(|row| Arc::new(LogicalPlan::Projection(row)))
     };
     let mut rows = rows.into_iter().map(row).collect::<Result<Vec<_>>>()?;
     match rows.len() {
@@ -303,12 +309,12 @@ pub(super) fn remove_marker(expr: Expr) -> Expr {
 
 impl Coercer<'_> {
     fn coerce_values_column(&self, column: Vec<Expr>, at: usize) -> Result<Vec<Expr>> {
-        let all = self.unify_exprs("VALUES", column).map_err(|fault| with_error_column(fault, at))?;
+        let unified = self.unify_exprs("VALUES", column).map_err(|fault| with_error_column(fault, at))?;
         // The rows become one Arrow array, so all text must have the same layout.
         let in_one_layout = |expr: Expr| match self.arrow_type(&expr) {
             Some(DataType::Utf8View | DataType::LargeUtf8) => super::cast_to(expr, DataType::Utf8),
             _ => expr,
         };
-        Ok(all.into_iter().map(in_one_layout).collect())
+        Ok(unified.into_iter().map(in_one_layout).collect())
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn common_time_type(left: &ExprType, right: &ExprType) -> Option<Expr
 pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
     match (expr, arrow) {
         (Expr::Literal(value, _), DataType::Timestamp(unit, _)) => {
-            matches!(value.data_type(), DataType::Timestamp(own, _) if unit_nanos(own) < unit_nanos(*unit))
+            matches!(value.data_type(), DataType::Timestamp(given, _) if unit_nanos(given) < unit_nanos(*unit))
         }
         _ => false,
     }
@@ -60,9 +60,9 @@ pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
 ///
 /// Casting `value` would truncate it, and casting `expr` would hide the predicate from the scan.
 pub(super) fn compare_in_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {
-    let DataType::Timestamp(own, Some(zone)) = value.data_type() else { return None };
+    let DataType::Timestamp(literal_unit, Some(zone)) = value.data_type() else { return None };
     let tick = i128::from(unit_nanos(unit));
-    if i128::from(unit_nanos(own)) >= tick {
+    if i128::from(unit_nanos(literal_unit)) >= tick {
         return None;
     }
     let nanos = instant_nanos(value)?;

@@ -91,17 +91,17 @@ fn scale_of_columns(exprs: &[Expr], types: &[ExprType], to: &ExprType) -> Option
         return None;
     }
     let literal = |expr: &Expr| matches!(expr, Expr::Literal(..));
-    let columns = exprs.iter().zip(types).filter(|(expr, of)| of.arrow.is_decimal() && !literal(expr));
-    let mut shapes = columns.filter_map(|(_, of)| NumericShape::from_arrow(&of.arrow));
-    let first = shapes.next().filter(|of| of.display == DisplayScale::Fixed)?;
-    if !shapes.all(|of| of.display == DisplayScale::Fixed && of.scale == first.scale) {
+    let columns = exprs.iter().zip(types).filter(|(expr, expr_type)| expr_type.arrow.is_decimal() && !literal(expr));
+    let mut shapes = columns.filter_map(|(_, expr_type)| NumericShape::from_arrow(&expr_type.arrow));
+    let first = shapes.next().filter(|shape| shape.display == DisplayScale::Fixed)?;
+    if !shapes.all(|shape| shape.display == DisplayScale::Fixed && shape.scale == first.scale) {
         return None;
     }
-    let all = || types.iter().filter_map(|of| NumericShape::from_arrow(&of.arrow));
-    if all().any(|of| of.scale > first.scale) {
+    let all_shapes = || types.iter().filter_map(|expr_type| NumericShape::from_arrow(&expr_type.arrow));
+    if all_shapes().any(|shape| shape.scale > first.scale) {
         return None;
     }
-    let whole = all().map(|of| of.int_digits).max()?;
+    let whole = all_shapes().map(|shape| shape.int_digits).max()?;
     Some(NumericShape::fixed(whole, first.scale).arrow())
 }
 
@@ -112,11 +112,14 @@ impl Coercer<'_> {
         let Some((Parameter::Text, first)) = signature.and_then(|signature| signature.bind(args).next()) else {
             return Ok(());
         };
-        let Some(of) = self.expr_type(first).filter(|of| !of.is_unknown()) else { return Ok(()) };
-        if !matches!(category(of.pg), 'N' | 'B' | 'D' | 'T') {
+        let Some(first_type) = self.expr_type(first).filter(|first_type| !first_type.is_unknown()) else {
+            return Ok(());
+        };
+        if !matches!(category(first_type.pg), 'N' | 'B' | 'D' | 'T') {
             return Ok(());
         }
-        let types = args.iter().map(|arg| self.expr_type(arg).map_or_else(|| "unknown".to_owned(), |of| of.name()));
+        let types =
+            args.iter().map(|arg| self.expr_type(arg).map_or_else(|| "unknown".to_owned(), |arg_type| arg_type.name()));
         let types: Vec<String> = types.collect();
         let error = error!(UndefinedFunction, "function {name}({}) does not exist", types.join(", "));
         Err(to_datafusion(error.with_hint(
@@ -133,11 +136,11 @@ impl Coercer<'_> {
             _ => return Ok(args),
         };
         let types: Vec<Option<ExprType>> = args.iter().skip(first).take(2).map(|arg| self.expr_type(arg)).collect();
-        let times = types.iter().flatten().find(|of| matches!(of.arrow, DataType::Timestamp(..))).cloned();
+        let times = types.iter().flatten().find(|arg_type| matches!(arg_type.arrow, DataType::Timestamp(..))).cloned();
         let times = times.unwrap_or_else(|| ExprType::from_arrow(PgType::TIMESTAMPTZ.arrow()));
-        for (arg, of) in args.iter_mut().skip(first).zip(types) {
-            if let Some(of) = of.filter(ExprType::is_unknown) {
-                *arg = self.convert(std::mem::take(arg), &of, &times)?;
+        for (arg, arg_type) in args.iter_mut().skip(first).zip(types) {
+            if let Some(arg_type) = arg_type.filter(ExprType::is_unknown) {
+                *arg = self.convert(std::mem::take(arg), &arg_type, &times)?;
             }
         }
         Ok(args)
@@ -146,9 +149,9 @@ impl Coercer<'_> {
     /// Parses a literal first argument as a bytea, rather than using the bytes of its text.
     fn coerce_bytea_argument(&self, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
         if let Some(first @ Expr::Literal(..)) = args.first_mut()
-            && let Some(of) = self.expr_type(first).filter(ExprType::is_unknown)
+            && let Some(arg_type) = self.expr_type(first).filter(ExprType::is_unknown)
         {
-            *first = self.convert(std::mem::take(first), &of, &ExprType::from_arrow(PgType::BYTEA.arrow()))?;
+            *first = self.convert(std::mem::take(first), &arg_type, &ExprType::from_arrow(PgType::BYTEA.arrow()))?;
         }
         Ok(args)
     }
@@ -172,16 +175,16 @@ impl Coercer<'_> {
         let mut exprs = exprs;
         if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(ExprType::is_unknown) {
             // Each literal has its own scale, which the common type must be able to hold.
-            for (expr, of) in exprs.iter_mut().zip(&mut types).filter(|(_, of)| of.is_unknown()) {
-                *expr = self.convert(std::mem::take(expr), of, &to)?;
-                *of = self.expr_type(expr).unwrap_or_else(ExprType::unknown);
+            for (expr, expr_type) in exprs.iter_mut().zip(&mut types).filter(|(_, expr_type)| expr_type.is_unknown()) {
+                *expr = self.convert(std::mem::take(expr), expr_type, &to)?;
+                *expr_type = self.expr_type(expr).unwrap_or_else(ExprType::unknown);
             }
             to = common_type(construct, &types).map_err(fault)?;
         }
         if let Some(arrow) = scale_of_columns(&exprs, &types, &to) {
             to.arrow = arrow;
         }
-        exprs.into_iter().zip(&types).map(|(expr, of)| self.convert(expr, of, &to)).collect()
+        exprs.into_iter().zip(&types).map(|(expr, expr_type)| self.convert(expr, expr_type, &to)).collect()
     }
 
     /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric or a CHAR(n).
@@ -192,10 +195,10 @@ impl Coercer<'_> {
             {
                 (*left, *right) = (*equal.left, *equal.right);
             }
-            if [&*left, &*right]
-                .iter()
-                .any(|key| self.arrow_type(key).is_some_and(|of| of.is_decimal() || matches!(of, DataType::Time64(_))))
-                && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
+            if [&*left, &*right].iter().any(|key| {
+                self.arrow_type(key)
+                    .is_some_and(|data_type| data_type.is_decimal() || matches!(data_type, DataType::Time64(_)))
+            }) && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
             {
                 (*left, *right) = (*equal.left, *equal.right);
             }
@@ -218,7 +221,9 @@ impl Coercer<'_> {
             return Ok(());
         }
         let name = shift.fun.name();
-        if let Some(offset) = self.expr_type(offset).filter(|of| !of.is_unknown() && !of.arrow.is_integer()) {
+        if let Some(offset) =
+            self.expr_type(offset).filter(|offset_type| !offset_type.is_unknown() && !offset_type.arrow.is_integer())
+        {
             return Err(to_datafusion(error!(
                 UndefinedFunction,
                 "offset of {name} must be an integer, not {}",
@@ -240,15 +245,15 @@ impl Coercer<'_> {
         let (mut whens, thens): (Vec<Expr>, Vec<Expr>) = when_then_expr.into_iter().map(|(w, t)| (*w, *t)).unzip();
         let mut operand = expr.map(|expr| *expr);
         match operand.take() {
-            Some(of) => {
-                let all = std::iter::once(of.clone()).chain(whens.iter().cloned()).collect();
-                match self.unify_exprs("CASE", all) {
-                    Ok(mut all) => {
-                        all.iter_mut().for_each(|compared| self.normalize_zero(compared));
-                        operand = Some(all.remove(0));
-                        whens = all;
+            Some(subject) => {
+                let operands = std::iter::once(subject.clone()).chain(whens.iter().cloned()).collect();
+                match self.unify_exprs("CASE", operands) {
+                    Ok(mut unified) => {
+                        unified.iter_mut().for_each(|compared| self.normalize_zero(compared));
+                        operand = Some(unified.remove(0));
+                        whens = unified;
                     }
-                    Err(fault) => return Err(self.find_comparison_error(&of, &whens).unwrap_or(fault)),
+                    Err(fault) => return Err(self.find_comparison_error(&subject, &whens).unwrap_or(fault)),
                 }
             }
             None => {
@@ -256,6 +261,7 @@ impl Coercer<'_> {
                     whens.into_iter().map(|when| self.coerce_to_boolean(when, "CASE/WHEN")).collect::<Result<_>>()?;
             }
         }
+
         // The ELSE result comes first in choosing the common type.
         let otherwise = else_expr.map(|expr| *expr);
         let has_else = otherwise.is_some();
@@ -268,35 +274,37 @@ impl Coercer<'_> {
     }
 
     fn find_comparison_error(&self, operand: &Expr, whens: &[Expr]) -> Option<DataFusionError> {
-        let of = self.expr_type(operand)?;
+        let operand_type = self.expr_type(operand)?;
         let types = whens.iter().filter_map(|when| self.expr_type(when));
-        let wrong = types.into_iter().find(|when| common_type("", &[of.clone(), when.clone()]).is_err())?;
-        Some(undefined_operator(&of, "=", &wrong))
+        let wrong = types.into_iter().find(|when| common_type("", &[operand_type.clone(), when.clone()]).is_err())?;
+        Some(undefined_operator(&operand_type, "=", &wrong))
     }
 
     /// Coerces the arguments of a function call. They are converted to a common type if the function needs that, and to
     /// doubles if it does not accept numerics.
     pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, args } = call;
-        let rebuilt = |args| Ok(Expr::ScalarFunction(ScalarFunction { func: func.clone(), args }));
+        let rebuild = |args| Ok(Expr::ScalarFunction(ScalarFunction { func: func.clone(), args }));
+
+        // The first three functions need one type for all their arguments. `construct` names them in errors.
         let construct = match func.name() {
             "coalesce" => "COALESCE",
             "greatest" => "GREATEST",
             "least" => "LEAST",
             "make_array" => {
-                return rebuilt(self.unify_exprs("ARRAY", args.into_iter().map(super::sets::remove_marker).collect())?);
+                return rebuild(self.unify_exprs("ARRAY", args.into_iter().map(super::sets::remove_marker).collect())?);
             }
             "round" | "trunc" if let [value, digits] = args.as_slice() => {
-                return rebuilt(vec![value.clone(), self.settle_digits(digits.clone())]);
+                return rebuild(vec![value.clone(), self.settle_digits(digits.clone())]);
             }
             "array_position" | "array_positions" | "pg_array_remove" if args.len() == 2 => {
-                return rebuilt(self.unify_elements(args)?);
+                return rebuild(self.unify_elements(args)?);
             }
             "array_append" | "array_prepend" | "array_concat" | "array_replace_all" => {
-                return rebuilt(self.unify_elements(args)?);
+                return rebuild(self.unify_elements(args)?);
             }
             "array_remove_all" | "array_position" => {
-                return rebuilt(args.into_iter().map(narrow_literal).collect());
+                return rebuild(args.into_iter().map(narrow_literal).collect());
             }
             // A NULL element matches nothing.
             "array_has_any" | "array_has_all"
@@ -311,22 +319,24 @@ impl Coercer<'_> {
             "pg_bytea_substring" if args.first().and_then(|value| self.arrow_type(value)) != Some(DataType::Binary) => {
                 return self.coerce_arguments(ScalarFunction::new_udf(datafusion::functions::unicode::substr(), args));
             }
-            "encode" | "get_byte" | "get_bit" | "convert_from" => return rebuilt(self.coerce_bytea_argument(args)?),
-            "to_hex" | "pg_series" => return rebuilt(args.into_iter().map(narrow_literal).collect()),
+            "encode" | "get_byte" | "get_bit" | "convert_from" => return rebuild(self.coerce_bytea_argument(args)?),
+            "to_hex" | "pg_series" => return rebuild(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
                 let args = self.decimals_to_doubles(name, self.coerce_time_arguments(name, args)?);
-                return rebuilt(args);
+                return rebuild(args);
             }
         };
-        rebuilt(self.unify_exprs(construct, args)?)
+        rebuild(self.unify_exprs(construct, args)?)
     }
 
     /// Decides now whether the second argument of `round` is a constant, because the result type depends on that.
     /// Digits that are given as a double never count as one, even if the optimizer finds their value.
     fn settle_digits(&self, digits: Expr) -> Expr {
         let has_parameter = digits.exists(|part| Ok(matches!(part, Expr::Placeholder(_)))).unwrap_or(true);
-        if digits.as_literal().is_some() || has_parameter || !self.arrow_type(&digits).is_some_and(|of| of.is_integer())
+        if digits.as_literal().is_some()
+            || has_parameter
+            || !self.arrow_type(&digits).is_some_and(|data_type| data_type.is_integer())
         {
             return digits;
         }
@@ -335,9 +345,10 @@ impl Coercer<'_> {
     }
 
     fn coerce_nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
-        let own = args.first().and_then(|first| self.expr_type(first)).map(|of| of.arrow);
+        let value_type = args.first().and_then(|first| self.expr_type(first)).map(|expr_type| expr_type.arrow);
         // A date or local time is compared as an instant, but keeps its type.
-        if let (Some(time_type @ (DataType::Date32 | DataType::Timestamp(_, None))), [time, other]) = (&own, &args[..])
+        if let (Some(time_type @ (DataType::Date32 | DataType::Timestamp(_, None))), [time, other]) =
+            (&value_type, &args[..])
             && self.arrow_type(other).is_some_and(|other| other.is_temporal() && other != *time_type)
             && !time.is_volatile()
         {
@@ -349,10 +360,12 @@ impl Coercer<'_> {
         let result = call(if floats { float_nullif() } else { general }, args);
         // The result keeps the first argument's type if that is a numeric or a real, regardless of the type in which it
         // was compared.
-        Ok(match (own, self.expr_type(&result).map(|of| of.arrow)) {
-            (Some(own), Some(compared)) if own == compared => result,
-            (Some(own), Some(compared)) if own.is_decimal() && compared.is_decimal() => cast_to(result, own),
-            (Some(own @ DataType::Float32), _) => cast_to(result, own),
+        Ok(match (value_type, self.expr_type(&result).map(|expr_type| expr_type.arrow)) {
+            (Some(value_type), Some(compared)) if value_type == compared => result,
+            (Some(value_type), Some(compared)) if value_type.is_decimal() && compared.is_decimal() => {
+                cast_to(result, value_type)
+            }
+            (Some(value_type @ DataType::Float32), _) => cast_to(result, value_type),
             _ => result,
         })
     }
@@ -378,14 +391,14 @@ impl Coercer<'_> {
         if accepts_numerics(name) {
             return args;
         }
-        let one = |expr: Expr| match self.expr_type(&expr) {
-            Some(of) if of.arrow.is_decimal() => {
+        let convert_decimal = |expr: Expr| match self.expr_type(&expr) {
+            Some(arg_type) if arg_type.arrow.is_decimal() => {
                 let double = ExprType::from_arrow(DataType::Float64);
                 let copy = expr.clone();
-                self.convert(expr, &of, &double).unwrap_or_else(|_| cast_to(copy, DataType::Float64))
+                self.convert(expr, &arg_type, &double).unwrap_or_else(|_| cast_to(copy, DataType::Float64))
             }
             _ => expr,
         };
-        args.into_iter().map(one).collect()
+        args.into_iter().map(convert_decimal).collect()
     }
 }

@@ -17,7 +17,7 @@ impl Coercer<'_> {
             Expr::Literal(value, _) if value.data_type().is_floating() => {
                 *value = normalize_float_zero_scalar(value.clone())
             }
-            Expr::ScalarFunction(done) if done.name() == NORMALIZE_FLOAT => {}
+            Expr::ScalarFunction(normalized) if normalized.name() == NORMALIZE_FLOAT => {}
             _ if self.is_float(expr) || self.needs_normal_form(expr) => {
                 *expr = call(float_normalizer(), vec![std::mem::take(expr)])
             }
@@ -27,7 +27,7 @@ impl Coercer<'_> {
 
     /// Returns whether `expr` has a floating-point type.
     pub(super) fn is_float(&self, expr: &Expr) -> bool {
-        self.arrow_type(expr).is_some_and(|of| of.is_floating())
+        self.arrow_type(expr).is_some_and(|data_type| data_type.is_floating())
     }
 
     /// Turns -0 into 0 in all sort keys but the last, so that they tie and the next key decides. Ties in the last key

@@ -139,98 +139,102 @@ impl<'a> OuterDomain<'a> {
         if self.is_empty() {
             return Ok(DecorrelatedPlan { plan: plan.clone(), keys: Vec::new() });
         }
+
+        // A plan without outer references has the same rows for all outer values.
         if !self.is_referenced_by(plan)? {
             let keys = self.rows.schema().columns();
             let plan = match plan {
-                LogicalPlan::EmptyRelation(of) if of.produce_one_row => self.rows.as_ref().clone(),
+                LogicalPlan::EmptyRelation(empty) if empty.produce_one_row => self.rows.as_ref().clone(),
                 _ => LogicalPlanBuilder::from(Arc::clone(&self.rows)).cross_join(plan.clone())?.build()?,
             };
             return Ok(DecorrelatedPlan { plan, keys });
         }
+
         match plan {
-            LogicalPlan::Projection(of) => self.rewrite_projection(of),
-            LogicalPlan::Filter(of) => {
-                let DecorrelatedPlan { plan, keys } = self.decorrelate(&of.input)?;
-                let condition = self.bind_expr(&of.predicate, &keys)?;
+            LogicalPlan::Projection(projection) => self.rewrite_projection(projection),
+            LogicalPlan::Filter(filter) => {
+                let DecorrelatedPlan { plan, keys } = self.decorrelate(&filter.input)?;
+                let condition = self.bind_expr(&filter.predicate, &keys)?;
                 Ok(DecorrelatedPlan { plan: LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?), keys })
             }
-            LogicalPlan::SubqueryAlias(of) => self.decorrelate(&of.input)?.with_alias(&of.alias),
-            LogicalPlan::Subquery(of) => self.decorrelate(&of.subquery),
-            LogicalPlan::Sort(of) => {
-                let DecorrelatedPlan { plan, keys } = self.decorrelate(&of.input)?;
-                let sort = Sort { expr: self.bind_sorts(&of.expr, &keys)?, input: Arc::new(plan), fetch: of.fetch };
+            LogicalPlan::SubqueryAlias(aliased) => self.decorrelate(&aliased.input)?.with_alias(&aliased.alias),
+            LogicalPlan::Subquery(subquery) => self.decorrelate(&subquery.subquery),
+            LogicalPlan::Sort(sort) => {
+                let DecorrelatedPlan { plan, keys } = self.decorrelate(&sort.input)?;
+                let sort = Sort { expr: self.bind_sorts(&sort.expr, &keys)?, input: Arc::new(plan), fetch: sort.fetch };
                 Ok(DecorrelatedPlan { plan: LogicalPlan::Sort(sort), keys })
             }
             LogicalPlan::Distinct(Distinct::All(input)) => {
                 let DecorrelatedPlan { plan, keys } = self.decorrelate(input)?;
                 Ok(DecorrelatedPlan { plan: LogicalPlan::Distinct(Distinct::All(Arc::new(plan))), keys })
             }
-            LogicalPlan::Distinct(Distinct::On(of)) => self.rewrite_distinct_on(of),
-            LogicalPlan::Unnest(of) => {
-                let DecorrelatedPlan { plan, keys } = self.decorrelate(&of.input)?;
-                let unnest = Unnest::try_new(Arc::new(plan), of.exec_columns.clone(), of.options.clone())?;
+            LogicalPlan::Distinct(Distinct::On(distinct)) => self.rewrite_distinct_on(distinct),
+            LogicalPlan::Unnest(unnest) => {
+                let DecorrelatedPlan { plan, keys } = self.decorrelate(&unnest.input)?;
+                let unnest = Unnest::try_new(Arc::new(plan), unnest.exec_columns.clone(), unnest.options.clone())?;
                 Ok(DecorrelatedPlan { plan: LogicalPlan::Unnest(unnest), keys })
             }
-            LogicalPlan::Aggregate(of) => self.rewrite_aggregate(of),
-            LogicalPlan::Window(of) => self.rewrite_window(of),
-            LogicalPlan::Limit(of) => self.rewrite_limit(of),
-            LogicalPlan::Union(of) => self.rewrite_union(of),
-            LogicalPlan::Values(of) => {
-                let schema = of.schema.iter().map(|(qualifier, field)| (qualifier.cloned(), field.name().clone()));
+            LogicalPlan::Aggregate(aggregate) => self.rewrite_aggregate(aggregate),
+            LogicalPlan::Window(window) => self.rewrite_window(window),
+            LogicalPlan::Limit(limit) => self.rewrite_limit(limit),
+            LogicalPlan::Union(union) => self.rewrite_union(union),
+            // Each row may have outer references of its own, so VALUES is treated as a union of single rows.
+            LogicalPlan::Values(values) => {
+                let schema = values.schema.iter().map(|(qualifier, field)| (qualifier.cloned(), field.name().clone()));
                 let names: Vec<_> = schema.collect();
-                let rows = of.values.iter().map(|row| {
+                let rows = values.values.iter().map(|row| {
                     let named = row.iter().zip(&names);
                     let named =
                         named.map(|(expr, (table, name))| expr.clone().alias_qualified(table.clone(), name)).collect();
-                    let one = LogicalPlanBuilder::empty(true).build()?;
-                    Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(named, Arc::new(one))?)))
+                    let one_row = LogicalPlanBuilder::empty(true).build()?;
+                    Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(named, Arc::new(one_row))?)))
                 });
                 let inputs: Vec<_> = rows.collect::<Result<_>>()?;
                 match inputs.as_slice() {
                     [row] => self.decorrelate(row),
-                    _ => self.rewrite_union(&Union { inputs, schema: Arc::clone(&of.schema) }),
+                    _ => self.rewrite_union(&Union { inputs, schema: Arc::clone(&values.schema) }),
                 }
             }
-            LogicalPlan::Join(of) => self.rewrite_join(of),
+            LogicalPlan::Join(join) => self.rewrite_join(join),
             _ => Err(to_datafusion(unsupported_subquery())),
         }
     }
 
-    fn rewrite_projection(&self, of: &Projection) -> Result<DecorrelatedPlan> {
-        let below = self.decorrelate(&of.input)?;
+    fn rewrite_projection(&self, projection: &Projection) -> Result<DecorrelatedPlan> {
+        let below = self.decorrelate(&projection.input)?;
         let mut exprs = below.key_exprs();
-        exprs.extend(self.bind_all_named(&of.expr, &below.keys)?);
+        exprs.extend(self.bind_all_named(&projection.expr, &below.keys)?);
         let plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(below.plan))?);
         Ok(DecorrelatedPlan { plan, keys: below.keys })
     }
 
-    fn rewrite_distinct_on(&self, of: &DistinctOn) -> Result<DecorrelatedPlan> {
-        let below = self.decorrelate(&of.input)?;
+    fn rewrite_distinct_on(&self, distinct: &DistinctOn) -> Result<DecorrelatedPlan> {
+        let below = self.decorrelate(&distinct.input)?;
         let with_keys = |exprs: &[Expr]| {
-            let own = self.bind_all_named(exprs, &below.keys)?;
-            Ok::<_, datafusion::error::DataFusionError>(below.key_exprs().into_iter().chain(own).collect::<Vec<_>>())
+            let bound = self.bind_all_named(exprs, &below.keys)?;
+            Ok::<_, datafusion::error::DataFusionError>(below.key_exprs().into_iter().chain(bound).collect::<Vec<_>>())
         };
-        let sorts = match &of.sort_expr {
+        let sorts = match &distinct.sort_expr {
             Some(sorts) => {
                 let keys = below.key_exprs().into_iter().map(|key| key.sort(true, false));
                 Some(keys.chain(self.bind_sorts(sorts, &below.keys)?).collect())
             }
             None => None,
         };
-        let on = with_keys(&of.on_expr)?;
-        let select = with_keys(&of.select_expr)?;
+        let on = with_keys(&distinct.on_expr)?;
+        let select = with_keys(&distinct.select_expr)?;
         let plan = DistinctOn::try_new(on, select, sorts, Arc::new(below.plan))?;
         Ok(DecorrelatedPlan { plan: LogicalPlan::Distinct(Distinct::On(plan)), keys: below.keys })
     }
 
-    fn rewrite_aggregate(&self, of: &Aggregate) -> Result<DecorrelatedPlan> {
-        if matches!(of.group_expr.as_slice(), [] | [Expr::GroupingSet(_)]) {
-            return self.rewrite_scalar_aggregate(of);
+    fn rewrite_aggregate(&self, aggregate: &Aggregate) -> Result<DecorrelatedPlan> {
+        if matches!(aggregate.group_expr.as_slice(), [] | [Expr::GroupingSet(_)]) {
+            return self.rewrite_scalar_aggregate(aggregate);
         }
-        let below = self.decorrelate(&of.input)?;
+        let below = self.decorrelate(&aggregate.input)?;
         let mut groups = below.key_exprs();
-        groups.extend(self.bind_all_named(&of.group_expr, &below.keys)?);
-        let aggregates = self.bind_all_named(&of.aggr_expr, &below.keys)?;
+        groups.extend(self.bind_all_named(&aggregate.group_expr, &below.keys)?);
+        let aggregates = self.bind_all_named(&aggregate.aggr_expr, &below.keys)?;
         let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(below.plan), groups, aggregates)?);
         Ok(DecorrelatedPlan { plan, keys: below.keys })
     }
@@ -238,49 +242,56 @@ impl<'a> OuterDomain<'a> {
     /// Decorrelates an aggregation that returns a row even for empty input, such as `count(*)` without GROUP BY. Every
     /// row of the enclosing query needs a result. Where no input row matches, a left join supplies a placeholder row,
     /// which the aggregates ignore.
-    fn rewrite_scalar_aggregate(&self, of: &Aggregate) -> Result<DecorrelatedPlan> {
+    fn rewrite_scalar_aggregate(&self, aggregate: &Aggregate) -> Result<DecorrelatedPlan> {
+        // Join the input to the outer values. A marker column is true in the input's rows, and NULL in a placeholder
+        // row.
         let present = self.names.next("__present");
-        let marked = |plan: &LogicalPlan| {
+        let add_marker = |plan: &LogicalPlan| {
             let columns = plan.schema().columns().into_iter().map(Expr::Column);
             Projection::try_new(columns.chain([lit(true).alias(&present)]).collect(), Arc::new(plan.clone()))
         };
-        let (condition, input) = match of.input.as_ref() {
+        let (condition, input) = match aggregate.input.as_ref() {
             LogicalPlan::Filter(filter) => (Some(&filter.predicate), &filter.input),
-            _ => (None, &of.input),
+            _ => (None, &aggregate.input),
         };
         let keys = self.rows.schema().columns();
         let rows = if self.is_referenced_by(input)? || condition.is_some_and(has_subquery) {
-            let below = self.rename_keys(self.decorrelate(&of.input)?)?;
-            let marked = LogicalPlan::Projection(marked(&below.plan)?);
+            let below = self.rename_keys(self.decorrelate(&aggregate.input)?)?;
+            let marked = LogicalPlan::Projection(add_marker(&below.plan)?);
             let on = keys.iter().cloned().map(Expr::Column).zip(below.key_exprs()).collect();
             null_safe_join(Arc::clone(&self.rows), Arc::new(marked), on, None, JoinType::Left)?
         } else {
             let condition = condition.map(|condition| self.bind_expr(condition, &keys)).transpose()?;
-            let marked = LogicalPlan::Projection(marked(input)?);
+            let marked = LogicalPlan::Projection(add_marker(input)?);
             let condition = condition.unwrap_or_else(|| lit(true));
             LogicalPlanBuilder::from(Arc::clone(&self.rows)).join_on(marked, JoinType::Left, [condition])?.build()?
         };
+
+        // Each aggregate counts only the rows that have the marker.
         let present = Expr::Column(Column::new_unqualified(present));
         let mut aggregates = Vec::new();
-        for aggregate in &of.aggr_expr {
-            let name = NamePreserver::new_for_projection().save(aggregate);
-            let counted = self.bind_expr(aggregate, &keys)?.transform_down(|expr| match expr {
+        for call in &aggregate.aggr_expr {
+            let name = NamePreserver::new_for_projection().save(call);
+            let filtered = self.bind_expr(call, &keys)?.transform_down(|expr| match expr {
                 Expr::AggregateFunction(mut call) => {
-                    let filter = conjunction([present.clone()].into_iter().chain(call.params.filter.map(|of| *of)));
+                    let filter =
+                        conjunction([present.clone()].into_iter().chain(call.params.filter.map(|filter| *filter)));
                     call.params.filter = filter.map(Box::new);
                     Ok(Transformed::new(Expr::AggregateFunction(call), true, TreeNodeRecursion::Jump))
                 }
                 other => Ok(Transformed::no(other)),
             })?;
-            aggregates.push(name.restore(counted.data));
+            aggregates.push(name.restore(filtered.data));
         }
+
         let mut groups: Vec<_> = keys.iter().cloned().map(Expr::Column).collect();
-        let Some(sets) = of.group_expr.first() else {
+        let Some(sets) = aggregate.group_expr.first() else {
             return Ok(DecorrelatedPlan {
                 plan: LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(rows), groups, aggregates)?),
                 keys,
             });
         };
+
         // With grouping sets, only the grand total may consist of just the placeholder row.
         let sets = [sets.clone().map_children(|key| self.bind_named(&key, &keys).map(Transformed::yes))?.data];
         let mut is_positive = |call: Expr| {
@@ -296,10 +307,10 @@ impl<'a> OuterDomain<'a> {
         Ok(DecorrelatedPlan { plan: LogicalPlan::Filter(Filter::try_new(is_kept, Arc::new(plan))?), keys })
     }
 
-    fn rewrite_window(&self, of: &Window) -> Result<DecorrelatedPlan> {
-        let below = self.decorrelate(&of.input)?;
+    fn rewrite_window(&self, window: &Window) -> Result<DecorrelatedPlan> {
+        let below = self.decorrelate(&window.input)?;
         let mut windows = Vec::new();
-        for window in &of.window_expr {
+        for window in &window.window_expr {
             let name = NamePreserver::new_for_projection().save(window);
             let apart = self.bind_expr(window, &below.keys)?.transform_down(|expr| match expr {
                 Expr::WindowFunction(mut call) => {
@@ -316,17 +327,19 @@ impl<'a> OuterDomain<'a> {
 
     /// Rewrites LIMIT and OFFSET in a correlated subquery as a filter on `row_number()`, so that they apply separately
     /// to each combination of the outer query's values.
-    fn rewrite_limit(&self, of: &Limit) -> Result<DecorrelatedPlan> {
-        if let LogicalPlan::Projection(above) = of.input.as_ref()
+    fn rewrite_limit(&self, limit: &Limit) -> Result<DecorrelatedPlan> {
+        // Move the limit below a projection, so that it sees the sort.
+        if let LogicalPlan::Projection(above) = limit.input.as_ref()
             && matches!(above.input.as_ref(), LogicalPlan::Sort(_))
         {
-            let limit = Limit { skip: of.skip.clone(), fetch: of.fetch.clone(), input: Arc::clone(&above.input) };
+            let limit = Limit { skip: limit.skip.clone(), fetch: limit.fetch.clone(), input: Arc::clone(&above.input) };
             return self
                 .rewrite_projection(&Projection::try_new(above.expr.clone(), Arc::new(LogicalPlan::Limit(limit)))?);
         }
-        let (sorts, input) = match of.input.as_ref() {
+
+        let (sorts, input) = match limit.input.as_ref() {
             LogicalPlan::Sort(sort) => (sort.expr.as_slice(), &sort.input),
-            _ => (&[][..], &of.input),
+            _ => (&[][..], &limit.input),
         };
         let below = self.decorrelate(input)?;
         let columns = below.plan.schema().columns().into_iter().map(Expr::Column).collect();
@@ -335,15 +348,17 @@ impl<'a> OuterDomain<'a> {
             if sorts.is_empty() { number } else { number.order_by(self.bind_sorts(sorts, &below.keys)?) }.build()?;
         let name = self.names.next("__row");
         let numbered = Window::try_new(vec![number.alias(&name)], Arc::new(below.plan))?;
-        let number = || cast(Expr::Column(Column::new_unqualified(name.clone())), DataType::Int64);
+
+        let row_position = || cast(Expr::Column(Column::new_unqualified(name.clone())), DataType::Int64);
         // NULL is the same as leaving the clause out.
         let count = |expr: &Expr, absent: i64| {
             self.bind_expr(expr, &below.keys).map(|rows| coalesce(vec![cast(rows, DataType::Int64), lit(absent)]))
         };
-        let skip = of.skip.as_deref().map(|rows| count(rows, 0)).transpose()?;
-        let fetch = of.fetch.as_deref().map(|rows| count(rows, i64::MAX)).transpose()?;
-        let first = skip.clone().map(|skip| number().gt(skip));
-        let last = fetch.map(|fetch| skip.map_or_else(number, |skip| number() - skip).lt_eq(fetch));
+        let skip = limit.skip.as_deref().map(|rows| count(rows, 0)).transpose()?;
+        let fetch = limit.fetch.as_deref().map(|rows| count(rows, i64::MAX)).transpose()?;
+        let first = skip.clone().map(|skip| row_position().gt(skip));
+        let last = fetch.map(|fetch| skip.map_or_else(row_position, |skip| row_position() - skip).lt_eq(fetch));
+
         let mut plan = LogicalPlan::Window(numbered);
         if let Some(condition) = conjunction(first.into_iter().chain(last)) {
             plan = LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?);
@@ -352,82 +367,93 @@ impl<'a> OuterDomain<'a> {
         Ok(DecorrelatedPlan { plan, keys: below.keys })
     }
 
-    fn rewrite_union(&self, of: &Union) -> Result<DecorrelatedPlan> {
+    fn rewrite_union(&self, union: &Union) -> Result<DecorrelatedPlan> {
         let names: Vec<String> = self.columns.iter().map(|_| self.names.next("__outer")).collect();
-        let places: Vec<String> = of.schema.fields().iter().map(|_| self.names.next("__column")).collect();
+        let places: Vec<String> = union.schema.fields().iter().map(|_| self.names.next("__column")).collect();
         let mut inputs = Vec::new();
-        for input in &of.inputs {
+        for input in &union.inputs {
             let below = self.decorrelate(input)?;
-            let own = input.schema().columns();
-            let columns = below.keys.iter().chain(&own).cloned().zip(names.iter().chain(&places));
+            let input_columns = input.schema().columns();
+            let columns = below.keys.iter().chain(&input_columns).cloned().zip(names.iter().chain(&places));
             let columns = columns.map(|(column, name)| Expr::Column(column).alias(name)).collect();
             inputs.push(Arc::new(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(below.plan))?)));
         }
-        let all = LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?);
+        let united = LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?);
         let bare = |name: &String| Expr::Column(Column::new_unqualified(name));
         let mut columns: Vec<Expr> = names.iter().map(bare).collect();
-        for (place, (table, field)) in places.iter().zip(of.schema.iter()) {
+        for (place, (table, field)) in places.iter().zip(union.schema.iter()) {
             columns.push(bare(place).alias_qualified(table.cloned(), field.name()));
         }
-        let plan = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(all))?);
+        let plan = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(united))?);
         Ok(DecorrelatedPlan { plan, keys: names.into_iter().map(Column::new_unqualified).collect() })
     }
 
     /// Renames the columns that carry the outer query's values, so that two decorrelated plans can be joined without a
     /// name conflict.
-    fn rename_keys(&self, of: DecorrelatedPlan) -> Result<DecorrelatedPlan> {
+    fn rename_keys(&self, decorrelated: DecorrelatedPlan) -> Result<DecorrelatedPlan> {
         let mut keys = Vec::new();
-        let columns =
-            of.plan.schema().columns().into_iter().map(|column| match of.keys.iter().position(|key| *key == column) {
+        let columns = decorrelated.plan.schema().columns().into_iter().map(|column| {
+            match decorrelated.keys.iter().position(|key| *key == column) {
                 Some(at) => {
                     let name = self.names.next("__outer");
                     keys.push((at, Column::new_unqualified(&name)));
                     Expr::Column(column).alias(name)
                 }
                 None => Expr::Column(column),
-            });
-        let plan = LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(of.plan.clone()))?);
+            }
+        });
+        let plan =
+            LogicalPlan::Projection(Projection::try_new(columns.collect(), Arc::new(decorrelated.plan.clone()))?);
         keys.sort_by_key(|(at, _)| *at);
         Ok(DecorrelatedPlan { plan, keys: keys.into_iter().map(|(_, key)| key).collect() })
     }
 
-    fn rewrite_join(&self, of: &Join) -> Result<DecorrelatedPlan> {
+    fn rewrite_join(&self, join: &Join) -> Result<DecorrelatedPlan> {
         use JoinType::{Full, Inner, Left, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightMark, RightSemi};
-        let left = self.is_referenced_by(&of.left)?;
-        let right = self.is_referenced_by(&of.right)?;
+        let is_left_correlated = self.is_referenced_by(&join.left)?;
+        let is_right_correlated = self.is_referenced_by(&join.right)?;
+
         // A preserved side must carry the outer values, even if it has no outer references itself.
-        let (left, right) = match of.join_type {
-            Inner => (left || !right, right),
-            Left | LeftSemi | LeftAnti | LeftMark => (true, right),
-            Right | RightSemi | RightAnti | RightMark => (left, true),
+        let (left_has_keys, right_has_keys) = match join.join_type {
+            Inner => (is_left_correlated || !is_right_correlated, is_right_correlated),
+            Left | LeftSemi | LeftAnti | LeftMark => (true, is_right_correlated),
+            Right | RightSemi | RightAnti | RightMark => (is_left_correlated, true),
             Full => (true, true),
         };
-        let side = |spread: bool, plan: &Arc<LogicalPlan>| match spread {
+        let rewrite_side = |has_keys: bool, plan: &Arc<LogicalPlan>| match has_keys {
             true => self.decorrelate(plan),
             false => Ok(DecorrelatedPlan { plan: plan.as_ref().clone(), keys: Vec::new() }),
         };
-        let first = side(left, &of.left)?;
-        let second = side(right, &of.right)?;
-        let second = if left && right { self.rename_keys(second)? } else { second };
-        let keys =
-            if matches!(of.join_type, Right | RightSemi | RightAnti | RightMark) || !left { &second } else { &first };
+        let first = rewrite_side(left_has_keys, &join.left)?;
+        let second = rewrite_side(right_has_keys, &join.right)?;
+        let second = if left_has_keys && right_has_keys { self.rename_keys(second)? } else { second };
+
+        // If both sides carry the outer values, those must also be equal.
+        let keys = if matches!(join.join_type, Right | RightSemi | RightAnti | RightMark) || !left_has_keys {
+            &second
+        } else {
+            &first
+        };
         let keys = keys.keys.clone();
         let on = first.key_exprs().into_iter().zip(second.key_exprs()).collect();
-        let equal = of.on.iter().map(|(one, other)| self.bind_expr(&one.clone().eq(other.clone()), &keys));
+        let equal =
+            join.on.iter().map(|(left_key, right_key)| self.bind_expr(&left_key.clone().eq(right_key.clone()), &keys));
         let mut conditions = equal.collect::<Result<Vec<_>>>()?;
-        conditions.extend(of.filter.as_ref().map(|filter| self.bind_expr(filter, &keys)).transpose()?);
-        let own = of.schema.columns();
+        conditions.extend(join.filter.as_ref().map(|filter| self.bind_expr(filter, &keys)).transpose()?);
+        let join_columns = join.schema.columns();
         let plan =
-            null_safe_join(Arc::new(first.plan), Arc::new(second.plan), on, conjunction(conditions), of.join_type)?;
-        if of.join_type != Full {
+            null_safe_join(Arc::new(first.plan), Arc::new(second.plan), on, conjunction(conditions), join.join_type)?;
+        if join.join_type != Full {
             return Ok(DecorrelatedPlan { plan, keys });
         }
+
+        // In a full join either side may be missing, so each outer value is taken from the side that has it.
         let names: Vec<String> = keys.iter().map(|_| self.names.next("__outer")).collect();
         let sides = first.keys.into_iter().zip(second.keys).zip(&names);
-        let either = |((one, other), name): ((Column, Column), &String)| {
-            coalesce(vec![Expr::Column(one), Expr::Column(other)]).alias(name)
+        let either = |((left_key, right_key), name): ((Column, Column), &String)| {
+            coalesce(vec![Expr::Column(left_key), Expr::Column(right_key)]).alias(name)
         };
-        let columns = sides.map(either).chain(own.into_iter().map(Expr::Column)).collect();
+        let columns = sides.map(either).chain(join_columns.into_iter().map(Expr::Column)).collect();
         let plan = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?);
         Ok(DecorrelatedPlan { plan, keys: names.into_iter().map(Column::new_unqualified).collect() })
     }

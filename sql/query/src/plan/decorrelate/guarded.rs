@@ -43,6 +43,7 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
     if !has_subquery(value) || has_subquery(condition) || condition.is_volatile() || condition.contains_outer() {
         return Ok(());
     }
+
     let guard = test(condition.clone());
     let checked = condition.column_refs();
     // A guard protects only what it looks at.
@@ -52,6 +53,7 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
         };
         is_division_or_cast(part) && !has_subquery(part) && part.exists(is_checked).unwrap_or(false)
     };
+
     let wrap = |expr: Expr, guard: &Expr, is_inside: bool| {
         let guard_value = |value: Expr| when(guard.clone(), value).end();
         let guard_outer_value = |leaf: Expr| match &leaf {
@@ -70,6 +72,8 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
             Ok(Transformed::new(guarded.data, guarded.transformed, TreeNodeRecursion::Jump))
         })
     };
+
+    // Inside a subquery, the columns of the guard are outer references.
     let outer_guard = guard.clone().transform_up(|part| match &part {
         Expr::Column(column) => {
             Ok(Transformed::yes(Expr::OuterReferenceColumn(part.to_field(schema)?.1, column.clone())))
@@ -86,6 +90,7 @@ fn guard_subqueries(value: &mut Expr, condition: &Expr, test: fn(Expr) -> Expr, 
         }
         Ok(())
     };
+
     let guarded = std::mem::take(value).transform_up(|mut part| {
         match &mut part {
             Expr::ScalarSubquery(subquery) | Expr::Exists(Exists { subquery, .. }) => guard_query(subquery)?,

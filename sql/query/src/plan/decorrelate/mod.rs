@@ -82,10 +82,10 @@ pub(super) fn node_has_subqueries(node: &LogicalPlan) -> bool {
 /// Returns the subquery of a scalar subquery, EXISTS, IN, ANY or ALL expression.
 pub(super) fn as_subquery(expr: &Expr) -> Option<&Subquery> {
     match expr {
-        Expr::ScalarSubquery(of) => Some(of),
-        Expr::Exists(of) => Some(&of.subquery),
-        Expr::InSubquery(of) => Some(&of.subquery),
-        Expr::SetComparison(of) => Some(&of.subquery),
+        Expr::ScalarSubquery(subquery) => Some(subquery),
+        Expr::Exists(exists) => Some(&exists.subquery),
+        Expr::InSubquery(in_subquery) => Some(&in_subquery.subquery),
+        Expr::SetComparison(comparison) => Some(&comparison.subquery),
         _ => None,
     }
 }
@@ -120,60 +120,69 @@ pub(super) fn outer_columns(plan: &LogicalPlan) -> Result<Vec<Column>> {
 ///
 /// If `aggregated` is set, the subquery must aggregate all its rows. Otherwise it must not aggregate.
 fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
-    let outer = |expr: &Expr| {
+    let is_outer = |expr: &Expr| {
         expr.exists(|expr| Ok(matches!(expr, Expr::OuterReferenceColumn(..)) || as_subquery(expr).is_some()))
+            .unwrap_or(true)
     };
-    let outer = |expr: &Expr| outer(expr).unwrap_or(true);
-    let equal = |expr: &Expr| match expr {
+    let is_simple_correlation = |expr: &Expr| match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
             // DataFusion can group only by a plain column here.
-            let is_key = |own: &Expr| !aggregated || matches!(own, Expr::Column(_));
-            let apart =
-                |own: &Expr, other: &Expr| is_key(own) && !outer(own) && outer(other) && other.column_refs().is_empty();
-            let own = !left.column_refs().is_empty() || !right.column_refs().is_empty();
-            own && (apart(left, right) || apart(right, left))
+            let is_key = |operand: &Expr| !aggregated || matches!(operand, Expr::Column(_));
+            let separates_sides = |operand: &Expr, other: &Expr| {
+                is_key(operand) && !is_outer(operand) && is_outer(other) && other.column_refs().is_empty()
+            };
+            let has_inner_column = !left.column_refs().is_empty() || !right.column_refs().is_empty();
+            has_inner_column && (separates_sides(left, right) || separates_sides(right, left))
         }
         _ => false,
     };
     if is_volatile(plan) {
         return false;
     }
+
+    // Walk down to the table. All projections and the aggregation must lie above the filters.
     let mut node = plan;
-    let mut aggregates = false;
-    let mut filtered = false;
+    let mut has_aggregate = false;
+    let mut has_filter = false;
     let mut finds_extremes = false;
     loop {
         node = match node {
-            LogicalPlan::Projection(of) if !filtered && !of.expr.iter().any(outer) => &of.input,
+            LogicalPlan::Projection(projection) if !has_filter && !projection.expr.iter().any(is_outer) => {
+                &projection.input
+            }
             // Allow `min` or `max` over a view or CTE, as in a search for the latest time. The alias is required,
             // because DataFusion could otherwise confuse inner and outer columns.
-            LogicalPlan::SubqueryAlias(of)
-                if filtered
+            LogicalPlan::SubqueryAlias(aliased)
+                if has_filter
                     && finds_extremes
-                    && outer_columns(&of.input).is_ok_and(|columns| columns.is_empty())
-                    && is_filtered_scan(&of.input) =>
+                    && outer_columns(&aliased.input).is_ok_and(|columns| columns.is_empty())
+                    && is_filtered_scan(&aliased.input) =>
             {
                 return aggregated;
             }
-            LogicalPlan::Aggregate(of) if !filtered && !aggregates && of.group_expr.is_empty() => {
-                if of.aggr_expr.iter().any(outer) {
+            LogicalPlan::Aggregate(aggregate) if !has_filter && !has_aggregate && aggregate.group_expr.is_empty() => {
+                if aggregate.aggr_expr.iter().any(is_outer) {
                     return false;
                 }
-                aggregates = true;
-                finds_extremes = of.aggr_expr.iter().all(is_min_or_max);
-                &of.input
+                has_aggregate = true;
+                finds_extremes = aggregate.aggr_expr.iter().all(is_min_or_max);
+                &aggregate.input
             }
-            LogicalPlan::Filter(of)
-                if split_conjunction(&of.predicate).into_iter().all(|part| !outer(part) || equal(part)) =>
+            LogicalPlan::Filter(filter)
+                if split_conjunction(&filter.predicate)
+                    .into_iter()
+                    .all(|part| !is_outer(part) || is_simple_correlation(part)) =>
             {
-                filtered = true;
-                &of.input
+                has_filter = true;
+                &filter.input
             }
             // DataFusion loses the columns of a correlated condition that lies below an alias.
-            LogicalPlan::SubqueryAlias(of) if outer_columns(&of.input).is_ok_and(|columns| columns.is_empty()) => {
-                &of.input
+            LogicalPlan::SubqueryAlias(aliased)
+                if outer_columns(&aliased.input).is_ok_and(|columns| columns.is_empty()) =>
+            {
+                &aliased.input
             }
-            LogicalPlan::TableScan(_) => return aggregates == aggregated,
+            LogicalPlan::TableScan(_) => return has_aggregate == aggregated,
             _ => return false,
         }
     }
@@ -224,24 +233,26 @@ fn needs_decorrelation(expr: &Expr, node: &LogicalPlan, near: &DFSchema) -> Resu
 
 /// Decorrelates the subqueries in the expressions of one node, by joining them to its input.
 fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
-    let near = merge_schema(&node.inputs());
-    let mut some = false;
+    let input_schema = merge_schema(&node.inputs());
+    let mut needs_rewrite = false;
     node.visit_exprs(|expr| {
         expr.apply(|expr| {
-            some = some || needs_decorrelation(expr, &node, &near)?;
-            Ok(if some { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            needs_rewrite = needs_rewrite || needs_decorrelation(expr, &node, &input_schema)?;
+            Ok(if needs_rewrite { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         })
     })?;
     // DataFusion converts IN and EXISTS to joins only in a filter, not in a join condition.
     if let LogicalPlan::Join(Join { join_type: JoinType::Inner, filter: Some(on), .. }) = &node
-        && !some
+        && !needs_rewrite
     {
-        some = on.exists(|part| Ok(matches!(part, Expr::InSubquery(_) | Expr::Exists(_))))?
+        needs_rewrite = on.exists(|part| Ok(matches!(part, Expr::InSubquery(_) | Expr::Exists(_))))?
             && !super::asof_join::has_asof_join(&node);
     }
-    if !some {
+    if !needs_rewrite {
         return Ok(Transformed::no(node));
     }
+
+    // The condition of an inner join can move into a filter above it. That of an outer join cannot.
     let node = match node {
         LogicalPlan::Join(join) if join.join_type == JoinType::Inner && join.filter.is_some() => {
             let condition = join.filter.clone().unwrap_or_else(|| lit(true));
@@ -252,39 +263,42 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
         other => other,
     };
     let node = filter_input_first(node)?;
+
     let [input] = node.inputs()[..] else { return Err(to_datafusion(unsupported_subquery())) };
     let input = Arc::new(input.clone());
-    let mut work = SubqueryJoiner { rows: Arc::clone(&input), input, names };
-    let wanted = Arc::clone(node.schema());
+    let mut joiner = SubqueryJoiner { rows: Arc::clone(&input), input, names };
+    let output_schema = Arc::clone(node.schema());
     let plan = match node {
         LogicalPlan::Filter(filter) => {
-            let mut left = Vec::new();
+            let mut remaining = Vec::new();
             for part in split_conjunction_owned(filter.predicate) {
-                left.extend(work.rewrite_conjunct(part)?);
+                remaining.extend(joiner.rewrite_conjunct(part)?);
             }
-            match conjunction(left) {
-                Some(condition) => LogicalPlan::Filter(Filter::try_new(condition, work.rows)?),
-                None => Arc::unwrap_or_clone(work.rows),
+            match conjunction(remaining) {
+                Some(condition) => LogicalPlan::Filter(Filter::try_new(condition, joiner.rows)?),
+                None => Arc::unwrap_or_clone(joiner.rows),
             }
         }
         other => {
             let preserver = NamePreserver::new(&other);
-            let schema = near;
-            let done = other.clone().rewrite_exprs(|expr| {
+            let rewritten = other.clone().rewrite_exprs(|expr| {
                 let name = preserver.save(&expr);
-                Ok(Transformed::yes(name.restore(work.rewrite_value(expr, &other, &schema)?)))
+                Ok(Transformed::yes(name.restore(joiner.rewrite_value(expr, &other, &input_schema)?)))
             })?;
-            let rows = work.rows;
-            done.data
+            let rows = joiner.rows;
+            rewritten
+                .data
                 .map_children(|_| Ok(Transformed::yes(Arc::unwrap_or_clone(Arc::clone(&rows)))))?
                 .data
                 .recompute_schema()?
         }
     };
-    if plan.schema().fields().len() == wanted.fields().len() {
+
+    // Drop the columns that the joins have added.
+    if plan.schema().fields().len() == output_schema.fields().len() {
         return Ok(Transformed::yes(plan));
     }
-    let columns = wanted.columns().into_iter().map(Expr::Column).collect();
+    let columns = output_schema.columns().into_iter().map(Expr::Column).collect();
     Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?)))
 }
 
@@ -315,7 +329,7 @@ fn filter_before_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
                 && part
                     .column_refs()
                     .iter()
-                    .all(|own| join.left.schema().has_column(own) && !join.right.schema().has_column(own))
+                    .all(|column| join.left.schema().has_column(column) && !join.right.schema().has_column(column))
         };
         let (early, rest): (Vec<_>, Vec<_>) =
             split_conjunction_owned(filter.predicate.clone()).into_iter().partition(is_left);
@@ -344,23 +358,23 @@ impl<'a> SubqueryJoiner<'a> {
     fn rewrite_conjunct(&mut self, part: Expr) -> Result<Option<Expr>> {
         let node = LogicalPlan::Filter(Filter::try_new(lit(true), Arc::clone(&self.input))?);
         let schema = Arc::clone(self.input.schema());
-        if let Expr::Exists(of) = &part
+        if let Expr::Exists(exists) = &part
             && needs_decorrelation(&part, &node, &schema)?
         {
-            let kind = if of.negated { JoinType::LeftAnti } else { JoinType::LeftSemi };
-            if self.try_semi_join(&of.subquery.subquery, kind)? {
+            let kind = if exists.negated { JoinType::LeftAnti } else { JoinType::LeftSemi };
+            if self.try_semi_join(&exists.subquery.subquery, kind)? {
                 return Ok(None);
             }
-            let outside = self.outer_domain(&of.subquery)?;
+            let outside = self.outer_domain(&exists.subquery)?;
             if !outside.is_empty() {
-                let inside = outside.decorrelate(&of.subquery.subquery)?;
+                let inside = outside.decorrelate(&exists.subquery.subquery)?;
                 let keys = inside.keys.iter().cloned().map(Expr::Column).collect();
                 let keys = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, Arc::new(inside.plan))?));
                 self.add_join(keys, outside.join_keys(&inside.keys), kind)?;
                 return Ok(None);
             }
             return self
-                .rewrite_value(predicates::exists_as_count(&of.subquery, of.negated)?, &node, &schema)
+                .rewrite_value(predicates::exists_as_count(&exists.subquery, exists.negated)?, &node, &schema)
                 .map(Some);
         }
         self.rewrite_value(part, &node, &schema).map(Some)
@@ -374,27 +388,32 @@ impl<'a> SubqueryJoiner<'a> {
             plan = input;
         }
         let LogicalPlan::Filter(filter) = plan else { return Ok(false) };
-        let subqueries = filter.predicate.exists(|expr| Ok(as_subquery(expr).is_some()))?;
-        if subqueries || !outer_columns(&filter.input)?.is_empty() {
+        let has_subqueries = filter.predicate.exists(|expr| Ok(as_subquery(expr).is_some()))?;
+        if has_subqueries || !outer_columns(&filter.input)?.is_empty() {
             return Ok(false);
         }
-        let own = filter.input.schema().columns();
-        let names: Vec<String> = own.iter().map(|_| self.names.next("__column")).collect();
-        let renamed = own.iter().zip(&names).map(|(column, name)| Expr::Column(column.clone()).alias(name)).collect();
+
+        // Rename the subquery's columns, so that they cannot be confused with those of the outer query in the
+        // condition.
+        let inner_columns = filter.input.schema().columns();
+        let names: Vec<String> = inner_columns.iter().map(|_| self.names.next("__column")).collect();
+        let renamed =
+            inner_columns.iter().zip(&names).map(|(column, name)| Expr::Column(column.clone()).alias(name)).collect();
         let rows = LogicalPlan::Projection(Projection::try_new(renamed, Arc::clone(&filter.input))?);
-        let near = self.input.schema();
+        let outer_schema = self.input.schema();
         let condition = filter.predicate.clone().transform_up(|expr| {
             Ok(match expr {
-                Expr::Column(column) => match own.iter().position(|known| *known == column) {
+                Expr::Column(column) => match inner_columns.iter().position(|known| *known == column) {
                     Some(at) => Transformed::yes(Expr::Column(Column::new_unqualified(&names[at]))),
                     None => Transformed::no(Expr::Column(column)),
                 },
-                Expr::OuterReferenceColumn(_, column) if near.has_column(&column) => {
+                Expr::OuterReferenceColumn(_, column) if outer_schema.has_column(&column) => {
                     Transformed::yes(Expr::Column(column))
                 }
                 other => Transformed::no(other),
             })
         })?;
+
         let joined = LogicalPlanBuilder::from(Arc::clone(&self.rows)).join_on(rows, kind, [condition.data])?;
         self.rows = Arc::new(joined.build()?);
         Ok(true)
@@ -402,15 +421,15 @@ impl<'a> SubqueryJoiner<'a> {
 
     /// Replaces the correlated subqueries in `expr` with columns of new joins.
     fn rewrite_value(&mut self, expr: Expr, node: &LogicalPlan, near: &DFSchema) -> Result<Expr> {
-        let done = expr.transform_up(|expr| {
+        let rewritten = expr.transform_up(|expr| {
             if !needs_decorrelation(&expr, node, near)? {
                 return Ok(Transformed::no(expr));
             }
             let query = match &expr {
                 Expr::ScalarSubquery(query) => query.clone(),
-                Expr::Exists(of) => {
+                Expr::Exists(exists) => {
                     return self
-                        .rewrite_value(predicates::exists_as_count(&of.subquery, of.negated)?, node, near)
+                        .rewrite_value(predicates::exists_as_count(&exists.subquery, exists.negated)?, node, near)
                         .map(Transformed::yes);
                 }
                 _ => return Err(to_datafusion(unsupported_subquery())),
@@ -425,7 +444,7 @@ impl<'a> SubqueryJoiner<'a> {
             self.add_join(Arc::new(rows), outside.join_keys(&inside.keys), JoinType::Left)?;
             Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))))
         })?;
-        Ok(done.data)
+        Ok(rewritten.data)
     }
 
     fn outer_domain(&mut self, query: &Subquery) -> Result<OuterDomain<'a>> {
@@ -450,17 +469,17 @@ pub(super) fn null_safe_join(
     kind: JoinType,
 ) -> Result<LogicalPlan> {
     let mut on = Vec::new();
-    for (one, other) in pairs {
-        if one.get_type(left.schema())?.is_null() {
+    for (left_key, right_key) in pairs {
+        if left_key.get_type(left.schema())?.is_null() {
             continue;
         }
-        if one.nullable(left.schema())? || other.nullable(right.schema())? {
-            let any = Expr::Literal(ScalarValue::new_default(&one.get_type(left.schema())?)?, None);
+        if left_key.nullable(left.schema())? || right_key.nullable(right.schema())? {
+            let any = Expr::Literal(ScalarValue::new_default(&left_key.get_type(left.schema())?)?, None);
             let known = |side: Expr| when(side.clone().is_not_null(), side).otherwise(any.clone());
-            on.push((one.clone().is_null(), other.clone().is_null()));
-            on.push((known(one)?, known(other)?));
+            on.push((left_key.clone().is_null(), right_key.clone().is_null()));
+            on.push((known(left_key)?, known(right_key)?));
         } else {
-            on.push((one, other));
+            on.push((left_key, right_key));
         }
     }
     let filter = if on.is_empty() { Some(filter.unwrap_or_else(|| lit(true))) } else { filter };
@@ -489,16 +508,18 @@ fn decorrelate_lateral(join: &Join, names: &AliasGenerator) -> Result<Option<Log
     if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
         return Err(to_datafusion(unsupported_subquery()));
     }
+
     let mut left = Arc::clone(&join.left);
-    let outside = OuterDomain::new(query, &join.left, &mut left, names)?;
-    let mut inside = outside.decorrelate(query)?;
+    let domain = OuterDomain::new(query, &join.left, &mut left, names)?;
+    let mut decorrelated = domain.decorrelate(query)?;
     if let Some(alias) = alias {
-        inside = inside.with_alias(alias)?;
+        decorrelated = decorrelated.with_alias(alias)?;
     }
+
     let equal = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let condition = conjunction(equal.chain(join.filter.clone()));
-    let on = outside.join_keys(&inside.keys);
-    let rows = null_safe_join(left, Arc::new(inside.plan), on, condition, join.join_type)?;
+    let on = domain.join_keys(&decorrelated.keys);
+    let rows = null_safe_join(left, Arc::new(decorrelated.plan), on, condition, join.join_type)?;
     let columns = join.schema.columns().into_iter().map(Expr::Column).collect();
     Ok(Some(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(rows))?)))
 }

@@ -29,7 +29,8 @@ pub(super) fn decorrelate_condition(join: Join, names: &AliasGenerator) -> Resul
         sides[usize::from(right)].rewrite_value(part, &node, &join.schema).map(Transformed::yes)
     })?;
     let [left, right] = sides.map(|side| side.rows);
-    let condition = join.on.into_iter().map(|(one, other)| one.eq(other)).fold(condition.data, Expr::and);
+    let condition =
+        join.on.into_iter().map(|(left_key, right_key)| left_key.eq(right_key)).fold(condition.data, Expr::and);
     let rows = match join.join_type {
         kind if !needs_both_sides => {
             LogicalPlanBuilder::from(left).join_on(Arc::unwrap_or_clone(right), kind, [condition])?.build()?

@@ -122,25 +122,29 @@ struct SubqueryRewriter {
 }
 
 impl SubqueryRewriter {
-    /// Rewrites the subqueries in a filter condition, where NULL may be treated as false. `whole` is true if `expr` is
-    /// the entire condition or one of its AND terms, and false below an OR.
-    fn rewrite_condition(&self, expr: Expr, whole: bool) -> Result<Expr> {
+    /// Rewrites the subqueries in a filter condition, where NULL may be treated as false. `is_conjunct` is true if
+    /// `expr`
+    /// is the entire condition or one of its AND terms, and false below an OR.
+    fn rewrite_condition(&self, expr: Expr, is_conjunct: bool) -> Result<Expr> {
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-                let whole = whole && op == Operator::And;
-                Ok(binary_expr(self.rewrite_condition(*left, whole)?, op, self.rewrite_condition(*right, whole)?))
+                let is_conjunct = is_conjunct && op == Operator::And;
+                Ok(binary_expr(
+                    self.rewrite_condition(*left, is_conjunct)?,
+                    op,
+                    self.rewrite_condition(*right, is_conjunct)?,
+                ))
             }
             Expr::Not(inner) => match *inner {
                 Expr::Exists(Exists { subquery, negated }) => {
-                    self.rewrite_condition(Expr::Exists(Exists { subquery, negated: !negated }), whole)
+                    self.rewrite_condition(Expr::Exists(Exists { subquery, negated: !negated }), is_conjunct)
                 }
-                Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-                    self.rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated: !negated }), whole)
-                }
+                Expr::InSubquery(InSubquery { expr, subquery, negated }) => self
+                    .rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated: !negated }), is_conjunct),
                 other => self.rewrite_value(Expr::Not(Box::new(other))),
             },
-            Expr::Exists(of) if whole || datafusion_can_decorrelate(&of.subquery.subquery, false) => {
-                Ok(Expr::Exists(of))
+            Expr::Exists(exists) if is_conjunct || datafusion_can_decorrelate(&exists.subquery.subquery, false) => {
+                Ok(Expr::Exists(exists))
             }
             Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => {
                 let negated = match (&quantifier, op) {
@@ -155,48 +159,68 @@ impl SubqueryRewriter {
                         }));
                     }
                 };
-                self.rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated }), whole)
+                self.rewrite_condition(Expr::InSubquery(InSubquery { expr, subquery, negated }), is_conjunct)
             }
-            Expr::InSubquery(of) => self.rewrite_in(of, whole),
+            Expr::InSubquery(in_subquery) => self.rewrite_in(in_subquery, is_conjunct),
             other => self.rewrite_value(other),
         }
     }
 
     /// Rewrites `x IN (SELECT …)` in a filter condition.
-    fn rewrite_in(&self, mut of: InSubquery, whole: bool) -> Result<Expr> {
-        let alone = outer_columns(&of.subquery.subquery)?.is_empty();
+    fn rewrite_in(&self, mut in_subquery: InSubquery, is_conjunct: bool) -> Result<Expr> {
+        let is_uncorrelated = outer_columns(&in_subquery.subquery.subquery)?.is_empty();
         // A `min` or `max` without GROUP BY returns exactly one row, so IN is the same as `=`.
-        if !alone && !of.negated && row_fields(&of.expr).is_none() && is_scalar_min_max(&of.subquery.subquery) {
-            return self.rewrite_value(binary_expr(*of.expr, Operator::Eq, Expr::ScalarSubquery(of.subquery)));
+        if !is_uncorrelated
+            && !in_subquery.negated
+            && row_fields(&in_subquery.expr).is_none()
+            && is_scalar_min_max(&in_subquery.subquery.subquery)
+        {
+            return self.rewrite_value(binary_expr(
+                *in_subquery.expr,
+                Operator::Eq,
+                Expr::ScalarSubquery(in_subquery.subquery),
+            ));
         }
-        let joined =
-            alone && (whole || !of.negated) || !of.negated && datafusion_can_decorrelate(&of.subquery.subquery, false);
+
+        // Leave the IN to DataFusion where its conversion to a join is correct.
+        let is_joinable = is_uncorrelated && (is_conjunct || !in_subquery.negated)
+            || !in_subquery.negated && datafusion_can_decorrelate(&in_subquery.subquery.subquery, false);
         // An anti join treats a computed NULL as a value that matches nothing. Any operand other than a column may turn
         // out to be such a NULL.
-        let joined = joined && (!of.negated || is_column(&of.expr));
-        if joined && row_fields(&of.expr).is_none() {
+        let is_joinable = is_joinable && (!in_subquery.negated || is_column(&in_subquery.expr));
+        if is_joinable && row_fields(&in_subquery.expr).is_none() {
             // Below an OR, DataFusion would select an unqualified column of the subquery twice.
-            let output = of.subquery.subquery.head_output_expr()?;
-            if alone
-                && !whole
+            let output = in_subquery.subquery.subquery.head_output_expr()?;
+            if is_uncorrelated
+                && !is_conjunct
                 && output.is_some_and(|output| output.column_refs().iter().any(|column| column.relation.is_none()))
             {
-                of.subquery =
-                    to_subquery(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(of.subquery.subquery, "__members")?));
+                in_subquery.subquery = to_subquery(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(
+                    in_subquery.subquery.subquery,
+                    "__members",
+                )?));
             }
-            return Ok(Expr::InSubquery(InSubquery { expr: Box::new(self.rewrite_value(*of.expr)?), ..of }));
+            return Ok(Expr::InSubquery(InSubquery {
+                expr: Box::new(self.rewrite_value(*in_subquery.expr)?),
+                ..in_subquery
+            }));
         }
-        if of.negated {
-            return self.rewrite_value(Expr::InSubquery(of));
+
+        // Otherwise IN becomes EXISTS. NOT IN depends on NULLs, so it is computed as a value.
+        if in_subquery.negated {
+            return self.rewrite_value(Expr::InSubquery(in_subquery));
         }
-        self.rewrite_condition(Expr::Exists(self.exists_matching(*of.expr, Operator::Eq, &of.subquery)?), whole)
+        self.rewrite_condition(
+            Expr::Exists(self.exists_matching(*in_subquery.expr, Operator::Eq, &in_subquery.subquery)?),
+            is_conjunct,
+        )
     }
 
     /// Rewrites an expression whose result is used as a value, so that NULL and false must be distinguished.
     fn rewrite_value(&self, expr: Expr) -> Result<Expr> {
         let spelled = expr.transform_up(|expr| {
             Ok(match expr {
-                Expr::Exists(of) => Transformed::yes(exists_as_count(&of.subquery, of.negated)?),
+                Expr::Exists(exists) => Transformed::yes(exists_as_count(&exists.subquery, exists.negated)?),
                 Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
                     let any = self.expand_any(*expr, Operator::Eq, &subquery)?;
                     Transformed::yes(if negated { Expr::Not(Box::new(any)) } else { any })
@@ -229,8 +253,10 @@ impl SubqueryRewriter {
                 .when(exists_as_count(&unknown.subquery, false)?, Expr::Literal(ScalarValue::Boolean(None), None))
                 .otherwise(lit(false));
         }
-        let extreme = |of: fn(Expr) -> Expr| {
-            aggregate_subquery(query, vec![of(only_column(query))], |columns| columns[0].clone())
+
+        // An inequality holds for some value if it holds for the least or the greatest one.
+        let extreme = |aggregate: fn(Expr) -> Expr| {
+            aggregate_subquery(query, vec![aggregate(only_column(query))], |columns| columns[0].clone())
         };
         // The extreme of a VARCHAR is a TEXT, whose trailing spaces would count.
         let has_extremes = !self.meets_char_with_varchar(&expr, query);
@@ -239,20 +265,21 @@ impl SubqueryRewriter {
             Operator::Gt | Operator::GtEq if has_extremes => binary_expr(expr.clone(), op, extreme(min)?),
             Operator::NotEq if has_extremes => {
                 let least = extreme(min)?;
-                let most = extreme(max)?;
-                binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, most))
+                let greatest = extreme(max)?;
+                binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, greatest))
             }
             _ => {
                 let Exists { subquery, negated } = self.exists_matching(expr.clone(), op, query)?;
                 exists_as_count(&subquery, negated)?
             }
         };
+
         // The state is 0 for no rows, 1 for rows without a NULL, and 2 for rows with a NULL.
         let state = aggregate_subquery(query, vec![count(lit(1_i64)), count(only_column(query))], |columns| {
-            let [all, known] = columns else { return lit(0_i64) };
-            let null = all.clone().gt(known.clone());
-            let some = all.clone().gt(lit(0_i64));
-            let state = when(null, lit(2_i64)).when(some, lit(1_i64)).otherwise(lit(0_i64));
+            let [total, known] = columns else { return lit(0_i64) };
+            let has_null = total.clone().gt(known.clone());
+            let has_rows = total.clone().gt(lit(0_i64));
+            let state = when(has_null, lit(2_i64)).when(has_rows, lit(1_i64)).otherwise(lit(0_i64));
             state.unwrap_or_else(|_| lit(0_i64))
         })?;
         let unknown = binary_expr(expr.is_null(), Operator::Or, state.clone().eq(lit(2_i64)));
@@ -287,7 +314,7 @@ impl SubqueryRewriter {
         let (condition, rows) = match (row_fields(&outside.data), query.subquery.as_ref()) {
             (Some(ours), LogicalPlan::Projection(Projection { expr, input, .. })) if op == Operator::Eq => {
                 let theirs = expr.first().and_then(row_fields).unwrap_or_default();
-                let pairs = ours.iter().zip(theirs).map(|(one, other)| one.clone().eq(other.clone()));
+                let pairs = ours.iter().zip(theirs).map(|(left_key, right_key)| left_key.clone().eq(right_key.clone()));
                 (conjunction(pairs).unwrap_or_else(|| lit(true)), input)
             }
             _ => (binary_expr(outside.data, op, only_column(query)), &query.subquery),

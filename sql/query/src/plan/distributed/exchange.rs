@@ -165,7 +165,7 @@ fn identify_stages(plan: Plan) -> Result<Plan> {
         let Some(receiver) = node.as_network_boundary() else { return Ok(Transformed::no(node)) };
         let Stage::Local(mut stage) = receiver.input_stage().clone() else { return internal_err!("a stage was sent") };
         stage.query_id = execution;
-        stage.num = stage.plan.downcast_ref::<StageExec>().map_or(0, |own| own.number);
+        stage.num = stage.plan.downcast_ref::<StageExec>().map_or(0, |exec| exec.number);
         Ok(Transformed::yes(receiver.with_input_stage(Stage::Local(stage))? as Plan))
     })
     .data()

@@ -106,8 +106,8 @@ pub(in crate::plan) struct StageReports {
 impl StageReports {
     /// Returns the tasks of one stage, by dnode.
     pub(in crate::plan) fn list_tasks(&self, stage: usize) -> Vec<(DnodeId, TaskReport)> {
-        let all = self.tasks.iter().flat_map(|(dnode, tasks)| tasks.iter().map(|task| (*dnode, *task)));
-        all.filter(|(_, task)| task.stage == stage).collect()
+        let tasks = self.tasks.iter().flat_map(|(dnode, tasks)| tasks.iter().map(|task| (*dnode, *task)));
+        tasks.filter(|(_, task)| task.stage == stage).collect()
     }
 }
 
@@ -139,6 +139,8 @@ impl StagedRun {
         let request = LeaseRequest { query: id, session, policy, tzdata: tzdata::version().to_owned() };
         let leases = open_leases(worker, &plan, &request, &slot).await?;
         let query = LocalQuery::register(worker, id, request.session, Arc::clone(&slot))?;
+
+        // Start the coordinator's part of the plan.
         let config = tasks.session_config().clone().with_extension(Arc::new(SharedReads::default()));
         let context = query.create_context(config).map_err(from_datafusion)?;
         let _spills = worker.memory.track_spills(&plan);
@@ -146,6 +148,7 @@ impl StagedRun {
             let _entered = worker.threads.enter();
             ScopedStream::start(&query.pool, || execute_stream(Arc::clone(&plan), context)).map_err(from_datafusion)?
         };
+
         let mut unchecked = Some(Arc::clone(&plan));
         let groups = Arc::clone(&query.groups);
         let rows = rows.inspect(move |batch| {
@@ -155,12 +158,15 @@ impl StagedRun {
         });
         let rows = coalesce_rows(rows.map_err(from_datafusion).boxed());
         let rows = spawn_stream(rows, Arc::clone(&slot), &worker.threads, worker.memory.clone()).fuse().boxed();
+
+        // When the query gives up its slot on the coordinator, the other dnodes give up theirs too.
         let mut _release = JoinSet::new();
-        let senders = Vec::from_iter(leases.iter().map(|own| own.commands.clone()));
+        let senders = Vec::from_iter(leases.iter().map(|lease| lease.commands.clone()));
         _release.spawn(async move {
             slot.wait_for_release().await;
             senders.iter().for_each(|sender| sender.send(Command::ReleaseSlot));
         });
+
         let coordinator = worker.peers.local_dnode();
         Self { plan, started, rows, leases, query, coordinator, _release, _spills }.begin_output().await
     }

@@ -83,6 +83,8 @@ impl Planner {
         values: &[ScalarValue],
         snapshots: &super::QuerySnapshots,
     ) -> Result<Staging> {
+        // Each setback changes one of these and starts another attempt. After a failure that cannot be remedied, the
+        // next attempt only builds the plan that runs without stages.
         let mut strategy = Strategy::FASTEST;
         let mut policy = SlotPolicy::Try;
         let mut failure = None;
@@ -99,6 +101,7 @@ impl Planner {
                 Ok(staged) => staged,
                 Err(obstacle) => return Ok(Staging::Declined { state, plan, strategy, obstacle }),
             };
+
             snapshots.open(placement::list_vgroups(&plan)).await?;
             let session = SessionValues::collect(&planned.catalogs, tasks.session_config());
             failure = None;
@@ -114,7 +117,8 @@ impl Planner {
                 }
                 Err(Setback::Failed(fallback, error)) => {
                     fallback.record(&error);
-                    (strategy, failure) = (Strategy::FASTEST, Some(format!("they failed: {error}")));
+                    strategy = Strategy::FASTEST;
+                    failure = Some(format!("they failed: {error}"));
                 }
             }
         }

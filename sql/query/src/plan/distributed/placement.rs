@@ -136,8 +136,9 @@ impl<'a> Placement<'a> {
     /// Returns an operator for the coordinator that gets the rows of `node` from stages, if that is possible and pays.
     fn run_in_stages(&self, node: &Plan, fragment: Option<&Fragment>, inputs: &[Placed]) -> Result<Option<Plan>> {
         let is_forced = self.sizes.rows_min == 0;
-        let pays =
-            |own: &&Fragment| own.rows.is_some_and(|rows| is_forced || own.has_work && rows >= self.sizes.rows_min);
+        let pays = |fragment: &&Fragment| {
+            fragment.rows.is_some_and(|rows| is_forced || fragment.has_work && rows >= self.sizes.rows_min)
+        };
         let Some(Fragment { plan, location: location @ Location::One(dnode), .. }) = fragment.filter(pays) else {
             return Ok(None);
         };
@@ -163,7 +164,10 @@ impl<'a> Placement<'a> {
         self.run_in_stages(&merge, fragment.as_ref(), inputs)
     }
 
+    /// Returns the fragment that runs `node` in stages, or `None` if it must stay on the coordinator. The first
+    /// operator that is refused is recorded as the reason.
     fn build_fragment(&mut self, node: &Plan, inputs: &[Placed]) -> Result<Option<Fragment>> {
+        // An operator can run in stages only if all its inputs do.
         let Some(parts) = inputs.iter().map(|input| input.fragment.as_ref()).collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
@@ -175,23 +179,26 @@ impl<'a> Placement<'a> {
             });
             return Ok(None);
         }
+
         let vgroups = scanned_vgroups(node);
-        let keep = |location| Ok::<_, DataFusionError>(Some((with_plans(node, &parts)?, location)));
+        let place_at = |location| Ok::<_, DataFusionError>(Some((with_plans(node, &parts)?, location)));
         let placed = match (&parts[..], inputs) {
-            ([], _) => keep(self.locate_leaf(&vgroups))?,
+            ([], _) => place_at(self.locate_leaf(&vgroups))?,
             ([first @ Fragment { location: Location::One(_), .. }, rest @ ..], _)
                 if rest.iter().all(|other| other.location == first.location) =>
             {
-                keep(first.location)?
+                place_at(first.location)?
             }
-            _ if node.is::<UnionExec>() => match parts.iter().all(|own| matches!(own.location, Location::All { .. })) {
-                true => keep(Location::All { is_shuffled: false })?,
+            _ if node.is::<UnionExec>() => match parts.iter().all(|part| matches!(part.location, Location::All { .. }))
+            {
+                true => place_at(Location::All { is_shuffled: false })?,
                 false => None,
             },
             ([input], _) => self.place_above_all(node, input)?,
             (_, [left, right]) => self.place_join(node, left, right)?,
             _ => None,
         };
+
         let own_rows = (!vgroups.is_empty()).then(|| self.sizes.rows_of(node));
         let rows = parts.iter().filter_map(|part| part.rows).chain(own_rows).reduce(usize::saturating_add);
         let has_work = is_work(node) || parts.iter().any(|part| part.has_work);
@@ -361,7 +368,7 @@ fn merge_results(plan: &Plan) -> Result<Plan> {
 /// the join returns left rows by whether any task has a partner for them.
 fn can_repeat_left_side(join: &Plan) -> bool {
     let hash =
-        join.downcast_ref::<HashJoinExec>().filter(|own| own.mode == PartitionMode::CollectLeft && !own.null_aware);
+        join.downcast_ref::<HashJoinExec>().filter(|join| join.mode == PartitionMode::CollectLeft && !join.null_aware);
     let kind = hash.map(HashJoinExec::join_type).or(join.downcast_ref().map(NestedLoopJoinExec::join_type));
     use JoinType::{Inner, Right, RightAnti, RightMark, RightSemi};
     join.is::<CrossJoinExec>() || matches!(kind, Some(Inner | Right | RightSemi | RightAnti | RightMark))

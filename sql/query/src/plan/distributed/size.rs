@@ -48,15 +48,20 @@ impl ScanSizes {
         if rows_min == 0 {
             return Ok(Ok(Self { scans: Vec::new(), rows_min }));
         }
+
+        // Try the reasons that follow from the plan alone first, because estimating takes requests to the vgroups.
         let mut scans = Vec::new();
         let mut has_work = false;
         let mut is_parallel = false;
         let _ = plan.apply(|node| {
-            scans.extend(node.downcast_ref().and_then(VgroupScanExec::unlimited_requests).map(|own| (node, own)));
+            scans.extend(
+                node.downcast_ref().and_then(VgroupScanExec::unlimited_requests).map(|requests| (node, requests)),
+            );
             has_work |= is_work(node);
             is_parallel |= node.is::<RepartitionExec>();
             Ok(TreeNodeRecursion::Continue)
         });
+
         let measured = tasks.session_config().get_extension::<MeasuredRows>();
         if scans.is_empty() || measured.is_some_and(|measured| measured.0 < rows_min as f64) {
             return Ok(Err(TOO_SMALL));
@@ -72,6 +77,7 @@ impl ScanSizes {
         if list_vgroups(plan).into_iter().all(|vgroup| plane.is_leader(vgroup)) {
             return Ok(Err(ALL_LOCAL));
         }
+
         let hides_tables = !all_nodes(logical, |node| match node {
             LogicalPlan::TableScan(scan) => table_of(scan).is_none_or(|table| !table.has_condition()),
             _ => true,
@@ -81,6 +87,7 @@ impl ScanSizes {
         if rows.iter().sum::<usize>() < rows_min {
             return Ok(Err(TOO_SMALL));
         }
+
         Ok(Ok(Self { scans: scans.into_iter().map(|(scan, _)| Arc::clone(scan)).zip(rows).collect(), rows_min }))
     }
 

@@ -192,6 +192,7 @@ impl LocalQuery {
         position: Arc<DistributedTaskContext>,
         output: mpsc::Sender<Result<RecordBatch, Ending>>,
     ) -> Result<()> {
+        // The partitions of one stage share a task, which the first of them creates.
         let context = self.create_context(self.config.clone().with_extension(position))?;
         let create = || {
             let groups = Arc::clone(&self.groups);
@@ -201,6 +202,7 @@ impl LocalQuery {
             Arc::new(Task { definition, context, groups, plan: OnceLock::new(), rows, bytes })
         };
         let task = Arc::clone(self.tasks.lock().entry((definition.execution, definition.stage)).or_insert_with(create));
+
         let worker = Arc::clone(&self.channels.worker);
         let pool = Arc::clone(&self.pool);
         let delay = self.groups.delay_output();

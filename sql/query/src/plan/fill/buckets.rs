@@ -29,12 +29,16 @@ pub(super) fn plan_buckets(
 ) -> Result<Buckets> {
     let mut arguments = arguments.to_vec();
     let mut function = "time_bucket";
+
+    // Integer times are treated as nanoseconds.
     if let [width, _, start, finish] = &mut arguments[..]
         && width.data_type().is_integer()
     {
         *width = ScalarValue::new_interval_mdn(0, 0, width.cast_to(&DataType::Int64)?.try_into()?);
         // The buckets of integers start at 0.
-        (*start, *finish, function) = (start.cast_to(time)?, finish.cast_to(time)?, "date_bin");
+        *start = start.cast_to(time)?;
+        *finish = finish.cast_to(time)?;
+        function = "date_bin";
     }
     let (
         [interval @ ScalarValue::IntervalMonthDayNano(Some(width)), zone, start, finish],
@@ -43,6 +47,7 @@ pub(super) fn plan_buckets(
     else {
         return Err(to_datafusion(error!(InvalidParameterValue, "bucket width of time_bucket_gapfill cannot be NULL")));
     };
+
     let tick_nanos = unit_nanos(*unit);
     for (op, bound) in
         [(Operator::GtEq, start), (Operator::Lt, finish)].into_iter().filter(|(_, bound)| !bound.is_null())
@@ -62,6 +67,8 @@ pub(super) fn plan_buckets(
             error.with_hint("Pass them as arguments, or add a lower and an upper time bound to WHERE."),
         ));
     }
+
+    // Compile the call that maps a time to the start of its bucket.
     let schema = Arc::new(Schema::new(vec![Field::new("time", time.clone(), false)]));
     let has_zone = !zone.is_null();
     let arguments = [lit(interval.clone()), col("time")].into_iter().chain(has_zone.then(|| lit(zone.clone())));

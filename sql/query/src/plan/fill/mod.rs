@@ -82,14 +82,14 @@ impl FillNode {
     fn find_range(&self, narrow: impl Fn(TimeRange, &(Operator, Expr)) -> Result<TimeRange>) -> Result<TimeRange> {
         let mut range = TimeRange::NONE;
         for alternative in &self.alternatives {
-            let own = self.bounds[alternative.clone()]
+            let alternative_range = self.bounds[alternative.clone()]
                 .iter()
                 .filter(|(op, _)| *op != Operator::NotEq)
                 .try_fold(TimeRange::ALL, &narrow)?;
             if range.is_empty() {
-                range = own;
-            } else if !own.is_empty() {
-                range = range.hull(own);
+                range = alternative_range;
+            } else if !alternative_range.is_empty() {
+                range = range.hull(alternative_range);
             }
         }
         Ok(range)
@@ -136,13 +136,16 @@ fn split_constants(plan: LogicalPlan, count: usize) -> Result<(LogicalPlan, Vec<
 
 /// Returns the conjuncts of the WHERE below `plan` that compare the windows' time column with a constant. For INTERP,
 /// returns the bounds of its RANGE. If only the alternatives of an OR bound the time, returns one list for each.
-fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<Bounds>> {
+fn find_time_bounds(plan: &LogicalPlan, is_gapfill: bool) -> Result<Vec<Bounds>> {
     let mut conditions = Vec::new();
     let mut key = None;
     let mut node = plan;
-    let mut found = Vec::new();
+    let mut bounds = Vec::new();
+
+    // Walk down the plan. The call that computes the windows tells the time column, `key`, and the filters below that
+    // call hold its bounds.
     loop {
-        if of_buckets
+        if is_gapfill
             && key.is_none()
             && let LogicalPlan::Aggregate(groups) = node
             && let Some(Expr::ScalarFunction(bucket)) = groups.group_expr.first().cloned().map(Expr::unalias)
@@ -156,7 +159,7 @@ fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<Bounds>>
                         (call.name(), call.args.as_slice())
                 {
                     let ends = [(Operator::GtEq, first), (Operator::LtEq, last)];
-                    found.extend(ends.into_iter().filter_map(|(op, end)| Some((op, end.args.last()?.clone()))));
+                    bounds.extend(ends.into_iter().filter_map(|(op, end)| Some((op, end.args.last()?.clone()))));
                 }
                 if let Expr::ScalarFunction(call) = part
                     && matches!(call.name(), "__window_start" | "__window_starts")
@@ -167,13 +170,15 @@ fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<Bounds>>
                 Ok(TreeNodeRecursion::Continue)
             })?;
         }
-        if key.is_none() && !found.is_empty() {
-            return Ok(vec![found]);
+        // Only the RANGE of INTERP gives bounds before the time column is known.
+        if key.is_none() && !bounds.is_empty() {
+            return Ok(vec![bounds]);
         }
         if let (LogicalPlan::Filter(filter), Some(key)) = (node, &key) {
-            collect_bounds(&filter.predicate, key, &mut found);
+            collect_bounds(&filter.predicate, key, &mut bounds);
             conditions.extend(split_conjunction(&filter.predicate));
         }
+
         let inputs = node.inputs();
         match inputs.as_slice() {
             // Above the grouping SELECT there may be an extra level that combines adjacent windows.
@@ -181,10 +186,11 @@ fn find_time_bounds(plan: &LogicalPlan, of_buckets: bool) -> Result<Vec<Bounds>>
             _ => break,
         }
     }
+
     let alternatives = key
-        .filter(|_| !of_buckets && !is_bounded(&found))
-        .and_then(|key| conditions.into_iter().find_map(|condition| split_alternatives(condition, &key, &found)));
-    Ok(alternatives.unwrap_or_else(|| vec![found]))
+        .filter(|_| !is_gapfill && !is_bounded(&bounds))
+        .and_then(|key| conditions.into_iter().find_map(|condition| split_alternatives(condition, &key, &bounds)));
+    Ok(alternatives.unwrap_or_else(|| vec![bounds]))
 }
 
 /// Comparisons of the time with constants, all of which hold.
@@ -333,6 +339,8 @@ impl FillPlanner {
         context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let Some(fill) = node.as_any().downcast_ref::<FillNode>() else { return Ok(None) };
+
+        // Integers and dates are filled as timestamps, and cast back at the end.
         let written_type = inputs[0].schema().field(0).data_type().clone();
         let input = buckets::cast_time_column(Arc::clone(&inputs[0]), &buckets::choose_time_type(&written_type))?;
         let schema = input.schema();
@@ -340,6 +348,7 @@ impl FillPlanner {
         let DataType::Timestamp(unit, zone) = time else {
             return Err(to_datafusion(error!(FeatureNotSupported, "gap filling requires a timestamp column")));
         };
+
         let empty = DFSchema::empty();
         let evaluate = |expr: &Expr| {
             let expr = planner.create_physical_expr(expr, &empty, session, context)?;
@@ -347,6 +356,8 @@ impl FillPlanner {
             let batch = RecordBatch::try_new_with_options(Arc::clone(empty.inner()), Vec::new(), &one_row)?;
             ScalarValue::try_from_array(&expr.evaluate(&batch)?.into_array(1)?, 0)
         };
+
+        // Times without a zone are filled as if they were in UTC, so their bounds are converted to clock time.
         let mut spec = fill.spec.clone();
         let local_zone = zone.is_none().then(|| std::mem::replace(&mut spec.zone, "UTC".to_owned()));
         let local_zone = local_zone.map(|name| TimeZone::parse(&name)).transpose().map_err(to_datafusion)?;
@@ -355,6 +366,8 @@ impl FillPlanner {
             None => Ok(value),
         };
         let constants = fill.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
+
+        // Determine the range to fill, and the windows or buckets in it.
         let narrow = |range: TimeRange, (op, expr): &(Operator, Expr)| -> Result<TimeRange> {
             let value = evaluate(expr)?;
             let value = to_bound(if value.data_type().is_integer() || value.data_type() == written_type {
@@ -383,6 +396,7 @@ impl FillPlanner {
             None => (FillGrid::Windows(spec.parse_windows(range, *unit).map_err(to_datafusion)?), &constants[..]),
         };
         let filling = spec.resolve(grid, values, range, *unit, fill.schema.fields())?;
+
         let fields = schema.fields().iter().take(1).chain(fill.schema.fields().iter().skip(1)).cloned();
         let schema = if *time == written_type {
             Arc::clone(fill.schema.inner())

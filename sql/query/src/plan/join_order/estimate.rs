@@ -67,10 +67,9 @@ impl Estimate {
 
     fn of_join(join: &Join, left: &Self, right: &Self) -> Self {
         // The smaller table is assumed to have the key that the larger one references.
-        let domains = join
-            .on
-            .iter()
-            .map(|(own, other)| left.domain(own, join.left.schema()).min(right.domain(other, join.right.schema())));
+        let domains = join.on.iter().map(|(left_key, right_key)| {
+            left.domain(left_key, join.left.schema()).min(right.domain(right_key, join.right.schema()))
+        });
         let matches =
             left.rows * right.rows / domains.fold(1.0, f64::max) * join.filter.as_ref().map_or(1.0, selectivity);
         let both = |rows| Self { rows, domains: [&left.domains[..], &right.domains].concat() };

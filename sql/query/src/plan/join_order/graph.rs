@@ -42,7 +42,7 @@ impl JoinGraph {
         // A projection between the joins may have hidden that two inputs use the same name.
         let mut schemas = graph.inputs.iter().map(LogicalPlan::schema);
         let has_unique_names =
-            schemas.try_fold(datafusion::common::DFSchema::empty(), |all, next| all.join(next)).is_ok();
+            schemas.try_fold(datafusion::common::DFSchema::empty(), |joined, next| joined.join(next)).is_ok();
         (has_unique_names && (3..=InputSet::BITS as usize).contains(&graph.inputs.len())).then_some(graph)
     }
 
@@ -88,7 +88,7 @@ impl JoinGraph {
                 return Ok(Arc::unwrap_or_clone(components.remove(0).plan));
             };
             let mut sides = [components.remove(second), components.remove(first)];
-            sides.sort_by(|one, other| one.rows.total_cmp(&other.rows));
+            sides.sort_by(|side, other| side.rows.total_cmp(&other.rows));
             components.push(conditions.join(sides, rows)?);
         }
     }
@@ -149,10 +149,10 @@ impl Conditions {
         // A key of several columns has no more distinct values than its table has rows.
         let mut combinations = 1.0;
         let mut table_rows = 1.0_f64;
-        for (own, other) in self.equalities.iter().filter_map(|keys| orient(keys, left, right)) {
+        for (left_key, right_key) in self.equalities.iter().filter_map(|keys| orient(keys, left, right)) {
             connection = Connection::Equality;
-            combinations *= self.distinct_values[&own.expr];
-            table_rows = table_rows.max(own.domain.min(other.domain));
+            combinations *= self.distinct_values[&left_key.expr];
+            table_rows = table_rows.max(left_key.domain.min(right_key.domain));
         }
         (connection, (rows / table_rows.min(combinations)).max(1.0))
     }
@@ -161,13 +161,16 @@ impl Conditions {
     fn join(&mut self, [left, right]: [Component; 2], rows: f64) -> Result<Component> {
         let inputs = left.inputs | right.inputs;
         let mut on = Vec::new();
-        let mut filters: Vec<_> =
-            self.filters.extract_if(.., |(_, own)| is_subset(*own, inputs)).map(|(filter, _)| filter).collect();
-        for keys in self.equalities.extract_if(.., |[one, other]| is_subset(one.inputs | other.inputs, inputs)) {
+        let mut filters: Vec<_> = self
+            .filters
+            .extract_if(.., |(_, filter_inputs)| is_subset(*filter_inputs, inputs))
+            .map(|(filter, _)| filter)
+            .collect();
+        for keys in self.equalities.extract_if(.., |[first, second]| is_subset(first.inputs | second.inputs, inputs)) {
             let is_new = self.applied.merge(&keys[0].expr, &keys[1].expr);
             match orient(&keys, &left, &right) {
-                Some((own, other)) => {
-                    on.extend((is_new || on.is_empty()).then(|| (own.expr.clone(), other.expr.clone())))
+                Some((left_key, right_key)) => {
+                    on.extend((is_new || on.is_empty()).then(|| (left_key.expr.clone(), right_key.expr.clone())))
                 }
                 None => filters.push(keys[0].expr.clone().eq(keys[1].expr.clone())),
             }
@@ -179,19 +182,19 @@ impl Conditions {
     }
 }
 
-const fn is_subset(some: InputSet, all: InputSet) -> bool {
-    some & !all == 0
+const fn is_subset(some: InputSet, superset: InputSet) -> bool {
+    some & !superset == 0
 }
 
 /// Returns the keys of an equality in the order of the two components, if it compares one with the other.
 fn orient<'a>(
-    [one, other]: &'a [JoinKey; 2],
+    [first, second]: &'a [JoinKey; 2],
     left: &Component,
     right: &Component,
 ) -> Option<(&'a JoinKey, &'a JoinKey)> {
-    [(one, other), (other, one)]
-        .into_iter()
-        .find(|(own, other)| is_subset(own.inputs, left.inputs) && is_subset(other.inputs, right.inputs))
+    [(first, second), (second, first)].into_iter().find(|(left_key, right_key)| {
+        is_subset(left_key.inputs, left.inputs) && is_subset(right_key.inputs, right.inputs)
+    })
 }
 
 /// A union-find structure of join keys.

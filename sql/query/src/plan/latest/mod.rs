@@ -101,6 +101,8 @@ fn select_first_rows(aggregate: &Aggregate, names: &AliasGenerator) -> Result<Op
     if keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)) || key.is_volatile()) {
         return Ok(None);
     }
+
+    // All aggregates must be `first_value` with the same order.
     let mut outputs = keys.clone();
     let mut order = None;
     for expr in &aggregate.aggr_expr {
@@ -114,6 +116,7 @@ fn select_first_rows(aggregate: &Aggregate, names: &AliasGenerator) -> Result<Op
     if order.is_empty() {
         return Ok(None);
     }
+
     let name = names.next("__row");
     let number = row_number().partition_by(keys).order_by(order).build()?.alias(&name);
     let numbered = LogicalPlan::Window(Window::try_new(vec![number], Arc::clone(&aggregate.input))?);

@@ -110,6 +110,8 @@ fn keeps_only_first(op: Operator, bound: &Expr) -> bool {
     matches!((op, bound), (Operator::Eq | Operator::LtEq, 1) | (Operator::Lt, 2))
 }
 
+/// Returns the scans below `node` whose tables are treated alike in all their rows, and how each column of `node`
+/// varies within such a table.
 fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
     let mut scans = match node {
         LogicalPlan::TableScan(scan) if let Some(table) = table_of(scan).filter(|table| table.is_plain()) => {
@@ -152,6 +154,7 @@ fn trace_scans(node: &LogicalPlan) -> Vec<TracedScan<'_>> {
         }
         _ => Vec::new(),
     };
+
     scans.iter_mut().for_each(|traced| traced.node = node);
     scans
 }
@@ -162,27 +165,30 @@ fn list_candidates<'p>(node: &'p LogicalPlan, scan: &'p TableScan, table: &Relat
         return Vec::new();
     }
     let outputs: Vec<Output> = list_positions(scan).into_iter().map(|at| table.outputs()[at]).collect();
-    let select = |is_fit: fn(DataType) -> bool| -> Vec<ColumnId> {
-        let read = table
+    let select_columns = |is_fit: fn(DataType) -> bool| -> Vec<ColumnId> {
+        let scanned = table
             .relation()
             .columns
             .iter()
-            .filter(|own| is_fit(own.data_type) && outputs.contains(&Output::Column(own.id)));
-        read.map(|own| own.id).take(CANDIDATES_MAX).collect()
+            .filter(|column| is_fit(column.data_type) && outputs.contains(&Output::Column(column.id)));
+        scanned.map(|column| column.id).take(CANDIDATES_MAX).collect()
     };
-    let labels = select(supports_grouping);
+
+    // A device may be identified by no column, one column, a pair of columns, or the table's segment columns.
+    let labels = select_columns(supports_grouping);
     let segments = table.relation().segments();
     let mut devices = vec![Vec::new()];
     devices.extend(labels.iter().map(|label| vec![*label]));
     devices.extend(
         (0..labels.len())
             .flat_map(|at| labels[..at].iter().zip(std::iter::repeat(labels[at])))
-            .map(|(one, other)| vec![*one, other]),
+            .map(|(label, other)| vec![*label, other]),
     );
     devices.push(segments.iter().copied().filter(|id| labels.contains(id)).collect());
+
     let mut scans = Vec::new();
     for (time, keys) in
-        select(DataType::is_timestamp).into_iter().flat_map(|time| devices.iter().map(move |keys| (time, keys)))
+        select_columns(DataType::is_timestamp).into_iter().flat_map(|time| devices.iter().map(move |keys| (time, keys)))
     {
         let classify = |output: &Output| match output {
             Output::Column(id) if *id == time => Variation::Time,

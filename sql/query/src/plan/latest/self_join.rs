@@ -61,6 +61,7 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
     let LogicalPlan::Aggregate(aggregate) = extreme.node else { return None };
     let [call] = aggregate.aggr_expr.as_slice() else { return None };
     let (name, call) = as_aggregate(call).filter(|(_, call)| call.filter.is_none())?;
+
     // `last` of the time column equals its maximum, and `first` its minimum.
     let end = match name {
         "last" | "last_row" => SeriesEnd::Newest,
@@ -74,6 +75,8 @@ fn match_extreme<'p>(node: &'p LogicalPlan, times: &Equality<'p>) -> Option<Scan
     {
         return None;
     }
+
+    // Each group key must be equal to the same key of the outer row.
     let mut equalities = Vec::new();
     collect_equalities(node, &[], &mut equalities);
     equalities.retain(|equality| time.path.starts_with(&equality.scope) || extreme.path.starts_with(&equality.scope));
@@ -219,16 +222,19 @@ impl ScanPair<'_> {
         if numbers.iter().any(|number| replacements.contains_key(number)) {
             return Ok(());
         }
+
+        // The shared read applies the inner scan's filters, and returns all columns that either side needs.
         let filters = list_filters(self.inner)?;
-        let mut further = list_filters(self.outer)?;
-        further.retain(|filter| !filters.contains(filter));
-        further.extend(self.nullable_keys.iter().cloned().map(Expr::is_not_null));
+        let mut outer_filters = list_filters(self.outer)?;
+        outer_filters.retain(|filter| !filters.contains(filter));
+        outer_filters.extend(self.nullable_keys.iter().cloned().map(Expr::is_not_null));
         let mut positions = [list_positions(self.outer), list_positions(self.inner)].concat();
-        for column in further.iter().flat_map(Expr::column_refs) {
+        for column in outer_filters.iter().flat_map(Expr::column_refs) {
             positions.push(self.outer.source.schema().index_of(&column.name)?);
         }
         positions.sort_unstable();
         positions.dedup();
+
         let end_rows = EndRows { end: self.end, shared_as: Some(names.next("read")) };
         let source = with_table(self.inner, inner.with_end_rows(end_rows)).source;
         let replace = |scan: &TableScan, condition: Option<Expr>| {
@@ -243,7 +249,7 @@ impl ScanPair<'_> {
             let columns = scan.projected_schema.columns().into_iter().map(Expr::Column).collect();
             Projection::try_new(columns, Arc::new(rows)).map(LogicalPlan::Projection)
         };
-        let plans = [self.add_null_keys(replace(self.outer, conjunction(further))?), replace(self.inner, None)?];
+        let plans = [self.add_null_keys(replace(self.outer, conjunction(outer_filters))?), replace(self.inner, None)?];
         replacements.extend(numbers.into_iter().zip(plans));
         Ok(())
     }

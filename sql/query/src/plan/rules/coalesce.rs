@@ -45,8 +45,8 @@ pub(in crate::plan) fn coalesce_rows(rows: RowStream) -> RowStream {
 }
 
 fn coalesce_batches<E: Send + 'static>(rows: Batches<E>, rows_max: usize, failed: fn(ArrowError) -> E) -> Batches<E> {
-    let begun = BatchCoalescer { rows: rows.fuse().boxed(), rows_max, emitted_rows: 0, pending: None };
-    futures::stream::unfold(begun, move |mut from| async move {
+    let coalescer = BatchCoalescer { rows: rows.fuse().boxed(), rows_max, emitted_rows: 0, pending: None };
+    futures::stream::unfold(coalescer, move |mut from| async move {
         let first = match from.pending.take() {
             Some(behind) => behind,
             None => from.rows.next().await?,
@@ -63,14 +63,14 @@ fn coalesce_batches<E: Send + 'static>(rows: Batches<E>, rows_max: usize, failed
 
 impl<E> BatchCoalescer<E> {
     fn append_ready(&mut self, first: RecordBatch) -> Result<RecordBatch, ArrowError> {
-        let most = self.emitted_rows.min(self.rows_max);
+        let target_rows = self.emitted_rows.min(self.rows_max);
         let mut rows = first.num_rows();
-        if rows >= most {
+        if rows >= target_rows {
             return Ok(first);
         }
         let mut bytes = cell_bytes(&first);
         let mut parts = vec![first];
-        while rows < most && bytes < BYTES_MAX {
+        while rows < target_rows && bytes < BYTES_MAX {
             match self.rows.next().now_or_never() {
                 Some(Some(Ok(next))) if next.num_rows() < self.rows_max => {
                     rows += next.num_rows();

@@ -31,20 +31,24 @@ fn has_stored_rows(plan: &Plan) -> bool {
     }
 }
 
+/// Returns a copy of a filter, projection or partial aggregation with memoized expressions, or `None` if none changes.
 fn rewrite_operator(plan: &Plan) -> Result<Option<Plan>> {
     let input = match plan.children()[..] {
         [input] if has_stored_rows(input) => Arc::clone(input),
         _ => return Ok(None),
     };
+
     let schema = input.schema();
     let is_changed = std::cell::Cell::new(false);
     let rewrite = |expr: &PhysicalExprRef| {
         memoize(expr, &schema).inspect(|new| is_changed.set(is_changed.get() || !Arc::ptr_eq(new, expr)))
     };
+
     if let Some(filter) = plan.downcast_ref::<FilterExec>() {
         let builder = FilterExecBuilder::from(filter).with_predicate(rewrite(filter.predicate())?);
         return is_changed.get().then(|| Ok(Arc::new(builder.build()?) as _)).transpose();
     }
+
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         let items = projection
             .expr()
@@ -56,7 +60,8 @@ fn rewrite_operator(plan: &Plan) -> Result<Option<Plan>> {
             .then(|| Ok(Arc::new(ProjectionExec::try_new_with_schema_metadata(items, input, &plan.schema())?) as _))
             .transpose();
     }
-    let Some(aggregate) = plan.downcast_ref().filter(|own| is_simple_partial(own)) else { return Ok(None) };
+
+    let Some(aggregate) = plan.downcast_ref().filter(|aggregate| is_simple_partial(aggregate)) else { return Ok(None) };
     let rewrite_call = |call: &Arc<AggregateFunctionExpr>| {
         let args = call.expressions().iter().map(rewrite).collect::<Result<_>>()?;
         Ok(call.with_new_expressions(args, Vec::new()).map_or_else(|| Arc::clone(call), Arc::new))

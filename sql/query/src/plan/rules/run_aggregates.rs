@@ -33,12 +33,16 @@ pub(crate) fn aggregate_by_runs(node: Plan) -> Result<Transformed<Plan>> {
 }
 
 fn replace_aggregate(plan: &Plan) -> Option<Plan> {
-    let aggregate = plan.downcast_ref::<AggregateExec>().filter(|own| is_simple_partial(own))?;
+    let aggregate = plan.downcast_ref::<AggregateExec>().filter(|aggregate| is_simple_partial(aggregate))?;
     let input = aggregate.input();
     let keys = aggregate.group_expr().input_exprs();
     // The operators above may rely on an order, a constant or a partitioning, which the replacement does not declare.
     let has_properties = *aggregate.input_order_mode() != InputOrderMode::Linear
-        || plan.equivalence_properties().eq_group().iter().any(|class| class.iter().any(|own| own.is::<Column>()))
+        || plan
+            .equivalence_properties()
+            .eq_group()
+            .iter()
+            .any(|class| class.iter().any(|member| member.is::<Column>()))
         || matches!(plan.output_partitioning(), Partitioning::Hash(..));
     if has_properties || keys.is_empty() || !keys.iter().all(|key| comes_in_runs(key, input)) {
         return None;
@@ -55,7 +59,9 @@ fn replace_aggregate(plan: &Plan) -> Option<Plan> {
 
 /// Returns whether the state of a function has a fixed size.
 pub(super) fn has_small_state(function: &AggregateFunctionExpr) -> bool {
-    let is_fixed = |own: &arrow::datatypes::DataType| own.is_primitive() || *own == arrow::datatypes::DataType::Boolean;
+    let is_fixed = |data_type: &arrow::datatypes::DataType| {
+        data_type.is_primitive() || *data_type == arrow::datatypes::DataType::Boolean
+    };
     function.groups_accumulator_supported()
         && function.state_fields().is_ok_and(|states| states.iter().all(|state| is_fixed(state.data_type())))
 }

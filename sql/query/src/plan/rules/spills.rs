@@ -35,8 +35,8 @@ pub(crate) fn replace_large_top_k(
     let Some(sort) = node.downcast_ref::<SortExec>() else { return Ok(Transformed::no(node)) };
     match sort.fetch() {
         Some(rows) if rows.saturating_mul(row_bytes(&sort.schema())) > memory_bytes / LIMIT_MEMORY_DIVISOR => {
-            let all = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
-            Ok(Transformed::yes(Arc::new(LocalLimitExec::new(all, rows))))
+            let full_sort = Arc::new(sort.with_fetch(None)) as Arc<dyn ExecutionPlan>;
+            Ok(Transformed::yes(Arc::new(LocalLimitExec::new(full_sort, rows))))
         }
         _ => Ok(Transformed::no(node)),
     }
@@ -44,11 +44,11 @@ pub(crate) fn replace_large_top_k(
 
 /// Estimates the size of one row in memory.
 fn row_bytes(schema: &SchemaRef) -> usize {
-    let of = |data_type: &DataType| match data_type {
+    let value_bytes = |data_type: &DataType| match data_type {
         DataType::Boolean => 1,
         other => other.primitive_width().unwrap_or(VALUE_BYTES),
     };
-    schema.fields().iter().map(|field| of(field.data_type())).sum()
+    schema.fields().iter().map(|field| value_bytes(field.data_type())).sum()
 }
 
 /// Returns whether a plan has a hash or range join that could be replaced with a sort-merge join.

@@ -45,6 +45,7 @@ impl QueryExecution {
     ) -> Result<Self> {
         let pool = Arc::new(QueryPool::new(memory.admission(), &slot));
         let runtime = RuntimeEnv { memory_pool: Arc::clone(&pool) as _, ..memory.runtime().as_ref().clone() };
+
         let session = tasks.session_id();
         let mut config = tasks.session_config().clone();
         config.set_extension(Arc::new(SharedReads::default()));
@@ -55,17 +56,18 @@ impl QueryExecution {
             }
             None => plan,
         };
-        let own = super::query_state::task_context(session, config, Arc::new(runtime));
-        let spilling = memory.track_spills(&plan);
-        let rows = ScopedStream::start(&pool, || execute_stream(Arc::clone(&plan), own));
+
+        let query_tasks = super::query_state::task_context(session, config, Arc::new(runtime));
+        let spill_guard = memory.track_spills(&plan);
+        let rows = ScopedStream::start(&pool, || execute_stream(Arc::clone(&plan), query_tasks));
         let rows = rows.map_err(from_datafusion)?;
-        Ok(Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory: memory.clone() })
+        Ok(Self { rows, spill_guard, plan, tasks, pool, slot, memory: memory.clone() })
     }
 
     /// Returns the stream of result rows. The query may restart as long as it has returned no batch. It does so if it
     /// must queue for an admission slot, or if it needs smaller batches.
     pub(in crate::plan) fn into_stream(mut self) -> RowStream {
-        let begun = async move {
+        let start_rows = async move {
             loop {
                 let first = tokio::select! {
                     biased;
@@ -84,7 +86,7 @@ impl QueryExecution {
                 self = self.restart().await?;
             }
         };
-        futures::stream::once(begun).try_flatten().boxed()
+        futures::stream::once(start_rows).try_flatten().boxed()
     }
 
     /// Requests a restart with smaller batches if spilled groups are too large to be merged. `first` is the query's

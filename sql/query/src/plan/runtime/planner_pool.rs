@@ -69,15 +69,15 @@ impl PlannerPool {
         let place = Arc::clone(&self.permits).acquire_owned().await.map_err(Error::internal)?;
         let watched = Arc::downgrade(&waiting);
         let threads = self.threads.clone().unwrap_or_else(Handle::current);
-        let done = threads.spawn_blocking(move || {
+        let task = threads.spawn_blocking(move || {
             let _place = place;
             let _watch = CancellationScope::enter(watched);
             with_large_stack(work)
         });
-        let done = done.await;
+        let joined = task.await;
         drop(waiting);
-        match done {
-            Ok(done) => done,
+        match joined {
+            Ok(result) => result,
             Err(failure) if failure.is_panic() => std::panic::resume_unwind(failure.into_panic()),
             Err(failure) => Err(Error::internal(failure)),
         }

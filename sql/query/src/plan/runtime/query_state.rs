@@ -61,6 +61,7 @@ impl QueryState {
         options.execution.time_zone = Some(context.timezone.arrow_name());
         options.extensions.insert(catalogs.extension());
         options.extensions.insert(context.pushdown);
+
         // Scans read dynamic filters only once, before they start. A join's filter is known by then, but those of sorts
         // and aggregates are not.
         options.optimizer.enable_join_dynamic_filter_pushdown = context.pushdown.joins;
@@ -69,6 +70,7 @@ impl QueryState {
         if let Some(passes) = passes {
             options.optimizer.max_passes = passes;
         }
+
         let now = DateTime::from_timestamp_micros(context.now_us).unwrap_or_default();
         let mut props = ExecutionProps::new().with_query_execution_start_time(now);
         props.config_options = Some(Arc::clone(config.options()));
@@ -97,9 +99,9 @@ impl QueryState {
         self.limit_partitions(1);
     }
 
-    pub(crate) fn limit_partitions(&mut self, most: usize) {
+    pub(crate) fn limit_partitions(&mut self, partitions_max: usize) {
         self.edit_options(|options| {
-            options.execution.target_partitions = options.execution.target_partitions.min(most)
+            options.execution.target_partitions = options.execution.target_partitions.min(partitions_max)
         });
     }
 
@@ -126,7 +128,11 @@ impl QueryState {
 
     /// Returns whether a scan below joins may return only the best rows of the sort above them.
     pub(crate) fn may_rank_below_joins(&self) -> bool {
-        self.config.options().extensions.get::<Pushdown>().is_some_and(|own| own.optimizer && own.limits && own.joins)
+        self.config
+            .options()
+            .extensions
+            .get::<Pushdown>()
+            .is_some_and(|pushdown| pushdown.optimizer && pushdown.limits && pushdown.joins)
     }
 
     pub(crate) const fn prefers_stages(&self) -> bool {

@@ -101,8 +101,9 @@ pub(in crate::plan) fn spawn_stream(
             }
         }
     }
+
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
-    let ending = Arc::clone(&slot);
+    let guard_slot = Arc::clone(&slot);
     let turns = Arc::new(Semaphore::new(1));
     metrics::counter!("marigraph_query_handoffs_total").increment(1);
     let task = threads.spawn(async move {
@@ -111,9 +112,9 @@ pub(in crate::plan) fn spawn_stream(
             let turn = wait_for_reader(Arc::clone(&turns).acquire_owned(), &slot).await.ok();
             let Some(batch) = stream.next().await else { break };
             let has_failed = batch.is_err();
-            let waiting = QueuedBatch::new(batch, turn, &memory).await;
+            let queued = QueuedBatch::new(batch, turn, &memory).await;
             match wait_for_reader(sender.reserve(), &slot).await {
-                Ok(place) => place.send(waiting),
+                Ok(permit) => permit.send(queued),
                 Err(_) => break,
             }
             // An operator that has failed must not be polled again.
@@ -122,13 +123,15 @@ pub(in crate::plan) fn spawn_stream(
             }
         }
     });
-    let begun = (receiver, Running(Some(task), ending), None);
-    Box::pin(futures::stream::unfold(begun, |(mut receiver, mut running, before)| async move {
+
+    let state = (receiver, Running(Some(task), guard_slot), None);
+    Box::pin(futures::stream::unfold(state, |(mut receiver, mut running, previous_guards)| async move {
         // The reader has consumed the previous batch.
-        drop(before);
-        if let Some(QueuedBatch { batch, guards: held }) = receiver.recv().await {
-            return Some((batch, (receiver, running, Some(held))));
+        drop(previous_guards);
+        if let Some(QueuedBatch { batch, guards }) = receiver.recv().await {
+            return Some((batch, (receiver, running, Some(guards))));
         }
+
         // If the task panicked, the result is incomplete. Report an error instead of the end of the rows.
         match running.0.take()?.await {
             Ok(()) => None,

@@ -33,6 +33,7 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
     if let Some(keys) = find_window_keys(&plan).filter(|_| state.is_optimizing() && !has_narrowed_scan(&plan)) {
         state.set_window_keys(keys);
     }
+
     if is_narrow(&plan) {
         if !is_large_aggregation(state, &plan).await? {
             state.use_single_partition();
@@ -47,27 +48,32 @@ pub(crate) async fn tune_plan(state: &mut QueryState, plan: LogicalPlan) -> Resu
     }
 
     let plan = if state.may_rank_below_joins() { join_order::ranked::mark_ranked_scans(plan)? } else { plan };
+
+    // If the sizes of all tables are known, they determine the order of the joins. The joins of small tables are not
+    // reordered; estimates only choose the side that each holds in memory.
     if state.is_optimizing()
         && !has_narrowed_scan(&plan)
         && join_order::is_supported(&plan)
-        && let Some(tables) = measure_tables(state, &plan).await?
+        && let Some(table_rows) = measure_tables(state, &plan).await?
     {
-        let total: f64 = tables.iter().sum();
-        state.set_measured_rows(MeasuredRows(total));
+        let total_rows: f64 = table_rows.iter().sum();
+        state.set_measured_rows(MeasuredRows(total_rows));
         let mut plan = number_scans(plan)?;
-        if tables.iter().any(|rows| *rows >= REORDERED_ROWS_MIN) {
-            if let Some(number) = tables.iter().position(|rows| *rows >= total * DOMINANT_SHARE) {
+        if table_rows.iter().any(|rows| *rows >= REORDERED_ROWS_MIN) {
+            if let Some(number) = table_rows.iter().position(|rows| *rows >= total_rows * DOMINANT_SHARE) {
                 state.set_dominant_scan(number);
             }
-            plan = join_order::order_joins(state, plan, &tables)?;
+            plan = join_order::order_joins(state, plan, &table_rows)?;
         } else {
             state.enable_row_estimates();
         }
-        if join_order::are_joins_small(&plan, &tables) && !state.prefers_stages() {
+
+        if join_order::are_joins_small(&plan, &table_rows) && !state.prefers_stages() {
             state.use_single_partition();
         }
         return Ok(plan);
     }
+
     state.enable_row_estimates();
     Ok(plan)
 }

@@ -183,15 +183,15 @@ struct ExcludingEvaluator {
 impl ExcludingEvaluator {
     /// Returns the parts of the current row's frame that remain.
     fn split_frame(&self, frame: &Range<usize>) -> [Range<usize>; 3] {
-        let own = self.row..self.row + 1;
+        let current_row = self.row..self.row + 1;
         // Without ORDER BY, all rows are peers.
         let peers =
             self.peer_groups.get(self.peer_groups.partition_point(|peers| peers.end <= self.row)).unwrap_or(frame);
         let (excluded, kept) = match self.function.exclusion {
-            Exclusion::NoOthers => (&own, own.clone()),
-            Exclusion::CurrentRow => (&own, 0..0),
+            Exclusion::NoOthers => (&current_row, current_row.clone()),
+            Exclusion::CurrentRow => (&current_row, 0..0),
             Exclusion::Group => (peers, 0..0),
-            Exclusion::Ties => (peers, own.clone()),
+            Exclusion::Ties => (peers, current_row.clone()),
         };
         [0..excluded.start, kept, excluded.end..frame.end]
             .map(|part| part.start.max(frame.start)..part.end.min(frame.end))

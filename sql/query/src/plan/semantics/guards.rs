@@ -180,6 +180,8 @@ impl GuardedChain {
         let name = format!("guarded[{chain}]");
         let is_nullable = chain.nullable(schema)?;
         let volatility = if chain.is_volatile() { Volatility::Volatile } else { Volatility::Stable };
+
+        // The columns and subqueries of the chain become the arguments of the call.
         let mut args = Vec::new();
         let mut fields = Vec::new();
         let chain = chain.transform_down(|part| {
@@ -195,8 +197,11 @@ impl GuardedChain {
             }
             Ok(Transformed::yes(Expr::Column(Column::new_unqualified(at.to_string()))))
         })?;
+
         let arguments = Arc::new(Schema::new(fields));
         let schema = DFSchema::try_from(Arc::clone(&arguments))?;
+
+        // Operands that cannot fail are placed first.
         let operator = if kind == ChainKind::Or { Operator::Or } else { Operator::And };
         let (fallible, infallible): (Vec<_>, Vec<_>) = split_binary_owned(chain.data, operator)
             .into_iter()
@@ -315,8 +320,8 @@ pub(crate) fn remove_guards(expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn Phys
                 return Ok(Transformed::no(part));
             };
             let operator = if chain.kind == ChainKind::Or { Operator::Or } else { Operator::And };
-            let joined = chain.operands[1..].iter().cloned().fold(Arc::clone(&chain.operands[0]), |all, next| {
-                Arc::new(expressions::BinaryExpr::new(all, operator, next))
+            let joined = chain.operands[1..].iter().cloned().fold(Arc::clone(&chain.operands[0]), |joined, next| {
+                Arc::new(expressions::BinaryExpr::new(joined, operator, next))
             });
             let bind = |inner: Arc<dyn PhysicalExpr>| {
                 Ok(match inner.downcast_ref::<expressions::Column>() {

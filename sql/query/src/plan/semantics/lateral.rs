@@ -52,9 +52,9 @@ fn inline_join(join: &Join) -> Result<Option<LogicalPlan>> {
     for step in steps {
         plan = match step {
             LogicalPlan::Projection(projection) => {
-                let own = projection.expr.iter().map(|expr| bind_outer_references(expr.clone(), &outer, &kept));
+                let bound = projection.expr.iter().map(|expr| bind_outer_references(expr.clone(), &outer, &kept));
                 let exprs =
-                    kept.iter().map(|name| Ok(unqualified_column(name))).chain(own).collect::<Result<Vec<_>>>()?;
+                    kept.iter().map(|name| Ok(unqualified_column(name))).chain(bound).collect::<Result<Vec<_>>>()?;
                 LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?)
             }
             LogicalPlan::Unnest(unnest) => LogicalPlan::Unnest(Unnest::try_new(
@@ -98,7 +98,7 @@ fn unqualified_column(name: &str) -> Expr {
 /// Rewrites an expression of the subquery so that its outer references read the renamed columns of the left side.
 fn bind_outer_references(expr: Expr, outer: &[Column], kept: &[String]) -> Result<Expr> {
     let name = expr.qualified_name();
-    let made = expr.transform_up(|expr| {
+    let bound = expr.transform_up(|expr| {
         let Expr::OuterReferenceColumn(_, column) = &expr else { return Ok(Transformed::no(expr)) };
         match outer.iter().position(|known| known == column) {
             Some(at) => Ok(Transformed::yes(unqualified_column(&kept[at]))),
@@ -106,7 +106,7 @@ fn bind_outer_references(expr: Expr, outer: &[Column], kept: &[String]) -> Resul
         }
     })?;
     // Keep the old name, by which the operators above refer to the column.
-    Ok(if made.transformed { made.data.alias_if_changed(name.1)? } else { made.data })
+    Ok(if bound.transformed { bound.data.alias_if_changed(name.1)? } else { bound.data })
 }
 
 /// Finishes `plan`, which replaces a lateral join: gives its columns the names that the join's output had, and applies
@@ -121,8 +121,8 @@ fn restore_join_output(
     let mut exprs: Vec<Expr> = left
         .map(|((qualifier, field), name)| unqualified_column(name).alias_qualified(qualifier.cloned(), field.name()))
         .collect();
-    let own = plan.schema().columns().into_iter().skip(kept.len());
-    for (column, (qualifier, field)) in own.zip(join.right.schema().iter()) {
+    let lateral_columns = plan.schema().columns().into_iter().skip(kept.len());
+    for (column, (qualifier, field)) in lateral_columns.zip(join.right.schema().iter()) {
         let qualifier = alias.or(qualifier).cloned();
         exprs.push(Expr::Column(column).alias_qualified(qualifier, field.name()));
     }

@@ -40,13 +40,13 @@ pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -
         return Ok(plan);
     }
     let plan = plan.rewrite_nodes_up(|node| match node {
-        LogicalPlan::Subquery(of)
-            if subquery_depth(&of.subquery) >= LEVELS_PER_PLAN
-                && !of.subquery.any_node(LogicalPlan::contains_outer_reference) =>
+        LogicalPlan::Subquery(subquery)
+            if subquery_depth(&subquery.subquery) >= LEVELS_PER_PLAN
+                && !subquery.subquery.any_node(LogicalPlan::contains_outer_reference) =>
         {
-            let apart = provider_as_source(Arc::new(DeferredSubquery(Arc::clone(&of.subquery))));
+            let apart = provider_as_source(Arc::new(DeferredSubquery(Arc::clone(&subquery.subquery))));
             let scan = LogicalPlanBuilder::scan(names.next("nested"), apart, None)?.build()?;
-            Ok(Transformed::yes(LogicalPlan::Subquery(Subquery { subquery: Arc::new(scan), ..of })))
+            Ok(Transformed::yes(LogicalPlan::Subquery(Subquery { subquery: Arc::new(scan), ..subquery })))
         }
         other => Ok(Transformed::no(other)),
     })?;
@@ -62,16 +62,16 @@ pub(crate) fn split_deep_subqueries(plan: LogicalPlan, names: &AliasGenerator) -
 
 /// Returns the maximum nesting depth of the subqueries in a plan's expressions.
 fn subquery_depth(plan: &LogicalPlan) -> usize {
-    let mut most = 0;
+    let mut depth = 0;
     let visited = plan.apply(|node| {
         node.visit_exprs(|expr| {
             expr.apply(|expr| {
-                most = most.max(as_subquery(expr).map_or(0, |of| subquery_depth(&of.subquery) + 1));
+                depth = depth.max(as_subquery(expr).map_or(0, |subquery| subquery_depth(&subquery.subquery) + 1));
                 Ok(TreeNodeRecursion::Continue)
             })
         })
     });
-    visited.map_or(usize::MAX, |_| most)
+    visited.map_or(usize::MAX, |_| depth)
 }
 
 /// A table provider that plans its query when it is scanned.

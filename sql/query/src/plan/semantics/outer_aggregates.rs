@@ -28,7 +28,9 @@ pub(crate) fn lift(plan: LogicalPlan) -> Result<LogicalPlan> {
     })?;
     let plan = plan.data.rewrite_nodes_up(|node| lift_into(node, &names))?.data;
     plan.visit_nodes(|node| match node {
-        LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => Err(unsupported_error()),
+        LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(|call| is_outer(call, aggregate)) => {
+            Err(unsupported_error())
+        }
         _ => Ok(TreeNodeRecursion::Continue),
     })?;
     Ok(plan)
@@ -94,8 +96,8 @@ fn is_all_outer(groups: &Aggregate) -> bool {
 pub(crate) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
     match input {
         LogicalPlan::Aggregate(groups) => Some(groups),
-        LogicalPlan::Filter(of) => find_aggregation(&of.input),
-        LogicalPlan::Window(of) => find_aggregation(&of.input),
+        LogicalPlan::Filter(filter) => find_aggregation(&filter.input),
+        LogicalPlan::Window(window) => find_aggregation(&window.input),
         _ => None,
     }
 }
@@ -105,8 +107,8 @@ pub(crate) fn find_aggregation(input: &LogicalPlan) -> Option<&Aggregate> {
 fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
     let input = match &node {
         _ if !node_has_subqueries(&node) => return Ok(Transformed::no(node)),
-        LogicalPlan::Projection(of) => Arc::clone(&of.input),
-        LogicalPlan::Filter(of) if find_aggregation(&of.input).is_some() => Arc::clone(&of.input),
+        LogicalPlan::Projection(projection) => Arc::clone(&projection.input),
+        LogicalPlan::Filter(filter) if find_aggregation(&filter.input).is_some() => Arc::clone(&filter.input),
         _ => return Ok(Transformed::no(node)),
     };
     let rows = find_aggregation(&input).map_or(&input, |groups| &groups.input).schema();
@@ -131,9 +133,11 @@ fn lift_into(node: LogicalPlan, names: &AliasGenerator) -> Result<Transformed<Lo
 /// Adds aggregate calls to the aggregation of a SELECT. If it has none, adds one that makes a single group of all rows.
 pub(crate) fn add_calls(input: &LogicalPlan, calls: &[Expr]) -> Result<LogicalPlan> {
     let groups = match input {
-        LogicalPlan::Aggregate(of) => {
-            Aggregate::try_new(Arc::clone(&of.input), of.group_expr.clone(), [of.aggr_expr.as_slice(), calls].concat())
-        }
+        LogicalPlan::Aggregate(aggregate) => Aggregate::try_new(
+            Arc::clone(&aggregate.input),
+            aggregate.group_expr.clone(),
+            [aggregate.aggr_expr.as_slice(), calls].concat(),
+        ),
         _ if find_aggregation(input).is_some() => {
             let node = input.clone().map_children(|below| add_calls(&below, calls).map(Transformed::yes))?;
             return node.data.recompute_schema();
@@ -156,13 +160,13 @@ impl AggregateLifter<'_> {
     fn rewrite_subquery(&mut self, query: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let rewritten = query.transform_down(|node| match &node {
             // HAVING would still need a group, although no aggregate would remain.
-            LogicalPlan::Filter(of) if find_aggregation(&of.input).is_some_and(is_all_outer) => {
+            LogicalPlan::Filter(filter) if find_aggregation(&filter.input).is_some_and(is_all_outer) => {
                 Err(unsupported_error())
             }
             // The outer references of a lateral subquery refer to a different query.
             LogicalPlan::Join(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
-            LogicalPlan::Aggregate(of) if of.aggr_expr.iter().any(|call| is_outer(call, of)) => {
-                self.take_calls(of).map(Transformed::yes)
+            LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(|call| is_outer(call, aggregate)) => {
+                self.take_calls(aggregate).map(Transformed::yes)
             }
             _ => Ok(Transformed::no(node)),
         })?;
@@ -179,10 +183,10 @@ impl AggregateLifter<'_> {
     /// the enclosing query to compute. Returns a replacement plan that reads their results through outer references.
     fn take_calls(&mut self, groups: &Aggregate) -> Result<LogicalPlan> {
         let mut columns: Vec<_> = groups.schema.columns().into_iter().map(Expr::Column).collect();
-        let mut own = Vec::new();
+        let mut inner_calls = Vec::new();
         for (at, call) in (columns.len() - groups.aggr_expr.len()..).zip(&groups.aggr_expr) {
             if !is_outer(call, groups) {
-                own.push(call.clone());
+                inner_calls.push(call.clone());
                 continue;
             }
             if !outer_references(call)?.iter().all(|column| self.rows.has_column(column)) {
@@ -199,8 +203,9 @@ impl AggregateLifter<'_> {
                 Expr::OuterReferenceColumn(Arc::clone(field), Column::new_unqualified(name)).alias(field.name());
         }
         let mut input = Arc::clone(&groups.input);
-        if !own.is_empty() || !groups.group_expr.is_empty() {
-            input = Arc::new(LogicalPlan::Aggregate(Aggregate::try_new(input, groups.group_expr.clone(), own)?));
+        if !inner_calls.is_empty() || !groups.group_expr.is_empty() {
+            input =
+                Arc::new(LogicalPlan::Aggregate(Aggregate::try_new(input, groups.group_expr.clone(), inner_calls)?));
         }
         Projection::try_new(columns, input).map(LogicalPlan::Projection)
     }

@@ -44,8 +44,9 @@ fn pin_zone(plan: LogicalPlan, zone: &str) -> Result<Transformed<LogicalPlan>> {
 
 fn pin_expr(mut expr: Expr, schema: &DFSchema, zone: &str) -> Transformed<Expr> {
     let is_instant = |time: &Expr| matches!(time.get_type(schema), Ok(DataType::Timestamp(_, Some(_))));
-    let is_local =
-        |own: &DataType| matches!(own, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
+    let is_local = |data_type: &DataType| {
+        matches!(data_type, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_))
+    };
     let convert = |time: &mut Expr| *time = zone_function().call(vec![lit(zone), std::mem::take(time)]);
     let is_local_field = |field: &Expr| {
         let name = field.as_literal().and_then(|name| name.try_as_str()?).unwrap_or_default().to_ascii_lowercase();
@@ -55,7 +56,9 @@ fn pin_expr(mut expr: Expr, schema: &DFSchema, zone: &str) -> Transformed<Expr> 
     let gives_instant = is_instant(&expr);
     match &mut expr {
         Expr::Cast(outer) if is_instant(&outer.expr) && is_local(outer.field.data_type()) => convert(&mut outer.expr),
-        Expr::Cast(outer) if gives_instant && outer.expr.get_type(schema).is_ok_and(|own| is_local(&own)) => {
+        Expr::Cast(outer)
+            if gives_instant && outer.expr.get_type(schema).is_ok_and(|data_type| is_local(&data_type)) =>
+        {
             *outer.expr = cast(std::mem::take(&mut *outer.expr), DataType::Timestamp(TimeUnit::Microsecond, None));
             convert(&mut outer.expr);
         }

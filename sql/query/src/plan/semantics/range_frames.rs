@@ -53,6 +53,7 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
     let key_type = key.get_type(schema)?;
     let offsets: Vec<_> = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(offset_text).collect();
     let is_time = matches!(key_type, DataType::Time32(_) | DataType::Time64(_));
+
     if offsets.is_empty() {
         let is_unsupported = is_time || matches!(key_type, DataType::Binary | DataType::Struct(_));
         if is_unsupported {
@@ -61,6 +62,8 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         }
         return Ok(is_unsupported);
     }
+
+    // Times of day and intervals are ordered by their length, so the offsets become nanoseconds too.
     if is_time {
         *key = length_function().call(vec![key.clone()]);
     }
@@ -70,14 +73,16 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         }
         return Ok(true);
     }
-    let fractions = offsets.iter().filter_map(|offset| offset.split_once('.')?.1.len().try_into().ok());
-    let numeric = |scale: i8| DataType::Decimal256(DECIMAL256_MAX_PRECISION, fractions.fold(scale, i8::max));
+
+    // Widen the key to a type that holds the offsets without rounding or overflow.
+    let offset_scales = offsets.iter().filter_map(|offset| offset.split_once('.')?.1.len().try_into().ok());
+    let numeric = |scale: i8| DataType::Decimal256(DECIMAL256_MAX_PRECISION, offset_scales.fold(scale, i8::max));
     let is_finer_than = |nanos: i64| {
         move |offset: &&mut String| {
             parse_interval_month_day_nano(offset).is_ok_and(|length| length.nanoseconds % nanos != 0)
         }
     };
-    let exact = match key_type {
+    let exact_type = match key_type {
         DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) => numeric(scale),
         DataType::Float32 => DataType::Float64,
         DataType::Date32 if offsets.iter().any(is_finer_than(86_400_000_000_000)) => {
@@ -89,7 +94,7 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         other if other.is_integer() => numeric(0),
         _ => return Ok(false),
     };
-    *key = cast(key.clone(), exact);
+    *key = cast(key.clone(), exact_type);
     Ok(true)
 }
 

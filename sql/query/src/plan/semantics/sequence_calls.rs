@@ -69,16 +69,17 @@ pub(crate) fn preserve_calls(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// Makes the select lists and conditions with volatile calls take their rows one at a time.
 pub(crate) fn evaluate_row_by_row(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
-        let node = if let Some(filter) = node.downcast_ref::<FilterExec>().filter(|own| is_volatile(own.predicate())) {
-            Arc::new(filter.with_batch_size(1)?)
-        } else if node
-            .downcast_ref()
-            .is_some_and(|list: &ProjectionExec| list.expr().iter().any(|own| is_volatile(&own.expr)))
-        {
-            node
-        } else {
-            return Ok(Transformed::no(node));
-        };
+        let node =
+            if let Some(filter) = node.downcast_ref::<FilterExec>().filter(|filter| is_volatile(filter.predicate())) {
+                Arc::new(filter.with_batch_size(1)?)
+            } else if node
+                .downcast_ref()
+                .is_some_and(|list: &ProjectionExec| list.expr().iter().any(|item| is_volatile(&item.expr)))
+            {
+                node
+            } else {
+                return Ok(Transformed::no(node));
+            };
         node.map_children(|input| Ok(Transformed::yes(split_into_rows(input))))
     })
     .data()

@@ -62,11 +62,12 @@ fn convert_integers(comparison: &mut Expr, schema: &DFSchema) -> Option<()> {
         _ => return None,
     };
     let column = Expr::Column(skip_widening(operand, schema).try_as_col()?.clone());
-    let wanted = column.get_type(schema).ok().filter(DataType::is_signed_integer)?;
+    let column_type = column.get_type(schema).ok().filter(DataType::is_signed_integer)?;
     let convert = |value: &&mut Expr| {
         let value = skip_widening(value, schema).clone();
-        let own = value.get_type(schema).ok().filter(DataType::is_signed_integer)?;
-        super::parameter_index(&value).map(|_| if own == wanted { value } else { try_cast(value, wanted.clone()) })
+        let value_type = value.get_type(schema).ok().filter(DataType::is_signed_integer)?;
+        super::parameter_index(&value)
+            .map(|_| if value_type == column_type { value } else { try_cast(value, column_type.clone()) })
     };
     let converted: Vec<Expr> = values.iter().map(convert).collect::<Option<_>>()?;
     **operand = column;

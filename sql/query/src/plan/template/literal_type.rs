@@ -34,11 +34,12 @@ impl LiteralType {
         Some(match column.data_type() {
             // Planning checks the label of an enum.
             _ if column.metadata().contains_key(sql_functions::pg::casts::enums::PG_ENUM) => return None,
-            of if !quoted && of.is_numeric() => Self::Number(of.clone()),
-            of if of.is_signed_integer()
-                && matches!(PgType::from_field(column), PgType::INT2 | PgType::INT4 | PgType::INT8) =>
+            data_type if !quoted && data_type.is_numeric() => Self::Number(data_type.clone()),
+            data_type
+                if data_type.is_signed_integer()
+                    && matches!(PgType::from_field(column), PgType::INT2 | PgType::INT4 | PgType::INT8) =>
             {
-                Self::Number(of.clone())
+                Self::Number(data_type.clone())
             }
             DataType::Utf8 if quoted && matches!(PgType::from_field(column), PgType::VARCHAR | PgType::TEXT) => {
                 Self::Text

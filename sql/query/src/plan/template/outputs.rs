@@ -58,11 +58,13 @@ impl OutputList {
         planned: &PlannedQuery,
         values: &[ScalarValue],
     ) -> Option<Arc<CompiledExpressions>> {
-        let (types, mut variants): (Vec<_>, _) =
-            (values.iter().map(ScalarValue::data_type).collect(), self.variants.lock());
-        if let Some(known) = variants.iter().find(|known| known.types == types) {
-            return known.compiled.clone();
+        let types: Vec<_> = values.iter().map(ScalarValue::data_type).collect();
+        let mut variants = self.variants.lock();
+        if let Some(variant) = variants.iter().find(|known| known.types == types) {
+            return variant.compiled.clone();
         }
+
+        // No variant has these types yet. Compile one, which replaces the oldest if there are too many.
         let retype = |mut part: Expr| {
             if let Some(data_type) = parameter_index(&part).and_then(|index| types.get(index))
                 && let Expr::Placeholder(parameter) = &mut part
@@ -76,6 +78,7 @@ impl OutputList {
             self.exprs.iter().map(|expr| Some(expr.clone().transform_up(retype).ok()?.data)).collect::<Option<_>>()?;
         let state = planner.states.for_planning(&planned.context, &planned.catalogs);
         let compiled = CompiledExpressions::compile(exprs, &self.input, &state, &planned.context).map(Arc::new);
+
         variants.truncate(VARIANTS_MAX - 1);
         variants.insert(0, Variant { types, compiled: compiled.clone() });
         compiled

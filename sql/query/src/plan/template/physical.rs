@@ -88,6 +88,7 @@ impl CachedPhysicalPlan {
         narrow: bool,
         state: Arc<QueryState>,
     ) -> Option<Self> {
+        // A filter whose predicate has parameters must be compiled again for each execution.
         let is_fixed =
             |node: &LogicalPlan| !matches!(node, LogicalPlan::Filter(filter) if has_parameter(&filter.predicate));
         let predicate = match all_nodes(&template.plan, is_fixed) {
@@ -97,6 +98,7 @@ impl CachedPhysicalPlan {
         };
         let limits =
             template.limit_parameters.iter().map(|at| Some((*at, values.get(*at)?.clone()))).collect::<Option<_>>()?;
+
         let tasks = state.task_ctx();
         let empty_scans = find_empty_scans(&root, template.scans.len());
         let runs_inline = narrow && inline::is_light(&template.plan, &root);

@@ -78,7 +78,7 @@ fn has_false_equalities(node: &Arc<dyn ExecutionPlan>) -> bool {
     let has_other_equalities = |plan: &Arc<dyn ExecutionPlan>| {
         let known = plan.properties().equivalence_properties();
         !known.constants().is_empty()
-            || known.eq_group().iter().any(|class| class.iter().any(|own| !own.is::<Column>()))
+            || known.eq_group().iter().any(|class| class.iter().any(|member| !member.is::<Column>()))
     };
     has_other_equalities(node) && node.children()[padded_sides].iter().copied().any(has_other_equalities)
 }

@@ -98,10 +98,11 @@ impl TreeNodeRewriter for InListHider {
             && let [of_left, of_right] = children.as_mut_slice()
         {
             // For plain lists, the union is correct, and the intersection at worst yields FALSE instead of NULL.
-            let harmless =
-                |one: &EqualityTest, other: &EqualityTest| one.plain && other.plain && (filters || *op == Operator::Or);
-            hidden.extend(of_right.extract_if(|operand, one| {
-                of_left.get(operand).is_some_and(|other| one.has_list && other.has_list && !harmless(one, other))
+            let harmless = |test: &EqualityTest, other: &EqualityTest| {
+                test.plain && other.plain && (filters || *op == Operator::Or)
+            };
+            hidden.extend(of_right.extract_if(|operand, test| {
+                of_left.get(operand).is_some_and(|other| test.has_list && other.has_list && !harmless(test, other))
             }));
             if !hidden.is_empty() {
                 **right = hide_tests(std::mem::take(right), &hidden)?;
@@ -139,13 +140,13 @@ fn collect_tests(expr: &Expr, mut children: Vec<EqualityTests>, filters: bool) -
         children.iter_mut().flat_map(EqualityTests::values_mut).for_each(|lookup| lookup.plain = false);
     }
     let mut children = children.into_iter();
-    let mut all = children.next().unwrap_or_default();
+    let mut tests = children.next().unwrap_or_default();
     for (operand, lookup) in children.flatten().chain(as_equality_test(expr)) {
         let both =
             |known: &mut EqualityTest| *known = EqualityTest { has_list: true, plain: known.plain && lookup.plain };
-        all.entry(operand).and_modify(both).or_insert(lookup);
+        tests.entry(operand).and_modify(both).or_insert(lookup);
     }
-    all
+    tests
 }
 
 fn as_equality_test(expr: &Expr) -> Option<(Operand, EqualityTest)> {

@@ -36,9 +36,10 @@ pub(crate) fn extend_merge_order(node: Arc<dyn ExecutionPlan>) -> Result<Transfo
 fn find_full_order(merge: &SortPreservingMergeExec) -> Option<LexOrdering> {
     let mut input = merge.input().properties().eq_properties.clone();
     input.clear_per_partition_constants();
-    let own = input.normalize_sort_exprs(merge.expr().iter().cloned());
-    let own: Vec<_> = own.iter().flat_map(|order| order.iter()).collect();
+    let merge_keys = input.normalize_sort_exprs(merge.expr().iter().cloned());
+    let merge_keys: Vec<_> = merge_keys.iter().flat_map(|order| order.iter()).collect();
     let orders = input.normalized_oeq_class();
-    let begins = |order: &&LexOrdering| order.len() > own.len() && order.iter().zip(&own).all(|(a, b)| a == *b);
+    let begins =
+        |order: &&LexOrdering| order.len() > merge_keys.len() && order.iter().zip(&merge_keys).all(|(a, b)| a == *b);
     orders.iter().filter(begins).max_by_key(|order| order.len()).cloned()
 }

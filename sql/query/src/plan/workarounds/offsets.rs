@@ -51,7 +51,8 @@ fn push_limit_to_sort(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dy
 }
 
 fn projects_sort(node: &Arc<dyn ExecutionPlan>) -> bool {
-    node.is::<SortExec>() || node.downcast_ref::<ProjectionExec>().is_some_and(|of| projects_sort(of.input()))
+    node.is::<SortExec>()
+        || node.downcast_ref::<ProjectionExec>().is_some_and(|projection| projects_sort(projection.input()))
 }
 
 fn skips_rows(node: &Arc<dyn ExecutionPlan>) -> bool {

@@ -81,14 +81,15 @@ impl Coercer<'_> {
     fn split_list(&self, InList { expr, list, negated }: InList) -> Result<Expr> {
         let is_text = |expr: &Expr| matches!(self.family(expr), TypeFamily::Text | TypeFamily::Literal);
         let (texts, others): (Vec<_>, Vec<_>) = list.into_iter().partition(|member| is_text(&expr) && is_text(member));
-        let own = self.arrow_type(&expr).unwrap_or(DataType::Null);
-        let are_integers =
-            others.iter().all(|member| self.arrow_type(member).is_some_and(|of| of.is_integer() || of.is_null()));
+        let operand_type = self.arrow_type(&expr).unwrap_or(DataType::Null);
+        let are_integers = others.iter().all(|member| {
+            self.arrow_type(member).is_some_and(|data_type| data_type.is_integer() || data_type.is_null())
+        });
         let number =
             self.to_comparable(*expr.clone(), if are_integers { &DataType::Int64 } else { &DataType::Float64 });
         let of_numbers = InList::new(
             Box::new(number),
-            others.into_iter().map(|member| self.to_comparable(member, &own)).collect(),
+            others.into_iter().map(|member| self.to_comparable(member, &operand_type)).collect(),
             negated,
         );
         if texts.is_empty() {
@@ -116,7 +117,7 @@ impl Coercer<'_> {
         let is_number = |value: &Expr| {
             value
                 .as_literal()
-                .and_then(|of| of.try_as_str()?)
+                .and_then(|literal| literal.try_as_str()?)
                 .is_some_and(|text| text.parse().is_ok_and(f64::is_finite))
         };
         let has_text = values
@@ -126,15 +127,15 @@ impl Coercer<'_> {
             values.iter().find(|value| self.family(value) == TypeFamily::Time).map(|time| self.time_type(time));
         for value in values {
             let family = self.family(value);
-            let own = std::mem::take(value);
+            let branch = std::mem::take(value);
             *value = match (family, &time) {
-                (TypeFamily::Other, _) => own,
-                (TypeFamily::Text | TypeFamily::Literal, _) if has_text => own,
-                (TypeFamily::Boolean, _) if has_text => text_function().call(vec![own]),
-                _ if has_text => text_function().call(vec![self.to_number(own)]),
-                (TypeFamily::Time, _) => own,
-                (_, Some(time)) => from_ticks(self.to_number(own), time),
-                (_, None) => self.to_number(own),
+                (TypeFamily::Other, _) => branch,
+                (TypeFamily::Text | TypeFamily::Literal, _) if has_text => branch,
+                (TypeFamily::Boolean, _) if has_text => text_function().call(vec![branch]),
+                _ if has_text => text_function().call(vec![self.to_number(branch)]),
+                (TypeFamily::Time, _) => branch,
+                (_, Some(time)) => from_ticks(self.to_number(branch), time),
+                (_, None) => self.to_number(branch),
             };
         }
         Ok(())

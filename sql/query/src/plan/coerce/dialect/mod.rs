@@ -34,14 +34,14 @@ enum TypeFamily {
 impl Coercer<'_> {
     fn family(&self, expr: &Expr) -> TypeFamily {
         match self.expr_type(expr) {
-            Some(of) if of.is_unknown() && expr.as_literal().is_some_and(|value| !value.is_null()) => {
+            Some(expr_type) if expr_type.is_unknown() && expr.as_literal().is_some_and(|value| !value.is_null()) => {
                 TypeFamily::Literal
             }
-            Some(of) if of.is_unknown() || super::operators::is_oid_name(&of) => TypeFamily::Other,
-            Some(of) if of.arrow == DataType::Boolean => TypeFamily::Boolean,
-            Some(of) if of.arrow.is_numeric() => TypeFamily::Number,
-            Some(of) if matches!(of.arrow, DataType::Timestamp(..)) => TypeFamily::Time,
-            Some(of) if category(of.pg) == 'S' => TypeFamily::Text,
+            Some(expr_type) if expr_type.is_unknown() || super::operators::is_oid_name(&expr_type) => TypeFamily::Other,
+            Some(expr_type) if expr_type.arrow == DataType::Boolean => TypeFamily::Boolean,
+            Some(expr_type) if expr_type.arrow.is_numeric() => TypeFamily::Number,
+            Some(expr_type) if matches!(expr_type.arrow, DataType::Timestamp(..)) => TypeFamily::Time,
+            Some(expr_type) if category(expr_type.pg) == 'S' => TypeFamily::Text,
             _ => TypeFamily::Other,
         }
     }
@@ -80,7 +80,7 @@ impl Coercer<'_> {
             DataType::Timestamp(_, zone) if !time.any_column_refs() => {
                 DataType::Timestamp(self.context.precision().unit(), zone)
             }
-            own => self.tick_type(time, own),
+            time_type => self.tick_type(time, time_type),
         }
     }
 
@@ -102,13 +102,13 @@ impl Coercer<'_> {
     /// Converts the operands of a comparison or an arithmetic operator as TDengine does.
     pub(super) fn convert_operands(&self, left: Expr, op: Operator, right: Expr) -> Result<(Expr, Expr)> {
         use TypeFamily::{Boolean, Literal, Number, Other, Text, Time};
-        let (Some(one), Some(other)) = (self.expr_type(&left), self.expr_type(&right)) else {
+        let (Some(left_type), Some(other)) = (self.expr_type(&left), self.expr_type(&right)) else {
             return Ok((left, right));
         };
         let compares = is_comparison(op);
         let adds = matches!(op, Operator::Plus | Operator::Minus);
         if adds && other.pg == PgType::INTERVAL {
-            return self.convert_before_duration((left, one), (right, other));
+            return self.convert_before_duration((left, left_type), (right, other));
         }
         let is_unreadable = |literal: &Expr, to| self.convert(literal.clone(), &ExprType::unknown(), to).is_err();
         let needs_numbers = match (self.family(&left), self.family(&right)) {
@@ -116,21 +116,21 @@ impl Coercer<'_> {
             (Boolean, Number) | (Number, Boolean) => true,
             _ if !compares && !op.is_numerical_operators() => false,
             (Other, _) | (_, Other) => false,
-            (Time, Number) | (Number, Time) if compares => !one.arrow.is_integer() && !other.arrow.is_integer(),
+            (Time, Number) | (Number, Time) if compares => !left_type.arrow.is_integer() && !other.arrow.is_integer(),
             (Number, Time) => true,
             (Time, _) | (_, Time) => !compares && !adds,
-            (Number, Literal) => is_unreadable(&right, &one),
+            (Number, Literal) => is_unreadable(&right, &left_type),
             (Literal, Number) => is_unreadable(&left, &other),
             (Text, Number | Boolean) | (Number | Boolean, Text) => true,
             _ => !compares,
         };
         let (left, right) = match needs_numbers {
-            true if compares => (self.to_comparable(left, &other.arrow), self.to_comparable(right, &one.arrow)),
+            true if compares => (self.to_comparable(left, &other.arrow), self.to_comparable(right, &left_type.arrow)),
             true => (self.to_number(left), self.to_number(right)),
             false => (left, right),
         };
         Ok(match op {
-            _ if compares => (self.round_to_float(left, &other), self.round_to_float(right, &one)),
+            _ if compares => (self.round_to_float(left, &other), self.round_to_float(right, &left_type)),
             Operator::Plus | Operator::Minus | Operator::Multiply => self.widen_integers(left, right),
             _ => (left, right),
         })
@@ -141,14 +141,15 @@ impl Coercer<'_> {
     /// the database's time unit.
     fn convert_before_duration(
         &self,
-        (left, of): (Expr, ExprType),
+        (left, left_type): (Expr, ExprType),
         (right, duration): (Expr, ExprType),
     ) -> Result<(Expr, Expr)> {
-        let is_text = of.is_unknown() && left.as_literal().is_some();
-        if as_integer_literal(&left).is_some() || is_text && self.convert(left.clone(), &of, &duration).is_err() {
+        let is_text = left_type.is_unknown() && left.as_literal().is_some();
+        if as_integer_literal(&left).is_some() || is_text && self.convert(left.clone(), &left_type, &duration).is_err()
+        {
             return Ok((self.coerce_time_operand(&self.ticks_to_timestamp(lit(0)), left)?, right));
         }
-        Ok((left, self.interval_to_ticks(&of, &right).unwrap_or(right)))
+        Ok((left, self.interval_to_ticks(&left_type, &right).unwrap_or(right)))
     }
 
     /// Rounds a literal or parameter that is compared with a FLOAT, just as it would be rounded when stored in the
@@ -158,7 +159,9 @@ impl Coercer<'_> {
             _ if beside.arrow != DataType::Float32 => expr,
             Expr::Literal(value, _) => floats::nearest_literal(value, &beside.arrow).map_or(expr, lit),
             Expr::Placeholder(_)
-                if self.arrow_type(&expr).is_some_and(|of| of == DataType::Float64 || of.is_decimal()) =>
+                if self
+                    .arrow_type(&expr)
+                    .is_some_and(|data_type| data_type == DataType::Float64 || data_type.is_decimal()) =>
             {
                 cast_to(expr, DataType::Float32)
             }
@@ -171,7 +174,9 @@ impl Coercer<'_> {
     /// This changes the result type, which programs rely on. Without `results = 'tdengine'`, the cast is therefore
     /// added only if an operand is a large literal: at least half of its type's maximum.
     fn widen_integers(&self, left: Expr, right: Expr) -> (Expr, Expr) {
-        let bytes = |expr| self.expr_type(expr).filter(|of| of.arrow.is_signed_integer())?.arrow.primitive_width();
+        let bytes = |expr| {
+            self.expr_type(expr).filter(|expr_type| expr_type.arrow.is_signed_integer())?.arrow.primitive_width()
+        };
         let Some(bytes) = bytes(&left).zip(bytes(&right)).map(|(left, right)| left.max(right)) else {
             return (left, right);
         };

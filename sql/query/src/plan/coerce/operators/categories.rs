@@ -17,11 +17,15 @@ pub(super) fn compare_by_category(
     let (left, left_type) = left;
     let (right, right_type) = right;
     let categories = (category(left_type.pg), category(right_type.pg));
+
+    // The categories are those of `pg_type.typcategory`: `D` for dates and times, `N` for numbers, and `U` for other
+    // types.
     match categories {
         ('D', 'N') => mistakes::check_compared_number(coercer, &left, &right),
         ('N', 'D') => mistakes::check_compared_number(coercer, &right, &left),
         _ => {}
     }
+
     match categories {
         _ if let Some(to) = times::common_time_type(&left_type, &right_type) => {
             Ok(binary(coercer.convert(left, &left_type, &to)?, op, coercer.convert(right, &right_type, &to)?))

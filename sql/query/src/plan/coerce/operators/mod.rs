@@ -31,11 +31,11 @@ use syntax::pgtype::PgType;
 /// Returns the operator that `function` implements, if it is one of our operator functions.
 pub(super) fn operator_of(function: &ScalarUDF) -> Option<Operator> {
     let inner = function.inner().as_ref() as &dyn std::any::Any;
-    if let Some(of) = inner.downcast_ref::<numeric::NumericOperator>() {
-        return Some(of.operator);
+    if let Some(function) = inner.downcast_ref::<numeric::NumericOperator>() {
+        return Some(function.operator);
     }
-    if let Some(of) = inner.downcast_ref::<datetime_ops::DatetimeOperator>() {
-        return Some(of.operator);
+    if let Some(function) = inner.downcast_ref::<datetime_ops::DatetimeOperator>() {
+        return Some(function.operator);
     }
     if function.name() == TEXTCAT.name() {
         return Some(Operator::StringConcat);
@@ -109,6 +109,7 @@ impl Coercer<'_> {
             And, Divide, Minus, Modulo, Multiply, Or, Plus, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch,
             StringConcat,
         };
+
         if self.context.tdengine_functions
             && let Some(time) = self.shift_time(&left, op, &right)?
         {
@@ -116,12 +117,14 @@ impl Coercer<'_> {
         }
         let (left, right) =
             if self.context.tdengine_functions { self.convert_operands(left, op, right)? } else { (left, right) };
+
         let (Some(left_type), Some(right_type)) = (self.expr_type(&left), self.expr_type(&right)) else {
             return Ok(binary(left, op, right));
         };
-        if let Some(done) = self.coerce_json_operator((&left, &left_type), op, (&right, &right_type)) {
-            return Ok(done);
+        if let Some(coerced) = self.coerce_json_operator((&left, &left_type), op, (&right, &right_type)) {
+            return Ok(coerced);
         }
+
         match op {
             And | Or => {
                 let name = if op == And { "AND" } else { "OR" };
@@ -130,13 +133,12 @@ impl Coercer<'_> {
             Plus | Minus | Multiply | Divide | Modulo | StringConcat => {
                 let left = (left, left_type);
                 let right = (right, right_type);
-                let text = op == StringConcat;
-                let done = if text {
+                let coerced = if op == StringConcat {
                     self.coerce_concatenation(left, right)?
                 } else {
                     self.coerce_arithmetic(left, op, right)?
                 };
-                Ok(chain::flatten_chain(done, is_cacheable_operator, |expr| self.arrow_type(expr)))
+                Ok(chain::flatten_chain(coerced, is_cacheable_operator, |expr| self.arrow_type(expr)))
             }
             _ if is_comparison(op)
                 && let Some(ticks) = self.interval_to_ticks(&left_type, &right) =>
@@ -145,13 +147,14 @@ impl Coercer<'_> {
             }
             _ if is_comparison(op) => self.coerce_comparison((left, left_type), op, (right, right_type)),
             RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch => {
-                let insensitive = matches!(op, RegexIMatch | RegexNotIMatch);
-                let symbol = if insensitive { "~*" } else { "~" };
-                let other = |of: &ExprType| !of.is_unknown() && matches!(category(of.pg), 'N' | 'B' | 'D' | 'T');
-                if other(&left_type) || other(&right_type) {
+                let ignores_case = matches!(op, RegexIMatch | RegexNotIMatch);
+                let symbol = if ignores_case { "~*" } else { "~" };
+                let is_non_text =
+                    |side: &ExprType| !side.is_unknown() && matches!(category(side.pg), 'N' | 'B' | 'D' | 'T');
+                if is_non_text(&left_type) || is_non_text(&right_type) {
                     return Err(undefined_operator(&left_type, symbol, &right_type));
                 }
-                let flags = insensitive.then(|| Expr::Literal(ScalarValue::from("i"), None));
+                let flags = ignores_case.then(|| Expr::Literal(ScalarValue::from("i"), None));
                 let matches =
                     call(regexp_like_function(), [self.with_padding(left), right].into_iter().chain(flags).collect());
                 Ok(if matches!(op, RegexMatch | RegexIMatch) { matches } else { Expr::Not(Box::new(matches)) })
@@ -172,22 +175,22 @@ impl Coercer<'_> {
     /// Builds the expression that implements a comparison, `||`, `-`, `@>` or `<@` on `json` or `jsonb`. Comparisons
     /// use normalized keys, so that `1` equals `1.0`. Returns `None` for other operators or types.
     fn coerce_json_operator(&self, left: (&Expr, &ExprType), op: Operator, right: (&Expr, &ExprType)) -> Option<Expr> {
-        let json = |of: &ExprType| matches!(of.pg, PgType::JSON | PgType::JSONB);
+        let json = |side: &ExprType| matches!(side.pg, PgType::JSON | PgType::JSONB);
         let both = (json(left.1) || left.1.is_unknown()) && (json(right.1) || right.1.is_unknown());
         if !json(left.1) && !json(right.1) {
             return None;
         }
-        let one = left.0.clone();
-        let other = right.0.clone();
+        let first = left.0.clone();
+        let second = right.0.clone();
         let [concat, without, contains] = json_operators();
         Some(match op {
             _ if is_comparison(op) && both => {
-                binary(call(ordering_key(), vec![one]), op, call(ordering_key(), vec![other]))
+                binary(call(ordering_key(), vec![first]), op, call(ordering_key(), vec![second]))
             }
-            Operator::StringConcat if both => call(concat, vec![one, other]),
-            Operator::Minus if json(left.1) => call(without, vec![one, other]),
-            Operator::AtArrow if both => call(contains, vec![one, other]),
-            Operator::ArrowAt if both => call(contains, vec![other, one]),
+            Operator::StringConcat if both => call(concat, vec![first, second]),
+            Operator::Minus if json(left.1) => call(without, vec![first, second]),
+            Operator::AtArrow if both => call(contains, vec![first, second]),
+            Operator::ArrowAt if both => call(contains, vec![second, first]),
             _ => return None,
         })
     }
@@ -195,8 +198,8 @@ impl Coercer<'_> {
     fn coerce_comparison(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
         let (mut left, left_type) = left;
         let (mut right, right_type) = right;
-        let zoned = |of: &ExprType| matches!(of.arrow, DataType::Timestamp(_, Some(_)));
-        if zoned(&left_type) || zoned(&right_type) {
+        let is_timestamptz = |side: &ExprType| matches!(side.arrow, DataType::Timestamp(_, Some(_)));
+        if is_timestamptz(&left_type) || is_timestamptz(&right_type) {
             let mismatch = |left: &ExprType, right: &ExprType| undefined_operator(left, operator_symbol(op), right);
             right = self.coerce_time_operand_or(&left, right, mismatch)?;
             left = self.coerce_time_operand_or(&right, left, |time, other| mismatch(other, time))?;
@@ -205,9 +208,11 @@ impl Coercer<'_> {
         if left_type.pg == PgType::BPCHAR || right_type.pg == PgType::BPCHAR {
             return Ok(binary(self.char_operand(left, &left_type), op, self.char_operand(right, &right_type)));
         }
-        let as_is = |of: &ExprType| of.is_unknown() || matches!(category(of.pg), 'S' | 'U');
+
+        // An operand of unknown type takes the type of the other, and the comparison is then coerced again.
+        let needs_no_conversion = |side: &ExprType| side.is_unknown() || matches!(category(side.pg), 'S' | 'U');
         if left_type.is_unknown() || right_type.is_unknown() {
-            if as_is(&left_type) && as_is(&right_type) {
+            if needs_no_conversion(&left_type) && needs_no_conversion(&right_type) {
                 return Ok(binary(left, op, right));
             }
             if is_oid_name(&left_type) || is_oid_name(&right_type) {
@@ -224,16 +229,17 @@ impl Coercer<'_> {
                 right = self.convert(right, &right_type, &literal_type(&left_type))?;
             }
             return match (self.expr_type(&left), self.expr_type(&right)) {
-                (Some(a), Some(b)) if !a.is_unknown() && !b.is_unknown() => {
-                    self.coerce_comparison((left, a), op, (right, b))
+                (Some(left_type), Some(right_type)) if !left_type.is_unknown() && !right_type.is_unknown() => {
+                    self.coerce_comparison((left, left_type), op, (right, right_type))
                 }
                 _ => Ok(binary(left, op, right)),
             };
         }
-        let length = |of: &ExprType| matches!(of.arrow, DataType::Interval(_) | DataType::Duration(_));
-        if length(&left_type) && length(&right_type) {
-            let of = |expr| call(interval_compare::length_function(), vec![expr]);
-            return Ok(binary(of(left), op, of(right)));
+
+        let is_interval = |side: &ExprType| matches!(side.arrow, DataType::Interval(_) | DataType::Duration(_));
+        if is_interval(&left_type) && is_interval(&right_type) {
+            let to_length = |expr| call(interval_compare::length_function(), vec![expr]);
+            return Ok(binary(to_length(left), op, to_length(right)));
         }
         categories::compare_by_category(self, (left, left_type), op, (right, right_type))
     }
@@ -241,8 +247,8 @@ impl Coercer<'_> {
     /// Converts two numbers to one type: double if either is a float, and otherwise a numeric that holds both. Two
     /// integers are left unchanged.
     fn unify_numbers(&self, sides: [(Expr, ExprType); 2]) -> Result<[Expr; 2]> {
-        let decimal = sides.iter().any(|(_, of)| of.pg == PgType::NUMERIC && !of.arrow.is_integer());
-        let float = sides.iter().any(|(_, of)| of.arrow.is_floating());
+        let decimal = sides.iter().any(|(_, side)| side.pg == PgType::NUMERIC && !side.arrow.is_integer());
+        let float = sides.iter().any(|(_, side)| side.arrow.is_floating());
         let same = sides[0].1.arrow == sides[1].1.arrow;
         if same || !(decimal || float) {
             return Ok(sides.map(|(expr, _)| expr));
@@ -265,9 +271,9 @@ impl Coercer<'_> {
         }
         let sides = [&left.arrow, &right.arrow];
         let differ = left.arrow != right.arrow;
-        let decimal = sides.iter().any(|of| of.is_decimal());
-        sides.iter().any(|of| of.is_unsigned_integer())
-            || differ && sides.iter().any(|of| of.is_floating())
+        let decimal = sides.iter().any(|data_type| data_type.is_decimal());
+        sides.iter().any(|data_type| data_type.is_unsigned_integer())
+            || differ && sides.iter().any(|data_type| data_type.is_floating())
             || differ && decimal && is_comparison(op)
             || op == Operator::Divide && self.context.double_division
     }
@@ -286,16 +292,20 @@ impl Coercer<'_> {
     }
 
     fn coerce_concatenation(&self, left: (Expr, ExprType), right: (Expr, ExprType)) -> Result<Expr> {
-        let text = |of: &ExprType| of.is_unknown() || category(of.pg) == 'S' || of.arrow.is_string();
-        let other = |of: &ExprType| matches!(category(of.pg), 'N' | 'B' | 'D' | 'T') && !of.arrow.is_string();
+        let text = |side: &ExprType| side.is_unknown() || category(side.pg) == 'S' || side.arrow.is_string();
+        let other = |side: &ExprType| matches!(category(side.pg), 'N' | 'B' | 'D' | 'T') && !side.arrow.is_string();
         if other(&left.1) && other(&right.1) {
             return Err(undefined_operator(&left.1, "||", &right.1));
         }
-        let shown = |(expr, of): (Expr, ExprType)| {
-            if of.is_unknown() && matches!(expr, Expr::Placeholder(_)) {
-                return self.convert(expr, &of, &ExprType::from_arrow(DataType::Utf8));
+        let shown = |(expr, operand_type): (Expr, ExprType)| {
+            if operand_type.is_unknown() && matches!(expr, Expr::Placeholder(_)) {
+                return self.convert(expr, &operand_type, &ExprType::from_arrow(DataType::Utf8));
             }
-            Ok(if other(&of) || of.pg == PgType::BPCHAR { call(text_function(), vec![expr]) } else { expr })
+            Ok(if other(&operand_type) || operand_type.pg == PgType::BPCHAR {
+                call(text_function(), vec![expr])
+            } else {
+                expr
+            })
         };
         if !text(&left.1) && !other(&left.1) || !text(&right.1) && !other(&right.1) {
             return Ok(binary(left.0, Operator::StringConcat, right.0));
@@ -355,6 +365,7 @@ impl Coercer<'_> {
         if category(left_type.pg) == 'N' && category(right_type.pg) == 'N' {
             return self.number_arithmetic((left, left_arrow), op, (right, right_arrow));
         }
+
         if let DataType::Timestamp(unit, _) = &left_arrow
             && right_arrow.is_integer()
             && matches!(op, Operator::Plus | Operator::Minus)
@@ -364,8 +375,10 @@ impl Coercer<'_> {
         if let Some(function) = datetime_ops::operator(&left_arrow, op, &right_arrow) {
             return Ok(call(function, vec![narrow_literal(left), narrow_literal(right)]));
         }
-        let moment = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
-        if op == Operator::Minus && moment(&left_arrow) && moment(&right_arrow) {
+
+        // The difference of two times is an interval, but with TDengine's functions it is a number of ticks.
+        let is_moment = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
+        if op == Operator::Minus && is_moment(&left_arrow) && is_moment(&right_arrow) {
             let to =
                 common_type("", &[left_type.clone(), right_type.clone()]).map_err(|(error, _)| to_datafusion(error))?;
             let left = self.convert(left, &left_type, &to)?;
@@ -374,8 +387,8 @@ impl Coercer<'_> {
                 && let DataType::Timestamp(_, zone) = &to.arrow
             {
                 // Literals have no precision of their own, so use that of the database.
-                let same = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
-                let time = if same {
+                let are_like_columns = left_arrow == right_arrow && left.any_column_refs() && right.any_column_refs();
+                let time = if are_like_columns {
                     self.tick_type(&left, left_arrow)
                 } else {
                     DataType::Timestamp(self.context.precision().unit(), zone.clone())
@@ -385,11 +398,13 @@ impl Coercer<'_> {
             }
             return Ok(call(difference(), vec![left, right]));
         }
+
+        // Arithmetic on arrays, and on the types that PostgreSQL does not have, is left to DataFusion.
         if [left_type.pg, right_type.pg].contains(&PgType::INET) {
             return Err(to_datafusion(error!(FeatureNotSupported, "arithmetic on inet is not supported")));
         }
-        let known = |of: &ExprType| !matches!(category(of.pg), 'U' | 'A');
-        if known(&left_type) && known(&right_type) {
+        let is_standard = |side: &ExprType| !matches!(category(side.pg), 'U' | 'A');
+        if is_standard(&left_type) && is_standard(&right_type) {
             return Err(undefined_operator(&left_type, operator_symbol(op), &right_type));
         }
         Ok(binary(left, op, right))
@@ -397,8 +412,8 @@ impl Coercer<'_> {
 
     /// Casts an unsigned integer to the signed type that represents it in PostgreSQL, so that arithmetic on it is
     /// signed.
-    pub(super) fn to_signed(&self, expr: Expr, of: &ExprType) -> Expr {
-        match of.arrow {
+    pub(super) fn to_signed(&self, expr: Expr, operand_type: &ExprType) -> Expr {
+        match operand_type.arrow {
             DataType::UInt8 => cast_to(expr, DataType::Int16),
             DataType::UInt16 => cast_to(expr, DataType::Int32),
             DataType::UInt32 => cast_to(expr, DataType::Int64),
@@ -465,24 +480,25 @@ impl Coercer<'_> {
 
     /// Builds the negation of `inner` with PostgreSQL's semantics.
     pub(super) fn coerce_negation(&self, inner: Expr) -> Result<Expr> {
-        let Some(of) = self.expr_type(&inner) else { return Ok(Expr::Negative(Box::new(inner))) };
-        if matches!(of.arrow, DataType::Interval(_) | DataType::Duration(_)) {
+        let Some(operand_type) = self.expr_type(&inner) else { return Ok(Expr::Negative(Box::new(inner))) };
+        if matches!(operand_type.arrow, DataType::Interval(_) | DataType::Duration(_)) {
             return Ok(call(datetime_ops::negation(), vec![inner]));
         }
-        if of.is_unknown() {
+        if operand_type.is_unknown() {
             let double = ExprType::from_arrow(DataType::Float64);
-            return Ok(Expr::Negative(Box::new(self.convert(inner, &of, &double)?)));
+            return Ok(Expr::Negative(Box::new(self.convert(inner, &operand_type, &double)?)));
         }
-        if of.arrow == DataType::Int8 {
+        if operand_type.arrow == DataType::Int8 {
             // The negation of the smallest tinyint needs a smallint.
             return Ok(Expr::Negative(Box::new(cast_to(inner, DataType::Int16))));
         }
-        let number = matches!(&inner, Expr::Literal(ScalarValue::Float64(Some(of)), _) if !of.is_nan());
-        let may_overflow = of.arrow.is_signed_integer() && as_integer_literal(&inner).is_none_or(|value| value < 0);
-        if of.arrow.is_floating() && !number || may_overflow {
+        let number = matches!(&inner, Expr::Literal(ScalarValue::Float64(Some(value)), _) if !value.is_nan());
+        let may_overflow =
+            operand_type.arrow.is_signed_integer() && as_integer_literal(&inner).is_none_or(|value| value < 0);
+        if operand_type.arrow.is_floating() && !number || may_overflow {
             return Ok(call(number_negation(), vec![inner]));
         }
-        Ok(Expr::Negative(Box::new(self.to_signed(inner, &of))))
+        Ok(Expr::Negative(Box::new(self.to_signed(inner, &operand_type))))
     }
 
     /// Coerces BETWEEN. It stays a single predicate if the bounds convert to the operand's type, and becomes two
@@ -498,11 +514,14 @@ impl Coercer<'_> {
             let typed = self.convert(*expr, &expr_type, &low_type)?;
             return self.coerce_between(Between::new(Box::new(typed), negated, low, high));
         }
-        let zoned = matches!(expr_type.arrow, DataType::Timestamp(_, Some(_)));
-        if zoned {
+
+        let is_timestamptz = matches!(expr_type.arrow, DataType::Timestamp(_, Some(_)));
+        if is_timestamptz {
             let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
-            let low = self.coerce_time_operand_or(&expr, *low, |time, of| undefined_operator(time, low_op, of))?;
-            let high = self.coerce_time_operand_or(&expr, *high, |time, of| undefined_operator(time, high_op, of))?;
+            let low =
+                self.coerce_time_operand_or(&expr, *low, |time, bound| undefined_operator(time, low_op, bound))?;
+            let high =
+                self.coerce_time_operand_or(&expr, *high, |time, bound| undefined_operator(time, high_op, bound))?;
             if times::is_finer(&low, &expr_type.arrow) || times::is_finer(&high, &expr_type.arrow) {
                 let at_least = self.compare_timestamps((*expr).clone(), Operator::GtEq, low);
                 let both = binary(at_least, Operator::And, self.compare_timestamps(*expr, Operator::LtEq, high));
@@ -510,28 +529,32 @@ impl Coercer<'_> {
             }
             return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
         }
+
         // With the same type on all sides, keep a single predicate, which a scan can use. A real that is compared with
         // another kind of number does not qualify, because it is compared as a double.
-        let real = |of: &ExprType| of.is_unknown() || of.arrow == DataType::Float32;
-        let widened = expr_type.arrow == DataType::Float32 && !(real(&low_type) && real(&high_type));
-        let all = [expr_type.clone(), low_type.clone(), high_type.clone()];
-        let plain =
+        let is_real = |side: &ExprType| side.is_unknown() || side.arrow == DataType::Float32;
+        let is_widened = expr_type.arrow == DataType::Float32 && !(is_real(&low_type) && is_real(&high_type));
+        let types = [expr_type.clone(), low_type.clone(), high_type.clone()];
+        let is_plain =
             !matches!(expr_type.arrow, DataType::Interval(_) | DataType::Duration(_)) && !expr_type.is_unknown();
-        if plain
+        if is_plain
             && !is_oid_name(&expr_type)
             && !expr_type.arrow.is_integer()
-            && !widened
-            && let Ok(to) = common_type("", &all)
+            && !is_widened
+            && let Ok(to) = common_type("", &types)
             && to.arrow == expr_type.arrow
         {
             let low = self.convert(*low, &low_type, &to)?;
             let high = self.convert(*high, &high_type, &to)?;
             return Ok(Expr::Between(Between::new(expr, negated, Box::new(low), Box::new(high))));
         }
-        let whole = |of: &ExprType| of.arrow.is_integer() || of.arrow.is_null() && of.pg != PgType::UNKNOWN;
-        if whole(&expr_type) && whole(&low_type) && whole(&high_type) {
+
+        let is_integer =
+            |side: &ExprType| side.arrow.is_integer() || side.arrow.is_null() && side.pg != PgType::UNKNOWN;
+        if is_integer(&expr_type) && is_integer(&low_type) && is_integer(&high_type) {
             return Ok(Expr::Between(Between::new(expr, negated, low, high)));
         }
+
         let at_least = self.coerce_binary((*expr).clone(), Operator::GtEq, *low)?;
         let at_most = self.coerce_binary(*expr, Operator::LtEq, *high)?;
         let both = binary(at_least, Operator::And, at_most);
@@ -539,14 +562,14 @@ impl Coercer<'_> {
     }
 
     /// Converts the operand and the subquery's column in `x IN (SELECT …)` to their common type.
-    pub(super) fn coerce_in_subquery(&self, of: InSubquery) -> Result<Expr> {
-        let InSubquery { expr, mut subquery, negated } = of;
+    pub(super) fn coerce_in_subquery(&self, in_subquery: InSubquery) -> Result<Expr> {
+        let InSubquery { expr, mut subquery, negated } = in_subquery;
         let field = subquery.subquery.schema().fields().first().cloned();
         if let (Some(expr_type), Some(field)) = (self.expr_type(&expr), field) {
             let given = ExprType::from_field(&field);
             let types = [expr_type.clone(), given.clone()];
             let differ = expr_type.arrow != given.arrow && !(expr_type.arrow.is_integer() && given.arrow.is_integer());
-            let known = types.iter().all(|of| category(of.pg) != 'U' && !is_oid_name(of)) && !given.is_unknown();
+            let known = types.iter().all(|side| category(side.pg) != 'U' && !is_oid_name(side)) && !given.is_unknown();
             if differ && known {
                 let Ok(to) = common_type("", &types) else { return Err(undefined_operator(&expr_type, "=", &given)) };
                 let plan = super::sets::convert_columns(
@@ -564,18 +587,18 @@ impl Coercer<'_> {
 
     /// Checks the operand types of `expr LIKE pattern`. PostgreSQL defines it only for text.
     pub(super) fn coerce_like(&self, like: Like) -> Result<Like> {
-        let (Some(of), Some(pattern)) = (self.expr_type(&like.expr), self.expr_type(&like.pattern)) else {
+        let (Some(text_type), Some(pattern)) = (self.expr_type(&like.expr), self.expr_type(&like.pattern)) else {
             return Ok(like);
         };
-        let other = |of: &ExprType| !of.is_unknown() && matches!(category(of.pg), 'N' | 'B' | 'D' | 'T');
-        if other(&of) || other(&pattern) {
+        let other = |side: &ExprType| !side.is_unknown() && matches!(category(side.pg), 'N' | 'B' | 'D' | 'T');
+        if other(&text_type) || other(&pattern) {
             let op = match (like.case_insensitive, like.negated) {
                 (false, false) => "~~",
                 (false, true) => "!~~",
                 (true, false) => "~~*",
                 (true, true) => "!~~*",
             };
-            return Err(undefined_operator(&of, op, &pattern));
+            return Err(undefined_operator(&text_type, op, &pattern));
         }
         Ok(Like { expr: Box::new(self.with_padding(*like.expr)), ..like })
     }
@@ -587,16 +610,17 @@ impl Coercer<'_> {
         {
             return condition;
         }
-        let Some(of) = self.expr_type(&expr) else { return Ok(expr) };
+        let Some(expr_type) = self.expr_type(&expr) else { return Ok(expr) };
         let boolean = ExprType::from_arrow(DataType::Boolean);
-        if of.is_unknown() {
-            return self.convert(expr, &of, &boolean);
+        if expr_type.is_unknown() {
+            return self.convert(expr, &expr_type, &boolean);
         }
-        if of.pg == PgType::BOOL {
+        if expr_type.pg == PgType::BOOL {
             return Ok(expr);
         }
 
-        let error = error!(DatatypeMismatch, "argument of {construct} must be type boolean, not type {}", of.name());
+        let error =
+            error!(DatatypeMismatch, "argument of {construct} must be type boolean, not type {}", expr_type.name());
         Err(to_datafusion(error))
     }
 }
@@ -632,8 +656,8 @@ fn operator_symbol(op: Operator) -> &'static str {
 }
 
 /// Returns whether a type is `regclass` or another OID alias, which accepts object names as input.
-pub(super) fn is_oid_name(of: &ExprType) -> bool {
-    matches!(of.pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
+pub(super) fn is_oid_name(expr_type: &ExprType) -> bool {
+    matches!(expr_type.pg, PgType::REGCLASS | PgType::REGTYPE | PgType::REGPROC | PgType::REGNAMESPACE)
 }
 
 /// Returns the type that an unknown literal takes in arithmetic with an operand of type `known`. `before` is true if
@@ -654,7 +678,7 @@ fn infer_arithmetic_operand(known: &ExprType, op: Operator, before: bool) -> Res
         }
         (PgType::INTERVAL, Operator::Plus | Operator::Minus) => interval(),
         (PgType::INTERVAL, _) => double(),
-        (of, _) if category(of) == 'S' => {
+        (pg_type, _) if category(pg_type) == 'S' => {
             let unknown = ExprType::unknown();
             let (left, right) = if before { (&unknown, known) } else { (known, &unknown) };
             return Err(undefined_operator(left, operator_symbol(op), right));

@@ -40,6 +40,8 @@ impl Coercer<'_> {
     ) -> Result<Expr> {
         let Some(DataType::Timestamp(unit, Some(zone))) = self.arrow_type(anchor) else { return Ok(expr) };
         mistakes::check_compared_number(self, anchor, &expr);
+
+        // Literals are converted at once. An integer counts ticks, and so does a text that is not a valid timestamp.
         let tick_unit = self.tick_unit(anchor, unit);
         let to_literal = |ticks: i64| {
             let ticks = ticks.saturating_mul(unit_nanos(tick_unit) / unit_nanos(unit));
@@ -54,25 +56,32 @@ impl Coercer<'_> {
             let ticks = || self.parse_ticks(text, tick_unit).map(to_literal);
             return self.timestamp_literal(text, unit, &zone).or_else(|error| ticks().ok_or(error));
         }
+
         if let Expr::Placeholder(Placeholder { id, field: None }) = &expr {
             let field = Arc::new(Field::new(id, DataType::Timestamp(TimeUnit::Microsecond, Some(zone)), true));
             return Ok(Expr::Placeholder(Placeholder { id: id.clone(), field: Some(field) }));
         }
+
         match self.expr_type(&expr) {
             // A parameter is converted later, once it has become a literal.
-            Some(of)
-                if of.is_unknown()
-                    || (of.arrow.is_integer() || of.arrow.is_string()) && matches!(expr, Expr::Placeholder(_)) =>
+            Some(expr_type)
+                if expr_type.is_unknown()
+                    || (expr_type.arrow.is_integer() || expr_type.arrow.is_string())
+                        && matches!(expr, Expr::Placeholder(_)) =>
             {
                 Ok(expr)
             }
-            Some(of) if of.arrow.is_string() && self.context.tdengine_functions => {
+            Some(expr_type) if expr_type.arrow.is_string() && self.context.tdengine_functions => {
                 Ok(as_timestamp(unit).call(vec![expr]))
             }
-            Some(of) if of.arrow.is_integer() => Ok(from_ticks(expr, &DataType::Timestamp(tick_unit, Some(zone)))),
+            Some(expr_type) if expr_type.arrow.is_integer() => {
+                Ok(from_ticks(expr, &DataType::Timestamp(tick_unit, Some(zone))))
+            }
             Some(ExprType { arrow: DataType::Timestamp(unit, None), .. }) => Ok(self.to_timestamptz(expr, unit)),
             // DataFusion would truncate a computed time to the coarser unit, whereas a literal is compared exactly.
-            Some(ExprType { arrow: DataType::Timestamp(own, Some(_)), .. }) if unit_nanos(own) < unit_nanos(unit) => {
+            Some(ExprType { arrow: DataType::Timestamp(expr_unit, Some(_)), .. })
+                if unit_nanos(expr_unit) < unit_nanos(unit) =>
+            {
                 Ok(self.fold_time_arithmetic(&expr).unwrap_or(expr))
             }
             Some(ExprType { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
@@ -164,8 +173,8 @@ impl Coercer<'_> {
         let Some(DataType::Timestamp(_, zone)) = column.and_then(|column| self.arrow_type(column)) else { return call };
         if is_bound {
             for bound in &mut call.args[1..] {
-                if matches!(self.arrow_type(bound), Some(DataType::Timestamp(_, own))
-                    if own.is_some() != zone.is_some())
+                if matches!(self.arrow_type(bound), Some(DataType::Timestamp(_, bound_zone))
+                    if bound_zone.is_some() != zone.is_some())
                 {
                     *bound = self.at_session_zone(std::mem::take(bound));
                 }

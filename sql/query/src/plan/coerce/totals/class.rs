@@ -110,7 +110,7 @@ pub(super) fn may_convert(expr: &Expr) -> bool {
         Expr::ScalarFunction(call) => {
             is_rounding(call)
                 || is_cast(call)
-                || list_operators(call).is_some_and(|all| all.contains(&Operator::Divide))
+                || list_operators(call).is_some_and(|operators| operators.contains(&Operator::Divide))
         }
         _ => false,
     }
@@ -132,9 +132,10 @@ impl Classifier<'_> {
         if let Some(class) = self.compute_exactly(expr, classes) {
             return class;
         }
+
         match expr {
-            Expr::BinaryExpr(of) => {
-                return self.classify_operators(&[of.op], vec![&mut of.left, &mut of.right], classes);
+            Expr::BinaryExpr(binary) => {
+                return self.classify_operators(&[binary.op], vec![&mut binary.left, &mut binary.right], classes);
             }
             Expr::Cast(cast) => {
                 // DataFusion casts the rows of VALUES, but coercion removes that cast later.
@@ -186,16 +187,16 @@ impl Classifier<'_> {
         }
         let mut scale = 0_u8;
         for (at, (operand, class)) in operands.into_iter().zip(classes).enumerate() {
-            let own = match (class, fields::type_of(operand, self.schema)) {
-                (NumberClass::Rounded(own), _) => {
+            let operand_scale = match (class, fields::type_of(operand, self.schema)) {
+                (NumberClass::Rounded(operand_scale), _) => {
                     make_exact(operand, *class);
-                    *own
+                    *operand_scale
                 }
-                (_, Ok(DataType::Decimal128(_, own @ 0..))) => own.cast_unsigned(),
+                (_, Ok(DataType::Decimal128(_, operand_scale @ 0..))) => operand_scale.cast_unsigned(),
                 _ => 0,
             };
             let is_factor = at > 0 && operators[at - 1] == Operator::Multiply;
-            scale = if is_factor { scale.saturating_add(own) } else { scale.max(own) };
+            scale = if is_factor { scale.saturating_add(operand_scale) } else { scale.max(operand_scale) };
         }
         *expr = cast_to(std::mem::take(expr), DataType::Float64);
         Some(if divides { NumberClass::Average } else { NumberClass::Rounded(scale) })
@@ -230,25 +231,29 @@ impl Classifier<'_> {
     }
 
     fn classify(&self, expr: &Expr, first: NumberClass, classes: &[NumberClass]) -> NumberClass {
-        let declared = |expr: &Expr| {
-            fields::type_of(expr, self.schema).map_or(NumberClass::Other, |of| NumberClass::from_type(&of))
+        let declared_class = |expr: &Expr| {
+            fields::type_of(expr, self.schema)
+                .map_or(NumberClass::Other, |data_type| NumberClass::from_type(&data_type))
         };
+
+        // The class of a call depends on its name. All other expressions are decided at once.
         let name = match expr {
             Expr::Alias(_) | Expr::Negative(_) => return first,
             Expr::Literal(value, _) if value.is_null() || value.data_type().is_string() => return NumberClass::Integer,
-            Expr::Literal(..) => return declared(&narrow_literal(expr.clone())),
+            Expr::Literal(..) => return declared_class(&narrow_literal(expr.clone())),
             Expr::Case(case) => {
                 let results = classes.iter().skip(1 + usize::from(case.expr.is_some())).step_by(2);
                 return NumberClass::common(results.chain(classes.last()));
             }
             Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Sum => {
                 let digits = call.args.get(1).and_then(as_integer_literal).and_then(|digits| digits.try_into().ok());
-                return declared(expr).clamp(NumberClass::Sum, NumberClass::Rounded(digits.unwrap_or(0)));
+                return declared_class(expr).clamp(NumberClass::Sum, NumberClass::Rounded(digits.unwrap_or(0)));
             }
             Expr::ScalarFunction(call) if is_rounding(call) && first == NumberClass::Numeric => return first,
             Expr::ScalarFunction(call) => call.name(),
             _ => as_aggregate_call(expr).map_or("", |(name, _)| name),
         };
+
         match (name, first) {
             ("sum", NumberClass::Integer) | ("row_number" | "rank" | "dense_rank", _) => NumberClass::Bigint,
             ("sum", NumberClass::Bigint) => NumberClass::Sum,
@@ -264,9 +269,9 @@ impl Classifier<'_> {
             (_, NumberClass::Integer)
                 if matches!(expr, Expr::ScalarFunction(_)) && !classes.contains(&NumberClass::Bigint) =>
             {
-                Some(declared(expr)).filter(|class| *class != NumberClass::Bigint).unwrap_or(first)
+                Some(declared_class(expr)).filter(|class| *class != NumberClass::Bigint).unwrap_or(first)
             }
-            _ => declared(expr),
+            _ => declared_class(expr),
         }
     }
 }

@@ -54,6 +54,7 @@ enum FunctionKind {
 pub(super) fn encode(codec: &PlanCodec, expr: &PhysicalExprRef) -> Result<PhysicalExprNode> {
     let mut to = Encoder::new(codec);
     let no_columns = Schema::empty();
+
     if let Some(literal) = expr.downcast_ref::<Literal>() {
         to.put(&ExprKind::Literal)?;
         to.put_scalar(literal.value())?;
@@ -98,6 +99,7 @@ pub(super) fn encode(codec: &PlanCodec, expr: &PhysicalExprRef) -> Result<Physic
     } else {
         return serialize_physical_expr_with_converter(expr, codec, codec);
     }
+
     let extension = PhysicalExtensionExprNode { expr: to.finish(), inputs: Vec::new() };
     Ok(PhysicalExprNode { expr_id: None, expr_type: Some(ExprType::Extension(extension)) })
 }
@@ -111,6 +113,7 @@ pub(super) fn decode(
     let Some(ExprType::Extension(extension)) = &node.expr_type else {
         return parse_physical_expr_with_converter(node, schema, context, codec);
     };
+
     let from = &mut Decoder::new(codec, context, &extension.expr);
     Ok(match from.take()? {
         ExprKind::Literal => {

@@ -78,7 +78,7 @@ impl<F: PartialEq> Variants<F> {
 
     /// Returns the number of a function among those of its name.
     pub(super) fn find(&self, name: &str, function: &F) -> Result<u8> {
-        let position = self.0.get(name).and_then(|variants| variants.iter().position(|own| **own == *function));
+        let position = self.0.get(name).and_then(|variants| variants.iter().position(|variant| **variant == *function));
         position.and_then(|at| u8::try_from(at).ok()).map_or_else(|| refuse(format!("the function {name}")), Ok)
     }
 

@@ -77,7 +77,7 @@ impl OperatorCodec {
     const fn of<T: Portable>() -> Self {
         Self {
             applies: |plan| plan.is::<T>(),
-            encode: |plan, to| plan.downcast_ref::<T>().map_or_else(|| refuse(plan.name()), |own| own.encode(to)),
+            encode: |plan, to| plan.downcast_ref::<T>().map_or_else(|| refuse(plan.name()), |node| node.encode(to)),
             decode: T::decode,
         }
     }

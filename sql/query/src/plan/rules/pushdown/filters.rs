@@ -28,7 +28,7 @@ impl ConditionalArgument {
         let [(condition, value)] = case.when_then_expr() else { return None };
         let equals = |expr: &PhysicalExprRef, number: i32| {
             expr.downcast_ref::<Literal>()
-                .is_some_and(|own| [ScalarValue::from(number), i64::from(number).into()].contains(own.value()))
+                .is_some_and(|literal| [ScalarValue::from(number), i64::from(number).into()].contains(literal.value()))
         };
         match case.else_expr() {
             None => Some((condition, Self::Value(Arc::clone(value)))),

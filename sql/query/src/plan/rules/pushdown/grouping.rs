@@ -44,26 +44,29 @@ impl Grouping {
         let scan_schema = input.scan.schema();
         let columns = ScanColumns::new(input, rows, keys);
         let time = columns.time;
-        let column = columns.time_column();
+        let time_column = columns.time_column();
         let (precision, scanned) = columns.describe_times();
         let mut steps = TimeSteps::new(&scan_schema, time, precision, scanned);
         let mut series = Vec::new();
         let mut sources = vec![None; scan_schema.fields().len()];
+
+        // Each key and condition must be constant for one series within one time window. Collect the borders of those
+        // windows, and the series keys that the expressions read.
         let mut borders = Vec::new();
         let mut all_windows = Vec::new();
         let mut is_clause = Vec::new();
         for expr in keys.iter().chain(&input.other_conditions) {
-            let of_clause = columns.find_clause_windows(expr);
-            is_clause.push(of_clause.is_some());
-            match of_clause {
+            let clause_windows = columns.find_clause_windows(expr);
+            is_clause.push(clause_windows.is_some());
+            match clause_windows {
                 Some(windows) => all_windows.push(windows),
                 None => steps.collect_borders(&remove_guards(expr).ok()?, &mut borders).then_some(())?,
             }
-            let mut used: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
-            used.sort_unstable();
+            let mut used_columns: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
+            used_columns.sort_unstable();
             // A constant key would make a group even without rows.
-            used.first()?;
-            for at in used.into_iter().filter(|at| Some(*at) != time) {
+            used_columns.first()?;
+            for at in used_columns.into_iter().filter(|at| Some(*at) != time) {
                 let key = columns.to_series_key(at, expr.is::<Column>())?;
                 sources[at].get_or_insert_with(|| {
                     series.push(key);
@@ -71,6 +74,8 @@ impl Grouping {
                 });
             }
         }
+
+        // In the response, the start of the window follows the series keys.
         let borders = borders.into_iter().reduce(Borders::union);
         let window = series.len();
         if let Some(borders) = borders {
@@ -78,11 +83,13 @@ impl Grouping {
             sources[time?] = Some(window);
         }
         all_windows.dedup();
+
+        // A key is either a column of the response, or is computed from the response once for each group.
         let mut derived_keys = Vec::new();
         let locate = |(key, is_clause): (&Expr, bool)| match key.downcast_ref::<Column>() {
             Some(column) => sources[column.index()].map(StateColumn::Column),
             None if is_clause
-                || borders.is_some_and(|borders| column.is_none() && steps.is_window_start(key, borders)) =>
+                || borders.is_some_and(|borders| time_column.is_none() && steps.is_window_start(key, borders)) =>
             {
                 Some(StateColumn::Column(window))
             }
@@ -92,15 +99,23 @@ impl Grouping {
             }
         };
         let keys = keys.iter().zip(is_clause).map(locate).collect::<Option<_>>()?;
-        let conditions =
-            input.other_conditions.iter().map(|own| memoize(own, &scan_schema).ok()).collect::<Option<_>>()?;
+        let conditions = input
+            .other_conditions
+            .iter()
+            .map(|condition| memoize(condition, &scan_schema).ok())
+            .collect::<Option<_>>()?;
+
         let nullable = scan_schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
         let scan_schema = Arc::new(arrow::datatypes::Schema::new(nullable.collect::<Vec<_>>()));
         let limit = precision.max_ticks().min(i64::MAX / 2);
-        let time = column
-            .map(|own| TimeColumn { id: own.id, valid: steps.valid.intersect(TimeRange { min: -limit, max: limit }) });
+        let time = time_column.map(|column| TimeColumn {
+            id: column.id,
+            valid: steps.valid.intersect(TimeRange { min: -limit, max: limit }),
+        });
         let (valid, window) = if time.is_some() { (TimeRange::ALL, usize::MAX) } else { (steps.valid, window) };
         let derived = DerivedGroups { keys: derived_keys, conditions, valid, scan_schema, sources, window };
+
+        // A request can have only one kind of windows.
         (all_windows.len() <= 1).then(|| Self { series, windows: all_windows.pop(), time, keys, derived })
     }
 
@@ -125,7 +140,8 @@ impl<'a> ScanColumns<'a> {
         let has_readings =
             rows.relation.may_hold_readings() && scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
         let used = keys.iter().chain(&input.other_conditions).flat_map(collect_columns).map(|column| column.index());
-        let is_time = |own: &schema::Column| own.id == ColumnId::KEY || has_readings && own.data_type.is_timestamp();
+        let is_time =
+            |column: &schema::Column| column.id == ColumnId::KEY || has_readings && column.data_type.is_timestamp();
         Self { scan, rows, time: used.filter(|at| scan.stored_column(*at).is_some_and(is_time)).min(), has_readings }
     }
 

@@ -111,8 +111,9 @@ impl<'a> EarlyAggregate<'a> {
             let origins = projection.expr().iter().map(|item| &item.expr).map(trace_item).collect::<Option<_>>()?;
             return Some((early, origins));
         }
-        let filter =
-            plan.downcast_ref::<FilterExec>().filter(|own| own.projection().is_none() && own.fetch().is_none())?;
+        let filter = plan
+            .downcast_ref::<FilterExec>()
+            .filter(|filter| filter.projection().is_none() && filter.fetch().is_none())?;
         let (mut early, origins) = Self::trace(filter.input())?;
         early.add_keys([filter.predicate()], &origins).map(|()| (early, origins))
     }
@@ -179,15 +180,17 @@ impl<'a> EarlyAggregate<'a> {
         let schema = self.input.scan.schema();
         let columns: Vec<usize> = collect_columns(&inlined).iter().map(Column::index).collect();
         if let [time] = columns[..]
-            && scan
-                .stored_column(time)
-                .is_some_and(|own| own.id == ColumnId::KEY || self.labels.is_some() && own.data_type.is_timestamp())
+            && scan.stored_column(time).is_some_and(|column| {
+                column.id == ColumnId::KEY || self.labels.is_some() && column.data_type.is_timestamp()
+            })
         {
             return Some(collect_columns(key).len() == 1 && ConstantWindows::find(&inlined, &schema, time).is_some());
         }
         // Values of these types are identical if they are equal, unlike 0 and -0.
-        let is_exact = |own: &DataType| {
-            own.is_string() || own.is_integer() || matches!(own, DataType::Boolean | DataType::Timestamp(..))
+        let is_exact = |data_type: &DataType| {
+            data_type.is_string()
+                || data_type.is_integer()
+                || matches!(data_type, DataType::Boolean | DataType::Timestamp(..))
         };
         let is_label = |at: &usize| match scan.output(*at) {
             Some(Output::Column(id)) => {
@@ -227,12 +230,14 @@ impl<'a> EarlyAggregate<'a> {
         if function.is_distinct() || function.ignore_nulls() || !has_small_state(function) {
             return None;
         }
+
         if name == "count"
             && filter.is_none()
-            && args[0].downcast_ref::<Literal>().is_some_and(|own| !own.value().is_null())
+            && args[0].downcast_ref::<Literal>().is_some_and(|literal| !literal.value().is_null())
         {
             return Some(CallInput::Weight);
         }
+
         if self.add_function(function, filter, origins).is_none() {
             return self.add_keys(args.iter().chain(filter), origins).map(|()| CallInput::RepeatedRows);
         }
@@ -278,8 +283,12 @@ impl<'a> EarlyAggregate<'a> {
     fn build(mut self) -> Result<Plan> {
         let schema = self.series.schema();
         self.push_function(count_udaf(), vec![lit(1_i64)], None)?;
-        let state_count = self.functions.iter().map(|own| Ok(own.state_fields()?.len())).sum::<Result<usize>>()?;
+        let state_count =
+            self.functions.iter().map(|function| Ok(function.state_fields()?.len())).sum::<Result<usize>>()?;
         let states = self.keys.len()..self.keys.len() + state_count;
+
+        // Find a value for each column of the series. It is a key itself, or the minimum in the group if a key is
+        // computed from it.
         let mut sources = Vec::new();
         let mut next_source = states.end..;
         for (column, _) in (0..schema.fields().len()).map(|at| select_column(&schema, at)) {
@@ -290,6 +299,7 @@ impl<'a> EarlyAggregate<'a> {
             }
             sources.push(source);
         }
+
         let name = |key: &PhysicalExprRef| {
             key.downcast_ref::<Column>().map_or_else(|| key.to_string(), |column| column.name().to_owned())
         };
@@ -302,6 +312,7 @@ impl<'a> EarlyAggregate<'a> {
             Arc::clone(self.series),
             Arc::clone(&schema),
         )?;
+
         let mut items = Vec::new();
         for (field, source) in schema.fields().iter().zip(sources) {
             let value = match source {
@@ -318,9 +329,9 @@ impl<'a> EarlyAggregate<'a> {
 /// Returns whether an expression may raise an error, which it must not do for a row that a join would have removed.
 fn can_fail(expr: &PhysicalExprRef, schema: &Schema) -> bool {
     let has_type = |part: &PhysicalExprRef, is_wanted: fn(&DataType) -> bool| {
-        part.data_type(schema).is_ok_and(|own| is_wanted(&own))
+        part.data_type(schema).is_ok_and(|data_type| is_wanted(&data_type))
     };
-    let is_double = has_type(expr, |own| *own == DataType::Float64);
+    let is_double = has_type(expr, |data_type| *data_type == DataType::Float64);
     let is_safe = if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
         match call.name() {
             "checked_divide" => call.args()[1].downcast_ref::<Literal>().is_some_and(
@@ -350,8 +361,10 @@ fn select_column(schema: &Schema, index: usize) -> (PhysicalExprRef, String) {
 }
 
 fn list_join_columns(join: &HashJoinExec) -> Vec<ColumnIndex> {
-    let (_, all) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
-    join.projection.as_ref().map_or_else(|| all.clone(), |kept| kept.iter().map(|at| all[*at].clone()).collect())
+    let (_, join_columns) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
+    join.projection
+        .as_ref()
+        .map_or_else(|| join_columns.clone(), |kept| kept.iter().map(|at| join_columns[*at].clone()).collect())
 }
 
 /// Replaces `series` with `groups`, whose further columns are appended to the output of each operator. Returns `None`
@@ -360,10 +373,13 @@ fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Pl
     if Arc::ptr_eq(plan, series) {
         return Ok(Some(Arc::clone(groups)));
     }
+
     for (child, side) in plan.children().into_iter().zip([JoinSide::Left, JoinSide::Right]) {
         let Some(input) = replace_series(child, series, groups)? else { continue };
         let schema = input.schema();
         let added = child.schema().fields().len()..input.schema().fields().len();
+
+        // Each operator on the path is rebuilt so that it passes the added columns on.
         if let Some(filter) = plan.downcast_ref::<FilterExec>() {
             return Ok(Some(Arc::new(FilterExec::try_new(Arc::clone(filter.predicate()), input)?)));
         }
@@ -374,6 +390,7 @@ fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Pl
                 input,
             )?)));
         }
+
         let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(None) };
         let (left, right) =
             if side == JoinSide::Left { (input, Arc::clone(join.right())) } else { (Arc::clone(join.left()), input) };
@@ -388,11 +405,14 @@ fn replace_series(plan: &Plan, series: &Plan, groups: &Plan) -> Result<Option<Pl
             join.null_equality(),
             false,
         )?;
+
+        // The new join returns all columns of both inputs. Restore the old join's output, followed by the added
+        // columns.
         let available = list_join_columns(&wider);
         let schema = wider.schema();
-        let wanted = list_join_columns(join).into_iter().chain(added.map(|index| ColumnIndex { index, side }));
-        let items = wanted
-            .filter_map(|column| available.iter().position(|own| *own == column))
+        let output_columns = list_join_columns(join).into_iter().chain(added.map(|index| ColumnIndex { index, side }));
+        let items = output_columns
+            .filter_map(|column| available.iter().position(|candidate| *candidate == column))
             .map(|at| select_column(&schema, at));
         return Ok(Some(Arc::new(ProjectionExec::try_new(items, Arc::new(wider))?)));
     }

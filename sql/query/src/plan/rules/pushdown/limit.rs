@@ -32,6 +32,7 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
     else {
         return None;
     };
+
     let descending = first.options.descending;
     let conditions = input.other_conditions.clone();
     let level = scan.plane().catalog().level;
@@ -50,6 +51,7 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
                 && (conditions.is_empty() || !rows.filters.is_empty())
         }
     };
+
     let ranking = Ranking { column, descending, nulls_first: first.options.nulls_first, rows: limit };
     (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX && level >= feature_level::TOP_ROWS)
         .then(|| scan.with_top_rows(Some(TopRows::new(ranking, conditions))))

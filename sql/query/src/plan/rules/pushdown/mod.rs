@@ -60,16 +60,19 @@ pub(crate) struct TopK {
     pub(crate) rows: usize,
 }
 
+/// Rewrites `plan` from the top down. `top_k` is the limit that a sort above it places on its output, if any.
 fn push_down(
     mut plan: Arc<dyn ExecutionPlan>,
-    greatest: Option<TopK>,
+    top_k: Option<TopK>,
     pushdown: Pushdown,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let mut below = None;
+    // Push this operator into its scan if possible. A top-k limit starts at a descending sort, and is passed down
+    // through projections and final aggregations, as long as its column is a plain column or a group key.
+    let mut input_top_k = None;
     if let Some(sort) = plan.downcast_ref::<SortExec>() {
         let first = sort.expr().first();
         let column = first.expr.downcast_ref::<Column>().filter(|_| first.options.descending);
-        below = sort.fetch().zip(column).map(|(rows, column)| TopK { column: column.index(), rows });
+        input_top_k = sort.fetch().zip(column).map(|(rows, column)| TopK { column: column.index(), rows });
         if pushdown.limits && sort.fetch().is_some() && ScanInput::find(sort.input()).is_some() {
             let input = limit::push_down_limit(sort, push_down(Arc::clone(sort.input()), None, pushdown)?)?;
             return replace_children_if_necessary(plan, vec![input]);
@@ -88,31 +91,34 @@ fn push_down(
             return replace_children_if_necessary(plan, vec![Arc::new(leaf)]);
         }
     } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        below = greatest.and_then(|greatest| {
-            let column = projection.expr().get(greatest.column)?.expr.downcast_ref::<Column>()?;
-            Some(TopK { column: column.index(), ..greatest })
+        input_top_k = top_k.and_then(|top_k| {
+            let column = projection.expr().get(top_k.column)?.expr.downcast_ref::<Column>()?;
+            Some(TopK { column: column.index(), ..top_k })
         });
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
         if *aggregate.mode() == AggregateMode::Partial {
             if pushdown.aggregates {
-                plan = rewrite_aggregate(aggregate, greatest, pushdown)?.unwrap_or(plan);
+                plan = rewrite_aggregate(aggregate, top_k, pushdown)?.unwrap_or(plan);
             }
         } else {
-            below = greatest.filter(|greatest| greatest.column < aggregate.group_expr().num_group_exprs());
+            input_top_k = top_k.filter(|top_k| top_k.column < aggregate.group_expr().num_group_exprs());
         }
     }
+
     let children: Vec<_> = plan.children().into_iter().cloned().collect();
-    let mut changed = false;
-    let mut new = Vec::with_capacity(children.len());
+    let mut is_changed = false;
+    let mut new_children = Vec::with_capacity(children.len());
     for child in &children {
-        let pushed = push_down(Arc::clone(child), below, pushdown)?;
-        changed |= !Arc::ptr_eq(child, &pushed);
-        new.push(pushed);
+        let pushed = push_down(Arc::clone(child), input_top_k, pushdown)?;
+        is_changed |= !Arc::ptr_eq(child, &pushed);
+        new_children.push(pushed);
     }
-    if !changed {
+    if !is_changed {
         return Ok(plan);
     }
-    let plan = replace_children_if_necessary(plan, new)?;
+
+    // If the vgroups now aggregate below this operator, it may be able to finish the groups without repartitioning.
+    let plan = replace_children_if_necessary(plan, new_children)?;
     let whole = WholeGroupsExec::try_from_plan(plan.as_ref()).map(|whole| Arc::new(whole) as _);
     Ok(whole.unwrap_or(plan))
 }
@@ -169,7 +175,7 @@ impl PartialAggregate<'_> {
     pub(crate) fn push_down(
         self,
         input: &Arc<dyn ExecutionPlan>,
-        greatest: Option<TopK>,
+        top_k: Option<TopK>,
         pushdown: Pushdown,
     ) -> Result<VgroupAggregateExec, String> {
         let input = ScanInput::find(input).ok_or("the input")?;
@@ -177,7 +183,7 @@ impl PartialAggregate<'_> {
         let requests = input.list_requests().unwrap_or_default();
         let (_, rows) = requests.first().ok_or("this kind of scan")?;
         let has_options = scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
-        let mut pushing = RequestBuilder {
+        let mut builder = RequestBuilder {
             input: &input,
             rows,
             aggregates: Vec::new(),
@@ -186,50 +192,60 @@ impl PartialAggregate<'_> {
             allows_time_column: has_options && !rows.relation.is_time_series(),
             time: None,
         };
+
+        // Translate the keys and conditions. If that fails, a second attempt without the keys tells which clause is at
+        // fault.
         let keys: Vec<_> =
             self.groups.iter().map(|(expr, _)| input.inline(expr)).collect::<Option<_>>().ok_or("GROUP BY")?;
         let grouping = Grouping::plan(&input, rows, &keys)
             .ok_or_else(|| Grouping::plan(&input, rows, &[]).map_or("WHERE", |_| "GROUP BY"))?;
-        pushing.time = grouping.time.map(|time| time.id);
-        let wanted = self
+        builder.time = grouping.time.map(|time| time.id);
+
+        // Translate the aggregates. Each call yields the sources of its states.
+        let call_states = self
             .functions
             .iter()
             .zip(self.filters)
-            .map(|(function, filter)| pushing.add_call(function, filter.as_ref()));
-        let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
-        if pushing.aggregates.is_empty() && keys.is_empty() {
+            .map(|(function, filter)| builder.add_call(function, filter.as_ref()));
+        let call_states = call_states.collect::<Result<Vec<_>, _>>()?;
+        if builder.aggregates.is_empty() && keys.is_empty() {
             return Err("an empty list of aggregates".to_owned());
         }
-        let newest = greatest.filter(|greatest| grouping.follows_windows(greatest.column));
-        let requests_of = |rows: &RowsRequest| AggregateRequest {
+
+        // A top-k limit on the window needs only the newest windows.
+        let newest = top_k.filter(|top_k| grouping.follows_windows(top_k.column));
+        let build_request = |rows: &RowsRequest| AggregateRequest {
             rows: RowsRequest { filters: Vec::new(), ..rows.clone() },
             series: grouping.series.clone(),
             windows: grouping.windows.clone(),
-            aggregates: pushing.aggregates.iter().map(|(aggregate, _)| *aggregate).collect(),
+            aggregates: builder.aggregates.iter().map(|(aggregate, _)| *aggregate).collect(),
             newest: newest.map(|newest| newest.rows),
             statistics: pushdown.statistics,
             options: AggregateOptions {
                 last_cache: pushdown.last_cache,
                 window_cache: has_options && pushdown.aggregate_cache,
-                filters: pushing.list_filters(),
-                time: grouping.time.or(pushing
+                filters: builder.list_filters(),
+                time: grouping.time.or(builder
                     .time
                     .filter(|id| *id != ColumnId::KEY)
                     .map(|id| TimeColumn { id, valid: TimeRange::ALL })),
             },
         };
-        let request = requests_of(rows);
-        if request.groups_by_column() && pushing.time == Some(ColumnId::KEY) {
+        let request = build_request(rows);
+        if request.groups_by_column() && builder.time == Some(ColumnId::KEY) {
             return Err("first or last by text".to_owned());
         }
-        let mut parts = grouping.keys.clone();
+
+        // The operator must return the same columns as the partial aggregation: the keys, followed by the states.
+        let mut state_columns = grouping.keys.clone();
         let offsets = request.state_offsets();
-        parts.extend(wanted.into_iter().flatten().map(|state| state.locate(&offsets)));
-        if parts.len() != self.schema.fields().len() {
+        state_columns.extend(call_states.into_iter().flatten().map(|state| state.locate(&offsets)));
+        if state_columns.len() != self.schema.fields().len() {
             return Err("the types of the aggregates".to_owned());
         }
-        let requests = requests.iter().map(|(vgroup, rows)| (*vgroup, requests_of(rows))).collect();
-        Ok(VgroupAggregateExec::new(scan, requests, parts, grouping.derived, self.schema))
+
+        let requests = requests.iter().map(|(vgroup, rows)| (*vgroup, build_request(rows))).collect();
+        Ok(VgroupAggregateExec::new(scan, requests, state_columns, grouping.derived, self.schema))
     }
 }
 
@@ -268,7 +284,7 @@ impl RequestBuilder<'_> {
         self.aggregates
             .iter()
             .enumerate()
-            .flat_map(|(at, (_, filter))| filter.iter().map(move |own| (at, own.clone())))
+            .flat_map(|(at, (_, filter))| filter.iter().map(move |condition| (at, condition.clone())))
             .collect()
     }
 
@@ -301,9 +317,9 @@ impl RequestBuilder<'_> {
 
     /// Adds an aggregate to the request unless it is already there, and returns its index.
     fn add_aggregate(&mut self, function: Function, column: ColumnId) -> usize {
-        let wanted = (Aggregate { function, column }, self.filter.clone());
-        self.aggregates.iter().position(|known| *known == wanted).unwrap_or_else(|| {
-            self.aggregates.push(wanted);
+        let aggregate = (Aggregate { function, column }, self.filter.clone());
+        self.aggregates.iter().position(|known| *known == aggregate).unwrap_or_else(|| {
+            self.aggregates.push(aggregate);
             self.aggregates.len() - 1
         })
     }
@@ -312,8 +328,8 @@ impl RequestBuilder<'_> {
     fn count_selection_states(&mut self, key: &Arc<dyn PhysicalExpr>) -> Option<usize> {
         let column = key.downcast_ref::<Column>().and_then(|key| self.input.scan.stored_column(key.index()));
         let time = column
-            .filter(|own| self.allows_time_column && own.data_type.is_timestamp())
-            .map_or(ColumnId::KEY, |own| own.id);
+            .filter(|column| self.allows_time_column && column.data_type.is_timestamp())
+            .map_or(ColumnId::KEY, |column| column.id);
         (*self.time.get_or_insert(time) == time).then_some(())?;
         let call = key.downcast_ref::<datafusion::physical_expr::ScalarFunctionExpr>();
         let parts = call
@@ -333,15 +349,17 @@ impl RequestBuilder<'_> {
         let args: Vec<_> = function.expressions().iter().map(|arg| self.input.inline(arg)).collect::<Option<_>>()?;
         let name = function.fun().name();
         let first = args.first()?;
+
         // `sum` and `avg` cast their argument to a wider type.
-        let widens = matches!(name, "sum" | "avg");
-        let cast = first.downcast_ref::<CastExpr>().filter(|_| widens);
+        let is_widening = matches!(name, "sum" | "avg");
+        let cast = first.downcast_ref::<CastExpr>().filter(|_| is_widening);
         let inner = cast.map_or(first, CastExpr::expr);
         let is_exact = !cast.is_some_and(|cast| cast.cast_type().is_floating());
+
         let inner = match ConditionalArgument::find(inner) {
             Some((condition, ConditionalArgument::Value(value))) => self.add_condition(condition).map(|()| value)?,
             Some((condition, ConditionalArgument::Indicator))
-                if widens
+                if is_widening
                     && is_exact
                     && self.filter.is_empty()
                     && cast.is_none_or(|cast| cast.cast_type().is_integer()) =>
@@ -352,6 +370,7 @@ impl RequestBuilder<'_> {
             }
             _ => Arc::clone(inner),
         };
+
         if let Some(literal) = inner.downcast_ref::<Literal>() {
             return (name == "count" && args.len() == 1 && !literal.value().is_null())
                 .then(|| vec![self.add_row_count()]);
@@ -360,7 +379,8 @@ impl RequestBuilder<'_> {
         self.add_column_function(name, id, &args, is_exact)
     }
 
-    /// Does the same for a function of the column `id`. Unless it `is_exact`, it adds integers as doubles.
+    /// Adds a function of the column `id` to the request, and returns the sources of its states. Unless it `is_exact`,
+    /// it adds integers as doubles.
     fn add_column_function(
         &mut self,
         name: &str,
@@ -373,44 +393,46 @@ impl RequestBuilder<'_> {
         if !self.filter.is_empty() && (args.len() > 1 || !Ranking::supports(data_type)) {
             return None;
         }
-        let floats = data_type.is_float();
-        let takes = |function: Function| function.supports(data_type);
+
+        let is_float = data_type.is_float();
+        let supports = |function: Function| function.supports(data_type);
         Some(match name {
             "count" if args.len() == 1 => vec![StateSource::Unchanged(self.add_aggregate(Function::Count, id), 0)],
-            "min" if takes(Function::Min) => vec![StateSource::Unchanged(self.add_aggregate(Function::Min, id), 0)],
-            "max" if takes(Function::Max) => vec![StateSource::Unchanged(self.add_aggregate(Function::Max, id), 0)],
-            "avg" if is_exact && takes(Function::Sum) && !floats => [Function::Sum, Function::Count]
+            "min" if supports(Function::Min) => vec![StateSource::Unchanged(self.add_aggregate(Function::Min, id), 0)],
+            "max" if supports(Function::Max) => vec![StateSource::Unchanged(self.add_aggregate(Function::Max, id), 0)],
+            "avg" if is_exact && supports(Function::Sum) && !is_float => [Function::Sum, Function::Count]
                 .map(|function| StateSource::Unchanged(self.add_aggregate(function, id), 0))
                 .into(),
-            "sum" if is_exact && takes(Function::Sum) && !floats => {
+            "sum" if is_exact && supports(Function::Sum) && !is_float => {
                 vec![StateSource::Unchanged(self.add_aggregate(Function::Sum, id), 0)]
             }
-            "sum" | "avg" if takes(Function::Sum) => {
+            "sum" | "avg" if supports(Function::Sum) => {
                 let sum = self.add_aggregate(Function::Sum, id);
                 let count = self.add_aggregate(Function::Count, id);
-                if floats {
+                if is_float {
                     vec![StateSource::OrZero(sum, 0), StateSource::OrZero(sum, 1), StateSource::Unchanged(count, 0)]
                 } else {
                     vec![StateSource::FloatSum(sum), StateSource::RoundingError(sum), StateSource::Unchanged(count, 0)]
                 }
             }
-            "first" | "last" | "last_row" if args.len() == 2 && takes(Function::First) => {
+            "first" | "last" | "last_row" if args.len() == 2 && supports(Function::First) => {
                 let states = self.count_selection_states(&args[1])?;
-                let picked = match name {
+                let function = match name {
                     "first" => Function::First,
                     "last" => Function::Last,
                     _ => Function::LastRow,
                 };
-                let at = self.add_aggregate(picked, id);
+                let at = self.add_aggregate(function, id);
                 (0..states).map(|state| StateSource::Unchanged(at, state)).collect()
             }
             // The time of the first or last value.
             "__at_first" | "__at_last"
                 if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(&args[0]) =>
             {
-                let Output::Column(of) = self.scan_output(&args[1])? else { return None };
+                let Output::Column(column) = self.scan_output(&args[1])? else { return None };
                 self.count_selection_states(&args[0])?;
-                let at = self.add_aggregate(if name == "__at_first" { Function::First } else { Function::Last }, of);
+                let at =
+                    self.add_aggregate(if name == "__at_first" { Function::First } else { Function::Last }, column);
                 vec![StateSource::Unchanged(at, 0); 2]
             }
             _ => return None,

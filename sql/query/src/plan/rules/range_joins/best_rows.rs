@@ -72,7 +72,7 @@ impl Demand {
 /// Returns the AND terms of a predicate, also of one that is hidden from DataFusion in `IS NOT DISTINCT FROM true`.
 fn list_conditions(predicate: &PhysicalExprRef) -> Vec<&PhysicalExprRef> {
     let is_true =
-        |expr: &PhysicalExprRef| expr.downcast_ref::<Literal>().is_some_and(|own| *own.value() == true.into());
+        |expr: &PhysicalExprRef| expr.downcast_ref::<Literal>().is_some_and(|literal| *literal.value() == true.into());
     match predicate.downcast_ref::<BinaryExpr>() {
         Some(test) if *test.op() == Operator::IsNotDistinctFrom && is_true(test.right()) => {
             split_conjunction(test.left())

@@ -87,9 +87,9 @@ impl<'a> JoinParts<'a> {
             projection.as_ref().map_or(sources.clone(), |kept| kept.iter().map(|at| sources[*at].clone()).collect());
 
         // Keys are compared by their bytes.
-        let has_exact_keys = keys.iter().all(|(own, other)| {
-            let types = own.data_type(&left.schema()).ok().zip(other.data_type(&right.schema()).ok());
-            types.is_some_and(|(own, other)| own == other && is_exact_type(&own))
+        let has_exact_keys = keys.iter().all(|(left_key, right_key)| {
+            let types = left_key.data_type(&left.schema()).ok().zip(right_key.data_type(&right.schema()).ok());
+            types.is_some_and(|(left_type, right_type)| left_type == right_type && is_exact_type(&left_type))
         });
         let is_supported = !matches!(join_type, JoinType::LeftMark | JoinType::RightMark)
             && plan.fetch().is_none()
@@ -141,8 +141,9 @@ impl<'a> JoinParts<'a> {
     fn split_comparison(&self, part: &PhysicalExprRef) -> Option<(PhysicalExprRef, Operator, PhysicalExprRef)> {
         let filter = self.filter?;
         let binary: &BinaryExpr = part.downcast_ref()?;
-        let [one, other] = [binary.left(), binary.right()].map(|operand| operand.data_type(filter.schema()).ok());
-        one.filter(|own| has_ordinals(own) && Some(own) == other.as_ref())?;
+        let [left_type, right_type] =
+            [binary.left(), binary.right()].map(|operand| operand.data_type(filter.schema()).ok());
+        left_type.filter(|data_type| has_ordinals(data_type) && Some(data_type) == right_type.as_ref())?;
 
         let orders =
             [(binary.left(), *binary.op(), binary.right()), (binary.right(), binary.op().swap()?, binary.left())];
@@ -214,7 +215,7 @@ impl<'a> JoinParts<'a> {
         let is_same_for_partners = |column: &Column| {
             to_inner(column).is_none_or(|inner| {
                 self.keys.iter().any(|(_, key)| key.eq(&inner))
-                    || input.inline(&inner).is_some_and(|own| own.is::<Literal>())
+                    || input.inline(&inner).is_some_and(|inlined| inlined.is::<Literal>())
             })
         };
         let is_grouped = best_rows
