@@ -155,7 +155,7 @@ impl VgroupAggregateExec {
     /// Returns `None` if the number of vgroups would change, or if the window boundaries were computed for the old time
     /// range.
     pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
-        let of = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
+        let retarget = |((_, request), (vgroup, series)): (&(VgroupId, AggregateRequest), &(VgroupId, Series))| {
             if matches!(request.windows, Some(Windows::Starts(_)))
                 || self.derived.valid.intersect(places.range) != places.range
             {
@@ -165,8 +165,8 @@ impl VgroupAggregateExec {
             Some((*vgroup, AggregateRequest { rows, ..request.clone() }))
         };
         let pairs = self.requests.iter().zip(&places.targets);
-        let requests =
-            (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
+        let requests = (self.requests.len() == places.targets.len())
+            .then(|| pairs.map(retarget).collect::<Option<Vec<_>>>())??;
         Some(Self {
             plane: Arc::clone(&places.plane),
             table: self.table.clone(),
@@ -188,7 +188,7 @@ impl VgroupAggregateExec {
             request.windows.is_none()
                 && request.options.time.is_none()
                 && !request.groups_by_column()
-                && request.aggregates.iter().all(|own| own.function.selects_row())
+                && request.aggregates.iter().all(|aggregate| aggregate.function.selects_row())
         })
     }
 }
@@ -203,13 +203,16 @@ impl DisplayAs for VgroupAggregateExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
         write!(f, "VgroupAggregateExec: {}, vgroups=[{vgroups}]", self.table)?;
+
         let Some((_, request)) = self.requests.first() else { return Ok(()) };
         let name = |id: ColumnId| {
             let column = request.rows.relation.columns.iter().find(|column| column.id == id);
             column.map_or("", |column| &column.name)
         };
-        let of = |one: &Aggregate| format!("{}({})", format!("{:?}", one.function).to_lowercase(), name(one.column));
-        write!(f, ", states=[{}]", request.aggregates.iter().map(of).collect::<Vec<_>>().join(", "))?;
+        let describe = |aggregate: &Aggregate| {
+            format!("{}({})", format!("{:?}", aggregate.function).to_lowercase(), name(aggregate.column))
+        };
+        write!(f, ", states=[{}]", request.aggregates.iter().map(describe).collect::<Vec<_>>().join(", "))?;
         request.column_keys().try_for_each(|id| write!(f, ", by {}", name(id)))?;
         match &request.windows {
             Some(Windows::Fixed { step, offset: 0 }) => write!(f, ", windows={step}")?,
@@ -217,6 +220,7 @@ impl DisplayAs for VgroupAggregateExec {
             Some(Windows::Starts(starts)) => write!(f, ", windows={} of the calendar", starts.len())?,
             None => {}
         }
+
         for filter in &request.rows.conditions {
             write!(f, ", {} {filter}", name(filter.column))?;
         }
@@ -257,7 +261,7 @@ impl ExecutionPlan for VgroupAggregateExec {
         let (vgroup, request) = &self.requests[partition];
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let schema = self.schema();
-        let parts = Arc::clone(&self.state_columns);
+        let state_columns = Arc::clone(&self.state_columns);
         // Keys of text can be of any width, so their batches are limited like those of a scan.
         let batch_rows = (request.groups_by_column() || !self.derived.keys.is_empty())
             .then(|| context.session_config().batch_size());
@@ -268,11 +272,13 @@ impl ExecutionPlan for VgroupAggregateExec {
             &self.metrics,
             partition,
         );
-        let output = Arc::clone(&schema);
+
+        let output_schema = Arc::clone(&schema);
         let derived = Arc::clone(&self.derived);
         let mut metrics = Some(self.metrics.clone());
         let batches = groups.map(move |batch| {
             let batch = batch?;
+            // Only the first batch is checked for the number of cache hits.
             if let Some(metrics) = metrics.take()
                 && let Some(hits) = batch.schema_ref().metadata().get(CACHE_HITS)
             {
@@ -282,19 +288,23 @@ impl ExecutionPlan for VgroupAggregateExec {
             if let Some(batch_rows) = batch_rows {
                 check_row_width(cell_bytes(&batch), batch.num_rows(), batch_rows)?;
             }
+
+            // Apply the derived conditions, and compute DataFusion's partial states from the groups that remain.
             let (batch, rows) = derived.select(batch)?;
             let keys = derived
                 .keys
                 .iter()
                 .map(|key| key.evaluate(&rows)?.into_array(rows.num_rows()))
                 .collect::<Result<Vec<_>>>()?;
-            let column = |(at, part): (usize, &StateColumn)| part.compute(&batch, &keys, schema.field(at).data_type());
-            let columns = parts.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
+            let column =
+                |(at, state): (usize, &StateColumn)| state.compute(&batch, &keys, schema.field(at).data_type());
+            let columns = state_columns.iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
+
         // This also drops the empty batch of a scan step that has not found a group yet.
         let batches = rebatch::split_batches(batches, batch_rows.unwrap_or(usize::MAX));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema, batches)))
     }
 }
 
@@ -315,29 +325,30 @@ impl Portable for VgroupAggregateExec {
 
     fn decode(from: &mut Decoder<'_>) -> Result<Arc<dyn ExecutionPlan>> {
         let snapshot = from.take()?;
-        let all = from.take_properties()?;
+        let properties = from.take_properties()?;
         let scan_schema = from.take_schema()?;
         let (table, requests, state_columns, valid, sources, window): (_, Vec<_>, _, _, _, _) = from.take()?;
         let keys = from.take_exprs(&scan_schema)?;
         let conditions = from.take_exprs(&scan_schema)?;
-        let own = PlanProperties::clone(&all).with_partitioning(Partitioning::UnknownPartitioning(requests.len()));
+        let leaf_properties =
+            PlanProperties::clone(&properties).with_partitioning(Partitioning::UnknownPartitioning(requests.len()));
         let leaf = Self {
             plane: SnapshotPlane::attach(from.converter.plane(), snapshot),
             table,
             requests,
             state_columns,
             derived: Arc::new(DerivedGroups { keys, conditions, valid, scan_schema, sources, window }),
-            dynamic_filters: from.take_exprs(all.equivalence_properties().schema())?,
+            dynamic_filters: from.take_exprs(properties.equivalence_properties().schema())?,
             estimate: None,
-            properties: Arc::new(own),
+            properties: Arc::new(leaf_properties),
             metrics: ExecutionPlanMetricsSet::new(),
         };
-        Ok(PassThroughExec::declare(Arc::new(leaf), all))
+        Ok(PassThroughExec::declare(Arc::new(leaf), properties))
     }
 }
 
 impl StateColumn {
-    fn compute(self, batch: &RecordBatch, keys: &[ArrayRef], wanted: &DataType) -> Result<ArrayRef> {
+    fn compute(self, batch: &RecordBatch, keys: &[ArrayRef], result_type: &DataType) -> Result<ArrayRef> {
         let array = match self {
             Self::Column(at) => Arc::clone(batch.column(at)),
             Self::Derived(at) => Arc::clone(&keys[at]),
@@ -355,6 +366,6 @@ impl StateColumn {
                 Arc::new(values.iter().map(|value| Some(value.unwrap_or(0.0))).collect::<Float64Array>())
             }
         };
-        if array.data_type() == wanted { Ok(array) } else { Ok(cast(&array, wanted)?) }
+        if array.data_type() == result_type { Ok(array) } else { Ok(cast(&array, result_type)?) }
     }
 }

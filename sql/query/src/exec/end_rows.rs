@@ -58,6 +58,7 @@ impl EndRows {
     /// returns where each column of `rows.output` is found in the response.
     pub(crate) fn build_request(&self, rows: RowsRequest, pushdown: Pushdown) -> (AggregateRequest, Vec<usize>) {
         let function = if self.end == SeriesEnd::Newest { Function::LastRow } else { Function::First };
+
         let as_key = |output: &Output| match output {
             Output::Column(_) => None,
             Output::Tag(id) => Some(SeriesKey::Tag(*id)),
@@ -68,8 +69,9 @@ impl EndRows {
         if series.is_empty() {
             series.push(SeriesKey::TableName);
         }
+
         let mut aggregates = vec![Aggregate { function, column: ColumnId::KEY }];
-        let mut keys = 0;
+        let mut key_count = 0;
         // The response has the keys, followed by a time and a value for each aggregate.
         let locate = |output: &Output| match *output {
             Output::Column(ColumnId::KEY) => series.len() + 1,
@@ -78,11 +80,12 @@ impl EndRows {
                 series.len() + 2 * aggregates.len() - 1
             }
             _ => {
-                keys += 1;
-                keys - 1
+                key_count += 1;
+                key_count - 1
             }
         };
         let positions = rows.output.iter().map(locate).collect();
+
         let Pushdown { statistics, last_cache, .. } = pushdown;
         (
             AggregateRequest {

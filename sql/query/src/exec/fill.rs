@@ -77,7 +77,7 @@ impl FillParams {
     /// Returns whether a value observed at `time` is close enough to fill a gap at the time `point`. The SURROUND
     /// clause, if any, sets the maximum distance.
     pub(super) fn is_within_surround(&self, point: i64, time: i64) -> bool {
-        self.surround.is_none_or(|most| point.abs_diff(time) <= most)
+        self.surround.is_none_or(|distance_max| point.abs_diff(time) <= distance_max)
     }
 
     /// Returns the start times of all windows in the range.
@@ -151,13 +151,13 @@ impl FillParams {
             return interpolate_linear(column, source, ticks);
         }
         // A window whose rows are all NULL is filled like one without rows.
-        let own = |window: usize| source[window].filter(|row| column.is_valid(*row as usize));
+        let valid_row = |window: usize| source[window].filter(|row| column.is_valid(*row as usize));
         let mut rows = vec![column.len() as u64; source.len()];
         let mut known = None;
         for step in 0..source.len() {
             let window = if self.mode == FillMode::Next { source.len() - 1 - step } else { step };
             let carried = known.filter(|_| matches!(self.mode, FillMode::Prev | FillMode::Next));
-            known = own(window).map(|row| (row, ticks[window])).or(carried);
+            known = valid_row(window).map(|row| (row, ticks[window])).or(carried);
             if let Some((row, _)) = known.filter(|(_, time)| self.is_within_surround(ticks[window], *time)) {
                 rows[window] = row;
             }
@@ -215,9 +215,9 @@ fn interpolate_linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) 
         }
     }
     let lines = interpolation::interpolate(column, points, Rounding::Fill)?;
-    let own = take(column, &UInt64Array::from(source.to_vec()), None)?;
+    let values = take(column, &UInt64Array::from(source.to_vec()), None)?;
     let has_row: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
-    Ok(zip(&has_row, &own, &lines)?)
+    Ok(zip(&has_row, &values, &lines)?)
 }
 
 /// The physical operator for FILL. It adds rows for the windows that are missing from its sorted input.
@@ -492,8 +492,11 @@ impl FillSpec {
             let null = || ScalarValue::try_from(field.data_type());
             let value = match given.get(at) {
                 Some(value) if !value.is_null() => convert_value(value, field.data_type()).map_err(|_| {
-                    let of = syntax::pgtype::PgType::from_field(field).name;
-                    to_datafusion(error!(InvalidTextRepresentation, "FILL value {value} is not valid for type {of}"))
+                    let type_name = syntax::pgtype::PgType::from_field(field).name;
+                    to_datafusion(error!(
+                        InvalidTextRepresentation,
+                        "FILL value {value} is not valid for type {type_name}"
+                    ))
                 })?,
                 _ => null()?,
             };

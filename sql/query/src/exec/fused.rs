@@ -86,10 +86,10 @@ pub(crate) struct ShortExec {
 impl ShortExec {
     fn try_new(leaf: Plan, steps: Vec<FusedStep>) -> std::result::Result<Self, (Plan, Vec<FusedStep>)> {
         let whole = leaf.downcast_ref::<VgroupAggregateExec>().is_none_or(VgroupAggregateExec::has_local_groups);
-        let one = leaf.output_partitioning().partition_count() == 1;
+        let has_one_partition = leaf.output_partitioning().partition_count() == 1;
         let whole = whole && steps.iter().all(FusedStep::is_fusable);
         // Do not fuse steps that can stream, because the fused operator waits for the second batch.
-        if !whole || !one || !steps.iter().any(FusedStep::is_blocking) {
+        if !whole || !has_one_partition || !steps.iter().any(FusedStep::is_blocking) {
             return Err((leaf, steps));
         }
         let schema = steps.iter().rev().find_map(FusedStep::schema).cloned().unwrap_or_else(|| leaf.schema());
@@ -170,7 +170,7 @@ impl FusedStep {
             }
             Self::Project { exprs, schema } => {
                 let rows = batch.num_rows();
-                let column = |of: &ProjectionExpr| of.expr.evaluate(batch)?.into_array(rows);
+                let column = |projected: &ProjectionExpr| projected.expr.evaluate(batch)?.into_array(rows);
                 let columns = exprs.iter().map(column).collect::<Result<Vec<_>>>()?;
                 let options = RecordBatchOptions::new().with_row_count(Some(rows));
                 Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
@@ -217,23 +217,24 @@ async fn execute_steps(
     mut input: SendableRecordBatchStream,
     steps: Arc<[FusedStep]>,
     context: Arc<TaskContext>,
-    made: Arc<OnceLock<Plan>>,
+    fallback: Arc<OnceLock<Plan>>,
 ) -> Result<SendableRecordBatchStream> {
     let first = input.next().await.transpose()?;
     let few = first.as_ref().is_none_or(|first| first.num_rows() <= ROWS_MAX);
     let second = if few && first.is_some() { input.next().await } else { None };
     // An aggregation without groups returns exactly one row, even for empty input.
-    let one = steps.iter().any(|step| matches!(step, FusedStep::Aggregate(finish) if finish.groups.is_empty()));
-    let fits = !one || first.as_ref().is_some_and(|first| first.num_rows() == 1);
+    let expects_one_row =
+        steps.iter().any(|step| matches!(step, FusedStep::Aggregate(finish) if finish.groups.is_empty()));
+    let fits = !expects_one_row || first.as_ref().is_some_and(|first| first.num_rows() == 1);
     if few && second.is_none() && fits {
-        let done = |first| steps.iter().try_fold(first, |batch, step| step.apply(&batch));
+        let apply_steps = |first| steps.iter().try_fold(first, |batch, step| step.apply(&batch));
         let schema = steps.iter().rev().find_map(FusedStep::schema).cloned().unwrap_or_else(|| input.schema());
-        let all = futures::stream::iter(first.map(done));
-        return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, all)));
+        let results = futures::stream::iter(first.map(apply_steps));
+        return Ok(Box::pin(RecordBatchStreamAdapter::new(schema, results)));
     }
     let again = futures::stream::iter(first.map(Ok).into_iter().chain(second));
     let plan = build_unfused_plan(stream_to_plan(input.schema(), again.chain(input).boxed())?, &steps)?;
-    made.get_or_init(|| plan).execute(0, context)
+    fallback.get_or_init(|| plan).execute(0, context)
 }
 
 impl fmt::Debug for ShortExec {
@@ -278,13 +279,13 @@ impl ExecutionPlan for ShortExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        let mut all = MetricsSet::new();
+        let mut metrics = MetricsSet::new();
         let mut next = self.fallback.get();
         while let Some(plan) = next {
-            plan.metrics().iter().flat_map(MetricsSet::iter).for_each(|metric| all.push(Arc::clone(metric)));
+            plan.metrics().iter().flat_map(MetricsSet::iter).for_each(|metric| metrics.push(Arc::clone(metric)));
             next = plan.children().first().copied();
         }
-        Some(all)
+        Some(metrics)
     }
 }
 
@@ -302,7 +303,9 @@ mod tests {
     use super::*;
 
     fn schema(fields: &[(&str, DataType)]) -> SchemaRef {
-        Arc::new(Schema::new(fields.iter().map(|(name, of)| Field::new(*name, of.clone(), true)).collect::<Vec<_>>()))
+        Arc::new(Schema::new(
+            fields.iter().map(|(name, data_type)| Field::new(*name, data_type.clone(), true)).collect::<Vec<_>>(),
+        ))
     }
 
     fn column(name: &str, at: usize) -> Arc<dyn PhysicalExpr> {
@@ -343,7 +346,7 @@ mod tests {
         let large: Vec<(String, i64)> = names.map(|name| (name, 1)).collect();
         let small =
             |groups: &[(&str, i64)]| groups.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect::<Vec<_>>();
-        let of = |groups: &Vec<(String, i64)>| {
+        let to_batch = |groups: &Vec<(String, i64)>| {
             let names = StringArray::from_iter_values(groups.iter().map(|(name, _)| name));
             let counts = Int64Array::from_iter_values(groups.iter().map(|(_, count)| *count));
             RecordBatch::try_new(Arc::clone(&states), vec![Arc::new(names), Arc::new(counts)]).expect("states")
@@ -361,17 +364,17 @@ mod tests {
             FusedStep::Limit { skip: 1, fetch: Some(2) },
             FusedStep::Project { exprs, schema: listed },
         ];
-        let one = small(&[("a", 1), ("c", 2), ("b", 3), ("d", 4)]);
-        let two = small(&[("c", 5), ("a", 6)]);
+        let first_groups = small(&[("a", 1), ("c", 2), ("b", 3), ("d", 4)]);
+        let second_groups = small(&[("c", 5), ("a", 6)]);
         let cases = [
             (vec![], vec![], false),
-            (vec![&one], vec![(2, "c"), (3, "b")], false),
-            (vec![&one, &two], vec![(7, "c"), (3, "b")], true),
+            (vec![&first_groups], vec![(2, "c"), (3, "b")], false),
+            (vec![&first_groups, &second_groups], vec![(7, "c"), (3, "b")], true),
             (vec![&large], vec![(1, "008191"), (1, "008190")], true),
         ];
         for (batches, expected, many) in cases {
             let (rows, operators) =
-                run_steps(Arc::clone(&states), batches.into_iter().map(of).collect(), steps.clone()).await;
+                run_steps(Arc::clone(&states), batches.into_iter().map(to_batch).collect(), steps.clone()).await;
             let counts = rows.column(0).as_primitive::<Int64Type>();
             let names = rows.column(1).as_string::<i32>();
             let found: Vec<_> = counts.values().iter().copied().zip(names.iter().flatten()).collect();

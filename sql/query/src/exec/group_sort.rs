@@ -55,10 +55,10 @@ impl GroupSortExec {
         let sort =
             plan.downcast_ref::<SortExec>().filter(|sort| sort.fetch().is_none() && sort.preserve_partitioning())?;
         let leaf = std::iter::successors(Some(plan), |node| node.children().pop()).last()?;
-        let is_hashable = |own: DataType| {
-            own.is_integer()
-                || own.is_decimal()
-                || matches!(own, DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..))
+        let is_hashable = |data_type: DataType| {
+            data_type.is_integer()
+                || data_type.is_decimal()
+                || matches!(data_type, DataType::Utf8 | DataType::Date32 | DataType::Timestamp(..))
         };
         let is_fit = |key: &PhysicalSortExpr| {
             key.expr.is::<Column>() && key.expr.data_type(&plan.schema()).is_ok_and(is_hashable)
@@ -83,6 +83,7 @@ impl GroupSortExec {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+        // Collect the input in memory. If it does not fit, DataFusion's sort takes over, because it can spill.
         let memory = MemoryConsumer::new("a sort").with_can_spill(true).register(context.memory_pool());
         let mut batches = Vec::new();
         while let Some(batch) = input.try_next().await? {
@@ -90,24 +91,28 @@ impl GroupSortExec {
             let bytes = 2 * cell_bytes(&batch) + ROW_OVERHEAD_BYTES * batch.num_rows();
             batches.push(batch);
             if memory.try_grow(bytes).is_err() || memory.size() > MEMORY_BYTES_MAX {
-                let all = stream_to_plan(self.schema(), futures::stream::iter(batches).map(Ok).chain(input).boxed())?;
-                let sort: Plan = Arc::new(SortExec::new(self.order, all));
+                let unsorted =
+                    stream_to_plan(self.schema(), futures::stream::iter(batches).map(Ok).chain(input).boxed())?;
+                let sort: Plan = Arc::new(SortExec::new(self.order, unsorted));
                 self.fallbacks.lock().push(Arc::clone(&sort));
                 return Ok(sort.execute(0, context)?.boxed());
             }
         }
-        let all = concat_batches(&self.schema(), &batches)?;
-        let mut rows: Vec<u32> = (0..all.num_rows() as u32).collect();
+
+        // Sort by one key at a time, from the last to the first.
+        let combined = concat_batches(&self.schema(), &batches)?;
+        let mut rows: Vec<u32> = (0..combined.num_rows() as u32).collect();
         for key in self.order.iter().rev() {
-            rows = sort_by_key(&rows, key.evaluate_to_sort_column(&all)?)?;
+            rows = sort_by_key(&rows, key.evaluate_to_sort_column(&combined)?)?;
         }
         BaselineMetrics::new(&self.metrics, partition).record_output(rows.len());
+
         memory.shrink(memory.size() / 2);
         let rows = UInt32Array::from(rows);
         let step = context.session_config().batch_size();
         let sorted = (0..rows.len()).step_by(step).map(move |start| {
             let _held = &memory;
-            Ok(take_record_batch(&all, &rows.slice(start, step.min(rows.len() - start)))?)
+            Ok(take_record_batch(&combined, &rows.slice(start, step.min(rows.len() - start)))?)
         });
         Ok(futures::stream::iter(sorted).boxed())
     }
@@ -154,11 +159,11 @@ impl ExecutionPlan for GroupSortExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        let mut all = self.metrics.clone_inner();
+        let mut combined = self.metrics.clone_inner();
         for metrics in self.fallbacks.lock().iter().filter_map(|sort| sort.metrics()) {
-            metrics.iter().for_each(|metric| all.push(Arc::clone(metric)));
+            metrics.iter().for_each(|metric| combined.push(Arc::clone(metric)));
         }
-        Some(all)
+        Some(combined)
     }
 }
 

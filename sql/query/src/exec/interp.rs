@@ -115,8 +115,8 @@ fn build_value_column(
     value: &ScalarValue,
     mode: FillMode,
 ) -> Result<ArrayRef> {
-    let of = samples[FIRSTS].data_type();
-    let lines = if mode == FillMode::Linear && (of.is_numeric() || *of == DataType::Boolean) {
+    let sample_type = samples[FIRSTS].data_type();
+    let lines = if mode == FillMode::Linear && (sample_type.is_numeric() || *sample_type == DataType::Boolean) {
         let locate = |(found, time): (&PointSource, &i64)| {
             let PointSource::Line(from, to) = found else { return None };
             let rows = [from.location, to.location].map(|(array, row)| array * samples[FIRSTS].len() + row);
@@ -125,7 +125,7 @@ fn build_value_column(
         let values = arrow::compute::concat(&[samples[FIRSTS], samples[LASTS]])?;
         interpolation::interpolate(&values, found.iter().zip(grid).map(locate).collect(), Rounding::Interp)?
     } else {
-        new_null_array(of, grid.len())
+        new_null_array(sample_type, grid.len())
     };
     let places = found.iter().enumerate().map(|(point, found)| match found {
         PointSource::Nothing | PointSource::FillValue => (VALUE, 0),

@@ -82,7 +82,7 @@ pub(super) async fn narrow_request(
 
     let is_lookup = !filters.is_empty();
     let tables = if is_lookup { ScanRequest::TagLookup(tables, filters.into()) } else { ScanRequest::Tags(tables) };
-    let (sids, all) = match select_tables(plane, vgroup, tables, &predicate).await.map_err(from_datafusion) {
+    let (sids, table_count) = match select_tables(plane, vgroup, tables, &predicate).await.map_err(from_datafusion) {
         Ok(selected) => selected,
         // The predicate can fail for a table without rows, which the query never sees.
         Err(error) if error.state().code().starts_with("22") => return Ok(Some(request)),
@@ -91,7 +91,7 @@ pub(super) async fn narrow_request(
     if sids.is_empty() {
         return Ok(None);
     }
-    if is_lookup || sids.len() < all {
+    if is_lookup || sids.len() < table_count {
         request.series = Series::Sids(sids.into());
     }
     Ok(Some(request))
@@ -106,16 +106,16 @@ pub(crate) async fn select_tables(
     predicate: &Arc<dyn PhysicalExpr>,
 ) -> Result<(Vec<Sid>, usize)> {
     let mut batches = plane.scan(vgroup, request).await.map_err(to_datafusion)?;
-    let (mut sids, mut all): (Vec<Sid>, usize) = (Vec::new(), 0);
+    let (mut sids, mut table_count): (Vec<Sid>, usize) = (Vec::new(), 0);
     while let Some(batch) = batches.try_next().await.map_err(to_datafusion)? {
-        all += batch.num_rows();
+        table_count += batch.num_rows();
         let verdict = evaluate_predicate(predicate, &batch)?;
         let ids: &UInt32Array = as_uint32_array(batch.column(0))?;
         sids.extend(verdict.values().set_indices().map(|row| Sid(ids.value(row))));
     }
     sids.sort_unstable();
     sids.dedup();
-    Ok((sids, all))
+    Ok((sids, table_count))
 }
 
 /// Evaluates a predicate for each row, treating NULL as false.
@@ -216,10 +216,10 @@ impl RowFilter {
 
     /// Returns whether the join's bounds hold for its keys. They do not for arrays, or for floats with a NaN.
     fn has_simple_keys(&self, batch: &RecordBatch) -> bool {
-        let is_simple = |of: DataType| {
-            of.is_integer()
-                || of.is_string()
-                || matches!(of, DataType::Boolean | DataType::Date32 | DataType::Timestamp(..))
+        let is_simple = |data_type: DataType| {
+            data_type.is_integer()
+                || data_type.is_string()
+                || matches!(data_type, DataType::Boolean | DataType::Date32 | DataType::Timestamp(..))
         };
         self.predicate.children().iter().all(|key| key.data_type(batch.schema_ref()).is_ok_and(is_simple))
     }

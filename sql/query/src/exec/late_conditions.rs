@@ -60,7 +60,7 @@ impl Narrowing {
             if *id == ColumnId::KEY || range.is_empty() {
                 request.range = request.range.intersect(range);
             } else if let Some(values) =
-                column.and_then(|own| self.list_values(predicate, &operand, own, request.precision))
+                column.and_then(|column| self.list_values(predicate, &operand, column, request.precision))
             {
                 request.conditions.push(ColumnFilter::one_of(*id, values));
             } else if range != TimeRange::ALL {

@@ -119,13 +119,13 @@ pub(super) fn finalize_batch(
     states: &RecordBatch,
 ) -> Result<RecordBatch> {
     let rows = states.num_rows();
-    let own: Vec<usize> = (0..rows).collect();
+    let group_indices: Vec<usize> = (0..rows).collect();
     let mut at = groups;
     let mut columns: Vec<ArrayRef> = states.columns()[..at].to_vec();
     for function in functions {
         let end = at + function.state_fields()?.len();
         let mut accumulator = function.create_groups_accumulator()?;
-        accumulator.merge_batch(&states.columns()[at..end], &own, rows)?;
+        accumulator.merge_batch(&states.columns()[at..end], &group_indices, rows)?;
         columns.push(accumulator.evaluate(EmitTo::All)?);
         at = end;
     }
@@ -223,10 +223,10 @@ impl ExecutionPlan for WholeGroupsExec {
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        let mut all = self.metrics.clone_inner();
+        let mut metrics = self.metrics.clone_inner();
         let again: Vec<MetricsSet> = self.fallbacks.lock().iter().filter_map(|plan| plan.metrics()).collect();
-        again.iter().flat_map(MetricsSet::iter).for_each(|metric| all.push(Arc::clone(metric)));
-        Some(all)
+        again.iter().flat_map(MetricsSet::iter).for_each(|metric| metrics.push(Arc::clone(metric)));
+        Some(metrics)
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
     /// A single batch is finalized directly. Groups that repeat across several batches are merged.
     #[tokio::test]
     async fn groups_are_merged_across_batches() {
-        let field = |name: &str, of: DataType| Field::new(name, of, true);
+        let field = |name: &str, data_type: DataType| Field::new(name, data_type, true);
         let rows = Arc::new(Schema::new(vec![field("g", DataType::Utf8), field("v", DataType::Int64)]));
         let states = Arc::new(Schema::new(vec![field("g", DataType::Utf8), field("n[count]", DataType::Int64)]));
         let count = AggregateExprBuilder::new(count_udaf(), vec![Arc::new(Column::new("v", 1))]);

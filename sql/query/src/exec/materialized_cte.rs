@@ -52,15 +52,15 @@ pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -
     }
     let mut known: HashMap<String, LogicalPlan> = HashMap::new();
     let shared = plan.rewrite_nodes_down(|node| {
-        let of = match as_marked_cte(&node) {
-            Some(of) if runs_alone(&node)? => of,
+        let cte = match as_marked_cte(&node) {
+            Some(cte) if runs_alone(&node)? => cte,
             _ => return Ok(Transformed::no(node)),
         };
-        let name = of.alias.table();
+        let name = cte.alias.table();
         let rows = match known.get(name).filter(|_| name.contains(MATERIALIZE_MARKER)) {
             Some(rows) => rows.clone(),
             None => {
-                let rows = materialize_plan(materialize_ctes(of.input.as_ref().clone(), runs_alone)?, name)?;
+                let rows = materialize_plan(materialize_ctes(cte.input.as_ref().clone(), runs_alone)?, name)?;
                 known.insert(name.to_owned(), rows.clone());
                 rows
             }
@@ -72,10 +72,10 @@ pub(crate) fn materialize_ctes(plan: LogicalPlan, runs_alone: fn(&LogicalPlan) -
 
 fn as_marked_cte(node: &LogicalPlan) -> Option<&SubqueryAlias> {
     match node {
-        LogicalPlan::SubqueryAlias(of)
-            if of.alias.table().contains(MATERIALIZE_MARKER) || has_side_effects(&of.input) =>
+        LogicalPlan::SubqueryAlias(cte)
+            if cte.alias.table().contains(MATERIALIZE_MARKER) || has_side_effects(&cte.input) =>
         {
-            Some(of)
+            Some(cte)
         }
         _ => None,
     }

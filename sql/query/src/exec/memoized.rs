@@ -67,8 +67,9 @@ pub(crate) fn unwrap_memoized(expr: &PhysicalExprRef) -> Result<PhysicalExprRef>
 /// Returns whether one operation takes much longer than hashing its argument.
 fn is_costly(expr: &PhysicalExprRef, schema: &Schema) -> bool {
     let has_slow_type = |part: &PhysicalExprRef| {
-        part.data_type(schema)
-            .is_ok_and(|own| own.is_string() || own.is_temporal() || matches!(own, DataType::Decimal256(..)))
+        part.data_type(schema).is_ok_and(|data_type| {
+            data_type.is_string() || data_type.is_temporal() || matches!(data_type, DataType::Decimal256(..))
+        })
     };
     match expr.downcast_ref::<ScalarFunctionExpr>() {
         Some(call) if matches!(call.name(), AS_NULLABLE | NORMALIZE_FLOAT) => false,
@@ -100,8 +101,9 @@ impl ConstantWindows {
     /// Analyzes an expression whose only column is a timestamp, at the index `time`.
     pub(crate) fn find(expr: &PhysicalExprRef, schema: &Schema, time: usize) -> Option<Self> {
         let DataType::Timestamp(unit, _) = schema.field(time).data_type() else { return None };
-        let precision =
-            [Precision::Milli, Precision::Micro, Precision::Nano].into_iter().find(|own| own.unit() == *unit)?;
+        let precision = [Precision::Milli, Precision::Micro, Precision::Nano]
+            .into_iter()
+            .find(|precision| precision.unit() == *unit)?;
         let [min, max] = USUAL_TIMES_MS.map(|time| precision.ms_to_ticks(time));
         let valid = TimeRange { min, max };
         let mut borders = Vec::new();
@@ -138,8 +140,10 @@ impl MemoizedExpr {
         let field = schema.fields().get(column.index())?;
         let windows = match field.data_type() {
             DataType::Timestamp(..) => Some(ConstantWindows::find(expr, schema, column.index())?),
-            own => (own.is_signed_integer() || own.is_floating() || matches!(own, DataType::Utf8 | DataType::Date32))
-                .then_some(None)?,
+            data_type => (data_type.is_signed_integer()
+                || data_type.is_floating()
+                || matches!(data_type, DataType::Utf8 | DataType::Date32))
+            .then_some(None)?,
         };
         Some(Self {
             body: replace_column(expr, &(Arc::new(Column::new(column.name(), 0)) as _)).ok()?,
@@ -194,7 +198,7 @@ impl MemoizedExpr {
             (_, DataType::Utf8) => {
                 DistinctRows::find(values, values.as_string::<i32>().iter().map(Option::unwrap_or_default))
             }
-            (_, own) if own.is_floating() => DistinctRows::find(
+            (_, data_type) if data_type.is_floating() => DistinctRows::find(
                 values,
                 to_numbers::<Float64Type>(values)?.values().iter().map(|value| value.to_bits()),
             ),

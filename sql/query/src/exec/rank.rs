@@ -74,15 +74,18 @@ impl RankExec {
             "dense_rank" => RankFunction::DenseRank,
             _ => return None,
         };
+
         let mut keys = expr.partition_by().to_vec();
         let partition_keys = keys.len();
         if function != RankFunction::RowNumber {
             keys.extend(expr.order_by().iter().map(|sort| Arc::clone(&sort.expr)));
         }
+
         let input = Arc::clone(window.input());
         // Equal values of other types may have different representations.
         let is_comparable = keys.iter().all(|key| {
-            key.data_type(&input.schema()).is_ok_and(|of| of.is_integer() || of.is_temporal() || of.is_string())
+            key.data_type(&input.schema())
+                .is_ok_and(|data_type| data_type.is_integer() || data_type.is_temporal() || data_type.is_string())
         });
         let properties = Arc::clone(window.properties());
         let metrics = ExecutionPlanMetricsSet::new();
@@ -103,6 +106,7 @@ impl RankExec {
         }
         let keys: Vec<ArrayRef> =
             self.keys.iter().map(|key| key.evaluate(batch)?.into_array(rows)).collect::<Result<_>>()?;
+
         // For each row, the first key in which it differs from the row before.
         let mut changes = vec![None; rows];
         for (at, key) in keys.iter().enumerate().rev() {
@@ -115,6 +119,8 @@ impl RankExec {
             (1..rows).filter(|row| compare(row - 1, *row).is_ne()).for_each(|row| changes[row] = Some(at));
         }
         state.keys = keys;
+
+        // A change in a partition key restarts the numbering. A change in a sort key starts a new rank.
         let ranks = UInt64Array::from_iter_values(changes.into_iter().map(|change| {
             state.row_number =
                 if change.is_some_and(|key| key < self.partition_keys) { 1 } else { state.row_number + 1 };
@@ -126,6 +132,7 @@ impl RankExec {
             };
             state.rank
         }));
+
         let mut columns = batch.columns().to_vec();
         columns.push(Arc::new(ranks));
         Ok(RecordBatch::try_new(self.schema(), columns)?)

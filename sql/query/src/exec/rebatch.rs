@@ -21,15 +21,15 @@ pub(crate) fn split_into_rows(input: Arc<dyn ExecutionPlan>) -> Arc<dyn Executio
     wrap_in_pipe("SingleRowsExec", input, |rows, _| split_batches(rows, 1).boxed())
 }
 
-/// Splits `batches` so that each has at most `most` rows. Empty batches are dropped.
+/// Splits `batches` so that each has at most `rows_max` rows. Empty batches are dropped.
 pub(super) fn split_batches(
     batches: impl Stream<Item = Result<RecordBatch>>,
-    most: usize,
+    rows_max: usize,
 ) -> impl Stream<Item = Result<RecordBatch>> {
     let pieces = move |batch: RecordBatch| {
         let rows = batch.num_rows();
-        let piece = move |start| Ok(batch.slice(start, most.min(rows - start)));
-        futures::stream::iter((0..rows).step_by(most.max(1)).map(piece))
+        let piece = move |start| Ok(batch.slice(start, rows_max.min(rows - start)));
+        futures::stream::iter((0..rows).step_by(rows_max.max(1)).map(piece))
     };
     batches.map_ok(pieces).try_flatten()
 }

@@ -176,19 +176,19 @@ impl RunReader {
     /// Reads until the input ends, or the groups are too many to keep.
     async fn next_states(&mut self) -> Result<Option<RecordBatch>> {
         let describe_key = |key| {
-            Ok(Field::new(
-                "key",
-                as_window_key(key).map_or(key, |own| &own.operand).data_type(&self.plan.input.schema())?,
-                true,
-            ))
+            let hashed_expr = as_window_key(key).map_or(key, |memoized| &memoized.operand);
+            Ok(Field::new("key", hashed_expr.data_type(&self.plan.input.schema())?, true))
         };
         let key_schema = Arc::new(Schema::new(self.plan.keys.iter().map(describe_key).collect::<Result<Vec<_>>>()?));
         let mut keys =
             (!self.plan.keys.is_empty()).then(|| new_group_values(key_schema, &GroupOrdering::None)).transpose()?;
         let mut accumulators =
             self.plan.calls.iter().map(AggregateCall::create_accumulator).collect::<Result<Vec<_>>>()?;
-        let mut total = 0;
-        while total < self.groups_max
+
+        // These are partial states, so a group may be returned more than once. If memory runs out, it is therefore
+        // enough to return the groups early.
+        let mut group_count = 0;
+        while group_count < self.groups_max
             && let Some(batch) = self.input.try_next().await?
         {
             if batch.num_rows() == 0 {
@@ -198,18 +198,25 @@ impl RunReader {
                 Some(keys) => self.assign_groups(keys.as_mut(), &batch)?,
                 None => BatchGroups::from_runs(vec![0, batch.num_rows()], vec![0]),
             };
-            total = keys.as_ref().map_or(1, |keys| keys.len());
+            group_count = keys.as_ref().map_or(1, |keys| keys.len());
             for (call, accumulator) in self.plan.calls.iter().zip(&mut accumulators) {
-                call.update(accumulator.as_mut(), &batch, &groups, total)?;
+                call.update(accumulator.as_mut(), &batch, &groups, group_count)?;
             }
-            let bytes = accumulators.iter().map(|own| own.size()).chain(keys.iter().map(|keys| keys.size())).sum();
+
+            let bytes = accumulators
+                .iter()
+                .map(|accumulator| accumulator.size())
+                .chain(keys.iter().map(|keys| keys.size()))
+                .sum();
             if self.memory.try_resize(bytes).is_err() {
                 break;
             }
         }
-        if total == 0 {
+        if group_count == 0 {
             return Ok(None);
         }
+
+        // Return the keys, followed by the states. A key that was grouped by its time window is only computed now.
         let mut columns = keys.map_or(Ok(Vec::new()), |mut keys| keys.emit(EmitTo::All))?;
         for (key, column) in self.plan.keys.iter().zip(&mut columns) {
             if let Some(function) = as_window_key(key) {
@@ -220,7 +227,7 @@ impl RunReader {
             columns.extend(accumulator.state(EmitTo::All)?);
         }
         self.memory.free();
-        self.baseline.record_output(total);
+        self.baseline.record_output(group_count);
         Ok(Some(RecordBatch::try_new(self.plan.schema(), columns)?))
     }
 
@@ -268,7 +275,7 @@ impl BatchGroups {
 /// Returns a key that is constant within time windows. Rows are grouped by the window, and the key is computed at the
 /// end.
 fn as_window_key(key: &PhysicalExprRef) -> Option<&MemoizedExpr> {
-    key.downcast_ref::<MemoizedExpr>().filter(|own| own.windows.is_some())
+    key.downcast_ref::<MemoizedExpr>().filter(|memoized| memoized.windows.is_some())
 }
 
 fn evaluate_keys(keys: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {

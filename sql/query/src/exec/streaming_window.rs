@@ -69,8 +69,8 @@ impl StreamingCall {
     fn try_new(expr: &Arc<dyn WindowExpr>, input_order: InputOrder) -> Option<Self> {
         let call = as_function_call(expr)?;
         let (arguments, factory): (_, EvaluatorFactory) = match call.fun().name() {
-            _ if let Some(own) = call.fun().inner().downcast_ref::<StreamingFunction>() => {
-                (expr.expressions(), own.new_evaluator)
+            _ if let Some(function) = call.fun().inner().downcast_ref::<StreamingFunction>() => {
+                (expr.expressions(), function.new_evaluator)
             }
             _ if input_order == InputOrder::Sorted => return None,
             "lag" if is_simple_shift(call) => (call.args().to_vec(), neighbours::start_lag),
@@ -320,7 +320,10 @@ impl WindowStream {
                     lane.finish_partition();
                 }
                 lane.process_rows(
-                    &arguments.iter().map(|of| of.slice(run.rows.start, run.rows.len())).collect::<Vec<_>>(),
+                    &arguments
+                        .iter()
+                        .map(|argument| argument.slice(run.rows.start, run.rows.len()))
+                        .collect::<Vec<_>>(),
                 )?;
             }
         }

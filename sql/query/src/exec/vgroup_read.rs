@@ -34,12 +34,12 @@ pub(super) fn read_vgroup(
     let waited = MetricBuilder::new(metrics).subset_time(WAIT_METRIC, partition);
     // EXPLAIN shows this as the time of the operator, whose work the vgroup does.
     let elapsed = MetricBuilder::new(metrics).elapsed_compute(partition);
-    let begun = async move {
+    let start_scan = async move {
         let Some(request) = request.await? else { return Ok(futures::stream::empty().boxed()) };
         let batches = plane.scan(vgroup, request).await.map_err(to_datafusion)?;
         Ok::<_, DataFusionError>(batches.map_err(to_datafusion).boxed())
     };
-    let batches = futures::stream::once(begun).try_flatten().boxed();
+    let batches = futures::stream::once(start_scan).try_flatten().boxed();
     futures::stream::unfold((batches, bytes, [waited, elapsed]), |(mut batches, bytes, times)| async move {
         let since = Instant::now();
         let batch = batches.next().await;
@@ -61,19 +61,19 @@ pub(crate) struct ReadStats {
 
 /// Extracts the read statistics for each of `vgroups` from the metrics of a leaf operator.
 pub(crate) fn collect_read_stats(vgroups: &[VgroupId], metrics: &MetricsSet) -> Vec<(VgroupId, ReadStats)> {
-    let mut all: Vec<(VgroupId, ReadStats)> = vgroups.iter().map(|vgroup| (*vgroup, ReadStats::default())).collect();
+    let mut totals: Vec<(VgroupId, ReadStats)> = vgroups.iter().map(|vgroup| (*vgroup, ReadStats::default())).collect();
     for metric in metrics.iter() {
-        let Some((_, of)) = metric.partition().and_then(|partition| all.get_mut(partition)) else { continue };
+        let Some((_, stats)) = metric.partition().and_then(|partition| totals.get_mut(partition)) else { continue };
         match metric.value() {
-            MetricValue::OutputRows(count) => of.rows += count.value(),
-            MetricValue::Count { name, count } if name == BYTES_METRIC => of.bytes += count.value(),
+            MetricValue::OutputRows(count) => stats.rows += count.value(),
+            MetricValue::Count { name, count } if name == BYTES_METRIC => stats.bytes += count.value(),
             MetricValue::Time { name, time } if name == WAIT_METRIC => {
-                of.waited += Duration::from_nanos(time.value() as u64)
+                stats.waited += Duration::from_nanos(time.value() as u64)
             }
             _ => {}
         }
     }
-    all
+    totals
 }
 
 /// Returns the number of a relation's tables in one vgroup, and an estimate of their rows in `range`.

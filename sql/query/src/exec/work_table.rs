@@ -32,7 +32,7 @@ pub(crate) fn is_work_table(scan: &TableScan) -> bool {
 /// Returns whether a plan reads the work table of a recursive query around it.
 pub(crate) fn reads_outer_work_table(plan: &LogicalPlan) -> bool {
     let defines =
-        |name: &str| plan.any_node(|node| matches!(node, LogicalPlan::RecursiveQuery(own) if own.name == name));
+        |name: &str| plan.any_node(|node| matches!(node, LogicalPlan::RecursiveQuery(query) if query.name == name));
     plan.any_node(
         |node| matches!(node, LogicalPlan::TableScan(scan) if is_work_table(scan) && !defines(scan.table_name.table())),
     )

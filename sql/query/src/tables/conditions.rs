@@ -37,7 +37,7 @@ impl<'a> ConditionBuilder<'a> {
             Expr::InList(InList { expr, list, negated: true }) if list.len() <= COMPARED_VALUES_MAX => {
                 let mut items = list.iter().map(|item| self.compare(expr, Operator::NotEq, item));
                 let first = items.next()??;
-                items.try_fold(first, |all, next| intersect(all, next?))?
+                items.try_fold(first, |intersection, next| intersect(intersection, next?))?
             }
             Expr::InList(InList { expr, list, negated: false }) if list.len() <= KEYS_MAX => {
                 self.unite(list.iter().map(|item| self.compare(expr, Operator::Eq, item)))?
@@ -69,6 +69,8 @@ impl<'a> ConditionBuilder<'a> {
                 ColumnFilter::equal_to(self.find_column(name)?.id, &Value::Bool(value))
             }
         };
+
+        // Older feature levels support only ranges.
         (self.allows_all_tests() || condition.test == ValueTest::Range).then_some(condition)
     }
 
@@ -90,12 +92,12 @@ impl<'a> ConditionBuilder<'a> {
     }
 
     fn find_column(self, name: &str) -> Option<&'a Column> {
-        let is_supported = |own: DataType| {
-            supports_exact_filter(own)
-                || own.is_timestamp()
+        let is_supported = |data_type: DataType| {
+            supports_exact_filter(data_type)
+                || data_type.is_timestamp()
                 || self.allows_all_tests()
-                    && (own.is_plain_text()
-                        || matches!(own, DataType::Bool | DataType::Date | DataType::Uuid | DataType::Inet))
+                    && (data_type.is_plain_text()
+                        || matches!(data_type, DataType::Bool | DataType::Date | DataType::Uuid | DataType::Inet))
         };
         self.relation.column(name).filter(|column| column.id != ColumnId::KEY && is_supported(column.data_type))
     }
@@ -144,22 +146,28 @@ fn intersect(left: ColumnFilter, right: ColumnFilter) -> Option<ColumnFilter> {
 }
 
 /// Converts the comparison of an integer column with a decimal, such as `i > 90.0` or `i <= 4.5`, to exact bounds.
-/// `exact` looks up the column.
-fn decimal_comparison_bounds<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&'a Column>) -> Option<ColumnFilter> {
+/// `find_column` looks up the column.
+fn decimal_comparison_bounds<'a>(
+    filter: &Expr,
+    find_column: impl Fn(&str) -> Option<&'a Column>,
+) -> Option<ColumnFilter> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
     let (cast, op, value) = match (left.as_ref(), right.as_ref()) {
         (Expr::Cast(cast), Expr::Literal(value, _)) => (cast, *op, value),
         (Expr::Literal(value, _), Expr::Cast(cast)) => (cast, op.swap()?, value),
         _ => return None,
     };
+
     // An integer has at most 20 digits, so a cast to such a type is lossless and never fails.
-    let wide = |digits: u8, scale: i8| scale >= 0 && i16::from(digits) - i16::from(scale) >= 20;
-    let holds_all = match cast.field.data_type() {
-        Arrow::Decimal128(digits, scale) | Arrow::Decimal256(digits, scale) => wide(*digits, *scale),
+    let is_wide = |digits: u8, scale: i8| scale >= 0 && i16::from(digits) - i16::from(scale) >= 20;
+    let is_lossless = match cast.field.data_type() {
+        Arrow::Decimal128(digits, scale) | Arrow::Decimal256(digits, scale) => is_wide(*digits, *scale),
         _ => false,
     };
     let Expr::Column(name) = cast.expr.as_ref() else { return None };
-    let column = exact(&name.name).filter(|_| holds_all)?;
+    let column = find_column(&name.name).filter(|_| is_lossless)?;
+
+    // Round the decimal to integers. A strict comparison becomes an inclusive bound on the next integer.
     let (unscaled, scale) = match value {
         ScalarValue::Decimal128(Some(value), _, scale) => (*value, *scale),
         ScalarValue::Decimal256(Some(value), _, scale) => (value.to_i128()?, *scale),
@@ -167,23 +175,24 @@ fn decimal_comparison_bounds<'a>(filter: &Expr, exact: impl Fn(&str) -> Option<&
     };
     let unit = 10_i128.checked_pow(u32::try_from(scale).ok()?)?;
     let floor = unscaled.div_euclid(unit);
-    let whole = unscaled.rem_euclid(unit) == 0;
-    let ceil = if whole { floor } else { floor + 1 };
+    let is_whole = unscaled.rem_euclid(unit) == 0;
+    let ceil = if is_whole { floor } else { floor + 1 };
     let (min, max) = match op {
-        Operator::Eq if whole => (Some(floor), Some(floor)),
+        Operator::Eq if is_whole => (Some(floor), Some(floor)),
         Operator::Gt => (Some(floor + 1), None),
         Operator::GtEq => (Some(ceil), None),
         Operator::Lt => (None, Some(ceil - 1)),
         Operator::LtEq => (None, Some(floor)),
         _ => return None,
     };
-    let unsigned = column.data_type.arrow(Precision::Milli).is_unsigned_integer();
-    let value = |bound: Option<i128>| match bound {
+
+    let is_unsigned = column.data_type.arrow(Precision::Milli).is_unsigned_integer();
+    let to_value = |bound: Option<i128>| match bound {
         None => Some(None),
-        Some(bound) if unsigned => u64::try_from(bound).ok().map(|bound| Some(Value::UInt(bound))),
+        Some(bound) if is_unsigned => u64::try_from(bound).ok().map(|bound| Some(Value::UInt(bound))),
         Some(bound) => i64::try_from(bound).ok().map(|bound| Some(Value::Int(bound))),
     };
-    Some(ColumnFilter::between(column.id, value(min)?, value(max)?))
+    Some(ColumnFilter::between(column.id, to_value(min)?, to_value(max)?))
 }
 
 /// Returns the inclusive bounds of the numbers `n` for which `n op value` holds: for integers, `n > 5` has the

@@ -330,9 +330,9 @@ impl PlanContext {
 
     /// Returns a copy that shares no mutable state with the session, and has no rows, deadline or statement text.
     pub(crate) fn detached(&self) -> Self {
-        let catalogs = self.catalogs.as_ref().map(|own| {
-            let settings = own.settings.detached_copy();
-            Arc::new(CatalogContext { settings, observer: None, sequences: None, ..own.as_ref().clone() })
+        let catalogs = self.catalogs.as_ref().map(|catalogs| {
+            let settings = catalogs.settings.detached_copy();
+            Arc::new(CatalogContext { settings, observer: None, sequences: None, ..catalogs.as_ref().clone() })
         });
         Self {
             catalogs,
@@ -486,7 +486,7 @@ impl PlanContext {
             tdengine_results,
             pushdown,
             distributed_rows_min: _,
-            follower_read: near,
+            follower_read,
             ddl_overlay,
             overlay: _,
             changed_rows,
@@ -495,6 +495,7 @@ impl PlanContext {
             text: _,
             layouts: _,
         } = self;
+
         *database == other.database
             && *integer_outputs == other.integer_outputs
             && *assigned_outputs == other.assigned_outputs
@@ -511,9 +512,9 @@ impl PlanContext {
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown
-            && *near == other.follower_read
-            && ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
-                == other.ddl_overlay.as_ref().map(|own| Arc::as_ptr(&own.0).addr())
+            && *follower_read == other.follower_read
+            && ddl_overlay.as_ref().map(|overlay| Arc::as_ptr(&overlay.0).addr())
+                == other.ddl_overlay.as_ref().map(|overlay| Arc::as_ptr(&overlay.0).addr())
             && changed_rows.is_empty()
             && other.changed_rows.is_empty()
     }

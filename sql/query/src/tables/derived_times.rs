@@ -91,6 +91,7 @@ fn trace_number(expr: &Expr, key: &str, span: Span) -> Option<Span> {
 
 /// Converts the span of a date or timestamp to that of the key.
 fn trace_time(expr: &Expr, key: &str, span: Span) -> Option<Span> {
+    // Each case names its operand, and the seconds by which the span must be widened at its start and at its end.
     let (time, before, after) = match expr {
         Expr::Column(column) => return (column.name == key).then_some(span),
         // Stored times are in UTC.
@@ -131,5 +132,6 @@ fn trace_time(expr: &Expr, key: &str, span: Span) -> Option<Span> {
         },
         _ => return None,
     };
+
     trace_time(time, key, widen(span, before, after))
 }

@@ -65,6 +65,7 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
     if has_parameter(filter) {
         return bind_sample_values(filter).map_or(ScanPredicate::Unsupported, |filter| classify(&filter, conditions));
     }
+
     // DataFusion offers the conjuncts again after simplifying them. A predicate that the scan has already accepted,
     // such as `g <> NULL`, may have become a constant NULL by then.
     if is_never_true(filter) {
@@ -73,6 +74,8 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
     if filter.is_volatile() || has_runtime_value(filter) {
         return ScanPredicate::Unsupported;
     }
+
+    // The remaining cases are tried in order of preference. The first column of a time series is its key.
     if relation.is_time_series() {
         if let Some(range) = key_range(filter, &relation.columns[0].name, precision) {
             return ScanPredicate::ExactRange(range);
@@ -84,6 +87,7 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
             return ScanPredicate::InexactRange(range);
         }
     }
+
     let columns = filter.column_refs();
     let is_tag = |name: &str| name == "tbname" || relation.tag(name).is_some();
     if relation.kind == RelationKind::Super && !columns.is_empty() && columns.iter().all(|c| is_tag(&c.name)) {
@@ -92,7 +96,9 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
     if let Some(condition) = conditions.translate(filter) {
         return ScanPredicate::ExactBounds(condition);
     }
-    for time in relation.columns.iter().filter(|own| own.id != ColumnId::KEY && own.data_type.is_timestamp()) {
+
+    // The predicate cannot be translated exactly, but it may still imply bounds that let the scan skip rows.
+    for time in relation.columns.iter().filter(|column| column.id != ColumnId::KEY && column.data_type.is_timestamp()) {
         if columns.iter().any(|used| used.name == time.name)
             && let Some(range) = covering_range(filter, &time.name, time.data_type.precision(precision))
         {

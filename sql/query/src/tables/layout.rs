@@ -46,9 +46,9 @@ impl TableLayout {
             // A query that runs during ALTER TABLE may meet rows that were written under the next definition.
             let nullable = column.id != ColumnId::KEY && (column.nullable || !relation.properties.is_empty());
             let mut field = build_field(column, precision, oid, fields.len() + 1, nullable);
-            field
-                .metadata_mut()
-                .extend(relation.enum_of(column.id).map(|own| (enums::PG_ENUM.to_owned(), enums::encode(own))));
+            field.metadata_mut().extend(
+                relation.enum_of(column.id).map(|enum_type| (enums::PG_ENUM.to_owned(), enums::encode(enum_type))),
+            );
             if let Some((_, total)) = totals.iter().find(|(id, _)| *id == column.id) {
                 field.metadata_mut().insert(TOTAL.to_owned(), Total::encode(Some(*total)));
             }

@@ -210,13 +210,19 @@ async fn try_resolve(
     let mut root = collect_references(query);
     root.tables.retain(|parts| context.find_step_result(parts).is_none());
     let mut views: HashMap<ScopedName, (String, ReferenceCounts)> = HashMap::new();
-    let counts = root.counts.clone();
-    let mut open = vec![(SESSION_SCOPE.to_owned(), root)];
+    let root_counts = root.counts.clone();
+
+    // The query of each view that is found joins the list, and is resolved in the view's own database.
+    let mut pending = vec![(SESSION_SCOPE.to_owned(), root)];
     let view_path = context.search_path.for_views();
-    while let Some((scope, collected)) = open.pop() {
+    while let Some((scope, collected)) = pending.pop() {
+        // The scope of a view is the name of its database.
         let (database, path) =
             if scope == SESSION_SCOPE { (&context.database, &context.search_path) } else { (&scope, &view_path) };
-        let mut unknown: HashMap<String, Vec<(ScopedName, String)>> = HashMap::new();
+
+        // Look up each name in the catalog. The catalog does not list child tables, so the names that may refer to them
+        // are collected by database.
+        let mut possible_children: HashMap<String, Vec<(ScopedName, String)>> = HashMap::new();
         for parts in &collected.tables {
             let written = (scope.clone(), parts.clone());
             if names.tables.contains_key(&written) || context.find_changed_rows(parts).is_some() {
@@ -225,7 +231,7 @@ async fn try_resolve(
             let mut add_view = |owner: Arc<Database>, view: Arc<View>, parsed: Query| {
                 let collected = collect_references(&parsed);
                 views.insert(written.clone(), (owner.name.clone(), collected.counts.clone()));
-                open.push((owner.name.clone(), collected));
+                pending.push((owner.name.clone(), collected));
                 names.tables.insert(written.clone(), ResolvedTable::View(owner, view, Box::new(parsed)));
             };
             match lookup_in_catalog(&names.catalog, database, parts, path)? {
@@ -239,42 +245,49 @@ async fn try_resolve(
                 CatalogMatch::Table(resolved) => {
                     names.tables.insert(written, resolved);
                 }
-                CatalogMatch::MayBeChild(owner, name) => unknown.entry(owner).or_default().push((written, name)),
+                CatalogMatch::MayBeChild(owner, name) => {
+                    possible_children.entry(owner).or_default().push((written, name))
+                }
                 CatalogMatch::NotFound if parts.len() == 1 && collected.ctes.contains(&parts[0]) => {}
                 CatalogMatch::NotFound => {
                     missing.insert(written);
                 }
             }
         }
-        for (owner, asked) in unknown {
-            resolve_child_tables(context.lookup_plane(plane), &owner, asked, &collected, &mut names, &mut missing)
+
+        // Only the vgroups know whether these child tables exist.
+        for (owner, references) in possible_children {
+            resolve_child_tables(context.lookup_plane(plane), &owner, references, &collected, &mut names, &mut missing)
                 .await?;
         }
     }
-    names.size = QuerySize::measure(SESSION_SCOPE, &counts, &views)?;
+
+    names.size = QuerySize::measure(SESSION_SCOPE, &root_counts, &views)?;
     Ok((names, missing))
 }
 
+/// Looks up `references` in the vgroups of the database `owner`, and adds each to `names` or to `missing`.
 async fn resolve_child_tables(
     plane: &dyn DataPlane,
     owner: &str,
-    asked: Vec<(ScopedName, String)>,
+    references: Vec<(ScopedName, String)>,
     collected: &TableReferences,
     names: &mut ResolvedNames,
     missing: &mut BTreeSet<ScopedName>,
 ) -> Result<()> {
     let Some(database) = names.catalog.database(owner).cloned() else { return Ok(()) };
     // A name that is used for a CTE somewhere most likely refers only to that CTE, so skip the lookup.
-    let (ctes, asked): (Vec<_>, Vec<_>) =
-        asked.into_iter().partition(|((_, parts), name)| parts.len() == 1 && collected.ctes.contains(name));
+    let (ctes, references): (Vec<_>, Vec<_>) =
+        references.into_iter().partition(|((_, parts), name)| parts.len() == 1 && collected.ctes.contains(name));
     drop(ctes);
-    if asked.is_empty() {
+    if references.is_empty() {
         return Ok(());
     }
-    let wanted: Vec<String> = asked.iter().map(|(_, name)| name.clone()).collect();
-    let tables = plane.lookup(database.id, &wanted).await?;
-    names.lookups.push(TableLookup { database: database.id, names: wanted, found: tables.clone() });
-    for ((written, _), table) in asked.into_iter().zip(tables) {
+
+    let table_names: Vec<String> = references.iter().map(|(_, name)| name.clone()).collect();
+    let tables = plane.lookup(database.id, &table_names).await?;
+    names.lookups.push(TableLookup { database: database.id, names: table_names, found: tables.clone() });
+    for ((written, _), table) in references.into_iter().zip(tables) {
         let resolved = match table {
             Some(Table::Relation(relation)) => ResolvedTable::Relation(Arc::clone(&database), relation),
             Some(Table::Child(child)) => ResolvedTable::Child(Arc::clone(&database), Box::new(child)),

@@ -99,11 +99,11 @@ impl ViewExpander<'_> {
     fn measure_query(&mut self, database: &str, counts: &ReferenceCounts) -> QuerySize {
         let mut extent = QuerySize { exprs: counts.exprs, ..QuerySize::default() };
         for (name, times) in &counts.tables {
-            let one = match self.views.get_key_value(&(database.to_owned(), name.clone())) {
+            let table_size = match self.views.get_key_value(&(database.to_owned(), name.clone())) {
                 Some((written, (owner, counts))) => self.measure_view(written, owner, counts),
                 None => QuerySize { tables: 1, ..QuerySize::default() },
             };
-            extent.add(one, *times);
+            extent.add(table_size, *times);
         }
         extent.levels += counts.levels;
         extent

@@ -50,6 +50,8 @@ pub(super) fn build_view(
     {
         return Ok(None);
     }
+
+    // The view returns the stored rows, followed by the rows that its query computes after the last stored bucket.
     let stored = quote_stored_name(database, table);
     let time = double_quote(&bucket.name);
     let columns = table.columns.iter().map(|column| double_quote(&column.name)).collect::<Vec<_>>().join(", ");
@@ -62,6 +64,7 @@ pub(super) fn build_view(
     );
     let view = View { query, ..View::clone(&view) };
     let mut query = parse_view(&view)?;
+
     if let Some(with) = query.with.as_mut().filter(|_| bucket.data_type.is_timestamp()) {
         let border = parse_expression(&format!("(SELECT coalesce(max({time}), '-infinity') FROM {stored})"))?;
         skip_rows_before(&mut with.cte_tables[0].query, bucket, border);
@@ -92,7 +95,7 @@ fn skip_rows_before(query: &mut Query, bucket: &Column, border: Expr) -> Option<
         return None;
     };
     let conditions = select.selection.take().into_iter().chain([build::binary(time, BinaryOperator::GtEq, border)]);
-    select.selection =
-        conditions.reduce(|own, added| build::binary(Expr::Nested(Box::new(own)), BinaryOperator::And, added));
+    select.selection = conditions
+        .reduce(|existing, added| build::binary(Expr::Nested(Box::new(existing)), BinaryOperator::And, added));
     Some(())
 }

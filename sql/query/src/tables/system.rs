@@ -32,23 +32,23 @@ pub fn catalog_context(
     catalog: &Arc<Catalog>,
     context: &PlanContext,
 ) -> Arc<CatalogContext> {
-    let mut made = match &context.catalogs {
+    let mut catalogs = match &context.catalogs {
         Some(given) => given.as_ref().clone(),
         None => {
-            let mut made = CatalogContext::new(
+            let mut catalogs = CatalogContext::new(
                 Arc::clone(catalog),
                 Arc::clone(plane),
                 context.database.clone(),
                 context.user.clone(),
             );
-            made.search_path.clone_from(&context.search_path);
-            made.backend = context.backend;
-            made.now_us = context.now_us;
-            made
+            catalogs.search_path.clone_from(&context.search_path);
+            catalogs.backend = context.backend;
+            catalogs.now_us = context.now_us;
+            catalogs
         }
     };
-    made.catalog = Arc::clone(catalog);
-    Arc::new(made)
+    catalogs.catalog = Arc::clone(catalog);
+    Arc::new(catalogs)
 }
 
 /// Returns the OID of a relation in `pg_class`. Child tables are not listed there, and their columns belong to their

@@ -44,9 +44,9 @@ impl WindowKeys {
             let mut tables = plane.scan(*vgroup, ScanRequest::Tags(request)).await.map_err(to_datafusion)?;
             let mut sids = Vec::new();
             while let Some(batch) = tables.try_next().await.map_err(to_datafusion)? {
-                let mut own = vec![0; batch.num_rows()];
-                create_hashes(&batch.columns()[1..], &hasher, &mut own)?;
-                if hashes.len() > TABLES_MAX || !own.into_iter().all(|hash| hashes.insert(hash)) {
+                let mut batch_hashes = vec![0; batch.num_rows()];
+                create_hashes(&batch.columns()[1..], &hasher, &mut batch_hashes)?;
+                if hashes.len() > TABLES_MAX || !batch_hashes.into_iter().all(|hash| hashes.insert(hash)) {
                     return Ok(None);
                 }
                 sids.extend(batch.column(0).as_primitive::<UInt32Type>().values().iter().copied().map(Sid));

@@ -22,27 +22,27 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         SeriesKey::TableName => Output::TableName,
         SeriesKey::Column(id) => Output::Column(*id),
     }));
-    rows.output.extend(request.aggregates.iter().map(|one| Output::Column(one.column)));
+    rows.output.extend(request.aggregates.iter().map(|aggregate| Output::Column(aggregate.column)));
     let read = scan_rows(inner, vgroup, &rows);
     let cell = |column: usize, row: usize| ScalarValue::try_from_array(read.column(column), row).expect("a cell");
     let mut groups: BTreeMap<String, (Vec<ScalarValue>, Group)> = BTreeMap::new();
     for row in 0..read.num_rows() {
         let tick = cell(0, row).cast_to(&datafusion::arrow::datatypes::DataType::Int64).expect("ticks");
         let ScalarValue::Int64(Some(key)) = tick else { panic!("a key is never NULL") };
-        let mut of: Vec<ScalarValue> = (0..request.series.len()).map(|at| cell(1 + at, row)).collect();
+        let mut group: Vec<ScalarValue> = (0..request.series.len()).map(|at| cell(1 + at, row)).collect();
         if let Some(windows) = &request.windows {
-            of.push(ScalarValue::Int64(Some(windows.bounds_of(key).0)));
+            group.push(ScalarValue::Int64(Some(windows.bounds_of(key).0)));
         }
         let cells = (0..request.aggregates.len()).map(|at| cell(1 + request.series.len() + at, row)).collect();
-        groups.entry(format!("{of:?}")).or_insert_with(|| (of, Vec::new())).1.push((key, cells));
+        groups.entry(format!("{group:?}")).or_insert_with(|| (group, Vec::new())).1.push((key, cells));
     }
     let schema = request.schema();
     let mut columns: Vec<Vec<ScalarValue>> = vec![Vec::new(); schema.fields().len()];
-    for (of, rows) in groups.values() {
-        let mut values = of.clone();
-        for (at, one) in request.aggregates.iter().enumerate() {
+    for (group, rows) in groups.values() {
+        let mut values = group.clone();
+        for (at, aggregate) in request.aggregates.iter().enumerate() {
             let cells: Vec<(i64, &ScalarValue)> = rows.iter().map(|(key, cells)| (*key, &cells[at])).collect();
-            values.extend(aggregate_states(one.function, request.data_type(*one), &cells));
+            values.extend(aggregate_states(aggregate.function, request.data_type(*aggregate), &cells));
         }
         columns.iter_mut().zip(values).for_each(|(column, value)| column.push(value));
     }
@@ -50,8 +50,8 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         .into_iter()
         .zip(schema.fields())
         .map(|(values, field)| {
-            let of = |value: ScalarValue| value.cast_to(field.data_type()).expect("a state of its type");
-            build_array(values.into_iter().map(of).collect(), field.data_type())
+            let to_field_type = |value: ScalarValue| value.cast_to(field.data_type()).expect("a state of its type");
+            build_array(values.into_iter().map(to_field_type).collect(), field.data_type())
         })
         .collect();
     let options = RecordBatchOptions::new().with_row_count(Some(groups.len()));

@@ -67,8 +67,9 @@ impl FakePlane {
             for (hash_begin, hash_end) in hash_ranges(options.vgroups) {
                 let vgroup = catalog.next.vgroup;
                 catalog.next.vgroup = vgroup.next();
-                let of = Vgroup { id: vgroup, database: id, hash_begin, hash_end, replicas: Vec::new(), epoch: 1 };
-                catalog.vgroups.insert(vgroup, of);
+                let definition =
+                    Vgroup { id: vgroup, database: id, hash_begin, hash_end, replicas: Vec::new(), epoch: 1 };
+                catalog.vgroups.insert(vgroup, definition);
                 vgroups.push(vgroup);
             }
             let database = Database {
@@ -107,11 +108,11 @@ impl FakePlane {
         columns: &[(&str, DataType)],
         tags: &[(&str, DataType)],
     ) -> Suid {
-        let mut made = Suid(0);
+        let mut created = Suid(0);
         self.update_catalog(|catalog| {
             let suid = catalog.next.suid;
             catalog.next.suid = suid.next();
-            made = suid;
+            created = suid;
             let first = u16::from(kind == RelationKind::Plain);
             let column = |(at, (name, data_type)): (u16, &(&str, DataType))| {
                 let mut column = Column::new(ColumnId(at), *name, *data_type);
@@ -139,9 +140,9 @@ impl FakePlane {
             Arc::make_mut(database).relations.insert(name.to_owned(), Arc::new(relation));
         });
         if kind != RelationKind::Super {
-            self.create_child(made, name, &[]);
+            self.create_child(created, name, &[]);
         }
-        made
+        created
     }
 
     /// Creates a child table, or the single series of a normal or plain table.
@@ -191,23 +192,23 @@ impl FakePlane {
                 let columns = list(&columns);
                 let tags = list(&tags);
                 fn borrowed(list: &[(String, DataType)]) -> Vec<(&str, DataType)> {
-                    list.iter().map(|(name, of)| (name.as_str(), *of)).collect()
+                    list.iter().map(|(name, data_type)| (name.as_str(), *data_type)).collect()
                 }
                 let suid = self.create_relation(&database, &name, kind, &borrowed(&columns), &borrowed(&tags));
                 Ok(CatalogOutcome::Relation(suid))
             }
             CatalogChange::CreateView { database, name, query, .. } => {
-                let mut made = Suid(0);
+                let mut created = Suid(0);
                 self.update_catalog(|catalog| {
-                    made = catalog.next.suid;
-                    catalog.next.suid = made.next();
-                    let view = model::catalog::View { suid: made, name: name.clone(), query, created_ms: 0 };
+                    created = catalog.next.suid;
+                    catalog.next.suid = created.next();
+                    let view = model::catalog::View { suid: created, name: name.clone(), query, created_ms: 0 };
                     let databases = catalog.databases.values_mut();
-                    for of in databases.filter(|of| of.id == database) {
-                        Arc::make_mut(of).views.insert(name.clone(), Arc::new(view.clone()));
+                    for candidate in databases.filter(|candidate| candidate.id == database) {
+                        Arc::make_mut(candidate).views.insert(name.clone(), Arc::new(view.clone()));
                     }
                 });
-                Ok(CatalogOutcome::Relation(made))
+                Ok(CatalogOutcome::Relation(created))
             }
             other => fail!(FeatureNotSupported, "the fake plane does not do {other:?}"),
         }
@@ -273,19 +274,19 @@ impl FakeState {
                     effect.dropped += u64::from(self.series.remove(&(*suid, name.clone())).is_some());
                 }
             }
-            Change::DropRelation { suid } => self.series.retain(|(of, _), _| of != suid),
+            Change::DropRelation { suid } => self.series.retain(|(owner, _), _| owner != suid),
             Change::SetTags { suid, name, values } => {
                 if let Some(series) = self.series.get_mut(&(*suid, name.clone())) {
                     series.tags.extend(values.iter().cloned());
                 }
             }
             Change::DeleteRange { suid, tables, range } => {
-                for ((of, name), series) in &mut self.series {
+                for ((owner, name), series) in &mut self.series {
                     let meant = match tables {
                         Tables::All => true,
                         Tables::Named(names) => names.contains(name),
                     };
-                    if of == suid && meant {
+                    if owner == suid && meant {
                         let before = series.rows.len();
                         series.rows.retain(|key, _| !range.contains(*key));
                         effect.deleted += (before - series.rows.len()) as u64;
@@ -307,15 +308,14 @@ impl FakeState {
 
     /// Returns the tables of one vgroup that a request selects, ordered by sid.
     fn select_tables(&self, vgroup: VgroupId, suid: Suid, series: &Series) -> Vec<(String, FakeSeries)> {
-        let meant = |name: &String, of: &FakeSeries| match series {
+        let meant = |name: &String, stored: &FakeSeries| match series {
             Series::All => true,
-            Series::Sids(sids) => sids.contains(&Sid(of.sid)),
+            Series::Sids(sids) => sids.contains(&Sid(stored.sid)),
             Series::Named(names) => names.contains(name),
         };
-        let here = self
-            .series
-            .iter()
-            .filter(|((of, name), series)| *of == suid && self.vgroup_of(suid, name) == vgroup && meant(name, series));
+        let here = self.series.iter().filter(|((owner, name), series)| {
+            *owner == suid && self.vgroup_of(suid, name) == vgroup && meant(name, series)
+        });
         let mut tables: Vec<_> = here.map(|((_, name), series)| (name.clone(), series.clone())).collect();
         tables.sort_by_key(|(_, series)| series.sid);
         tables
@@ -362,8 +362,8 @@ fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> Reco
     let relation = &request.relation;
     let mut rows: Vec<(u32, i64, String, FakeSeries)> = Vec::new();
     for (name, series) in inner.select_tables(vgroup, relation.suid, &request.series) {
-        let cell = |key: &i64, of: &ColumnFilter| series.rows[key].get(&of.column);
-        let satisfies = |key: &i64| !request.conditions.iter().any(|one| violates_filter(cell(key, one), one));
+        let cell = |key: &i64, filter: &ColumnFilter| series.rows[key].get(&filter.column);
+        let satisfies = |key: &i64| !request.conditions.iter().any(|filter| violates_filter(cell(key, filter), filter));
         let inside = |key: &i64| request.range.contains(*key) && satisfies(key);
         let keys = series.rows.keys().copied().filter(inside).collect::<Vec<_>>();
         rows.extend(keys.into_iter().map(|key| (series.sid, key, name.clone(), series.clone())));
@@ -376,12 +376,14 @@ fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> Reco
     rows.truncate(request.limit.unwrap_or(usize::MAX));
     let schema = request.schema();
     let column = |(at, output): (usize, &Output)| {
-        let of = schema.field(at).data_type();
+        let data_type = schema.field(at).data_type();
         let cell = |(sid, key, name, series): &(u32, i64, String, FakeSeries)| match output {
-            Output::Column(id) if *id == ColumnId::KEY => ScalarValue::Int64(Some(*key)).cast_to(of).expect("ticks"),
+            Output::Column(id) if *id == ColumnId::KEY => {
+                ScalarValue::Int64(Some(*key)).cast_to(data_type).expect("ticks")
+            }
             Output::Column(id) => {
                 let cell = series.rows[key].get(id).cloned();
-                cell.unwrap_or_else(|| ScalarValue::try_from(of).expect("a type that has nulls"))
+                cell.unwrap_or_else(|| ScalarValue::try_from(data_type).expect("a type that has nulls"))
             }
             Output::Tag(id) => {
                 let tag = relation.tags.iter().find(|tag| tag.id == *id).expect("the planner takes tags from it");
@@ -390,7 +392,7 @@ fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> Reco
             Output::TableName => ScalarValue::Utf8(Some(name.clone())),
             Output::Sid => ScalarValue::UInt32(Some(*sid)),
         };
-        build_array(rows.iter().map(cell).collect(), of)
+        build_array(rows.iter().map(cell).collect(), data_type)
     };
     let columns = request.output.iter().enumerate().map(column).collect();
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));

@@ -24,7 +24,7 @@ fn bind_parameters(statement: &str) -> String {
 #[tokio::test]
 async fn captured_statements_run() {
     let context = context();
-    let statements: Vec<_> = CLIENTS.split(";\n").map(str::trim).filter(|of| !of.is_empty()).collect();
+    let statements: Vec<_> = CLIENTS.split(";\n").map(str::trim).filter(|statement| !statement.is_empty()).collect();
     let mut failed = Vec::new();
     for statement in &statements {
         match run(&bind_parameters(statement), &context, "UTC").await {

@@ -99,7 +99,7 @@ fn power_database() -> Database {
         name: "power".into(),
         options: DatabaseOptions { vgroups: 2, ..DatabaseOptions::default() },
         created_ms: 1_500_000_000_000,
-        relations: [meters, t2, log].into_iter().map(|of| (of.name.clone(), Arc::new(of))).collect(),
+        relations: [meters, t2, log].into_iter().map(|relation| (relation.name.clone(), Arc::new(relation))).collect(),
         views: BTreeMap::from([("v1".into(), Arc::new(view))]),
         vgroups: vec![VgroupId(2), VgroupId(3)],
     }
@@ -138,14 +138,14 @@ pub(crate) fn catalog() -> Catalog {
         index: 9,
         cluster_id: 77,
         created_ms: 1_500_000_000_000,
-        databases: [postgres, power].into_iter().map(|of| (of.name.clone(), Arc::new(of))).collect(),
+        databases: [postgres, power].into_iter().map(|database| (database.name.clone(), Arc::new(database))).collect(),
         vgroups: [vgroup(2, 0, u32::MAX / 2), vgroup(3, u32::MAX / 2 + 1, u32::MAX)]
             .into_iter()
-            .map(|of| (of.id, of))
+            .map(|vgroup| (vgroup.id, vgroup))
             .collect(),
         dnodes: BTreeMap::from([(DnodeId(1), dnode)]),
         mnodes: BTreeMap::from([(DnodeId(1), Mnode { replica: 1, created_ms: 0 })]),
-        users: [user("root", true), user("reader", false)].into_iter().map(|of| (of.name.clone(), of)).collect(),
+        users: [user("root", true), user("reader", false)].into_iter().map(|user| (user.name.clone(), user)).collect(),
         ..Catalog::default()
     }
 }
@@ -177,15 +177,16 @@ impl DataPlane for FixturePlane {
             let database = self.0.database("power").expect("the fixture has it");
             let children = [("d1001", "Berlin", 1), ("d1002", "Bonn", 2)];
             let here = children.into_iter().filter(|(name, ..)| {
-                let asked = match &request.series {
-                    Series::Named(names) => names.iter().any(|of| of == name),
+                let is_requested = match &request.series {
+                    Series::Named(names) => names.iter().any(|listed| listed == name),
                     _ => true,
                 };
-                asked && self.0.vgroup_of(database, name).id == vgroup
+                is_requested && self.0.vgroup_of(database, name).id == vgroup
             });
             let here: Vec<_> = here.collect();
-            let int =
-                |of: fn(usize) -> i64| Arc::new((0..here.len()).map(of).map(Some).collect::<Int64Array>()) as ArrayRef;
+            let int = |value_at: fn(usize) -> i64| {
+                Arc::new((0..here.len()).map(value_at).map(Some).collect::<Int64Array>()) as ArrayRef
+            };
             let mut arrays: Vec<ArrayRef> = vec![
                 Arc::new((0..here.len() as u32).collect::<UInt32Array>()),
                 Arc::new(StringArray::from_iter_values(here.iter().map(|(name, ..)| name))),
@@ -260,11 +261,11 @@ impl SchemaProvider for FixtureSchema {
             return Ok(Some(found));
         }
         let relation = context.current_database().and_then(|database| database.relations.get(name));
-        let empty = |of: &Arc<Relation>| {
+        let empty = |relation: &Arc<Relation>| {
             let field = |column: &Column| {
                 sql_context::catalogs::relations::field(&column.name, names::column_type(column.data_type).0, true)
             };
-            let fields: Vec<_> = names::numbered_columns(of).map(|(_, column)| field(column)).collect();
+            let fields: Vec<_> = names::numbered_columns(relation).map(|(_, column)| field(column)).collect();
             Arc::new(EmptyTable::new(Arc::new(arrow::datatypes::Schema::new(fields)))) as Arc<dyn TableProvider>
         };
         Ok(relation.map(empty))
@@ -273,8 +274,9 @@ impl SchemaProvider for FixtureSchema {
     fn table_exist(&self, name: &str) -> bool {
         let Self(schema, context) = self;
         let system = if self.0 == "public" { "pg_catalog" } else { self.0 };
-        let own = *schema == "public" && context.current_database().is_some_and(|of| of.relations.contains_key(name));
-        own || sql_context::catalogs::relations::find(system, name).is_some()
+        let is_user_table = *schema == "public"
+            && context.current_database().is_some_and(|database| database.relations.contains_key(name));
+        is_user_table || sql_context::catalogs::relations::find(system, name).is_some()
     }
 }
 

@@ -64,9 +64,9 @@ const QUERIES: [&str; 8] = [
 async fn run_script() -> String {
     let context = context();
     let mut out = String::new();
-    for of in show_statements() {
-        let _ = writeln!(out, "> {of:?}");
-        match translate_show(&of, &context) {
+    for statement in show_statements() {
+        let _ = writeln!(out, "> {statement:?}");
+        match translate_show(&statement, &context) {
             Ok(Some(sql)) => {
                 let _ = writeln!(out, "{sql}");
                 match run(&sql, &context, "UTC").await {
@@ -92,8 +92,10 @@ async fn run_script() -> String {
     let power = context.current_database().expect("the fixture has it");
     let writer = DefinitionWriter::default();
     for name in ["meters", "t2", "log"] {
-        let of = Table::Relation(power.relations[name].clone());
-        for (word, batch) in [("DESCRIBE", describe(&of)), ("SHOW CREATE TABLE", writer.show_table(power, &of, None))] {
+        let table = Table::Relation(power.relations[name].clone());
+        for (word, batch) in
+            [("DESCRIBE", describe(&table)), ("SHOW CREATE TABLE", writer.show_table(power, &table, None))]
+        {
             let rows = print(&[batch.expect("it is a relation")], &context, "UTC");
             let _ = writeln!(out, "> {word} {name}\n{rows}");
         }
@@ -128,8 +130,8 @@ async fn show_output_matches_golden_file() {
 #[tokio::test]
 async fn every_system_relation_can_be_scanned() {
     let context = context();
-    for of in sql_context::catalogs::relations::all() {
-        let sql = format!("SELECT * FROM {}.{}", of.schema, of.name);
+    for relation in sql_context::catalogs::relations::all() {
+        let sql = format!("SELECT * FROM {}.{}", relation.schema, relation.name);
         match run(&sql, &context, "UTC").await {
             Ok(rows) => drop(print(&rows, &context, "UTC")),
             Err(error) => panic!("{sql}: {error}"),

@@ -180,8 +180,9 @@ impl MergeJoinStream {
                 self.match_locations.push((0, 0));
             }
             let end = self.matches.len().min(self.emitted + self.rows_max - self.rows.len());
-            self.match_locations
-                .extend(self.matches.range(self.emitted..end).map(|of| (of.batch - self.dropped, of.row)));
+            self.match_locations.extend(
+                self.matches.range(self.emitted..end).map(|matched| (matched.batch - self.dropped, matched.row)),
+            );
             self.rows.resize(self.match_locations.len(), rows.start as u32);
             self.emitted = if end < self.matches.len() { end } else { 0 };
             rows.start += usize::from(self.emitted == 0);

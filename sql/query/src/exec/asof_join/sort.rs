@@ -144,18 +144,18 @@ impl Sorter {
     /// Adds a batch to the merge. Returns the number of bytes that it occupies.
     fn push(&mut self, batch: RecordBatch, reader: Option<usize>) -> Result<usize> {
         let mut bytes = cell_bytes(&batch);
-        let of = Arc::new(TimedBatch { times: self.side.evaluate_times(&batch)?, batch });
-        for run in split_into_runs(&self.side.keys, &of.batch)? {
-            let falls = (run.rows.start + 1..run.rows.end).filter(|row| of.time(*row) < of.time(row - 1));
+        let timed = Arc::new(TimedBatch { times: self.side.evaluate_times(&batch)?, batch });
+        for run in split_into_runs(&self.side.keys, &timed.batch)? {
+            let falls = (run.rows.start + 1..run.rows.end).filter(|row| timed.time(*row) < timed.time(row - 1));
             let mut start = run.rows.start;
             for end in falls.chain([run.rows.end]) {
                 let key = run.key.clone();
-                let ends = reader.filter(|_| end == of.batch.num_rows());
+                let ends = reader.filter(|_| end == timed.batch.num_rows());
                 bytes += size_of::<SortedRange>() + key.len();
                 self.heap.push(Reverse(SortedRange {
                     key,
-                    time: of.time(start),
-                    source: Arc::clone(&of),
+                    time: timed.time(start),
+                    source: Arc::clone(&timed),
                     rows: start..end,
                     refill_reader: ends,
                 }));
@@ -209,7 +209,7 @@ impl Sorter {
                 self.read_spilled_batch(reader).await?;
             }
         }
-        let batches: Vec<&RecordBatch> = used.iter().map(|of| &of.batch).collect();
+        let batches: Vec<&RecordBatch> = used.iter().map(|timed| &timed.batch).collect();
         Ok((!places.is_empty()).then(|| interleave_record_batch(&batches, &places)).transpose()?)
     }
 }

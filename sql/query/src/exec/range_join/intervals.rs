@@ -64,22 +64,22 @@ impl IntervalIndex {
         self.groups.len()
     }
 
-    /// Appends the rows of a group whose intervals neither start after `wanted` nor end before it.
-    pub(super) fn find_overlaps(&self, group: u32, wanted: Interval, rows: &mut Vec<u32>) {
-        self.search_subtree(self.groups[group as usize].clone(), wanted, rows);
+    /// Appends the rows of a group whose intervals neither start after `probe` nor end before it.
+    pub(super) fn find_overlaps(&self, group: u32, probe: Interval, rows: &mut Vec<u32>) {
+        self.search_subtree(self.groups[group as usize].clone(), probe, rows);
     }
 
-    fn search_subtree(&self, subtree: Range<usize>, wanted: Interval, rows: &mut Vec<u32>) {
+    fn search_subtree(&self, subtree: Range<usize>, probe: Interval, rows: &mut Vec<u32>) {
         let root = subtree.start.midpoint(subtree.end);
-        if subtree.is_empty() || self.subtree_uppers[root] < wanted.lower {
+        if subtree.is_empty() || self.subtree_uppers[root] < probe.lower {
             return;
         }
-        self.search_subtree(subtree.start..root, wanted, rows);
+        self.search_subtree(subtree.start..root, probe, rows);
 
         let Entry { row, interval, .. } = self.entries[root];
-        if interval.lower <= wanted.upper {
-            rows.extend((wanted.lower <= interval.upper).then_some(row));
-            self.search_subtree(root + 1..subtree.end, wanted, rows);
+        if interval.lower <= probe.upper {
+            rows.extend((probe.lower <= interval.upper).then_some(row));
+            self.search_subtree(root + 1..subtree.end, probe, rows);
         }
     }
 }
@@ -97,12 +97,12 @@ mod tests {
         let entries: Vec<Entry> = (0..200).map(to_entry).collect();
         let index = IntervalIndex::new(entries.clone());
 
-        for Entry { group, interval: wanted, .. } in (200..400).map(to_entry) {
+        for Entry { group, interval: probe, .. } in (200..400).map(to_entry) {
             let overlaps = |entry: &&Entry| {
-                entry.group == group && entry.interval.lower <= wanted.upper && wanted.lower <= entry.interval.upper
+                entry.group == group && entry.interval.lower <= probe.upper && probe.lower <= entry.interval.upper
             };
             let mut rows = Vec::new();
-            index.find_overlaps(group, wanted, &mut rows);
+            index.find_overlaps(group, probe, &mut rows);
             rows.sort_unstable();
             assert_eq!(rows, entries.iter().filter(overlaps).map(|entry| entry.row).collect::<Vec<_>>());
         }

@@ -135,14 +135,14 @@ fn cover_outer_rows(
     let mut conditions = Vec::new();
     if outer.index.count_groups() <= KEYS_MAX {
         for (outer_key, scan_key) in outer_columns.keys.iter().zip(&scan_columns.keys) {
-            let groups = entries.chunk_by(|one, other| one.group == other.group);
+            let groups = entries.chunk_by(|entry, other| entry.group == other.group);
             let keys = groups.map(|group| evaluate(outer_key, &group[0])).collect::<Result<_>>()?;
             conditions.push(in_list(Arc::clone(scan_key), keys, &false, &scan.schema())?);
         }
     }
 
-    let first = entries.iter().min_by_key(|entry| entry.interval.lower).filter(|own| own.interval.lower > i64::MIN);
-    let last = entries.iter().max_by_key(|entry| entry.interval.upper).filter(|own| own.interval.upper < i64::MAX);
+    let first = entries.iter().min_by_key(|entry| entry.interval.lower).filter(|entry| entry.interval.lower > i64::MIN);
+    let last = entries.iter().max_by_key(|entry| entry.interval.upper).filter(|entry| entry.interval.upper < i64::MAX);
     let bounds = [
         (&scan_columns.upper, Operator::GtEq, &outer_columns.lower, first),
         (&scan_columns.lower, Operator::LtEq, &outer_columns.upper, last),

@@ -196,7 +196,7 @@ impl Matcher {
         };
 
         let rows = UInt32Array::from_iter_values(
-            (0..).zip(has_match).filter_map(|(row, own)| (*own == needs_match).then_some(row)),
+            (0..).zip(has_match).filter_map(|(row, is_matched)| (*is_matched == needs_match).then_some(row)),
         );
         let to_array = |(source, field): (&ColumnIndex, &FieldRef)| {
             if source.side != side {

@@ -220,8 +220,10 @@ impl VgroupScanExec {
     ) -> BoxStream<'static, Result<RecordBatch>> {
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let schema = self.schema();
-        let keep = self.projection.clone();
+        let projection = self.projection.clone();
         let vgroup = self.requests[partition].0;
+
+        // The final form of the request depends on the ranking and the alternatives.
         let request = self.build_request(partition, ranking.is_some(), context);
         let alternatives = self.alternatives.clone();
         let request = request.map_ok(move |request| match (request, ranking) {
@@ -236,28 +238,31 @@ impl VgroupScanExec {
         if let (Some(end_rows), ScanRequest::Aggregate(request)) = (&self.end_rows, &self.requests[partition].1) {
             rows = end_rows.read_rows(rows, vgroup, request, context);
         }
-        let most = context.session_config().batch_size();
-        let any_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
-        let is_plain =
+
+        let rows_max = context.session_config().batch_size();
+        let has_variable_width = schema.fields().iter().any(|field| field.data_type().primitive_width().is_none());
+        let is_plain_table =
             matches!(&self.requests[partition].1, ScanRequest::Rows(rows) if !rows.relation.is_time_series());
         // The rows of a ranking are counted, so none may be dropped here.
         let mut join_filters: Vec<_> = self
             .dynamic_filters
             .iter()
-            .filter(|_| is_plain && ranking.is_none())
+            .filter(|_| is_plain_table && ranking.is_none())
             .map(join_filter::RowFilter::new)
             .collect();
+
+        // Select the output columns of each batch, and convert them from their stored types to those of the query.
         let batches = rows.map(move |batch| {
             let batch = batch?;
             baseline.record_output(batch.num_rows());
-            let columns = keep.iter().zip(schema.fields()).map(|(at, field)| {
+            let columns = projection.iter().zip(schema.fields()).map(|(at, field)| {
                 syntax::literal::to_query_array(&copy_small_slice(batch.column(*at)), field.data_type())
             });
             let columns = columns.collect::<model::Result<_>>().map_err(sql_context::error::to_datafusion)?;
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
-            if any_width {
-                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), most)?;
+            if has_variable_width {
+                query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), rows_max)?;
             }
             join_filters.iter_mut().try_fold(batch, |batch, filter| filter.apply(batch))
         });
@@ -406,7 +411,8 @@ impl VgroupScanExec {
     /// Returns a copy of the scan that reads the tables and time range in `places`. Returns `None` if the number of
     /// partitions or the row order would change.
     pub(crate) fn with_targets(&self, places: &ScanTargets) -> Option<Self> {
-        let of = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request {
+        let retarget = |((_, request), (vgroup, series)): (&(VgroupId, ScanRequest), &(VgroupId, Series))| match request
+        {
             ScanRequest::Rows(rows) => Some((*vgroup, ScanRequest::Rows(retarget_request(rows, series, places)?))),
             ScanRequest::Aggregate(request) => {
                 let rows = retarget_request(&request.rows, series, places)?;
@@ -423,8 +429,8 @@ impl VgroupScanExec {
             _ => None,
         };
         let pairs = self.requests.iter().zip(&places.targets);
-        let requests =
-            (self.requests.len() == places.targets.len()).then(|| pairs.map(of).collect::<Option<Vec<_>>>())??;
+        let requests = (self.requests.len() == places.targets.len())
+            .then(|| pairs.map(retarget).collect::<Option<Vec<_>>>())??;
         Some(Self {
             dynamic_filters: Vec::new(),
             alternatives: places.alternatives.clone(),
@@ -511,6 +517,8 @@ impl DisplayAs for VgroupScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let vgroups = self.requests.iter().map(|(vgroup, _)| vgroup.to_string()).collect::<Vec<_>>().join(", ");
         write!(f, "VgroupScanExec: {}, vgroups=[{vgroups}]", self.table)?;
+
+        // The requests differ mainly in their series, so the first one stands for all.
         match self.requests.first() {
             Some((
                 _,
@@ -526,6 +534,7 @@ impl DisplayAs for VgroupScanExec {
                     _ => None,
                 });
                 describe_requests(f, requests)?;
+
                 if let ScanRequest::Keyed(keyed) = request {
                     write!(f, ", keys={}", keyed.keys.len())?;
                 } else if let Some(keys) = rows.count_indexed_keys() {
@@ -539,6 +548,7 @@ impl DisplayAs for VgroupScanExec {
                     let name = column.map_or("", |column| &column.name);
                     write!(f, ", where {name} {condition}")?;
                 }
+
                 match rows.order {
                     Order::TimeAscending => write!(f, ", by time")?,
                     Order::TimeDescending => write!(f, ", by time descending")?,
@@ -555,6 +565,7 @@ impl DisplayAs for VgroupScanExec {
                     let column = rows.relation.column_by_id(ranking.column).map_or("", |column| &column.name);
                     write!(f, ", top {} by {column}", ranking.rows)?;
                 }
+
                 if !self.alternatives.is_empty() {
                     write!(f, ", any of {} filters", self.alternatives.len())?;
                 }
@@ -631,7 +642,7 @@ impl ExecutionPlan for VgroupScanExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let output = self.schema();
-        let most = context.session_config().batch_size();
+        let rows_max = context.session_config().batch_size();
         let batches = match self.top_rows.clone() {
             Some(top_rows) => {
                 let scan = self.clone();
@@ -644,7 +655,7 @@ impl ExecutionPlan for VgroupScanExec {
         };
         // Drop the empty batches that a vgroup sends when it has scanned much data without a match. Also limit the rows
         // per batch, because operators measure batches in rows and the limit is low for wide rows.
-        let batches = rebatch::split_batches(batches, most);
+        let batches = rebatch::split_batches(batches, rows_max);
         Ok(Box::pin(RecordBatchStreamAdapter::new(output, batches)))
     }
 
@@ -661,7 +672,7 @@ impl ExecutionPlan for VgroupScanExec {
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let awaited: Vec<_> =
-            result.parent_filters.iter().filter_map(|of| join_filter::as_dynamic_filter(&of.filter)).collect();
+            result.parent_filters.iter().filter_map(|parent| join_filter::as_dynamic_filter(&parent.filter)).collect();
         let unlimited =
             |(_, request): &(VgroupId, ScanRequest)| matches!(request, ScanRequest::Rows(rows) if rows.limit.is_none());
         let can_narrow = match &self.end_rows {

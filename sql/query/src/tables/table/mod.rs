@@ -419,9 +419,9 @@ impl RelationTable {
     }
 
     fn compile_tag_predicate(&self, state: &dyn Session, predicate: Expr) -> Result<TagPredicate> {
-        let wanted = predicate.column_refs();
+        let referenced = predicate.column_refs();
         let used: Vec<_> =
-            self.relation.tags.iter().filter(|tag| wanted.iter().any(|column| column.name == tag.name)).collect();
+            self.relation.tags.iter().filter(|tag| referenced.iter().any(|column| column.name == tag.name)).collect();
         let can_look_up = self.use_keys && self.catalog.level >= model::feature_level::TAG_LOOKUPS;
         let filters = if can_look_up { extract_tag_filters(&predicate, &used, self.precision) } else { Vec::new() };
         let request = TagsRequest {
@@ -429,7 +429,7 @@ impl RelationTable {
             precision: self.precision,
             tags: used.iter().map(|tag| tag.id).collect(),
             series: Series::All,
-            bare: !wanted.iter().any(|column| column.name == "tbname"),
+            bare: !referenced.iter().any(|column| column.name == "tbname"),
         };
         let schema = DFSchema::try_from(self.with_type_metadata(&request.schema()))?;
         let expression = state.create_physical_expr(super::filter::without_qualifiers(predicate)?, &schema)?;
@@ -440,7 +440,7 @@ impl RelationTable {
     /// Estimates the number of rows that a scan returns. Returns `None` if a vgroup does not provide statistics. Fails
     /// if one has no leader, for which the scan would wait once more.
     async fn estimate_rows(&self, targets: &[(VgroupId, Series)], range: TimeRange) -> Result<Option<usize>> {
-        let of = |(vgroup, series): &(VgroupId, Series)| {
+        let estimate_vgroup = |(vgroup, series): &(VgroupId, Series)| {
             let vgroup = *vgroup;
             let relation = Arc::clone(&self.relation);
             let some = series.count();
@@ -462,18 +462,18 @@ impl RelationTable {
                 }))
             }
         };
-        let counts = futures::future::try_join_all(targets.iter().map(of)).await?;
+        let counts = futures::future::try_join_all(targets.iter().map(estimate_vgroup)).await?;
         Ok(counts.into_iter().sum())
     }
 
     /// Adds this table's type metadata to a schema of tags, so that JSON operators can distinguish JSON from text.
     fn with_type_metadata(&self, tags: &SchemaRef) -> Schema {
-        let of = |field: &FieldRef| {
-            let own = self.layout.schema.field_with_name(field.name()).ok();
-            let metadata = own.map(|own| own.metadata().clone()).unwrap_or_default();
+        let add_metadata = |field: &FieldRef| {
+            let table_field = self.layout.schema.field_with_name(field.name()).ok();
+            let metadata = table_field.map(|table_field| table_field.metadata().clone()).unwrap_or_default();
             field.as_ref().clone().with_metadata(metadata)
         };
-        Schema::new(tags.fields().iter().map(of).collect::<Vec<_>>())
+        Schema::new(tags.fields().iter().map(add_metadata).collect::<Vec<_>>())
     }
 
     /// Returns the indexes and the schema of the columns in `projection`, or of all columns if it is `None`. The result
@@ -481,23 +481,23 @@ impl RelationTable {
     /// without columns.
     fn project_columns(&self, projection: Option<&Vec<usize>>) -> (Vec<usize>, SchemaRef) {
         let TableLayout { schema, outputs } = self.layout.as_ref();
-        let all = || (0..outputs.len()).collect();
-        let wanted: Vec<usize> = projection.map_or_else(all, Clone::clone);
-        let schema = Schema::new(wanted.iter().map(|at| Arc::clone(&schema.fields()[*at])).collect::<Vec<_>>());
-        (wanted, Arc::new(schema))
+        let all_positions = || (0..outputs.len()).collect();
+        let positions: Vec<usize> = projection.map_or_else(all_positions, Clone::clone);
+        let schema = Schema::new(positions.iter().map(|at| Arc::clone(&schema.fields()[*at])).collect::<Vec<_>>());
+        (positions, Arc::new(schema))
     }
 
     fn rows_request(
         &self,
-        wanted: &[usize],
+        positions: &[usize],
         chosen: &ScanRestrictions,
         limit: Option<usize>,
         series: Series,
     ) -> RowsRequest {
-        let output = if wanted.is_empty() {
+        let output = if positions.is_empty() {
             vec![Output::Column(ColumnId::KEY)]
         } else {
-            wanted.iter().map(|at| self.layout.outputs[*at]).collect()
+            positions.iter().map(|at| self.layout.outputs[*at]).collect()
         };
         RowsRequest {
             relation: Arc::clone(&self.relation),
@@ -514,10 +514,10 @@ impl RelationTable {
         }
     }
 
-    fn tags_request(&self, wanted: &[usize], series: Series) -> (TagsRequest, Vec<usize>) {
+    fn tags_request(&self, positions: &[usize], series: Series) -> (TagsRequest, Vec<usize>) {
         let mut tags = Vec::new();
         let mut keep = Vec::new();
-        for at in wanted {
+        for at in positions {
             match self.layout.outputs[*at] {
                 Output::Tag(id) => {
                     keep.push(4 + tags.len());
@@ -539,54 +539,66 @@ impl RelationTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let began = state.execution_props().query_execution_start_time;
-        let chosen = self.collect_restrictions(filters, began.map_or(self.now_us, |began| began.timestamp_micros()));
-        let (wanted, schema) = self.project_columns(projection);
-        let targets = if chosen.range.is_empty() && !self.tags_only {
+        let start_time = state.execution_props().query_execution_start_time;
+        let now_us = start_time.map_or(self.now_us, |time| time.timestamp_micros());
+        let restrictions = self.collect_restrictions(filters, now_us);
+        let (positions, schema) = self.project_columns(projection);
+
+        // Choose the vgroups, and the series in each. A scan of tags lists tables even if they have no rows in the
+        // range.
+        let targets = if restrictions.range.is_empty() && !self.tags_only {
             Vec::new()
         } else {
-            self.resolve_vgroups(state, chosen.names.clone(), chosen.tags.clone()).await?
+            self.resolve_vgroups(state, restrictions.names.clone(), restrictions.tags.clone()).await?
         };
         if targets.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let estimated = state.config().get_extension::<EstimateRows>().is_some();
-        let estimate = match &chosen.keys {
-            _ if !estimated => None,
+
+        // Estimating can take a request to each vgroup, so it is done only if the query asks for it.
+        let needs_estimate = state.config().get_extension::<EstimateRows>().is_some();
+        let estimate = match &restrictions.keys {
+            _ if !needs_estimate => None,
             Some((columns, keys)) if is_unique_key(&self.relation, columns) => Some(keys.len()),
-            _ => self.estimate_rows(&targets, chosen.range).await?,
+            _ => self.estimate_rows(&targets, restrictions.range).await?,
         };
-        let mut keep: Vec<usize> = (0..wanted.len()).collect();
+
+        // Build one request for each vgroup. Requests for tags and for end rows return their columns in a layout of
+        // their own, so `response_columns` tells where each output column is found.
+        let mut response_columns: Vec<usize> = (0..positions.len()).collect();
         let mut requests = Vec::new();
         for (vgroup, series) in targets {
             if self.tags_only {
-                let (request, columns) = self.tags_request(&wanted, series);
-                keep = columns;
+                let (request, columns) = self.tags_request(&positions, series);
+                response_columns = columns;
                 requests.push((vgroup, ScanRequest::Tags(request)));
             } else if let Some(end_rows) = &self.end_rows {
                 let pushdown = state.config().options().extensions.get::<Pushdown>().copied().unwrap_or_default();
                 let (request, columns) =
-                    end_rows.build_request(self.rows_request(&wanted, &chosen, None, series), pushdown);
-                keep = columns[..wanted.len()].to_vec();
+                    end_rows.build_request(self.rows_request(&positions, &restrictions, None, series), pushdown);
+                response_columns = columns[..positions.len()].to_vec();
                 requests.push((vgroup, ScanRequest::Aggregate(request)));
-            } else if let Some((columns, keys)) = chosen.keys.clone() {
-                let rows = self.rows_request(&wanted, &chosen, limit, series);
+            } else if let Some((columns, keys)) = restrictions.keys.clone() {
+                let rows = self.rows_request(&positions, &restrictions, limit, series);
                 requests.push((vgroup, ScanRequest::Keyed(KeyedRequest { rows, columns, keys })));
             } else {
-                requests.push((vgroup, ScanRequest::Rows(self.rows_request(&wanted, &chosen, limit, series))));
+                requests.push((vgroup, ScanRequest::Rows(self.rows_request(&positions, &restrictions, limit, series))));
             }
         }
+
         let child = self.single_table.as_ref().filter(|_| self.relation.kind == RelationKind::Super);
         let name = child.unwrap_or(&self.relation.name).clone();
         let unique_tags = match state.config().get_extension::<WindowKeys>() {
             Some(keys) => keys.find_unique_tags(self.plane.as_ref(), &mut requests).await?,
             None => None,
         };
-        let mut scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, keep, schema)
+
+        let mut scan = VgroupScanExec::new(Arc::clone(&self.plane), name, requests, response_columns, schema)
             .with_unique_tags(unique_tags)
-            .with_alternatives(chosen.alternatives);
+            .with_alternatives(restrictions.alternatives);
         scan.may_rank_below_joins = self.ranked_rows.is_some();
-        scan.is_dominant = state.config().get_extension::<DominantScan>().is_some_and(|own| own.0 == self.scan_number);
+        scan.is_dominant =
+            state.config().get_extension::<DominantScan>().is_some_and(|dominant| dominant.0 == self.scan_number);
         Ok(Arc::new(scan.with_estimate(estimate).with_number(self.scan_number).with_end_rows(self.end_rows.clone())))
     }
 }
@@ -601,7 +613,7 @@ impl TableProvider for RelationTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        let of = |filter: &&Expr| match self.classify(filter) {
+        let to_pushdown = |filter: &&Expr| match self.classify(filter) {
             ScanPredicate::Names(_) | ScanPredicate::Tags => TableProviderFilterPushDown::Exact,
             ScanPredicate::ExactRange(_) if !self.tags_only => TableProviderFilterPushDown::Exact,
             ScanPredicate::ExactBounds(_) if !self.tags_only && self.exact_filters => {
@@ -621,7 +633,7 @@ impl TableProvider for RelationTable {
             }
             _ => TableProviderFilterPushDown::Unsupported,
         };
-        Ok(filters.iter().map(of).collect())
+        Ok(filters.iter().map(to_pushdown).collect())
     }
 
     asynchronous!(scan);

@@ -89,8 +89,9 @@ impl RelationTable {
         }
         // A scan with listed values can rank and aggregate like any other. A lookup cannot, but is the fastest way to
         // a few rows.
-        let is_listed =
-            |id: &ColumnId| chosen.conditions.iter().any(|own| own.column == *id && own.list_values().is_some());
+        let is_listed = |id: &ColumnId| {
+            chosen.conditions.iter().any(|condition| condition.column == *id && condition.list_values().is_some())
+        };
         let prefers_scan = |(columns, keys): &mut KeyList| {
             let has_index_lists = self.catalog.level >= model::feature_level::RELEASE_1_2;
             let are_devices = columns.iter().all(|id| self.relation.segments().contains(id));
@@ -117,8 +118,8 @@ impl RelationTable {
         let find_value = |id: &ColumnId| {
             let value = match conditions
                 .iter()
-                .filter(|own| own.column == *id && own.min == own.max)
-                .find_map(|own| own.min.as_ref())?
+                .filter(|condition| condition.column == *id && condition.min == condition.max)
+                .find_map(|condition| condition.min.as_ref())?
             {
                 Value::Int(number) => ScalarValue::from(*number),
                 Value::Text(text) => ScalarValue::from(text.as_str()),
