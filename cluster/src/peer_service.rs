@@ -107,8 +107,8 @@ impl PeerService {
     /// Checks that the caller may send this request now.
     fn admit(&self, caller: &Caller, request: &Request) -> Result<()> {
         // Raft traffic is still served during shutdown, so that leader transfers can finish.
-        let of_groups = matches!(request, Request::Raft { .. } | Request::Heartbeats(_) | Request::TakeLocks(..));
-        if self.context.stopping.load(Ordering::Acquire) && !of_groups {
+        let is_raft_traffic = matches!(request, Request::Raft { .. } | Request::Heartbeats(_) | Request::TakeLocks(..));
+        if self.context.stopping.load(Ordering::Acquire) && !is_raft_traffic {
             return Err(error!(AdminShutdown, "the dnode is shutting down"));
         }
         if matches!(request, Request::Join { .. }) { self.peers.check_version(caller) } else { self.authorize(caller) }
@@ -119,15 +119,16 @@ impl PeerService {
             self.peers.record_foreign_call(caller);
             return Response::Failed(error.into());
         }
+
         match request {
             Request::Raft { group, replica, call } => self.handle_raft(group, replica, call).await,
-            Request::Heartbeats(all) => {
-                Response::Heartbeats(join_all(all.into_iter().map(|one| self.handle_heartbeat(one))).await)
+            Request::Heartbeats(batch) => {
+                Response::Heartbeats(join_all(batch.into_iter().map(|beat| self.handle_heartbeat(beat))).await)
             }
-            Request::QuietHeartbeats(all) => self.vnodes.handle_heartbeats(&all),
+            Request::QuietHeartbeats(batch) => self.vnodes.handle_heartbeats(&batch),
             Request::Define(change) => match self.context.propose_change(change).await {
                 Ok((defined, index)) => Response::Defined(defined.map(|defined| (defined, index)).map_err(Into::into)),
-                Err(lost) => self.propose_error_response(lost),
+                Err(error) => self.propose_error_response(error),
             },
             Request::Barrier(group) => self.handle_barrier(group).await,
             Request::Mark(vgroup) => {
@@ -195,14 +196,14 @@ impl PeerService {
                 Response::Failed(Error::internal(format!("unexpected join result: {other:?}")).into())
             }
             Ok((Err(error), _)) => Response::Failed(error.into()),
-            Err(lost) => self.propose_error_response(lost),
+            Err(error) => self.propose_error_response(error),
         }
     }
 
     /// Handles one heartbeat of a batch, with a timeout so that a busy group does not delay the responses of the
     /// others.
-    async fn handle_heartbeat(&self, of: Heartbeat) -> Response {
-        let answer = self.handle_raft(of.group, of.replica, RaftCall::Append(of.append));
+    async fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Response {
+        let answer = self.handle_raft(heartbeat.group, heartbeat.replica, RaftCall::Append(heartbeat.append));
         match tokio::time::timeout(HEARTBEAT_TIMEOUT, answer).await {
             Ok(answer) => answer,
             Err(_) => Response::Failed(Error::internal("the replica is busy").into()),
@@ -216,7 +217,8 @@ impl PeerService {
         if is_copy && group != VgroupId::MNODE && self.storage.space.is_full() {
             return Response::Failed(self.storage.disk_full_error().into());
         }
-        let answered = if group == VgroupId::MNODE {
+
+        let response = if group == VgroupId::MNODE {
             if self.context.mnode.replica != replica {
                 return refused(format!(
                     "the mnode on this dnode is replica {}, not {replica}",
@@ -226,12 +228,12 @@ impl PeerService {
             self.context.mnode.handle_call(call).await
         } else {
             match (self.vnodes.replica(group), self.vnodes.witness(group)) {
-                (Some(own), _) if own.group.replica == replica => own.group.handle_call(call).await,
-                (_, Some(own)) if own.group.replica == replica => own.group.handle_call(call).await,
+                (Some(vnode), _) if vnode.group.replica == replica => vnode.group.handle_call(call).await,
+                (_, Some(witness)) if witness.group.replica == replica => witness.group.handle_call(call).await,
                 _ => return refused(format!("replica {replica} of {group} is not open on this dnode")),
             }
         };
-        match answered {
+        match response {
             Ok(bytes) => Response::Raft(bytes),
             Err(error) => refused(error.to_string()),
         }
@@ -243,7 +245,7 @@ impl PeerService {
             (_, Some(replica)) => replica.group.read_barrier().await,
             (_, None) => return Response::NotLeader(None),
         };
-        barrier.map_or_else(|lost| self.propose_error_response(lost), Response::Index)
+        barrier.map_or_else(|error| self.propose_error_response(error), Response::Index)
     }
 
     async fn answer_lookup(&self, vgroup: VgroupId, reached: Option<FollowerReadTarget>, names: &[String]) -> Response {
@@ -258,11 +260,12 @@ impl PeerService {
 
     fn read_error_response(&self, why: ReplicaError) -> Response {
         match why {
-            ReplicaError::Unavailable(lost) => self.propose_error_response(lost),
+            ReplicaError::Unavailable(error) => self.propose_error_response(error),
             ReplicaError::Rejected(error) => Response::Failed(error.into()),
         }
     }
 
+    /// Proposes an entry batch that another dnode has forwarded, unless `expiry` has passed, and waits for its outcome.
     async fn write_forwarded(
         &self,
         vgroup: VgroupId,
@@ -275,14 +278,17 @@ impl PeerService {
             Ok(part) => EntryBatch { lease, ..part },
             Err(error) => return Response::Failed(Error::internal(error).into()),
         };
-        let room = match self.storage.check_disk_space(&part.steps) {
+
+        // The sender has reserved no memtable space, because the rows fill this dnode's memtables.
+        let reservation = match self.storage.check_disk_space(&part.steps) {
             Ok(()) => self.storage.reserve_memtable(share.len() as u64, self.context.deadline()).await,
             Err(error) => Err(error),
         };
-        let room = match room {
-            Ok(room) => room,
+        let reservation = match reservation {
+            Ok(reservation) => reservation,
             Err(error) => return Response::Written(WriteOutcome::Refused(error.into())),
         };
+
         let proposed = match replica.propose(&part, WriteRules { expiry, ..self.router.write_rules(&part) }).await {
             Ok(proposed) => proposed,
             Err(ReplicaError::Rejected(error)) => return Response::Written(WriteOutcome::Refused(error.into())),
@@ -292,10 +298,11 @@ impl PeerService {
             Err(ReplicaError::Unavailable(_)) if expiry.is_some_and(|expiry| Instant::now() >= expiry) => {
                 return Response::Written(WriteOutcome::Expired);
             }
-            Err(ReplicaError::Unavailable(lost)) => return self.propose_error_response(lost),
+            Err(ReplicaError::Unavailable(error)) => return self.propose_error_response(error),
         };
         let answer = replica.group.await_proposal(proposed, self.context.deadline()).await;
-        drop(room);
+        drop(reservation);
+
         // The requesting dnode may not have seen a concurrent DROP DATABASE yet.
         if answer.is_ok()
             && let Err(error) = self.drops.confirm_not_dropped(part.database).await
@@ -314,8 +321,8 @@ impl PeerService {
         }
     }
 
-    fn propose_error_response(&self, lost: ProposeError) -> Response {
-        match lost {
+    fn propose_error_response(&self, error: ProposeError) -> Response {
+        match error {
             ProposeError::NotLeader(leader) => Response::NotLeader(leader.map(|leader| leader.endpoint)),
             ProposeError::Unknown(why) => {
                 Response::Failed(error!(StatementCompletionUnknown, "the request's outcome is unknown: {why}").into())

@@ -112,7 +112,8 @@ impl ArchiveReplay<'_> {
         for ((suid, column), archived) in Counter::load_all(&last.numbers.serials) {
             let exists = self.catalog.relation(suid).is_some_and(|(_, table)| table.column_by_id(column).is_some());
             if exists
-                && Counter::load(&self.catalog.serials, (suid, column)).is_none_or(|own| archived.is_newer_than(own))
+                && Counter::load(&self.catalog.serials, (suid, column))
+                    .is_none_or(|current| archived.is_newer_than(current))
             {
                 self.changes
                     .router

@@ -21,34 +21,35 @@ impl ChangeExecutor {
         if crate::catalog::access::enforces_privileges(&change) {
             self.peers.check_shared_token().await?;
         }
+
         match change.split_creator().1 {
             CatalogChange::CreateDatabase { name, options, .. } => {
                 self.storage.check_vnode_capacity(options.vgroups)?;
-                let defined = self.router.commit_change(change.clone()).await?;
+                let outcome = self.router.commit_change(change.clone()).await?;
                 match self.router.wait_for_leaders(name).await {
                     // The database exists, and an error would tell the client that the statement had no effect.
-                    Err(error) if defined == CatalogOutcome::Done => Ok(CatalogOutcome::NotReady(error.to_string())),
-                    led => led.map(|()| defined),
+                    Err(error) if outcome == CatalogOutcome::Done => Ok(CatalogOutcome::NotReady(error.to_string())),
+                    waited => waited.map(|()| outcome),
                 }
             }
             CatalogChange::CreateRelation { database, name, kind, .. } => {
                 self.check_no_child_named(*database, name).await?;
-                let defined = self.router.commit_change(change.clone()).await?;
-                if let (CatalogOutcome::Relation(suid), RelationKind::Normal | RelationKind::Plain) = (&defined, kind) {
+                let outcome = self.router.commit_change(change.clone()).await?;
+                if let (CatalogOutcome::Relation(suid), RelationKind::Normal | RelationKind::Plain) = (&outcome, kind) {
                     self.create_series(*database, *suid, name).await?;
                 }
-                Ok(defined)
+                Ok(outcome)
             }
             CatalogChange::CreateView { database, name, .. } => {
                 self.check_no_child_named(*database, name).await?;
                 self.router.commit_change(change).await
             }
             CatalogChange::DropRelation { suid } => {
-                let owner = self.context.catalog().relation(*suid).map(|(database, _)| database.id);
+                let database = self.context.catalog().relation(*suid).map(|(database, _)| database.id);
                 let suid = *suid;
-                let defined = self.router.commit_change(change).await?;
-                self.drop_series(owner, suid).await;
-                Ok(defined)
+                let outcome = self.router.commit_change(change).await?;
+                self.drop_series(database, suid).await;
+                Ok(outcome)
             }
             CatalogChange::PutRelations { database, edit } => {
                 Box::pin(self.put_relations(*database, edit, &change)).await
@@ -119,9 +120,9 @@ impl ChangeExecutor {
     /// Finishes the DROP of a table that had the series name of the new table `suid`, if it is still in progress.
     async fn drop_previous_holder(&self, database: DatabaseId, suid: Suid, table: &model::schema::Relation) {
         let catalog = self.context.catalog();
-        let Some(own) = catalog.database_by_id(database) else { return };
-        for vgroup in catalog.list_vgroups(own, table) {
-            let found = self.router.look_up_on_leader(vgroup, catalog.list_series_in(own, table, vgroup)).await;
+        let Some(definition) = catalog.database_by_id(database) else { return };
+        for vgroup in catalog.list_vgroups(definition, table) {
+            let found = self.router.look_up_on_leader(vgroup, catalog.list_series_in(definition, table, vgroup)).await;
             if let Some(holder) = found.ok().and_then(|mut found| found.pop().flatten())
                 && holder.suid < suid
                 && catalog.relation(holder.suid).is_none()
@@ -134,8 +135,8 @@ impl ChangeExecutor {
     /// Rejects a new relation or view that has the name of a child table, because it would hide that table.
     async fn check_no_child_named(&self, id: DatabaseId, name: &str) -> Result<()> {
         let catalog = self.context.catalog();
-        let own = find_database(&catalog, id)?;
-        if own.relations.contains_key(name) || own.views.contains_key(name) {
+        let database = find_database(&catalog, id)?;
+        if database.relations.contains_key(name) || database.views.contains_key(name) {
             // Leave this case to the mnode group, which also handles IF NOT EXISTS.
             return Ok(());
         }
@@ -155,17 +156,17 @@ impl ChangeExecutor {
     async fn create_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
         let tables = vec![NewTable { name: name.to_owned(), tags: Vec::new() }];
         let change = Change::CreateTables { suid, tables, if_not_exists: true };
-        let made = match self.router.execute_write(WriteBatch { database, changes: vec![change] }).await {
+        let created = match self.router.execute_write(WriteBatch { database, changes: vec![change] }).await {
             Ok(outcome) => outcome.total(),
             Err(error) => Err(error),
         };
-        match made {
+        match created {
             Ok(_) => Ok(()),
             Err(error) => {
-                if let Err(kept) = self.router.commit_change(CatalogChange::DropRelation { suid }).await {
-                    tracing::warn!(table = name, error = %kept, "could not roll back a failed CREATE TABLE");
+                if let Err(drop_error) = self.router.commit_change(CatalogChange::DropRelation { suid }).await {
+                    tracing::warn!(table = name, error = %drop_error, "could not roll back a failed CREATE TABLE");
                     return Err(outcome_unknown(&format!(
-                        "{error}; dropping the incomplete table also failed: {kept}"
+                        "{error}; dropping the incomplete table also failed: {drop_error}"
                     )));
                 }
                 Err(error)

@@ -51,7 +51,7 @@ impl DestructiveStatement {
                     _ => return None,
                 };
                 let table = quote_name(&relation.name);
-                let column = &columns.iter().find(|of| of.id == *id)?.name;
+                let column = &columns.iter().find(|column| column.id == *id)?.name;
                 (database.id, format!("ALTER {} {table} DROP {kind} {}", relation.keyword(), quote_name(column)))
             }
             _ => return None,
@@ -123,7 +123,7 @@ impl ChangeExecutor {
     /// appear in SHOW ARCHIVED DDL. Errors are only logged, so that they do not block the statement.
     pub(super) async fn record_destructive(&self, catalog: &Catalog, destructive: DestructiveStatement) {
         let DestructiveStatement { database, statement, is_data_only: is_erasure, origin_ms } = destructive;
-        let Some(name) = catalog.database_by_id(database).map(|of| of.name.as_str()) else { return };
+        let Some(name) = catalog.database_by_id(database).map(|database| database.name.as_str()) else { return };
         let restore_to =
             archive::format_time_ms(origin_ms.map_or_else(|| self.context.world.clock.now_ms(), |ms| ms - 1));
         tracing::warn!(database = name, statement, restore_to, "running a destructive statement");

@@ -98,10 +98,12 @@ impl ChangeExecutor {
                 Box::pin(self.record_destructive(catalog, destructive)).await;
             }
         }
+
         // A session sends an empty write to wait for its earlier writes, so that waits too.
-        let waits = |Outcome { shards: shares, .. }: &Outcome| {
-            shares.is_empty() || shares.iter().any(|share| share.result.is_ok())
-        };
-        self.remote_wal.write_with_commit_wait(database, self.router.execute_guarded_write(batch, guards), waits).await
+        let needs_commit_wait =
+            |Outcome { shards, .. }: &Outcome| shards.is_empty() || shards.iter().any(|shard| shard.result.is_ok());
+        self.remote_wal
+            .write_with_commit_wait(database, self.router.execute_guarded_write(batch, guards), needs_commit_wait)
+            .await
     }
 }

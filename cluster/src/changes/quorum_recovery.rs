@@ -31,19 +31,20 @@ impl ChangeExecutor {
     /// yet recorded as unreachable.
     pub(super) async fn restore_vgroup(&self, id: VgroupId) -> Result<CatalogOutcome> {
         let catalog = self.router.sync_catalog().await?;
-        let Some(own) = catalog.vgroups.get(&id) else {
+        let Some(vgroup) = catalog.vgroups.get(&id) else {
             return self.router.commit_change(CatalogChange::AcceptLoss(id)).await;
         };
-        let replicas = all_replicas(&catalog, own);
+        let replicas = all_replicas(&catalog, vgroup);
         if let Some(leader) = self.confirmed_leader(&catalog, id, &replicas).await {
             let why = format!("it has a quorum and a leader, {}", format_dnode(&catalog, leader));
             return Err(cannot_restore(id, &why, "The vgroup is available and needs no recovery".to_owned()));
         }
+
         let dnodes: Vec<Member> =
-            replicas.iter().filter_map(|place| raft_member(&catalog, place)).map(|of| of.1).collect();
+            replicas.iter().filter_map(|place| raft_member(&catalog, place)).map(|(_, member)| member).collect();
         let absent: BTreeSet<DnodeId> =
-            self.router.find_unreachable(&dnodes, id).await.0.into_iter().map(|of| of.dnode).collect();
-        let Some(absent) = missing_quorum_dnodes(&catalog, own, |dnode| absent.contains(&dnode)) else {
+            self.router.find_unreachable(&dnodes, id).await.0.into_iter().map(|member| member.dnode).collect();
+        let Some(absent) = missing_quorum_dnodes(&catalog, vgroup, |dnode| absent.contains(&dnode)) else {
             return self.router.commit_change(CatalogChange::AcceptLoss(id)).await;
         };
         // Waiting a few seconds costs nothing here, and a dnode that is only hanging may be back by then.
@@ -51,10 +52,11 @@ impl ChangeExecutor {
             let why = format!("{} is unreachable, but not yet considered offline", format_dnode(&catalog, *early));
             return Err(cannot_restore(id, &why, "Retry when SHOW ALERTS reports the dnode as offline".to_owned()));
         }
-        let replica = self.most_recent_replica(&catalog, own, &replicas, &absent).await?;
+
+        let replica = self.most_recent_replica(&catalog, vgroup, &replicas, &absent).await?;
         self.raise_feature_level(&catalog).await?;
         if let Some(&survivor) = replicas.iter().find(|place| place.id == replica) {
-            Box::pin(ArchiveReplay { changes: self, catalog: &catalog, vgroup: own, survivor }.run()).await?;
+            Box::pin(ArchiveReplay { changes: self, catalog: &catalog, vgroup, survivor }.run()).await?;
         }
         self.router.commit_change(CatalogChange::Outlive { vgroup: id, replica }).await
     }
@@ -79,20 +81,20 @@ impl ChangeExecutor {
     async fn most_recent_replica(
         &self,
         catalog: &Catalog,
-        own: &Vgroup,
+        vgroup: &Vgroup,
         replicas: &[Replica],
         absent: &BTreeSet<DnodeId>,
     ) -> Result<u64> {
-        let left = replicas.iter().filter(|replica| !replica.is_witness() && !absent.contains(&replica.dnode));
-        let left: Vec<Replica> = left.copied().collect();
-        let ends = join_all(left.iter().map(|replica| self.fetch_last_log_id(catalog, own.id, replica))).await;
+        let survivors = replicas.iter().filter(|replica| !replica.is_witness() && !absent.contains(&replica.dnode));
+        let survivors: Vec<Replica> = survivors.copied().collect();
+        let ends = join_all(survivors.iter().map(|replica| self.fetch_last_log_id(catalog, vgroup.id, replica))).await;
         let mut best: Option<(LogId, u64)> = None;
-        for (replica, end) in left.iter().zip(ends) {
+        for (replica, end) in survivors.iter().zip(ends) {
             let Some(end) = end else {
                 let dnode = format_dnode(catalog, replica.dnode);
                 let hint = "Check SHOW VNODES and that dnode's log. To continue without its replica, stop the dnode";
                 return Err(cannot_restore(
-                    own.id,
+                    vgroup.id,
                     &format!("{dnode} did not report its log position"),
                     hint.to_owned(),
                 ));
@@ -101,20 +103,21 @@ impl ChangeExecutor {
             best = best.max(end.map(|end| (end, replica.id)));
         }
         best.map(|(_, replica)| replica).ok_or_else(|| {
-            let database = catalog.database_by_id(own.database).map_or("", |database| database.name.as_str());
+            let database = catalog.database_by_id(vgroup.database).map_or("", |database| database.name.as_str());
             let why =
                 format!("no replica is reachable: all were on {}", format_dnodes(catalog, absent.iter().copied()));
             let hint =
                 format!("If those dnodes are permanently lost, remove the vgroup with DROP DATABASE \"{database}\"");
-            cannot_restore(own.id, &why, hint)
+            cannot_restore(vgroup.id, &why, hint)
         })
     }
 
     /// Returns the id of the last entry in a replica's log: `Some(None)` if the log is empty, and `None` if the replica
     /// did not respond.
-    async fn fetch_last_log_id(&self, catalog: &Catalog, group: VgroupId, of: &Replica) -> Option<Option<LogId>> {
+    async fn fetch_last_log_id(&self, catalog: &Catalog, group: VgroupId, replica: &Replica) -> Option<Option<LogId>> {
         let standing =
-            tokio::time::timeout(RESPONSE_TIMEOUT, self.call_replica(catalog, group, of, RaftCall::Standing)).await;
+            tokio::time::timeout(RESPONSE_TIMEOUT, self.call_replica(catalog, group, replica, RaftCall::Standing))
+                .await;
         decode_log_end(&standing.ok()?.ok()?).ok()
     }
 
@@ -123,34 +126,39 @@ impl ChangeExecutor {
         &self,
         catalog: &Catalog,
         group: VgroupId,
-        of: &Replica,
+        replica: &Replica,
         call: RaftCall,
     ) -> std::io::Result<Vec<u8>> {
-        let silent =
-            || std::io::Error::other(format!("the replica on {} does not answer", format_dnode(catalog, of.dnode)));
-        if of.dnode == self.context.dnode() {
-            let own = self.vnodes.replica(group).filter(|own| own.group.replica == of.id).ok_or_else(silent)?;
-            return own.group.handle_call(call).await;
+        let no_answer_error = || {
+            std::io::Error::other(format!("the replica on {} does not answer", format_dnode(catalog, replica.dnode)))
+        };
+        if replica.dnode == self.context.dnode() {
+            let local = self
+                .vnodes
+                .replica(group)
+                .filter(|local| local.group.replica == replica.id)
+                .ok_or_else(no_answer_error)?;
+            return local.group.handle_call(call).await;
         }
-        let endpoint = &catalog.dnodes.get(&of.dnode).ok_or_else(silent)?.endpoint;
-        match self.context.world.network.call(endpoint, Request::Raft { group, replica: of.id, call }).await {
+        let endpoint = &catalog.dnodes.get(&replica.dnode).ok_or_else(no_answer_error)?.endpoint;
+        match self.context.world.network.call(endpoint, Request::Raft { group, replica: replica.id, call }).await {
             Ok(Response::Raft(bytes)) => Ok(bytes),
-            _ => Err(silent()),
+            _ => Err(no_answer_error()),
         }
     }
 
     /// Returns the dnode that leads a vgroup, if a quorum confirms its leadership. The confirmation is needed because a
     /// leader that is cut off from the others still believes that it leads.
     async fn confirmed_leader(&self, catalog: &Catalog, vgroup: VgroupId, replicas: &[Replica]) -> Option<DnodeId> {
-        let asked = replicas.iter().filter(|replica| !replica.is_witness()).map(|of| async move {
-            if of.dnode == self.context.dnode() {
-                return self.vnodes.replica(vgroup)?.group.read_barrier().await.ok().map(|_| of.dnode);
+        let probes = replicas.iter().filter(|replica| !replica.is_witness()).map(|replica| async move {
+            if replica.dnode == self.context.dnode() {
+                return self.vnodes.replica(vgroup)?.group.read_barrier().await.ok().map(|_| replica.dnode);
             }
-            let asked =
-                self.context.world.network.call(&catalog.dnodes.get(&of.dnode)?.endpoint, Request::Barrier(vgroup));
-            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await;
-            matches!(answer, Ok(Ok(Response::Index(_)))).then_some(of.dnode)
+            let endpoint = &catalog.dnodes.get(&replica.dnode)?.endpoint;
+            let call = self.context.world.network.call(endpoint, Request::Barrier(vgroup));
+            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
+            matches!(answer, Ok(Ok(Response::Index(_)))).then_some(replica.dnode)
         });
-        join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().next()
+        join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten().next()
     }
 }

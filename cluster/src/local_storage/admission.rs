@@ -46,14 +46,10 @@ impl Drop for MemtableReservation<'_> {
 }
 
 impl Admission {
-    /// Creates the tracker. At most `passing` bytes of writes may be in flight to other dnodes.
-    pub(crate) fn new(passing: u64) -> Self {
-        let passing_max = u32::try_from(passing / INFLIGHT_UNIT_BYTES).unwrap_or(u32::MAX).max(1);
-        Self {
-            reserved_bytes: AtomicU64::new(0),
-            inflight: Semaphore::new(passing_max as usize),
-            inflight_max: passing_max,
-        }
+    /// Creates the tracker. At most `inflight_bytes_max` bytes of writes may be in flight to other dnodes.
+    pub(crate) fn new(inflight_bytes_max: u64) -> Self {
+        let inflight_max = u32::try_from(inflight_bytes_max / INFLIGHT_UNIT_BYTES).unwrap_or(u32::MAX).max(1);
+        Self { reserved_bytes: AtomicU64::new(0), inflight: Semaphore::new(inflight_max as usize), inflight_max }
     }
 
     /// Waits until a write of `bytes` fits in the memtable budget, and reserves the space. A write that exceeds the
@@ -88,21 +84,21 @@ impl Admission {
     /// The wait can be long on a slow network, but needs no timeout. Every write in flight either completes, or fails
     /// when the receiving dnode is gone.
     pub(crate) async fn reserve_inflight(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
-        let wanted = u32::try_from(bytes.div_ceil(INFLIGHT_UNIT_BYTES)).unwrap_or(u32::MAX);
+        let permits = u32::try_from(bytes.div_ceil(INFLIGHT_UNIT_BYTES)).unwrap_or(u32::MAX);
         // The semaphore is never closed.
-        self.inflight.acquire_many(wanted.min(self.inflight_max)).await.ok()
+        self.inflight.acquire_many(permits.min(self.inflight_max)).await.ok()
     }
 
     fn try_reserve_memtable(&self, memtables: &MemtableBudget, bytes: u64) -> Option<MemtableReservation<'_>> {
-        let enter = |under_way: u64| {
-            let held = memtables.used_bytes();
-            let fits = held.saturating_add(under_way).saturating_add(bytes) <= memtables.limit();
-            let alone = under_way == 0 && held <= memtables.flush_threshold();
-            (fits || alone).then_some(under_way + bytes)
+        let add_if_room = |reserved_bytes: u64| {
+            let used_bytes = memtables.used_bytes();
+            let fits = used_bytes.saturating_add(reserved_bytes).saturating_add(bytes) <= memtables.limit();
+            let is_alone = reserved_bytes == 0 && used_bytes <= memtables.flush_threshold();
+            (fits || is_alone).then_some(reserved_bytes + bytes)
         };
-        let entered = self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter);
+        let update = self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_if_room);
         // Create the reservation only on success, because dropping one releases its bytes.
-        entered.is_ok().then(|| MemtableReservation { total: &self.reserved_bytes, bytes })
+        update.is_ok().then(|| MemtableReservation { total: &self.reserved_bytes, bytes })
     }
 }
 

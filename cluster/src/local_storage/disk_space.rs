@@ -90,9 +90,9 @@ impl LocalStorage {
         let needed = u64::from(vnodes) * FILES_PER_VNODE;
         match open_files() {
             // Leave an eighth of the limit for clients and for future runs.
-            Some((open, most)) if open + needed > most - most / 8 => Err(error!(
+            Some((open, limit)) if open + needed > limit - limit / 8 => Err(error!(
                 ConfigurationLimitExceeded,
-                "open file limit too low for this database: {open} of {most} in use, about {needed} more needed"
+                "open file limit too low for this database: {open} of {limit} in use, about {needed} more needed"
             )
             .with_hint("Raise the limit (ulimit -n, LimitNOFILE) and restart the server, or drop a database.")),
             _ => Ok(()),

@@ -188,6 +188,7 @@ impl LockClient {
         let started = Instant::now();
         // No write detects a stolen advisory lock, so its previous holder always goes first.
         let mut yields = matches!(lock.target, LockTarget::Advisory { .. });
+
         let shards = divide_lock(&self.service.context.catalog(), &lock);
         let is_sharded = shards.is_some();
         let locate =
@@ -196,29 +197,36 @@ impl LockClient {
             Grant { number, ids: Arc::clone(&lock.ids), is_stale: false, clocks: lock.shard_clocks.clone() };
         grant.clocks.resize(if is_sharded { SHARDS.into() } else { 1 }, 0);
         let mut parts = shards.unwrap_or_else(|| vec![(0, lock)]);
+
         while let Some((first, _)) = parts.first() {
+            // One request carries all of the next parts that are in the same vgroup.
             let vgroup = self.open_lease(locate(*first))?;
-            let count = 1 + parts[1..]
-                .partition_point(|(shard, _)| self.find_vgroup(locate(*shard)).is_ok_and(|own| own == vgroup));
-            let lock = join_parts(parts[..count].iter().map(|(_, part)| part));
-            let remaining = match policy {
+            let part_count = 1 + parts[1..]
+                .partition_point(|(shard, _)| self.find_vgroup(locate(*shard)).is_ok_and(|found| found == vgroup));
+            let lock = join_parts(parts[..part_count].iter().map(|(_, part)| part));
+
+            let remaining_policy = match policy {
                 WaitPolicy::Wait(Some(limit)) => WaitPolicy::Wait(Some(limit.saturating_sub(started.elapsed()))),
                 other => other,
             };
             yields &= self.service.context.catalog().dnodes.len() > 1;
-            let action = LockAction::Acquire { number, lock: lock.clone(), policy: remaining, yields };
+            let action = LockAction::Acquire { number, lock: lock.clone(), policy: remaining_policy, yields };
             let Some(reply) = self.call(vgroup, action).await? else {
+                // The lease has ended, as after a failover. Other owners may still have locks to reclaim.
                 yields = true;
                 continue;
             };
+
             match (reply.outcome, policy) {
                 (LockOutcome::Granted { chosen, is_stale }, _) => {
                     self.wait_for_catalog(reply.catalog_index).await?;
                     self.fence_announced_edit(&lock).await?;
                     let table_version = self.table_version(&lock);
+
+                    // If the lease was lost meanwhile, the parts stay in the list and are requested again.
                     let mut state = self.state.lock();
                     if state.valid_lease(vgroup, reply.lease).is_some() {
-                        for (shard, part) in parts.drain(..count) {
+                        for (shard, part) in parts.drain(..part_count) {
                             let lock = Lock { ids: chosen.clone().unwrap_or(part.ids), ..part };
                             state.locks.insert(
                                 (number, shard),
@@ -353,32 +361,38 @@ impl LockClient {
     }
 
     /// Reclaims the locks of a lease that has ended, unless another task has done so. Can be cancelled and repeated.
-    async fn recover(&self, old: VgroupId, ended: Option<LeaseId>) -> Result<()> {
+    async fn recover(&self, old_vgroup: VgroupId, ended_lease: Option<LeaseId>) -> Result<()> {
         let _turn = self.recovering.lock().await;
-        let mut lost = self.state.lock().mark_lost(old, ended);
+        let mut lost = self.state.lock().mark_lost(old_vgroup, ended_lease);
+
         // The locks of a dropped database are not needed any more.
         while let Some(vgroup) = lost.values().find_map(|held| self.find_vgroup(held.address).ok()) {
-            let is_there = |held: &HeldLock| self.find_vgroup(held.address).is_ok_and(|found| found == vgroup);
+            let is_in_vgroup = |held: &HeldLock| self.find_vgroup(held.address).is_ok_and(|found| found == vgroup);
             let locks: Vec<(PartId, Lock)> =
-                lost.iter().filter(|(_, held)| is_there(held)).map(|(id, held)| (*id, held.lock.clone())).collect();
+                lost.iter().filter(|(_, held)| is_in_vgroup(held)).map(|(id, held)| (*id, held.lock.clone())).collect();
             let join = |parts: &[(PartId, Lock)]| (parts[0].0.0, join_parts(parts.iter().map(|(_, part)| part)));
-            let action = LockAction::Reclaim(locks.chunk_by(|(one, _), (next, _)| one.0 == next.0).map(join).collect());
+            let action = LockAction::Reclaim(
+                locks.chunk_by(|(previous, _), (next, _)| previous.0 == next.0).map(join).collect(),
+            );
             let Some(reply) = self.send(vgroup, &Lease::default(), action).await? else { continue };
+
+            // The locks count as held throughout only if neither the rows nor the tables have changed.
             self.wait_for_catalog(reply.catalog_index).await?;
             let is_intact = matches!(reply.outcome, LockOutcome::Granted { is_stale: false, .. })
                 && locks.iter().all(|(_, lock)| self.build_fence(lock).is_none())
                 && locks.iter().all(|(number, lock)| lost[number].table_version == self.table_version(lock));
-            if !is_intact || !self.state.lock().move_locks(old, vgroup, &locks, &reply) {
-                let error =
-                    locks_lost(old).add_detail("Meanwhile, another transaction locked or changed the same data.");
+            if !is_intact || !self.state.lock().move_locks(old_vgroup, vgroup, &locks, &reply) {
+                let error = locks_lost(old_vgroup)
+                    .add_detail("Meanwhile, another transaction locked or changed the same data.");
                 self.state.lock().failure = Some(error.clone());
                 self.state.lock().leases.entry(vgroup).or_default();
                 return Err(error);
             }
             locks.iter().for_each(|(number, _)| drop(lost.remove(number)));
         }
+
         let mut state = self.state.lock();
-        state.leases.retain(|vgroup, lease| *vgroup != old || !lease.is_lost || lease.id != ended);
+        state.leases.retain(|vgroup, lease| *vgroup != old_vgroup || !lease.is_lost || lease.id != ended_lease);
         state.check_failure()
     }
 
@@ -394,6 +408,7 @@ impl LockClient {
             }
         }
         drop(state);
+
         if remote.is_empty() {
             return std::future::ready(()).boxed();
         }

@@ -294,22 +294,26 @@ fn value_tests() -> Vec<ValueTest> {
 }
 
 fn samples() -> BTreeMap<String, Sample> {
-    let mut all: BTreeMap<String, Sample> = BTreeMap::new();
+    let mut samples: BTreeMap<String, Sample> = BTreeMap::new();
     let changes = changes()
         .into_iter()
-        .map(|of| (message_name("CatalogChange", &of), encode(&of), reencode::<CatalogChange> as _));
-    let requests =
-        requests().into_iter().map(|of| (message_name("Request", &of), encode(&of), reencode::<Request> as _));
-    let calls = calls().into_iter().map(|of| (message_name("RaftCall", &of), encode(&of), reencode::<RaftCall> as _));
-    let responses =
-        responses().into_iter().map(|of| (message_name("Response", &of), encode(&of), reencode::<Response> as _));
+        .map(|change| (message_name("CatalogChange", &change), encode(&change), reencode::<CatalogChange> as _));
+    let requests = requests()
+        .into_iter()
+        .map(|request| (message_name("Request", &request), encode(&request), reencode::<Request> as _));
+    let calls =
+        calls().into_iter().map(|call| (message_name("RaftCall", &call), encode(&call), reencode::<RaftCall> as _));
+    let responses = responses()
+        .into_iter()
+        .map(|response| (message_name("Response", &response), encode(&response), reencode::<Response> as _));
     let written = [
         WriteOutcome::Refused(error!(DiskFull, "full").into()),
         WriteOutcome::Unknown("why".to_owned()),
         WriteOutcome::Expired,
     ];
-    let written =
-        written.into_iter().map(|of| (message_name("Written", &of), encode(&of), reencode::<WriteOutcome> as _));
+    let written = written
+        .into_iter()
+        .map(|outcome| (message_name("Written", &outcome), encode(&outcome), reencode::<WriteOutcome> as _));
     let applied = ApplyOutcome::Rejected(Rejection::NoTable("t".to_owned()));
     let applied = [(message_name("Applied", &applied), encode(&applied), reencode::<ApplyOutcome> as _)];
     let scans = scans()
@@ -321,9 +325,9 @@ fn samples() -> BTreeMap<String, Sample> {
     for (name, bytes, again) in
         changes.chain(requests).chain(calls).chain(responses).chain(written).chain(applied).chain(scans).chain(tests)
     {
-        assert!(all.insert(name.clone(), (bytes.to_vec(), again)).is_none(), "{name} twice");
+        assert!(samples.insert(name.clone(), (bytes.to_vec(), again)).is_none(), "{name} twice");
     }
-    all
+    samples
 }
 
 fn encode_hex(bytes: &[u8]) -> String {

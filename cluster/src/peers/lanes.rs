@@ -157,8 +157,8 @@ impl Lanes {
         request: Request,
     ) -> Result<Response, Unreachable> {
         let endpoint = route.endpoint;
-        let (lane, patience) = lane_and_timeout(&request);
-        if let Some(limit) = patience {
+        let (lane, time_limit) = lane_and_timeout(&request);
+        if let Some(limit) = time_limit {
             let late = |_| Err(unreachable_error(endpoint, format!("no response within {} s", limit.as_secs())));
             return tokio::select! {
                 biased;
@@ -166,16 +166,17 @@ impl Lanes {
                 error = watch_route(carrier, route), if limit <= REROUTED_TIMEOUT_MAX => Err(error),
             };
         }
-        let passage = self.reserve_inflight(endpoint, lane, &request).await;
-        let asked = async {
-            let mut asked = carrier.send_request(route, lane, request);
-            if let Ok(answer) = timeout(WINDOW_HOLD_MAX, &mut asked).await {
+
+        let inflight_permit = self.reserve_inflight(endpoint, lane, &request).await;
+        let exchange = async {
+            let mut response = carrier.send_request(route, lane, request);
+            if let Ok(answer) = timeout(WINDOW_HOLD_MAX, &mut response).await {
                 return answer;
             }
-            drop(passage);
-            asked.await
+            drop(inflight_permit);
+            response.await
         };
-        let answer = await_while_alive(carrier, route, asked);
+        let answer = await_while_alive(carrier, route, exchange);
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::SlowIsNotLost.is_broken() {
             let answer = timeout(Duration::from_secs(2), answer).await;
@@ -206,21 +207,21 @@ impl Lanes {
     }
 }
 
-/// Awaits the response future `asked` without a fixed timeout. Fails if `route` breaks meanwhile, or if the
+/// Awaits `response` without a fixed timeout. Fails if `route` breaks meanwhile, or if the
 /// dnode stops answering liveness probes.
 pub(crate) async fn await_while_alive<T>(
     carrier: &dyn Transport,
     route: &Route<'_>,
-    asked: impl Future<Output = Result<T, Unreachable>>,
+    response: impl Future<Output = Result<T, Unreachable>>,
 ) -> Result<T, Unreachable> {
     let endpoint = route.endpoint;
-    let gone = async {
+    let disconnection = async {
         let mut missed = 0;
         loop {
             sleep(PROBE_INTERVAL).await;
             // The probe is an empty batch of heartbeats, which is cheap and which every dnode answers.
-            let question = Request::Heartbeats(Vec::new());
-            match timeout(PROBE_TIMEOUT, carrier.send_request(route, Lane::Calls, question)).await {
+            let probe = Request::Heartbeats(Vec::new());
+            match timeout(PROBE_TIMEOUT, carrier.send_request(route, Lane::Calls, probe)).await {
                 Ok(Ok(_)) => missed = 0,
                 Ok(Err(_)) | Err(_) => missed += 1,
             }
@@ -229,11 +230,12 @@ pub(crate) async fn await_while_alive<T>(
             }
         }
     };
+
     tokio::select! {
         biased;
-        answer = asked => answer,
+        answer = response => answer,
         error = watch_route(carrier, route) => Err(error),
-        () = gone => Err(unreachable_error(endpoint, "it stopped responding to liveness probes".to_owned())),
+        () = disconnection => Err(unreachable_error(endpoint, "it stopped responding to liveness probes".to_owned())),
     }
 }
 

@@ -239,8 +239,8 @@ pub struct Heartbeat {
 }
 
 impl From<Heartbeat> for Request {
-    fn from(of: Heartbeat) -> Self {
-        Self::Raft { group: of.group, replica: of.replica, call: RaftCall::Append(of.append) }
+    fn from(heartbeat: Heartbeat) -> Self {
+        Self::Raft { group: heartbeat.group, replica: heartbeat.replica, call: RaftCall::Append(heartbeat.append) }
     }
 }
 
@@ -445,7 +445,7 @@ pub struct PeerStatus {
     pub compacts: Vec<CompactStatus>,
 }
 
-/// What a dnode reports about its own problems. Versions before 1.2.0 report nothing.
+/// A dnode's report of its own problems. Versions before 1.2.0 report nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DnodeReport {
     /// Its active alerts.
@@ -641,7 +641,8 @@ impl From<PeerVnode> for VnodeStatus {
 impl From<Status> for PeerStatus {
     fn from(status: Status) -> Self {
         let mnode = status.mnodes.iter().find(|mnode| mnode.dnode == status.dnode);
-        let reboot_ms = status.dnodes.iter().find(|own| own.dnode == status.dnode).map_or(0, |own| own.reboot_ms);
+        let reboot_ms =
+            status.dnodes.iter().find(|dnode| dnode.dnode == status.dnode).map_or(0, |dnode| dnode.reboot_ms);
         Self {
             mnode: mnode.map(|mnode| (mnode.role.clone(), mnode.status.clone(), mnode.role_ms)),
             vnodes: status.vnodes.into_iter().map(PeerVnode::from).collect(),

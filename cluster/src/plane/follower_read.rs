@@ -45,9 +45,9 @@ impl FollowerReadPlane {
         vgroup: VgroupId,
         names: Vec<String>,
     ) -> Result<Vec<Option<FoundTable>>> {
-        for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
+        for (place, target) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
             let Some(endpoint) = self.endpoint(place) else { continue };
-            let request = Request::LookupNear { vgroup, reached, names: names.clone() };
+            let request = Request::LookupNear { vgroup, reached: target, names: names.clone() };
             match self.plane.context.world.network.call(&endpoint, request).await {
                 Ok(Response::Found(found)) => return Ok(found),
                 Ok(_) | Err(_) => self.plane.read_indexes.exclude_replica(vgroup, place),
@@ -78,11 +78,11 @@ impl DataPlane for FollowerReadPlane {
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
         Box::pin(async move {
             self.plane.context.check_running()?;
-            for (place, reached) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
+            for (place, target) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
                 let Some(endpoint) = self.endpoint(place) else { continue };
                 // Ignore errors. If the request itself is invalid, the leader reports that too.
                 if let Ok(Ok(rows)) =
-                    self.plane.context.world.network.scan(&endpoint, vgroup, Some(reached), request.clone()).await
+                    self.plane.context.world.network.scan(&endpoint, vgroup, Some(target), request.clone()).await
                 {
                     self.plane.read_indexes.count_follower_scan();
                     self.served_by.lock().insert(vgroup, place.dnode);
@@ -90,6 +90,7 @@ impl DataPlane for FollowerReadPlane {
                 }
                 self.plane.read_indexes.exclude_replica(vgroup, place);
             }
+
             self.served_by.lock().remove(&vgroup);
             self.plane.scan(vgroup, request).await
         })

@@ -166,7 +166,7 @@ impl DataPlane for Plane {
 
     fn admin(&self, command: Command) -> BoxFuture<'_, Result<Reply>> {
         let is_ddl = changes_definitions(&command);
-        let running = Box::pin(async move {
+        let execution = Box::pin(async move {
             self.context.check_running()?;
             match command {
                 Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
@@ -190,16 +190,16 @@ impl DataPlane for Plane {
                 Command::Versions => Ok(Reply::Versions(self.peers.versions())),
                 Command::LocalStores => self.status.list_local_stores().await.map(Reply::LocalStores),
                 Command::Redundancy => Ok(Reply::Redundancy(self.status.redundancy().await)),
-                Command::Recovery(order) => self.jobs.execute_backup_command(order).await,
-                Command::Replication(order) => {
-                    Box::pin(self.replication.execute_replication_command(order)).await.map(Reply::Notices)
+                Command::Recovery(command) => self.jobs.execute_backup_command(command).await,
+                Command::Replication(command) => {
+                    Box::pin(self.replication.execute_replication_command(command)).await.map(Reply::Notices)
                 }
                 Command::ReplicationProgress => self.sink.replication_progress().await.map(Reply::ReplicationProgress),
-                Command::Subscribe { request: question, is_superuser } => {
+                Command::Subscribe { request, is_superuser } => {
                     if !is_superuser {
-                        crate::replication::check_role_request(&question)?;
+                        crate::replication::check_role_request(&request)?;
                     }
-                    self.replication.handle_sink_request(&question).await.map(Reply::Subscribed)
+                    self.replication.handle_sink_request(&request).await.map(Reply::Subscribed)
                 }
                 Command::VerifyReplica(request) => {
                     Box::pin(self.replication.verify_replica(request)).await.map(Reply::Findings)
@@ -217,7 +217,8 @@ impl DataPlane for Plane {
                 }
             }
         });
-        if is_ddl { Box::pin(self.define_everywhere(running)) } else { Box::pin(untracked(running)) }
+
+        if is_ddl { Box::pin(self.define_everywhere(execution)) } else { Box::pin(untracked(execution)) }
     }
 }
 

@@ -31,11 +31,12 @@ impl LogStore {
         {
             self.log().purge(applied)?;
         }
+
         let payload = encode_initial_membership(BTreeMap::from([(replica, member)]));
         let records = vec![Record { position, kind: MEMBERSHIP, payload }];
-        let (done, written) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |result| drop(done.send(result)));
-        self.log().append(records, FsyncPolicy::Always, done).await;
+        let (sender, written) = tokio::sync::oneshot::channel();
+        let on_persisted = Box::new(move |result| drop(sender.send(result)));
+        self.log().append(records, FsyncPolicy::Always, on_persisted).await;
         Ok(written.await.unwrap_or(Err(Halt::Closed))?)
     }
 

@@ -136,7 +136,7 @@ impl LogHolds {
     pub(super) fn hold_after_snapshot(&self, term: u64, replica: u64, next: u64) -> bool {
         let mut state = self.0.lock();
         let member = state.member_mut(term, replica);
-        // What was assumed of a member that had not responded is now known to be wrong.
+        // The log position that was assumed for a member that had not responded is now known to be wrong.
         member.after_log = member.after_log.min(next);
         member.after_snapshot = next;
         member.advanced_at = Some(Instant::now());

@@ -65,18 +65,18 @@ impl LogStore {
     /// Opens the log of group `id`. `policy` determines when an entry counts as persisted.
     pub(crate) fn open(wal: &Wal, id: VgroupId, policy: FsyncPolicy) -> Result<Self, Halt> {
         let policy = Arc::new(RwLock::new(policy));
-        let floor = Arc::new(AtomicU64::new(u64::MAX));
-        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, reader_watermark: floor, retention: Arc::default() })
+        let reader_watermark = Arc::new(AtomicU64::new(u64::MAX));
+        Ok(Self { wal: wal.clone(), log: wal.group(id)?, policy, reader_watermark, retention: Arc::default() })
     }
 
-    /// Makes the log retain the entries that consumers such as the WAL archiver still need. `floor` is the shared index
-    /// of the last entry that all of them have processed.
-    pub(crate) fn with_reader_watermark(self, floor: Arc<AtomicU64>) -> Self {
+    /// Makes the log retain the entries that consumers such as the WAL archiver still need. `reader_watermark` is the
+    /// shared index of the last entry that all of them have processed.
+    pub(crate) fn with_reader_watermark(self, reader_watermark: Arc<AtomicU64>) -> Self {
         #[cfg(test)]
         if crate::tests::simulation::rules::SafetyRule::LogIsKeptForReaders.is_broken() {
             return self;
         }
-        Self { reader_watermark: floor, ..self }
+        Self { reader_watermark, ..self }
     }
 
     /// Prevents purging until the returned guard is dropped.
@@ -87,14 +87,15 @@ impl LogStore {
     /// Purges the entries that neither Raft nor a log consumer, such as the WAL archiver, needs. Returns the number of
     /// entries that remain only for such consumers.
     pub(crate) fn trim(&self) -> Result<u64, Halt> {
-        let kept = self.retention.lock();
-        let Some(unneeded) = kept.raft_purged else { return Ok(0) };
+        let retention = self.retention.lock();
+        let Some(unneeded) = retention.raft_purged else { return Ok(0) };
         let upto = match self.log.position_at(unneeded.index) {
             // A snapshot has replaced this log. Purge regardless of readers, so that the log has no gap.
             found if found != Some(unneeded) => Some(unneeded),
-            _ if Arc::strong_count(&kept.holds) > 1 => None,
+            _ if Arc::strong_count(&retention.holds) > 1 => None,
             _ => self.log.position_at(self.reader_watermark.load(Ordering::Acquire).min(unneeded.index)),
         };
+
         let purged = || self.log.state().purged.map(|purged| purged.index);
         if let Some(upto) = upto.filter(|upto| Some(upto.index) > purged()) {
             self.log.purge(upto)?;
@@ -131,8 +132,8 @@ impl LogStore {
     ///
     /// [`GroupState::vote`]: storage::wal::GroupState::vote
     pub(crate) async fn save_encoded_vote(&self, vote: bytes::Bytes) -> io::Result<()> {
-        let (done, saved) = tokio::sync::oneshot::channel();
-        self.log.save_vote(vote, Box::new(move |result| drop(done.send(result))));
+        let (sender, saved) = tokio::sync::oneshot::channel();
+        self.log.save_vote(vote, Box::new(move |result| drop(sender.send(result))));
         saved.await.unwrap_or(Err(Halt::Closed)).map_err(io::Error::from)
     }
 
@@ -209,8 +210,8 @@ impl RaftLogReader<Types> for LogStore {
     /// in the follower's log. `ReplicaConnection` detects this case and ends the openraft task that asked for them.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, SEND_BYTES_MAX)?;
-        let begins = entries.first().is_some_and(|first| first.index() == start);
-        Ok(if begins { entries } else { Vec::new() })
+        let has_start = entries.first().is_some_and(|first| first.index() == start);
+        Ok(if has_start { entries } else { Vec::new() })
     }
 
     /// Streams entries in chunks, so that replaying the whole log needs only the memory of one read.
@@ -265,8 +266,9 @@ impl RaftLogStorage<Types> for LogStore {
             return Ok(());
         }
         let policy = *self.policy.read();
-        let done = Box::new(move |result: Result<(), Halt>| callback.io_completed(result.map_err(io::Error::from)));
-        self.log.append(records, policy, done).await;
+        let on_persisted =
+            Box::new(move |result: Result<(), Halt>| callback.io_completed(result.map_err(io::Error::from)));
+        self.log.append(records, policy, on_persisted).await;
         Ok(())
     }
 

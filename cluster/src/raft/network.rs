@@ -198,6 +198,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
         mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        // A witness gets entries only when the gate allows it, and without their commands, because it stores no rows.
         if is_witness(self.replica)
             && let Some(last) = rpc.entries.last().map(|entry| entry.log_id.index)
         {
@@ -215,6 +216,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
                 }
             }
         }
+
         if !self.heartbeats_only && rpc.entries.is_empty() && self.is_purged_after(rpc.prev_log_id.as_ref()) {
             return Err(NetworkError::from_string(
                 "the next entries have been purged and are only available in a snapshot",
@@ -225,6 +227,8 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             let faults = self.shared.network.link_faults();
             self.shared.gate.set_link_fault(self.replica, faults.get(&self.member.endpoint));
         }
+
+        // Only heartbeats that can wait are batched with those of other groups.
         let is_urgent =
             !self.heartbeats_only || option.hard_ttl() < BATCHING_TTL_MIN || self.shared.waking.load(Ordering::Acquire);
         let answer = match self.probe_after_failure(&mut rpc).await {
@@ -232,6 +236,8 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             None if is_urgent => self.shared.network.call(&self.member.endpoint, self.build_message(&rpc).into()).await,
             None => self.shared.network.send_heartbeat(&self.member.endpoint, self.build_message(&rpc)).await,
         };
+
+        // Tell the gate whether the replica runs, so that entries are not held back for one that has stopped.
         self.has_failed = !matches!(answer, Ok(Response::Raft(_)));
         match &answer {
             Ok(Response::Raft(_)) => self.shared.gate.set_stopped(self.replica, false),
@@ -240,6 +246,7 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
             Err(unreachable) if !unreachable.sent => self.shared.gate.set_stopped(self.replica, true),
             _ => {}
         }
+
         let response: AppendResponse = self.decode_response(answer)?;
         Ok(response.into_result(&rpc).map_err(|error| Unreachable::new(&error))?)
     }

@@ -111,38 +111,42 @@ impl Quiescence {
     pub(crate) fn poll(self: &Arc<Self>, now: Instant, allowed: bool, mut send: impl FnMut(u64, &Member, Position)) {
         let metrics = self.metrics.borrow_watched();
         let state = &mut *self.state.lock();
-        let leads = metrics.state.is_leader();
-        let settled = stable_log_end(&metrics);
-        let sole = leads && followers(&metrics).next().is_none();
-        if std::mem::take(&mut state.used) || !leads || settled.is_none() {
+        let is_leader = metrics.state.is_leader();
+        let stable_end = stable_log_end(&metrics);
+        let is_sole_member = is_leader && followers(&metrics).next().is_none();
+        if std::mem::take(&mut state.used) || !is_leader || stable_end.is_none() {
             state.last_active = now;
         }
+
         match state.mode {
-            TimerMode::Starting | TimerMode::Awake if sole => self.set_mode(state, TimerMode::SoleMember),
+            TimerMode::Starting | TimerMode::Awake if is_sole_member => self.set_mode(state, TimerMode::SoleMember),
             TimerMode::Awake => {
                 if self.has_lease(&metrics) || now - state.since > self.lease {
                     self.waking.store(false, Ordering::Release);
                 }
-                let idle = allowed && now - state.last_active >= self.election_max * IDLE_ELECTION_TIMEOUTS;
-                if let Some(last) = settled.filter(|_| idle && self.followers_keep_up(&metrics)) {
+                let is_idle = allowed && now - state.last_active >= self.election_max * IDLE_ELECTION_TIMEOUTS;
+                if let Some(last) = stable_end.filter(|_| is_idle && self.followers_keep_up(&metrics)) {
                     state.accepted.clear();
                     self.set_mode(state, TimerMode::Leading { last });
                 }
             }
-            TimerMode::SoleMember if sole => {}
-            TimerMode::Leading { last } if leads && settled == Some(last) => {
-                let heard = |replica| state.accepted.get(replica).copied().unwrap_or(state.since);
-                if followers(&metrics).any(|(replica, _)| now - heard(replica) > self.lease) {
+            TimerMode::SoleMember if is_sole_member => {}
+            TimerMode::Leading { last } if is_leader && stable_end == Some(last) => {
+                let last_response = |replica| state.accepted.get(replica).copied().unwrap_or(state.since);
+                // If a follower has not answered for a whole lease, go back to Raft's own heartbeats.
+                if followers(&metrics).any(|(replica, _)| now - last_response(replica) > self.lease) {
                     self.set_mode(state, TimerMode::Awake);
                 }
             }
-            TimerMode::Following { last, heard, timeout } if settled == Some(last) => {
+            TimerMode::Following { last, heard, timeout } if stable_end == Some(last) => {
+                // The timeout ends before the next poll, so wait for the exact moment in a task.
                 if heard + timeout < now + self.heartbeat {
                     spawn_critical("quiescence", Arc::clone(self).wake_on_timeout(heard + timeout));
                 }
             }
             _ => self.set_mode(state, TimerMode::Awake),
         }
+
         if let TimerMode::Leading { last } = state.mode {
             followers(&metrics).for_each(|(replica, member)| send(*replica, member, last));
         }
@@ -288,6 +292,6 @@ fn followers(metrics: &RaftMetrics<Types>) -> impl Iterator<Item = (&u64, &Membe
 
 /// Returns how long ago each replica answered a Raft message of this leader.
 fn heartbeat_ages(metrics: &RaftMetrics<Types>) -> BTreeMap<u64, Duration> {
-    let heard = metrics.heartbeat.iter().flatten();
-    heard.filter_map(|(replica, at)| Some((*replica, openraft::Instant::elapsed(&**at.as_ref()?)))).collect()
+    let responses = metrics.heartbeat.iter().flatten();
+    responses.filter_map(|(replica, at)| Some((*replica, openraft::Instant::elapsed(&**at.as_ref()?)))).collect()
 }

@@ -135,6 +135,7 @@ impl Group {
         let mut others = carriers;
         others.extend(self.members());
         others.remove(&self.replica);
+
         let mut ends = BTreeMap::from([(self.replica, self.required_position().map(log_id))]);
         let mut missing = Vec::new();
         for (replica, member) in others {
@@ -143,11 +144,12 @@ impl Group {
                 missing.extend((!loss_accepted).then_some(member));
                 continue;
             };
-            let (leads, end) = match decode::<(LogStatus, Option<Position>)>(&standing) {
-                Ok(((leads, _), required)) => (leads, required),
+            // Versions before 1.2.0 do not send the required position, so the end of their log stands in for it.
+            let (is_leader, end) = match decode::<(LogStatus, Option<Position>)>(&standing) {
+                Ok(((is_leader, _), required)) => (is_leader, required),
                 Err(_) => decode::<LogStatus>(&standing)?,
             };
-            if leads {
+            if is_leader {
                 return Ok(Vec::new());
             }
             ends.insert(replica, end.map(log_id));
@@ -155,13 +157,15 @@ impl Group {
         if !missing.is_empty() {
             return Ok(missing);
         }
+
+        // Witnesses have no rows, so their logs do not count. Among equal logs, the lowest replica id campaigns.
         ends.retain(|replica, _| !is_witness(*replica));
-        let greatest = ends.values().max().copied().flatten();
-        self.set_vote_floor(greatest);
-        let first = ends.iter().find(|(_, end)| **end == greatest).map(|(replica, _)| *replica);
-        if first == Some(self.replica) {
-            tracing::info!(group = %self.id, end = ?greatest, loss_accepted, "recovery election: no reachable replica \
-                has a longer log, campaigning");
+        let greatest_end = ends.values().max().copied().flatten();
+        self.set_vote_floor(greatest_end);
+        let candidate = ends.iter().find(|(_, end)| **end == greatest_end).map(|(replica, _)| *replica);
+        if candidate == Some(self.replica) {
+            tracing::info!(group = %self.id, end = ?greatest_end, loss_accepted, "recovery election: no reachable \
+                replica has a longer log, campaigning");
             self.campaign().await?;
         }
         Ok(Vec::new())
@@ -201,11 +205,12 @@ pub(crate) async fn find_rebuild_source(
     (lost, log): (u64, Option<GroupState>),
     others: &BTreeMap<u64, Member>,
 ) -> io::Result<Option<RebuildSource>> {
-    let mut had = log.as_ref().and_then(|log| log.last);
+    let mut required_end = log.as_ref().and_then(|log| log.last);
     let mut vote = log.as_ref().and_then(|log| log.vote.clone());
-    let (mut leader, mut greatest): (Option<(Option<Position>, &Member)>, Option<Vote>) = (None, None);
+    let mut leader: Option<(Option<Position>, &Member)> = None;
+    let mut newest_vote: Option<Vote> = None;
     for (replica, member) in others {
-        let Some((leads, end)) =
+        let Some((is_leader, end)) =
             call_replica::<LogStatus>(network, group, (*replica, member), RaftCall::Standing).await?
         else {
             if log.is_none() {
@@ -214,23 +219,25 @@ pub(crate) async fn find_rebuild_source(
             continue;
         };
         // A deposed leader may not know that yet, so prefer the one with the longer log.
-        if leads && leader.is_none_or(|(other, _)| other < end) {
+        if is_leader && leader.is_none_or(|(other, _)| other < end) {
             leader = Some((end, member));
         }
         if log.is_none() {
-            had = had.max(end);
-            let nobody = VoteRequest::<Types>::new(Vote::new(0, lost), None);
-            let asked = RaftCall::PreVote(encode_vote_request(&nobody));
-            let Some(layout) = call_replica(network, group, (*replica, member), asked).await? else {
+            required_end = required_end.max(end);
+            // A pre-vote for term 0 cannot succeed, but its response contains the replica's vote.
+            let request = VoteRequest::<Types>::new(Vote::new(0, lost), None);
+            let call = RaftCall::PreVote(encode_vote_request(&request));
+            let Some(layout) = call_replica(network, group, (*replica, member), call).await? else {
                 return Ok(None);
             };
-            let said = VoteResponse::<Types>::from_layout(layout)?;
-            if greatest.as_ref().is_none_or(|other| *other < said.vote) {
-                greatest = Some(said.vote);
+            let response = VoteResponse::<Types>::from_layout(layout)?;
+            if newest_vote.as_ref().is_none_or(|other| *other < response.vote) {
+                newest_vote = Some(response.vote);
             }
         }
     }
-    vote = vote.or_else(|| greatest.map(|vote| vote.encode().into()));
-    let leader = leader.filter(|(end, _)| *end >= had);
+
+    vote = vote.or_else(|| newest_vote.map(|vote| vote.encode().into()));
+    let leader = leader.filter(|(end, _)| *end >= required_end);
     Ok(leader.map(|(_, member)| RebuildSource { endpoint: member.endpoint.clone(), vote }))
 }

@@ -18,7 +18,7 @@ use crate::peers::links::{LinkFault, LinkFaults};
 /// twice that time to bring its followers up to date.
 const IGNORED_LEASES: u32 = 6;
 
-/// What a follower has observed of its leader.
+/// A follower's observations of its leader.
 #[derive(Default)]
 pub(super) struct LeaderWatch(Mutex<Option<WatchedLeader>>);
 

@@ -147,12 +147,12 @@ enum SendLimit {
 }
 
 impl WitnessGate {
-    /// Creates the limiter for log entries sent to the witness. `own` is the id of the local replica, and `patience`
-    /// sets how long it waits, as the leader, for a slow data replica.
-    pub(super) fn new(own: u64, patience: GateTimeouts) -> Self {
+    /// Creates the limiter for log entries sent to the witness. `own_replica` is the id of the local replica, and
+    /// `timeouts` sets how long it waits, as the leader, for a slow data replica.
+    pub(super) fn new(own_replica: u64, timeouts: GateTimeouts) -> Self {
         Self {
-            own_replica: own,
-            timeouts: patience,
+            own_replica,
+            timeouts,
             view_source: std::sync::OnceLock::new(),
             tracker: Mutex::new(None),
             stopped: Mutex::default(),
@@ -194,11 +194,11 @@ impl WitnessGate {
     /// Waits until the log entries up to index `last` may be sent to the witness. That is allowed once the leader has
     /// stored them, and either the healthy data replicas have them too or a quorum needs the witness.
     ///
-    /// `told` is the time at which entries were last held back. Unless a quorum needs the witness, nothing is sent for
-    /// [`CATCH_UP_INTERVAL`] after that time.
+    /// `held_back_at` is the time at which entries were last held back. Unless a quorum needs the witness, nothing is
+    /// sent for [`CATCH_UP_INTERVAL`] after that time.
     ///
     /// Returns `false` if this replica no longer leads in `term`.
-    pub(super) async fn wait_until_sendable(&self, term: u64, last: u64, told: &mut Option<Instant>) -> bool {
+    pub(super) async fn wait_until_sendable(&self, term: u64, last: u64, held_back_at: &mut Option<Instant>) -> bool {
         let started = Instant::now();
         loop {
             #[cfg(test)]
@@ -207,15 +207,15 @@ impl WitnessGate {
             {
                 return true;
             }
-            let due = told.is_none_or(|told| told.elapsed() >= CATCH_UP_INTERVAL);
-            let view = self.view_source.get().and_then(|look| look()).filter(|view| view.term == term);
-            let stored = view.as_ref().is_some_and(|view| !view.voter_lacks(self.own_replica, last));
+            let is_due = held_back_at.is_none_or(|held_back_at| held_back_at.elapsed() >= CATCH_UP_INTERVAL);
+            let view = self.view_source.get().and_then(|source| source()).filter(|view| view.term == term);
+            let is_stored = view.as_ref().is_some_and(|view| !view.voter_lacks(self.own_replica, last));
             let mut pause = POLL_INTERVAL;
             match view.map(|view| self.compute_limit(&view, Instant::now())) {
-                Some(SendLimit::Unlimited) if stored => return true,
+                Some(SendLimit::Unlimited) if is_stored => return true,
                 Some(SendLimit::Unlimited) => pause = OWN_WRITE_POLL_INTERVAL,
-                Some(SendLimit::UpTo(limit)) if due && stored && last <= limit => return true,
-                Some(SendLimit::UpTo(_)) if due => *told = Some(Instant::now()),
+                Some(SendLimit::UpTo(limit)) if is_due && is_stored && last <= limit => return true,
+                Some(SendLimit::UpTo(_)) if is_due => *held_back_at = Some(Instant::now()),
                 // The view of a new leader appears shortly after its first append.
                 None if started.elapsed() > self.timeouts.no_response => return false,
                 _ => {}
@@ -247,38 +247,41 @@ impl ProgressWatch {
     fn compute_limit(
         &mut self,
         view: &LeaderView,
-        own: u64,
+        own_replica: u64,
         stopped: &BTreeSet<u64>,
-        patience: GateTimeouts,
+        timeouts: GateTimeouts,
         now: Instant,
     ) -> SendLimit {
-        let young = now.duration_since(self.since) < patience.first_response;
+        let is_new_leader = now.duration_since(self.since) < timeouts.first_response;
         let voters: BTreeSet<u64> = view.configs.iter().flatten().copied().filter(|id| !stopped.contains(id)).collect();
         self.replicas.retain(|replica, _| voters.contains(replica));
+
         let mut limit = view.last;
-        let mut keep_up = BTreeSet::from([own]);
-        for replica in voters.into_iter().filter(|replica| *replica != own && !is_witness(*replica)) {
+        let mut keep_up = BTreeSet::from([own_replica]);
+        for replica in voters.into_iter().filter(|replica| *replica != own_replica && !is_witness(*replica)) {
             let matched = view.matched.get(&replica).copied().unwrap_or(0);
-            let heard = view.contact_ages.get(&replica).is_some_and(|ago| *ago < patience.no_response);
+            let has_responded = view.contact_ages.get(&replica).is_some_and(|ago| *ago < timeouts.no_response);
             let new = ReplicaProgress { keeps_up: false, target_index: view.last, since: now };
-            let known = self.replicas.entry(replica).or_insert(new);
-            if matched >= known.target_index {
-                (known.target_index, known.since) = (view.last, now);
+            let progress = self.replicas.entry(replica).or_insert(new);
+            if matched >= progress.target_index {
+                (progress.target_index, progress.since) = (view.last, now);
             }
+
             // A replica that has stalled must advance before commits wait for it again.
-            let advances = heard && now.duration_since(known.since) < patience.no_progress;
-            let keeps_up = advances && (known.keeps_up || matched + LAG_ENTRIES_MAX >= view.last);
-            if keeps_up && !known.keeps_up {
-                (known.target_index, known.since) = (view.last, now);
+            let advances = has_responded && now.duration_since(progress.since) < timeouts.no_progress;
+            let keeps_up = advances && (progress.keeps_up || matched + LAG_ENTRIES_MAX >= view.last);
+            if keeps_up && !progress.keeps_up {
+                (progress.target_index, progress.since) = (view.last, now);
             }
-            known.keeps_up = keeps_up;
-            if keeps_up || young {
+            progress.keeps_up = keeps_up;
+            if keeps_up || is_new_leader {
                 keep_up.insert(replica);
                 limit = limit.min(matched);
             }
         }
-        let enough = |config: &BTreeSet<u64>| config.intersection(&keep_up).count() > config.len() / 2;
-        if view.configs.iter().all(enough) { SendLimit::UpTo(limit) } else { SendLimit::Unlimited }
+
+        let has_quorum = |config: &BTreeSet<u64>| config.intersection(&keep_up).count() > config.len() / 2;
+        if view.configs.iter().all(has_quorum) { SendLimit::UpTo(limit) } else { SendLimit::Unlimited }
     }
 }
 

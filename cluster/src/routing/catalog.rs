@@ -87,10 +87,10 @@ impl Router {
                 Ok(_) => return Ok(self.context.catalog()),
                 Err(ProposeError::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
                     let request = Request::Barrier(VgroupId::MNODE);
-                    let asked = self.context.world.network.call(&leader.endpoint, request);
-                    if let Ok(Response::Index(index)) = self.await_while_leader(VgroupId::MNODE, &leader, asked).await {
-                        let left = deadline.saturating_duration_since(Instant::now());
-                        if self.context.mnode().wait_applied(index, left).await {
+                    let call = self.context.world.network.call(&leader.endpoint, request);
+                    if let Ok(Response::Index(index)) = self.await_while_leader(VgroupId::MNODE, &leader, call).await {
+                        let time_left = deadline.saturating_duration_since(Instant::now());
+                        if self.context.mnode().wait_applied(index, time_left).await {
                             return Ok(self.context.catalog());
                         }
                     }

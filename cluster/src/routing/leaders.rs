@@ -40,12 +40,12 @@ pub(super) struct LeaderCache(Mutex<BTreeMap<VgroupId, LeaderHint>>);
 
 impl Router {
     fn with_leader_hint<T>(&self, vgroup: VgroupId, work: impl FnOnce(&mut LeaderHint) -> T) -> T {
-        let mut all = self.leaders.0.lock();
-        if !all.contains_key(&vgroup) {
+        let mut hints = self.leaders.0.lock();
+        if !hints.contains_key(&vgroup) {
             let catalog = self.context.catalog();
-            all.retain(|known, _| catalog.vgroups.contains_key(known));
+            hints.retain(|id, _| catalog.vgroups.contains_key(id));
         }
-        work(all.entry(vgroup).or_default())
+        work(hints.entry(vgroup).or_default())
     }
 
     /// Chooses which of a vgroup's `dnodes` to contact, after `tried` earlier attempts.
@@ -59,31 +59,33 @@ impl Router {
         })
     }
 
-    /// Waits until a dnode other than `asked` confirms that it leads the vgroup. The caller can then give up on its
-    /// request to `asked`. Confirmations from before this call do not count.
+    /// Waits until a dnode other than `recipient` confirms that it leads the vgroup. The caller can then give up on its
+    /// request to `recipient`. Confirmations from before this call do not count.
     ///
     /// This dnode has no replica of the vgroup, so it must poll the other dnodes to learn of a new leader.
-    pub(super) async fn wait_for_other_leader(&self, vgroup: VgroupId, asked: &Member) {
-        let begun = Instant::now();
+    pub(super) async fn wait_for_other_leader(&self, vgroup: VgroupId, recipient: &Member) {
+        let started_at = Instant::now();
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let mut questions = FuturesUnordered::new();
+
+        let mut probes = FuturesUnordered::new();
         loop {
-            let (proved, due) = self.with_leader_hint(vgroup, |known| {
-                let due = known.probed_at.is_none_or(|round| round.elapsed() >= PROBE_INTERVAL);
-                known.probed_at = if due { Some(Instant::now()) } else { known.probed_at };
-                (known.confirmed, due)
+            let (confirmed, is_due) = self.with_leader_hint(vgroup, |hint| {
+                let is_due = hint.probed_at.is_none_or(|round| round.elapsed() >= PROBE_INTERVAL);
+                hint.probed_at = if is_due { Some(Instant::now()) } else { hint.probed_at };
+                (hint.confirmed, is_due)
             });
-            if proved.is_some_and(|(dnode, at)| dnode != asked.dnode && at >= begun) {
+            if confirmed.is_some_and(|(dnode, at)| dnode != recipient.dnode && at >= started_at) {
                 return;
             }
-            if due {
+
+            if is_due {
                 let others =
-                    self.context.replica_hosts(vgroup).into_values().filter(|other| other.dnode != asked.dnode);
-                questions.extend(others.map(|other| self.probe_leader(vgroup, other)));
+                    self.context.replica_hosts(vgroup).into_values().filter(|other| other.dnode != recipient.dnode);
+                probes.extend(others.map(|other| self.probe_leader(vgroup, other)));
             }
             tokio::select! {
                 biased;
-                Some(()) = questions.next() => {}
+                Some(()) = probes.next() => {}
                 () = tokio::time::sleep(LEADER_CHECK_INTERVAL) => {}
             }
         }
@@ -91,12 +93,12 @@ impl Router {
 
     /// Asks `member` to confirm that it leads a vgroup, and caches a positive result.
     async fn probe_leader(&self, vgroup: VgroupId, member: Member) {
-        let asked = Instant::now();
+        let probed_at = Instant::now();
         if let Ok(Response::Index(_)) =
             self.context.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await
         {
-            self.with_leader_hint(vgroup, |known| {
-                (known.last_tried, known.confirmed) = (Some(member.dnode), Some((member.dnode, asked)))
+            self.with_leader_hint(vgroup, |hint| {
+                (hint.last_tried, hint.confirmed) = (Some(member.dnode), Some((member.dnode, probed_at)))
             });
         }
     }
@@ -136,7 +138,7 @@ impl Router {
             return true;
         }
         let Some(member) = self.leader_of(vgroup, 0) else { return false };
-        let asked = self.context.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await;
-        matches!(asked, Ok(Response::Index(_) | Response::NotLeader(Some(_))))
+        let response = self.context.world.network.call(&member.endpoint, Request::Barrier(vgroup)).await;
+        matches!(response, Ok(Response::Index(_) | Response::NotLeader(Some(_))))
     }
 }

@@ -73,8 +73,9 @@ impl Router {
         match self.context.mnode.read_barrier().await {
             Ok(index) => Some(index),
             Err(ProposeError::NotLeader(Some(leader))) if leader.dnode != self.context.dnode() => {
-                let asked = self.context.world.network.call(&leader.endpoint, Request::Barrier(VgroupId::MNODE)).await;
-                if let Ok(Response::Index(index)) = asked { Some(index) } else { None }
+                let response =
+                    self.context.world.network.call(&leader.endpoint, Request::Barrier(VgroupId::MNODE)).await;
+                if let Ok(Response::Index(index)) = response { Some(index) } else { None }
             }
             Err(_) => None,
         }

@@ -75,28 +75,29 @@ impl Router {
     /// unsynced entries.
     pub(crate) async fn find_unreachable(&self, dnodes: &[Member], group: VgroupId) -> (Vec<Member>, bool) {
         let others: Vec<&Member> = dnodes.iter().filter(|peer| peer.dnode != self.context.dnode()).collect();
-        let asked = others.iter().map(|peer| {
+        let probes = others.iter().map(|peer| {
             let answer = self.context.world.network.call(&peer.endpoint, Request::Status);
             tokio::time::timeout(PROBE_TIMEOUT, answer)
         });
-        let mut in_doubt = self.vnodes.replica(group).is_some_and(|own| own.group.role() == "unsynced");
+
+        let mut is_in_doubt = self.vnodes.replica(group).is_some_and(|replica| replica.group.role() == "unsynced");
         let mut absent = Vec::new();
-        for (peer, answer) in others.iter().zip(join_all(asked).await) {
+        for (peer, answer) in others.iter().zip(join_all(probes).await) {
             match answer {
-                Ok(Ok(Response::Status(said))) => {
-                    in_doubt |= said.vnodes.iter().any(|of| of.vgroup == group && of.role == "unsynced");
+                Ok(Ok(Response::Status(status))) => {
+                    is_in_doubt |= status.vnodes.iter().any(|vnode| vnode.vgroup == group && vnode.role == "unsynced");
                 }
                 Ok(Ok(_)) => {}
                 _ => absent.push((*peer).clone()),
             }
         }
-        (absent, in_doubt)
+        (absent, is_in_doubt)
     }
 
     /// Fails if a vgroup is no longer in the catalog, because it will then never have a leader.
     pub(crate) fn check_vgroup_exists(&self, vgroup: VgroupId) -> Result<()> {
-        let there = vgroup == VgroupId::MNODE || self.context.catalog().vgroups.contains_key(&vgroup);
-        if there { Ok(()) } else { Err(vgroup_gone_error(vgroup)) }
+        let exists = vgroup == VgroupId::MNODE || self.context.catalog().vgroups.contains_key(&vgroup);
+        if exists { Ok(()) } else { Err(vgroup_gone_error(vgroup)) }
     }
 
     /// Returns the 57P03 error for a group without a leader. Probes its replicas, so that the message can name the
@@ -106,24 +107,31 @@ impl Router {
             let error = error!(CannotConnectNow, "vgroup {} is not open on this dnode", group.0);
             return error.with_detail(fault.reason).with_hint(fault.hint);
         }
+
         let dnodes = match group {
             VgroupId::MNODE => self.context.mnode().voting_members(),
             _ => self.context.replica_hosts(group).into_values().collect(),
         };
-        let what = if group == VgroupId::MNODE { "the mnode group".to_owned() } else { format!("vgroup {}", group.0) };
-        let list = |dnodes: &[Member]| dnodes.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
-        let (absent, in_doubt) = self.find_unreachable(&dnodes, group).await;
+        let group_name =
+            if group == VgroupId::MNODE { "the mnode group".to_owned() } else { format!("vgroup {}", group.0) };
+        let format_dnodes = |dnodes: &[Member]| dnodes.iter().map(Member::to_string).collect::<Vec<_>>().join(", ");
+        let (absent, is_in_doubt) = self.find_unreachable(&dnodes, group).await;
+
         let verb = if absent.len() == 1 { "is" } else { "are" };
-        let why = match absent.is_empty() {
+        let cause = match absent.is_empty() {
             true => String::new(),
-            false => format!(": {} {verb} unreachable", list(&absent)),
+            false => format!(": {} {verb} unreachable", format_dnodes(&absent)),
         };
-        let error = match in_doubt && !absent.is_empty() {
-            true => error!(CannotConnectNow, "{what} is waiting for all its replicas after a power failure{why}"),
-            false => error!(CannotConnectNow, "{what} has no leader right now{why}"),
+        let error = match is_in_doubt && !absent.is_empty() {
+            true => {
+                error!(CannotConnectNow, "{group_name} is waiting for all its replicas after a power failure{cause}")
+            }
+            false => error!(CannotConnectNow, "{group_name} has no leader right now{cause}"),
         };
+
+        // A majority is normally enough to elect a leader. After a power failure, all replicas are needed.
         let hint = match group {
-            _ if !in_doubt && absent.len() * 2 < dnodes.len() => {
+            _ if !is_in_doubt && absent.len() * 2 < dnodes.len() => {
                 "Retry. If the error persists, check SHOW DNODES for offline dnodes".to_owned()
             }
             VgroupId::MNODE => {
@@ -138,7 +146,7 @@ impl Router {
                 group.0
             ),
         };
-        error.with_detail(format!("Its replicas are on {}", list(&dnodes))).with_hint(hint)
+        error.with_detail(format!("Its replicas are on {}", format_dnodes(&dnodes))).with_hint(hint)
     }
 
     /// Returns the leader of a vgroup as the local replica knows it. Otherwise guesses one of the replicas on other
@@ -160,9 +168,9 @@ impl Router {
         &self,
         vgroup: VgroupId,
         member: &Member,
-        asked: impl Future<Output = std::result::Result<T, Unreachable>>,
+        response: impl Future<Output = std::result::Result<T, Unreachable>>,
     ) -> std::result::Result<T, Unreachable> {
-        let replaced = async {
+        let leader_change = async {
             loop {
                 tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
                 let leader = match (vgroup, self.vnodes.replica(vgroup)) {
@@ -175,10 +183,11 @@ impl Router {
                 }
             }
         };
+
         tokio::select! {
             biased;
-            answer = asked => answer,
-            () = replaced => {
+            answer = response => answer,
+            () = leader_change => {
                 let why = "another dnode has become the leader".to_owned();
                 Err(Unreachable { endpoint: member.endpoint.clone(), why, sent: true })
             }
@@ -205,14 +214,15 @@ impl Router {
                 return response;
             }
             if let Some(member) = self.leader_of(vgroup, tried) {
-                let asked = self.context.world.network.call(&member.endpoint, request.clone());
-                match self.await_while_leader(vgroup, &member, asked).await {
+                let call = self.context.world.network.call(&member.endpoint, request.clone());
+                match self.await_while_leader(vgroup, &member, call).await {
                     Ok(Response::NotLeader(_)) | Err(_) => {}
                     Ok(Response::Failed(refusal)) if refusal.can_retry_elsewhere() || refusal.is_caller_removed() => {}
                     Ok(Response::Failed(refusal)) => return Err(refusal.into()),
                     Ok(response) => return Ok(response),
                 }
             }
+
             self.context.check_running()?;
             self.check_vgroup_exists(vgroup)?;
             if Instant::now() > deadline {

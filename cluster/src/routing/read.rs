@@ -42,34 +42,38 @@ impl Router {
         names: &[String],
         find: impl Fn(VgroupId, Vec<String>) -> F + Copy,
     ) -> Result<Vec<Option<Table>>> {
-        let own = find_database(&catalog, id)?;
-        let mut answer = vec![None; names.len()];
-        let mut open: BTreeMap<VgroupId, Vec<usize>> = BTreeMap::new();
+        let database = find_database(&catalog, id)?;
+
+        // The catalog knows the relations. Any other name can only be a table in the vgroup of its hash.
+        let mut tables = vec![None; names.len()];
+        let mut unresolved: BTreeMap<VgroupId, Vec<usize>> = BTreeMap::new();
         for (at, name) in names.iter().enumerate() {
             // The name of a child table may contain a dot, which then does not stand for a schema.
-            match own.relations.get(name).filter(|_| !name.contains('.')) {
-                Some(relation) => answer[at] = Some(Table::Relation(relation.clone())),
-                None => open.entry(catalog.vgroup_of(own, name).id).or_default().push(at),
+            match database.relations.get(name).filter(|_| !name.contains('.')) {
+                Some(relation) => tables[at] = Some(Table::Relation(relation.clone())),
+                None => unresolved.entry(catalog.vgroup_of(database, name).id).or_default().push(at),
             }
         }
-        let asked = open.into_iter().map(|(vgroup, places)| async move {
-            let wanted: Vec<String> = places.iter().map(|at| names[*at].clone()).collect();
-            let found = find(vgroup, wanted).await?;
-            Ok::<_, Error>((vgroup, places, found))
+
+        let lookups = unresolved.into_iter().map(|(vgroup, positions)| async move {
+            let vgroup_names: Vec<String> = positions.iter().map(|at| names[*at].clone()).collect();
+            let found = find(vgroup, vgroup_names).await?;
+            Ok::<_, Error>((vgroup, positions, found))
         });
-        for (vgroup, places, found) in try_join_all(asked).await? {
-            for (at, found) in places.into_iter().zip(found) {
+        for (vgroup, positions, found) in try_join_all(lookups).await? {
+            for (at, found) in positions.into_iter().zip(found) {
                 let Some(found) = found else { continue };
+                // The vgroup may know a relation that this dnode's catalog does not have yet.
                 if find_relation(&catalog, id, found.suid).is_none() {
                     catalog = self.sync_catalog().await?;
                 }
                 // A renamed plain table keeps its old name in the vgroup.
-                answer[at] = find_relation(&catalog, id, found.suid)
-                    .filter(|of| of.is_time_series() || of.name == names[at])
+                tables[at] = find_relation(&catalog, id, found.suid)
+                    .filter(|relation| relation.is_time_series() || relation.name == names[at])
                     .map(|parent| to_table(parent, &names[at], vgroup, found));
             }
         }
-        Ok(answer)
+        Ok(tables)
     }
 
     /// Looks up table names on the leader of a vgroup.
@@ -87,8 +91,8 @@ impl Router {
             match replica.lookup(&names).await {
                 Ok(found) => Some(Ok(Response::Found(found))),
                 Err(ReplicaError::Rejected(error)) => Some(Err(error)),
-                Err(ReplicaError::Unavailable(lost)) => {
-                    self.check_replica_can_recover(vgroup, &lost).await.err().map(Err)
+                Err(ReplicaError::Unavailable(error)) => {
+                    self.check_replica_can_recover(vgroup, &error).await.err().map(Err)
                 }
             }
         };
@@ -104,8 +108,8 @@ impl Router {
 
     /// Fails if a read that the local replica could not serve is not worth a retry, because the replica has stopped
     /// and is the vgroup's only voter.
-    async fn check_replica_can_recover(&self, vgroup: VgroupId, lost: &ProposeError) -> Result<()> {
-        if let ProposeError::Stopped(why) = lost
+    async fn check_replica_can_recover(&self, vgroup: VgroupId, error: &ProposeError) -> Result<()> {
+        if let ProposeError::Stopped(why) = error
             && self.vnodes.replica(vgroup).is_some_and(|replica| replica.group.is_sole_voter())
         {
             self.context.check_running()?;
@@ -129,12 +133,13 @@ impl Router {
                 match replica.scan(request.clone()).await {
                     Ok(stream) => return Ok(stream),
                     Err(ReplicaError::Rejected(error)) => return Err(error),
-                    Err(ReplicaError::Unavailable(lost)) => self.check_replica_can_recover(vgroup, &lost).await?,
+                    Err(ReplicaError::Unavailable(error)) => self.check_replica_can_recover(vgroup, &error).await?,
                 }
             }
+
             if let Some(member) = self.leader_of(vgroup, tried).filter(|member| member.dnode != self.context.dnode()) {
-                let asked = self.context.world.network.scan(&member.endpoint, vgroup, None, request.clone());
-                match self.await_while_leader(vgroup, &member, asked).await {
+                let remote_scan = self.context.world.network.scan(&member.endpoint, vgroup, None, request.clone());
+                match self.await_while_leader(vgroup, &member, remote_scan).await {
                     Ok(Ok(stream)) => return Ok(stream),
                     Ok(Err(error)) => {
                         let refusal = RemoteError::from(error);
@@ -145,6 +150,7 @@ impl Router {
                     Err(_) => {}
                 }
             }
+
             self.context.check_running()?;
             self.check_vgroup_exists(vgroup)?;
             if Instant::now() > deadline {

@@ -55,27 +55,30 @@ struct ReadIndexHistory {
 }
 
 impl ReadIndexHistory {
-    fn add(&mut self, asked: ClockSample, mark: ReadIndex) {
-        if self.indices.back().is_some_and(|(newest, _)| asked.monotonic < newest.monotonic) {
+    fn add(&mut self, requested_at: ClockSample, read_index: ReadIndex) {
+        if self.indices.back().is_some_and(|(newest, _)| requested_at.monotonic < newest.monotonic) {
             return;
         }
         if self.indices.len() == READ_INDEXES_MAX {
             self.indices.pop_front();
         }
-        self.indices.push_back((asked, mark.index));
-        self.replicas = mark.replicas;
+        self.indices.push_back((requested_at, read_index.index));
+        self.replicas = read_index.replicas;
     }
 
     /// Returns the lowest read index that is at most `staleness` old at `now`, if there is one.
     fn oldest_within(&self, now: ClockSample, staleness: Duration) -> Option<ReadIndex> {
-        let (_, index) = self.indices.iter().find(|(asked, _)| now.since(*asked) <= staleness)?;
+        let (_, index) = self.indices.iter().find(|(requested_at, _)| now.since(*requested_at) <= staleness)?;
         Some(ReadIndex { index: *index, replicas: self.replicas.clone() })
     }
 
     /// Returns whether the caller should start a background refresh, and if so marks it as in progress.
     fn try_start_refresh(&mut self, now: ClockSample, staleness: Duration) -> bool {
-        let old = self.indices.back().is_some_and(|(asked, _)| now.since(*asked) > REFRESH_AFTER.min(staleness / 2));
-        old && !std::mem::replace(&mut self.refreshing, true)
+        let is_old = self
+            .indices
+            .back()
+            .is_some_and(|(requested_at, _)| now.since(*requested_at) > REFRESH_AFTER.min(staleness / 2));
+        is_old && !std::mem::replace(&mut self.refreshing, true)
     }
 }
 
@@ -113,18 +116,19 @@ impl ReadIndexCache {
 
     /// Requests a read index from the leader of a vgroup, and caches it.
     async fn fetch_read_index(&self, vgroup: VgroupId) -> Result<ReadIndex> {
-        let asked = ClockSample::now(&self.context);
-        let mark = match self.router.call_leader(vgroup, &Request::Mark(vgroup), self.context.deadline()).await? {
-            Response::Mark(mark) => mark,
+        let requested_at = ClockSample::now(&self.context);
+        let read_index = match self.router.call_leader(vgroup, &Request::Mark(vgroup), self.context.deadline()).await? {
+            Response::Mark(read_index) => read_index,
             other => return Err(Error::internal(format!("unexpected response to a read index request: {other:?}"))),
         };
+
         let catalog = self.context.catalog();
-        let mut said = self.indexes.vgroups.lock();
-        if !said.contains_key(&vgroup) {
-            said.retain(|known, _| catalog.vgroups.contains_key(known));
+        let mut histories = self.indexes.vgroups.lock();
+        if !histories.contains_key(&vgroup) {
+            histories.retain(|id, _| catalog.vgroups.contains_key(id));
         }
-        said.entry(vgroup).or_default().add(asked, mark.clone());
-        Ok(mark)
+        histories.entry(vgroup).or_default().add(requested_at, read_index.clone());
+        Ok(read_index)
     }
 
     /// Returns the replicas that may serve a follower read, nearest first. Each comes with the log index that it must
@@ -138,11 +142,11 @@ impl ReadIndexCache {
         if places.is_empty() {
             return Ok(Vec::new());
         }
-        let mark = self.read_index(vgroup, staleness).await?;
-        places.retain(|place| mark.replicas.contains(&place.id));
+        let read_index = self.read_index(vgroup, staleness).await?;
+        places.retain(|place| read_index.replicas.contains(&place.id));
         Ok(places
             .into_iter()
-            .map(|place| (place, FollowerReadTarget { replica: place.id, index: mark.index }))
+            .map(|place| (place, FollowerReadTarget { replica: place.id, index: read_index.index }))
             .collect())
     }
 
@@ -152,27 +156,28 @@ impl ReadIndexCache {
     /// is fresh enough, because it covers all writes from before this read began.
     async fn read_index(self: &Arc<Self>, vgroup: VgroupId, staleness: Duration) -> Result<ReadIndex> {
         let now = ClockSample::now(&self.context);
-        let known = self.indexes.vgroups.lock().get_mut(&vgroup).and_then(|said| {
-            let mark = said.oldest_within(now, staleness)?;
-            Some((mark, said.try_start_refresh(now, staleness)))
+        let cached = self.indexes.vgroups.lock().get_mut(&vgroup).and_then(|history| {
+            let read_index = history.oldest_within(now, staleness)?;
+            Some((read_index, history.try_start_refresh(now, staleness)))
         });
-        let Some((mark, renews)) = known else { return self.fetch_read_index(vgroup).await };
-        if renews {
+        let Some((read_index, needs_refresh)) = cached else { return self.fetch_read_index(vgroup).await };
+
+        if needs_refresh {
             let cache = self.clone();
             spawn_critical("read index", async move {
                 if let Err(error) = cache.fetch_read_index(vgroup).await {
                     tracing::debug!(%vgroup, %error, "could not refresh the read index for follower reads");
                 }
-                cache.indexes.update(vgroup, |said| said.refreshing = false);
+                cache.indexes.update(vgroup, |history| history.refreshing = false);
             });
         }
-        Ok(mark)
+        Ok(read_index)
     }
 
     /// Stops sending follower reads to a replica that failed one, until the leader next reports it as caught up. This
     /// keeps other reads from waiting for it too.
     pub(crate) fn exclude_replica(&self, vgroup: VgroupId, place: Place) {
-        self.indexes.update(vgroup, |said| said.replicas.retain(|replica| *replica != place.id));
+        self.indexes.update(vgroup, |history| history.replicas.retain(|replica| *replica != place.id));
     }
 
     /// Counts a scan that was served as a follower read.
@@ -186,16 +191,16 @@ impl ReadIndexCache {
     }
 }
 
-/// Returns the candidates for a follower read: the vgroup's replica on dnode `own` first, then those in the same zone.
-/// Returns none if the vgroup has only one vnode, which is then the leader.
-fn nearby_replicas(catalog: &Catalog, vgroup: VgroupId, own: DnodeId) -> Vec<Place> {
-    let several = catalog.vgroups.get(&vgroup).filter(|vgroup| vgroup.vnodes().count() > 1);
-    let Some(vgroup) = several.filter(|_| catalog.level >= feature_level::FOLLOWER_READS) else { return Vec::new() };
-    let zone = catalog.work.zones.get(&own);
+/// Returns the candidates for a follower read: the vgroup's replica on dnode `local_dnode` first, then those in the
+/// same zone. Returns none if the vgroup has only one vnode, which is then the leader.
+fn nearby_replicas(catalog: &Catalog, vgroup: VgroupId, local_dnode: DnodeId) -> Vec<Place> {
+    let replicated = catalog.vgroups.get(&vgroup).filter(|vgroup| vgroup.vnodes().count() > 1);
+    let Some(vgroup) = replicated.filter(|_| catalog.level >= feature_level::FOLLOWER_READS) else { return Vec::new() };
+    let zone = catalog.work.zones.get(&local_dnode);
     let is_near =
-        |place: &&Place| place.dnode == own || (zone.is_some() && catalog.work.zones.get(&place.dnode) == zone);
+        |place: &&Place| place.dnode == local_dnode || (zone.is_some() && catalog.work.zones.get(&place.dnode) == zone);
     let mut places: Vec<Place> = vgroup.vnodes().filter(is_near).copied().collect();
-    places.sort_by_key(|place| place.dnode != own);
+    places.sort_by_key(|place| place.dnode != local_dnode);
     places
 }
 
@@ -206,12 +211,15 @@ mod tests {
     #[test]
     fn read_index_ages_by_the_faster_clock() {
         let begin = Instant::now();
-        let at = |even, wall: i64| ClockSample { monotonic: begin + Duration::from_secs(even), wall_ms: wall * 1000 };
-        let mut said = ReadIndexHistory::default();
+        let at = |monotonic, wall: i64| ClockSample {
+            monotonic: begin + Duration::from_secs(monotonic),
+            wall_ms: wall * 1000,
+        };
+        let mut history = ReadIndexHistory::default();
         for (second, index) in [(0, 10), (3, 13), (2, 99)] {
-            said.add(at(second, second as i64), ReadIndex { index, replicas: vec![index] });
+            history.add(at(second, second as i64), ReadIndex { index, replicas: vec![index] });
         }
-        let index = |now| said.oldest_within(now, Duration::from_secs(5)).map(|mark| (mark.index, mark.replicas));
+        let index = |now| history.oldest_within(now, Duration::from_secs(5)).map(|mark| (mark.index, mark.replicas));
         assert_eq!(index(at(5, 5)), Some((10, vec![13])), "the oldest index with the newest list of replicas");
         assert_eq!(index(at(6, 6)), Some((13, vec![13])));
         assert_eq!(index(at(9, 9)), None);

@@ -20,12 +20,12 @@ pub(super) fn split_by_vgroup(catalog: &Catalog, batch: WriteBatch) -> Result<BT
     let Some(database) = catalog.database_by_id(batch.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", batch.database);
     };
-    let ends = database.vgroups.iter().map(|id| (catalog.vgroups[id].hash_end, *id)).collect();
-    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
+    let hash_ends = database.vgroups.iter().map(|id| (catalog.vgroups[id].hash_end, *id)).collect();
+    let mut router = ShardRouter { database, hash_ends, steps: BTreeMap::new(), fence: None };
     for change in batch.changes {
-        shares.add(change)?;
+        router.add(change)?;
     }
-    Ok(shares.steps)
+    Ok(router.steps)
 }
 
 /// Splits an entry batch that was meant for the vgroup `old` among the vgroups that now cover its hash range.
@@ -37,14 +37,14 @@ pub(super) fn reroute_batch(
     let Some(database) = catalog.database_by_id(part.database) else {
         fail!(InvalidCatalogName, "database {} does not exist", part.database);
     };
-    let own = |of: &&Vgroup| old.hash_begin <= of.hash_begin && of.hash_end <= old.hash_end;
-    let now = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(own);
-    let ends = now.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
-    let mut shares = ShardRouter { database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
+    let is_in_old_range = |vgroup: &&Vgroup| old.hash_begin <= vgroup.hash_begin && vgroup.hash_end <= old.hash_end;
+    let successors = database.vgroups.iter().map(|id| &catalog.vgroups[id]).filter(is_in_old_range);
+    let hash_ends = successors.map(|vgroup| (vgroup.hash_end, vgroup.id)).collect();
+    let mut router = ShardRouter { database, hash_ends, steps: BTreeMap::new(), fence: None };
     for change in batch_to_changes(part)? {
-        shares.add(change)?;
+        router.add(change)?;
     }
-    Ok(shares.steps)
+    Ok(router.steps)
 }
 
 /// Converts an entry batch back into changes, which can be routed again.
@@ -179,6 +179,7 @@ struct ShardRouter<'a> {
 
 impl ShardRouter<'_> {
     fn add(&mut self, mut change: Change) -> Result<()> {
+        // The rows of a sharded table belong to several series, which must be known before they can be routed.
         if let Some(table) = self.database.relations.get_by_suid(change.suid())
             && let Some(mut divider) = ShardDivider::new(table)
         {
@@ -187,6 +188,7 @@ impl ShardRouter<'_> {
             }
             divider.divide(&mut change);
         }
+
         match change {
             Change::Rows(rows) => self.route_rows(rows)?,
             Change::Watch(operation) => self.route_watch(operation),
@@ -202,12 +204,12 @@ impl ShardRouter<'_> {
                 self.push(vgroup, Operation::SetTags { suid, name, values }, Vec::new());
             }
             Change::DeleteRange { suid, tables, range } => {
-                let all = Operation::DeleteRange { suid, sids: None, range, counted: 0 };
+                let delete = Operation::DeleteRange { suid, sids: None, range, counted: 0 };
                 match tables {
-                    Tables::All => self.broadcast(&all),
+                    Tables::All => self.broadcast(&delete),
                     Tables::Named(names) => {
                         for (vgroup, names) in self.group_by_vgroup(names) {
-                            self.push(vgroup, all.clone(), names.into_iter().map(Name::from).collect());
+                            self.push(vgroup, delete.clone(), names.into_iter().map(Name::from).collect());
                         }
                     }
                 }
@@ -253,11 +255,11 @@ impl ShardRouter<'_> {
     }
 
     fn group_by_vgroup(&self, names: Vec<String>) -> BTreeMap<VgroupId, Vec<String>> {
-        let mut cut: BTreeMap<VgroupId, Vec<String>> = BTreeMap::new();
+        let mut by_vgroup: BTreeMap<VgroupId, Vec<String>> = BTreeMap::new();
         for name in names {
-            cut.entry(self.vgroup_of(&name)).or_default().push(name);
+            by_vgroup.entry(self.vgroup_of(&name)).or_default().push(name);
         }
-        cut
+        by_vgroup
     }
 
     /// Checks that a table called `name` may be created in a vgroup for the relation `suid`. Fails if the catalog has a
@@ -268,7 +270,9 @@ impl ShardRouter<'_> {
             || relations.get_by_series(name).is_some()
             || self.database.views.contains_key(name);
         if is_taken
-            && relations.get_by_suid(suid).is_none_or(|own| own.kind == RelationKind::Super || own.series() != name)
+            && relations
+                .get_by_suid(suid)
+                .is_none_or(|relation| relation.kind == RelationKind::Super || relation.series() != name)
         {
             fail!(DuplicateTable, "relation \"{name}\" already exists");
         }
@@ -284,57 +288,63 @@ impl ShardRouter<'_> {
 
     fn route_creates(&mut self, suid: Suid, tables: Vec<NewTable>, if_not_exists: bool) -> Result<()> {
         let if_not_exists = if_not_exists || self.is_single_series(suid);
-        let mut cut: BTreeMap<VgroupId, Vec<TableCreation>> = BTreeMap::new();
+        let mut by_vgroup: BTreeMap<VgroupId, Vec<TableCreation>> = BTreeMap::new();
         for NewTable { name, tags } in tables {
             self.check_name_available(suid, &name)?;
-            cut.entry(self.vgroup_of(&name)).or_default().push(TableCreation { name: name.into(), uid: 0, tags });
+            by_vgroup.entry(self.vgroup_of(&name)).or_default().push(TableCreation { name: name.into(), uid: 0, tags });
         }
-        for (vgroup, tables) in cut {
+        for (vgroup, tables) in by_vgroup {
             self.push(vgroup, Operation::CreateTables { suid, tables, if_not_exists }, Vec::new());
         }
         Ok(())
     }
 
+    /// Validates a batch of rows, and adds each row to the steps of its table's vgroup.
     fn route_rows(&mut self, rows: RowBatch) -> Result<()> {
         if rows.rows() == 0 && rows.tables.iter().all(|table| table.create.is_none()) {
             return Ok(());
         }
-        let covered =
+        let has_all_tables =
             if rows.ordinals.is_empty() { rows.tables.len() == 1 } else { rows.ordinals.len() == rows.rows() };
-        if !covered {
+        if !has_all_tables {
             return Err(model::Error::internal("a row batch does not specify a table for every row"));
         }
         self.check_second_keys(&rows)?;
-        let single = self.is_single_series(rows.suid);
+
+        let is_single_series = self.is_single_series(rows.suid);
         let mut vgroups = Vec::with_capacity(rows.tables.len());
         for table in &rows.tables {
-            if single || table.create.is_some() {
+            if is_single_series || table.create.is_some() {
                 self.check_name_available(rows.suid, &table.name)?;
             }
             vgroups.push(self.vgroup_of(&table.name));
         }
+
         let first = vgroups[0];
         if vgroups.iter().all(|vgroup| *vgroup == first) {
-            self.push_rows(first, rows, None, single);
+            self.push_rows(first, rows, None, is_single_series);
             return Ok(());
         }
         for (vgroup, part, picked) in partition_rows(rows, &vgroups)? {
-            self.push_rows(vgroup, part, Some(picked), single);
+            self.push_rows(vgroup, part, Some(picked), is_single_series);
         }
         Ok(())
     }
 
-    fn push_rows(&mut self, vgroup: VgroupId, rows: RowBatch, picked: Option<Vec<u32>>, single: bool) {
+    /// Adds a write to the steps of `vgroup`. `picked` selects its rows from the column arrays, and the leader fills
+    /// in the ids of its tables.
+    fn push_rows(&mut self, vgroup: VgroupId, rows: RowBatch, picked: Option<Vec<u32>>, is_single_series: bool) {
         let mut targets = Vec::with_capacity(rows.tables.len());
         let mut names = Vec::with_capacity(rows.tables.len());
         for TableRef { name, create } in rows.tables {
-            let create = create.or_else(|| single.then(Vec::new));
+            let create = create.or_else(|| is_single_series.then(Vec::new));
             targets.push(match create {
                 Some(tags) => Target::Create(TableCreation { name: name.clone(), uid: 0, tags }.into()),
                 None => Target::Existing { uid: 0, sid: Sid(0) },
             });
             names.push(name);
         }
+
         let chunk = Chunk {
             suid: rows.suid,
             version: rows.version,
@@ -358,8 +368,9 @@ impl ShardRouter<'_> {
         if ordinals.len() != keys.len() {
             return Err(model::Error::internal("a delete does not specify a table for every row"));
         }
+
         type DeletedRows = (Vec<Sid>, Vec<i64>, Vec<SecondKey>);
-        let mut cut: BTreeMap<VgroupId, DeletedRows> = BTreeMap::new();
+        let mut by_vgroup: BTreeMap<VgroupId, DeletedRows> = BTreeMap::new();
         let mut second_keys = second_keys.into_iter();
         // After a split, `names` also has tables outside the hash range, to which no row refers.
         let mut vgroups = vec![None; names.len()];
@@ -368,12 +379,13 @@ impl ShardRouter<'_> {
             let vgroup = names.get(at).map(|name| *vgroups[at].get_or_insert_with(|| self.vgroup_of(name)));
             let vgroup =
                 vgroup.ok_or_else(|| model::Error::internal("a delete has a table index that is out of range"))?;
-            let (sids, own, own_second_keys) = cut.entry(vgroup).or_default();
+            let (sids, vgroup_keys, vgroup_second_keys) = by_vgroup.entry(vgroup).or_default();
             sids.push(Sid(*ordinal));
-            own.push(*key);
-            own_second_keys.extend(second_keys.next());
+            vgroup_keys.push(*key);
+            vgroup_second_keys.extend(second_keys.next());
         }
-        for (vgroup, (sids, keys, second_keys)) in cut {
+
+        for (vgroup, (sids, keys, second_keys)) in by_vgroup {
             self.push(
                 vgroup,
                 Operation::DeleteKeys { suid, sids, keys, second_keys, counted: 0 },
@@ -407,37 +419,42 @@ impl ShardRouter<'_> {
 /// All batches share the original column arrays. Each batch is therefore returned with the indexes of its own rows in
 /// those arrays.
 fn partition_rows(rows: RowBatch, vgroups: &[VgroupId]) -> Result<Vec<(VgroupId, RowBatch, Vec<u32>)>> {
-    let count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
-    let mut all = vgroups.to_vec();
-    all.sort_unstable();
-    all.dedup();
+    let row_count = u32::try_from(rows.rows()).map_err(|_| model::Error::internal("a batch has 2^32 or more rows"))?;
+    let mut distinct_vgroups = vgroups.to_vec();
+    distinct_vgroups.sort_unstable();
+    distinct_vgroups.dedup();
+
     // Assign each table to the batch of its vgroup, and give it an index there.
-    let mut tables: Vec<Vec<TableRef>> = all.iter().map(|_| Vec::with_capacity(rows.tables.len())).collect();
+    let mut tables: Vec<Vec<TableRef>> =
+        distinct_vgroups.iter().map(|_| Vec::with_capacity(rows.tables.len())).collect();
     let mut place_of = Vec::with_capacity(rows.tables.len());
-    let RowBatch { suid, version, tables: named, ordinals, keys, columns } = rows;
-    for (table, vgroup) in named.into_iter().zip(vgroups) {
-        let part = all.partition_point(|id| id < vgroup);
+    let RowBatch { suid, version, tables: all_tables, ordinals, keys, columns } = rows;
+    for (table, vgroup) in all_tables.into_iter().zip(vgroups) {
+        let part = distinct_vgroups.partition_point(|id| id < vgroup);
         place_of.push((part, tables[part].len() as u32));
         tables[part].push(table);
     }
-    let room = |_: &VgroupId| Vec::<u32>::with_capacity(count as usize);
-    let mut picked: Vec<Vec<u32>> = all.iter().map(room).collect();
-    let mut renamed: Vec<Vec<u32>> = all.iter().map(room).collect();
-    for row in 0..count {
+
+    // Distribute the rows in the same way, each with the new index of its table.
+    let new_row_list = |_: &VgroupId| Vec::<u32>::with_capacity(row_count as usize);
+    let mut picked: Vec<Vec<u32>> = distinct_vgroups.iter().map(new_row_list).collect();
+    let mut new_ordinals: Vec<Vec<u32>> = distinct_vgroups.iter().map(new_row_list).collect();
+    for row in 0..row_count {
         let (part, number) = place_of[ordinals.get(row as usize).map_or(0, |table| *table as usize)];
         picked[part].push(row);
-        renamed[part].push(number);
+        new_ordinals[part].push(number);
     }
-    let parts = all.into_iter().zip(tables).zip(picked.into_iter().zip(renamed));
-    let batch = |((vgroup, tables), (picked, renamed)): ((_, Vec<_>), (Vec<u32>, Vec<u32>))| {
-        let ordinals = if tables.len() == 1 { Vec::new() } else { renamed };
+
+    let parts = distinct_vgroups.into_iter().zip(tables).zip(picked.into_iter().zip(new_ordinals));
+    let to_batch = |((vgroup, tables), (picked, new_ordinals)): ((_, Vec<_>), (Vec<u32>, Vec<u32>))| {
+        let ordinals = if tables.len() == 1 { Vec::new() } else { new_ordinals };
         let keys = match &keys {
             Keys::Given(keys) => Keys::Given(picked.iter().map(|row| keys[*row as usize]).collect()),
             Keys::Assigned(_) => Keys::Assigned(picked.len()),
         };
         (vgroup, RowBatch { suid, version, tables, ordinals, keys, columns: columns.clone() }, picked)
     };
-    Ok(parts.map(batch).collect())
+    Ok(parts.map(to_batch).collect())
 }
 
 #[cfg(test)]
@@ -473,21 +490,21 @@ mod tests {
             views: BTreeMap::new(),
             vgroups: Vec::new(),
         };
-        let mut shares = ShardRouter { database: &database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
+        let mut router = ShardRouter { database: &database, hash_ends: ends, steps: BTreeMap::new(), fence: None };
         for (vgroup, rows, picked) in partition_rows(batch, &vgroups).expect("covered") {
-            shares.push_rows(vgroup, rows, Some(picked), false);
+            router.push_rows(vgroup, rows, Some(picked), false);
         }
-        let mut all = Vec::new();
-        for (vgroup, steps) in shares.steps {
+        let mut all_rows = Vec::new();
+        for (vgroup, steps) in router.steps {
             let here = rows(&split_into_entries(steps.clone(), 1 << 20));
             assert_eq!(rows(&split_into_entries(steps.clone(), 700)), here, "split into entries");
             let part =
                 EntryBatch { stamp: Stamp::default(), database: model::DatabaseId(3), epoch: 4, steps, lease: None };
             assert_eq!(rows(&[EntryBatch::decode(&part.encode()).expect("decodes").steps]), here, "after encoding");
             assert!(here.iter().all(|(name, ..)| vgroups[name[1..].parse::<usize>().expect("t…")] == vgroup));
-            all.extend(here);
+            all_rows.extend(here);
         }
-        all.sort_by_key(|(_, key, _)| *key);
-        assert_eq!(all, rows(&[vec![whole]]));
+        all_rows.sort_by_key(|(_, key, _)| *key);
+        assert_eq!(all_rows, rows(&[vec![whole]]));
     }
 }

@@ -110,22 +110,28 @@ impl Router {
     pub(crate) async fn execute_guarded_write(&self, batch: WriteBatch, guards: &[WriteGuard]) -> Result<Outcome> {
         // Wait for a split before reserving memory. A write that waits while it holds a reservation blocks other
         // writes.
-        let begun = Instant::now();
-        while self.splitting.lock().values().any(|of| *of == batch.database) && begun.elapsed() < SPLIT_TIMEOUT {
+        let started_at = Instant::now();
+        while self.splitting.lock().values().any(|database| *database == batch.database)
+            && started_at.elapsed() < SPLIT_TIMEOUT
+        {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+
         let catalog = self.context.catalog();
         let database = batch.database;
         super::sharding::check_widened_columns(&catalog, &batch)?;
         let mut shares = split_by_vgroup(&catalog, batch)?;
-        if let Some(split) = guards.iter().find(|guard| !catalog.vgroups.contains_key(&guard.vgroup)) {
-            return Err(locks_lost(split.vgroup));
+        if let Some(stale_guard) = guards.iter().find(|guard| !catalog.vgroups.contains_key(&guard.vgroup)) {
+            return Err(locks_lost(stale_guard.vgroup));
         }
+
+        // The other vgroups are written only if all guarded ones succeed. Of several guarded ones, some may refuse
+        // after others have applied their rows, so keep a copy from which to report the refused part.
         let guarded: BTreeMap<_, _> = guards.iter().filter_map(|guard| shares.remove_entry(&guard.vgroup)).collect();
         if guarded.is_empty() {
             return self.write_shares(&catalog, database, shares, &[]).await;
         }
-        let copy = (guarded.len() > 1).then(|| guarded.clone().into_iter().chain(shares.clone()).collect());
+        let all_shares = (guarded.len() > 1).then(|| guarded.clone().into_iter().chain(shares.clone()).collect());
         let mut outcome = self.write_shares(&catalog, database, guarded, guards).await?;
         if let (Ok(_), Some(vgroup)) = (outcome.total(), shares.keys().next().copied()) {
             match self.write_shares(&catalog, database, shares, &[]).await {
@@ -133,8 +139,9 @@ impl Router {
                 Err(error) => outcome.shards.push(ShardOutcome { vgroup, result: Err(error) }),
             }
         }
+
         if outcome.shards.iter().any(|shard| shard.result.is_ok()) {
-            outcome.refused = copy.and_then(|shares| find_refused_part(&catalog, shares, &outcome));
+            outcome.refused = all_shares.and_then(|shares| find_refused_part(&catalog, shares, &outcome));
             for error in outcome.shards.iter_mut().filter_map(|shard| shard.result.as_mut().err()) {
                 *error = error.clone().after_partial_write();
             }
@@ -150,36 +157,41 @@ impl Router {
         shares: BTreeMap<VgroupId, Vec<BatchStep>>,
         guards: &[WriteGuard],
     ) -> Result<Outcome> {
-        let (here, there): (Vec<_>, Vec<_>) = shares.into_iter().partition(|(vgroup, _)| self.is_leader(*vgroup));
-        here.iter().try_for_each(|(_, steps)| self.storage.check_disk_space(steps))?;
-        let bytes =
+        let (local_shares, remote_shares): (Vec<_>, Vec<_>) =
+            shares.into_iter().partition(|(vgroup, _)| self.is_leader(*vgroup));
+        local_shares.iter().try_for_each(|(_, steps)| self.storage.check_disk_space(steps))?;
+
+        // Rows for a remote leader fill that dnode's memtables, so here they count only as bytes in flight.
+        let total_bytes =
             |shares: &[(VgroupId, Vec<BatchStep>)]| shares.iter().map(|(_, steps)| estimate_bytes(steps)).sum::<u64>();
-        let passage = match bytes(&there) {
+        let inflight_permit = match total_bytes(&remote_shares) {
             0 => None,
             bytes => self.storage.reserve_inflight(bytes).await,
         };
-        let room = match bytes(&here) {
+        let memtable_reservation = match total_bytes(&local_shares) {
             0 => None,
             bytes => Some(self.storage.reserve_memtable(bytes, self.context.deadline()).await?),
         };
+
         // Release each reservation as soon as its own shard batches are done. A write must not hold memtable space here
         // while it waits for space on another dnode.
-        let here = async {
-            let shares = self.write_shard_batches(catalog, database, here, guards).await;
-            drop(room);
-            shares
+        let local_writes = async {
+            let outcomes = self.write_shard_batches(catalog, database, local_shares, guards).await;
+            drop(memtable_reservation);
+            outcomes
         };
-        let there = async {
-            let shares = self.write_shard_batches(catalog, database, there, guards).await;
-            drop(passage);
-            shares
+        let remote_writes = async {
+            let outcomes = self.write_shard_batches(catalog, database, remote_shares, guards).await;
+            drop(inflight_permit);
+            outcomes
         };
-        let (mut shares, others) = futures::future::join(here, there).await;
-        shares.extend(others);
-        shares.sort_by_key(|share| share.vgroup);
-        Ok(Outcome { shards: shares, refused: None })
+        let (mut outcomes, remote_outcomes) = futures::future::join(local_writes, remote_writes).await;
+        outcomes.extend(remote_outcomes);
+        outcomes.sort_by_key(|outcome| outcome.vgroup);
+        Ok(Outcome { shards: outcomes, refused: None })
     }
 
+    /// Writes each vgroup's shard batch concurrently, under the lease of its guard if it has one.
     async fn write_shard_batches(
         &self,
         catalog: &Catalog,
@@ -189,12 +201,14 @@ impl Router {
     ) -> Vec<ShardOutcome> {
         let writes = shares.into_iter().map(|(vgroup, steps)| async move {
             let lease = guards.iter().find(|guard| guard.vgroup == vgroup).map(|guard| guard.lease);
+            // A large commit takes several log entries, and a snapshot must not see only some of them.
             let is_plain = |step: &BatchStep| {
                 matches!(&step.operation, model::command::Operation::Write(rows)
                     if matches!(rows.keys, model::write::Keys::Assigned(_)))
             };
             let is_large_commit = (lease.is_some() || steps.iter().any(is_plain))
                 && estimate_bytes(&steps) > ENTRY_BATCH_BYTES_MAX as u64;
+
             let write = self.write_shard_batch(catalog, database, vgroup, steps, lease);
             let result =
                 if is_large_commit { Box::pin(self.exclude_snapshots(vgroup, write)).await } else { write.await };
@@ -203,6 +217,7 @@ impl Router {
         join_all(writes).await
     }
 
+    /// Writes one vgroup's shard batch as one or more log entries. If one of them fails, the others may be applied.
     async fn write_shard_batch(
         &self,
         catalog: &Catalog,
@@ -211,54 +226,59 @@ impl Router {
         steps: Vec<BatchStep>,
         lease: Option<LeaseId>,
     ) -> Result<Effect> {
-        let Some(own) = catalog.vgroups.get(&vgroup) else { return Err(vgroup_gone_error(vgroup)) };
-        let part = |steps| EntryBatch {
+        let Some(placement) = catalog.vgroups.get(&vgroup) else { return Err(vgroup_gone_error(vgroup)) };
+        let to_entry_batch = |steps| EntryBatch {
             stamp: self.next_stamp(),
             database,
-            epoch: own.epoch,
+            epoch: placement.epoch,
             steps: add_layouts(catalog, steps),
             lease,
         };
-        let parts: Vec<EntryBatch> = split_into_entries(steps, ENTRY_BATCH_BYTES_MAX).into_iter().map(part).collect();
-        let of = parts.len();
-        let mut total = Effect::default();
+        let parts: Vec<EntryBatch> =
+            split_into_entries(steps, ENTRY_BATCH_BYTES_MAX).into_iter().map(to_entry_batch).collect();
+        let part_count = parts.len();
+
         // Propose all entry batches in order before awaiting the first response. One that fails is retried on its own.
-        let mut proposed = Vec::with_capacity(of);
+        let mut proposed = Vec::with_capacity(part_count);
         for part in parts {
-            let first = self.propose_locally(vgroup, &part).await;
-            proposed.push((part, first));
+            let first_attempt = self.propose_locally(vgroup, &part).await;
+            proposed.push((part, first_attempt));
         }
+
         let mut proposed = proposed.into_iter();
-        let mut done = 0;
+        let mut total = Effect::default();
+        let mut applied_parts = 0;
         let mut error = loop {
-            let Some((part, first)) = proposed.next() else { return Ok(total) };
-            match self.write_with_retry(own, part, first).await {
+            let Some((part, first_attempt)) = proposed.next() else { return Ok(total) };
+            match self.write_with_retry(placement, part, first_attempt).await {
                 Ok(effect) => total += effect,
-                Err(error) if of == 1 => return Err(error),
+                Err(error) if part_count == 1 => return Err(error),
                 Err(error) => break error,
             }
-            done += 1;
+            applied_parts += 1;
         };
 
         // The later entries may be in the log already, so the count must include them.
         let deadline = self.context.deadline();
-        for proposal in proposed.filter_map(|(_, first)| first) {
+        for proposal in proposed.filter_map(|(_, first_attempt)| first_attempt) {
             let attempt = await_proposal(proposal, deadline).await;
             attempt.record();
             match attempt {
                 Attempt::Applied(ApplyOutcome::Done(effect)) => {
                     total += effect;
-                    done += 1;
+                    applied_parts += 1;
                 }
                 Attempt::Unknown(why) => error = outcome_unknown(vgroup, &why),
                 Attempt::Applied(_) | Attempt::Rejected(_) | Attempt::NoLeader => {}
             }
         }
+
         let message = format!(
-            "The write was larger than one log entry: {done} of {of} parts were applied ({} rows) before this error",
+            "The write was larger than one log entry: {applied_parts} of {part_count} parts were applied ({} rows) \
+             before this error",
             total.written
         );
-        Err(if done > 0 { error.after_partial_write() } else { error }.add_detail(&message))
+        Err(if applied_parts > 0 { error.after_partial_write() } else { error }.add_detail(&message))
     }
 
     /// Returns the unique id of a new write, by which retries are recognized: this process's writer id and its next
@@ -280,11 +300,16 @@ impl Router {
         Some(LocalProposal { result, _change: change })
     }
 
-    /// Retries an entry batch until its outcome is known or the deadline passes. `first` is an attempt that was already
-    /// proposed.
-    async fn write_with_retry(&self, own: &Vgroup, part: EntryBatch, first: Option<LocalProposal>) -> Result<Effect> {
+    /// Retries an entry batch until its outcome is known or the deadline passes. `first_attempt` is an attempt that was
+    /// already proposed.
+    async fn write_with_retry(
+        &self,
+        placement: &Vgroup,
+        part: EntryBatch,
+        first_attempt: Option<LocalProposal>,
+    ) -> Result<Effect> {
         let mut limits = WriteLimits { deadline: self.context.deadline(), expirations: 0, last_expiry: None };
-        let result = self.retry_write(own, part, first, &mut limits).await;
+        let result = self.retry_write(placement, part, first_attempt, &mut limits).await;
         // After an error the client may write the same rows again, and a lost attempt must not overtake that.
         if let (Err(_), Some(expiry)) = (&result, limits.last_expiry) {
             self.context.sleep_unless_stopping(expiry.saturating_duration_since(Instant::now())).await;
@@ -292,34 +317,39 @@ impl Router {
         result
     }
 
+    /// Runs the attempts of [`Self::write_with_retry`]. A retry repeats the writer id and sequence number, so the
+    /// vgroup applies the batch at most once.
     async fn retry_write(
         &self,
-        own: &Vgroup,
+        placement: &Vgroup,
         mut part: EntryBatch,
-        first: Option<LocalProposal>,
+        first_attempt: Option<LocalProposal>,
         limits: &mut WriteLimits,
     ) -> Result<Effect> {
-        let vgroup = own.id;
-        let mut first = Some(first);
+        let vgroup = placement.id;
+        let mut first_attempt = Some(first_attempt);
+        // Once an attempt may have been applied, a later failure no longer proves that the write had no effect.
         let mut doubt: Option<String> = None;
-        let mut stale = 0;
+        let mut stale_retries = 0;
+
         for tried in 0.. {
-            let attempt = match first.take().flatten() {
+            let attempt = match first_attempt.take().flatten() {
                 Some(proposed) => await_proposal(proposed, limits.deadline).await,
                 None => self.attempt_write(vgroup, &part, tried, limits).await,
             };
             attempt.record();
+
             match attempt {
                 Attempt::Applied(ApplyOutcome::Done(effect)) => return Ok(effect),
-                Attempt::Applied(ApplyOutcome::Rejected(Rejection::Stale)) if stale < STALE_RETRIES_MAX => {
+                Attempt::Applied(ApplyOutcome::Rejected(Rejection::Stale)) if stale_retries < STALE_RETRIES_MAX => {
                     // The rejection is final for this sequence number, so the retry needs a new one.
-                    stale += 1;
+                    stale_retries += 1;
                     part.stamp = self.next_stamp();
                     doubt = None;
                     continue;
                 }
                 Attempt::Applied(ApplyOutcome::Rejected(Rejection::WrongVgroup)) => {
-                    return self.reroute_after_split(own, part).await;
+                    return self.reroute_after_split(placement, part).await;
                 }
                 Attempt::Applied(ApplyOutcome::Rejected(rejection)) => return Err(rejection_error(vgroup, rejection)),
                 // A leader refuses a guard only if no earlier attempt was applied.
@@ -330,10 +360,16 @@ impl Router {
                 Attempt::Unknown(why) => doubt = Some(why),
                 Attempt::NoLeader => {}
             }
+
+            // A split may have replaced the vgroup. A batch without steps comes from `resolve_after_split`, and only
+            // asks for an earlier outcome.
             if self.check_vgroup_exists(vgroup).is_err() {
                 return match doubt {
-                    None if !part.steps.is_empty() => self.reroute_after_split(own, part).await,
-                    why => self.resolve_after_split(own, part, why.as_deref().unwrap_or("The vgroup was split")).await,
+                    None if !part.steps.is_empty() => self.reroute_after_split(placement, part).await,
+                    why => {
+                        self.resolve_after_split(placement, part, why.as_deref().unwrap_or("The vgroup was split"))
+                            .await
+                    }
                 };
             }
             if Instant::now() > limits.deadline || self.context.check_running().is_err() {
@@ -341,6 +377,7 @@ impl Router {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+
         match doubt {
             Some(why) => Err(outcome_unknown(vgroup, &why)),
             None => {
@@ -356,15 +393,15 @@ impl Router {
         let waiting = SplitWaitGuard::new(self, old);
         let catalog = self.wait_for_split(old.id, part.epoch).await?;
         drop(waiting);
+
+        // The new vgroups do not know the old one's lease.
         if part.lease.is_some() {
             return Err(locks_lost(old.id));
         }
+
         let shares = reroute_batch(&catalog, old, &part)?.into_iter().collect();
-        Outcome {
-            shards: Box::pin(self.write_shard_batches(&catalog, part.database, shares, &[])).await,
-            refused: None,
-        }
-        .total()
+        let shards = Box::pin(self.write_shard_batches(&catalog, part.database, shares, &[])).await;
+        Outcome { shards, refused: None }.total()
     }
 
     /// Waits until a vgroup's split has finished or was aborted, and returns the catalog that shows it. `epoch` is the
@@ -373,7 +410,7 @@ impl Router {
         let deadline = Instant::now() + SPLIT_TIMEOUT;
         loop {
             let catalog = self.context.catalog();
-            if catalog.vgroups.get(&vgroup).is_none_or(|now| now.epoch > epoch) {
+            if catalog.vgroups.get(&vgroup).is_none_or(|current| current.epoch > epoch) {
                 return Ok(catalog);
             }
             self.context.check_running()?;
@@ -389,10 +426,15 @@ impl Router {
     /// vgroups, which inherit the record of applied writes, and resends the write only if it was not applied.
     async fn resolve_after_split(&self, old: &Vgroup, part: EntryBatch, why: &str) -> Result<Effect> {
         let catalog = self.context.catalog();
-        let heir = catalog.vgroups.values().find(|of| of.database == old.database && of.hash_begin == old.hash_begin);
+        let heir = catalog
+            .vgroups
+            .values()
+            .find(|vgroup| vgroup.database == old.database && vgroup.hash_begin == old.hash_begin);
         let Some(heir) = heir else { return Err(outcome_unknown(old.id, why)) };
-        let nothing = EntryBatch { epoch: heir.epoch, steps: Vec::new(), lease: None, ..part.clone() };
-        match Box::pin(self.write_with_retry(heir, nothing, None)).await? {
+
+        // The empty batch has the same stamp, so the heir answers with the recorded outcome if there is one.
+        let empty_batch = EntryBatch { epoch: heir.epoch, steps: Vec::new(), lease: None, ..part.clone() };
+        match Box::pin(self.write_with_retry(heir, empty_batch, None)).await? {
             // The new vgroup has no record of the batch, so it was never applied.
             effect if effect == Effect::default() => self.reroute_after_split(old, part).await,
             effect => Ok(effect),
@@ -416,9 +458,9 @@ impl Router {
 
         // A leader of an earlier version reports no clock, and gets writes that do not expire.
         let share = part.encode();
-        let transfer = Duration::from_secs(share.len() as u64) / SLOW_LINK_BYTES;
+        let transfer_time = Duration::from_secs(share.len() as u64) / SLOW_LINK_BYTES;
         let lifetime =
-            (Duration::from_millis(self.context.settings.leader_wait_ms) + transfer) * (1 << limits.expirations);
+            (Duration::from_millis(self.context.settings.leader_wait_ms) + transfer_time) * (1 << limits.expirations);
         let expiry = self.context.process_clocks.predict(&member.endpoint, lifetime);
         let expires_at = expiry.map(|_| Instant::now() + lifetime);
         let request = match (expiry, part.lease) {
@@ -428,8 +470,8 @@ impl Router {
         };
 
         let _change = PendingChange::begin();
-        let asked = self.context.world.network.call(&member.endpoint, request);
-        match self.await_while_leader(vgroup, &member, asked).await {
+        let call = self.context.world.network.call(&member.endpoint, request);
+        match self.await_while_leader(vgroup, &member, call).await {
             Ok(Response::Written(WriteOutcome::Applied(applied))) => Attempt::Applied(applied),
             Ok(Response::Written(WriteOutcome::Refused(refusal))) => Attempt::Rejected(refusal.into()),
             Ok(Response::Written(WriteOutcome::Unknown(why))) => Attempt::Unknown(why),
@@ -506,6 +548,7 @@ fn find_refused_part(
             Err(_) => return None,
         }
     }
+
     let mut refused = RefusedPart::default();
     for (vgroup, steps) in shares {
         // A step without names would be sent to all vgroups again.

@@ -123,21 +123,21 @@ impl EntryBatch {
 /// becomes one log entry.
 pub(crate) fn split_into_entries(steps: Vec<BatchStep>, bytes_max: usize) -> Vec<Vec<BatchStep>> {
     let mut parts = Vec::new();
-    let mut open = Vec::new();
-    let mut open_bytes = 0;
+    let mut current_part = Vec::new();
+    let mut current_bytes = 0;
     let fence = steps.first().filter(|step| step.is_fence()).cloned();
     for step in steps.into_iter().flat_map(|step| split_step(step, bytes_max)) {
         let bytes = step_bytes(&step);
-        if !open.is_empty() && open_bytes + bytes > bytes_max {
-            parts.push(std::mem::take(&mut open));
-            open.extend(fence.clone());
-            open_bytes = 0;
+        if !current_part.is_empty() && current_bytes + bytes > bytes_max {
+            parts.push(std::mem::take(&mut current_part));
+            current_part.extend(fence.clone());
+            current_bytes = 0;
         }
-        open_bytes += bytes;
-        open.push(step);
+        current_bytes += bytes;
+        current_part.push(step);
     }
-    if !open.is_empty() {
-        parts.push(open);
+    if !current_part.is_empty() {
+        parts.push(current_part);
     }
     parts
 }
@@ -164,8 +164,9 @@ fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
         }
         Operation::DeleteKeys { suid, mut sids, mut keys, mut second_keys, counted } if keys.len() > 1 => {
             let middle = keys.len() / 2;
-            let late = (sids.split_off(middle), keys.split_off(middle), second_keys.split_off(second_keys.len() / 2));
-            [(sids, keys, second_keys), late]
+            let second_half =
+                (sids.split_off(middle), keys.split_off(middle), second_keys.split_off(second_keys.len() / 2));
+            [(sids, keys, second_keys), second_half]
                 .map(|(sids, keys, second_keys)| {
                     BatchStep::new(Operation::DeleteKeys { suid, sids, keys, second_keys, counted }, names.clone())
                 })
@@ -179,35 +180,38 @@ fn split_step(step: BatchStep, bytes_max: usize) -> Vec<BatchStep> {
 /// Returns a write of `rows` consecutive rows of `chunk`, starting at row index `from`. It lists only the tables that
 /// those rows belong to.
 fn slice_rows(chunk: &Chunk, names: &[Name], picked: Option<&[u32]>, from: usize, rows: usize) -> BatchStep {
-    let mut used = BTreeMap::new();
+    // Renumber the tables in the order of their first rows. A write to a single table has no ordinals.
+    let mut new_ordinals = BTreeMap::new();
     let mut ordinals = Vec::new();
     if chunk.ordinals.is_empty() {
-        used.insert(0, 0);
+        new_ordinals.insert(0, 0);
     } else {
         for ordinal in &chunk.ordinals[from..from + rows] {
-            let next = used.len() as u32;
-            ordinals.push(*used.entry(*ordinal).or_insert(next));
+            let next = new_ordinals.len() as u32;
+            ordinals.push(*new_ordinals.entry(*ordinal).or_insert(next));
         }
     }
-    let mut order: Vec<(u32, u32)> = used.into_iter().map(|(old, new)| (new, old)).collect();
+    let mut order: Vec<(u32, u32)> = new_ordinals.into_iter().map(|(old, new)| (new, old)).collect();
     order.sort_unstable();
     if order.len() == 1 {
         ordinals.clear();
     }
+
     let targets = order.iter().map(|(_, old)| chunk.targets[*old as usize].clone()).collect();
     let names = order.iter().map(|(_, old)| names[*old as usize].clone()).collect();
     let keys = match &chunk.keys {
         Keys::Given(keys) => Keys::Given(keys[from..from + rows].to_vec()),
         Keys::Assigned(_) => Keys::Assigned(rows),
     };
-    let column = |column: &WriteColumn| WriteColumn {
+    let slice_column = |column: &WriteColumn| WriteColumn {
         id: column.id,
         data_type: column.data_type,
         values: column.values.slice(from, rows),
         absent: column.absent.as_ref().map(|absent| absent.slice(from, rows)),
     };
     // With a row selection, only the selection is sliced and the columns stay whole.
-    let columns = if picked.is_some() { chunk.columns.clone() } else { chunk.columns.iter().map(column).collect() };
+    let columns =
+        if picked.is_some() { chunk.columns.clone() } else { chunk.columns.iter().map(slice_column).collect() };
     let chunk = Chunk { suid: chunk.suid, version: chunk.version, targets, ordinals, keys, columns };
     BatchStep {
         operation: Operation::Write(chunk),
@@ -256,14 +260,14 @@ fn array_bytes(array: &ArrayRef, picked: Option<&[u32]>) -> usize {
     let Some(rows) = picked else {
         return array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size());
     };
-    let text = match array.data_type() {
+    let variable_bytes = match array.data_type() {
         Arrow::Utf8 => rows.iter().map(|row| array.as_string::<i32>().value_length(*row as usize) as usize).sum(),
         Arrow::Binary => rows.iter().map(|row| array.as_binary::<i32>().value_length(*row as usize) as usize).sum(),
         _ => 0,
     };
     // Types without a fixed byte width count as four bytes, which is the size of a text offset.
-    let each = array.data_type().primitive_width().unwrap_or(4);
-    text + rows.len() * each + rows.len() / 8
+    let fixed_bytes = array.data_type().primitive_width().unwrap_or(4);
+    variable_bytes + rows.len() * fixed_bytes + rows.len() / 8
 }
 
 #[cfg(test)]

@@ -53,11 +53,11 @@ impl PendingDeletes {
     /// Registers an UPDATE that the leader is starting to prepare in Raft `term`. Concurrent deletes are remembered
     /// until the returned guard is dropped. `applied` returns the timestamp of the last applied log entry.
     pub(crate) fn register_update(&self, term: u64, applied: impl FnOnce() -> u64) -> UpdateGuard<'_> {
-        let mut known = self.0.lock();
-        let seen = applied();
-        known.prune(seen);
-        *known.active_updates.entry(seen).or_default() += 1;
-        UpdateGuard { pending: self, term, applied_hlc: seen }
+        let mut queue = self.0.lock();
+        let applied_hlc = applied();
+        queue.prune(applied_hlc);
+        *queue.active_updates.entry(applied_hlc).or_default() += 1;
+        UpdateGuard { pending: self, term, applied_hlc }
     }
 
     /// Records a delete that is about to be proposed. Ignores other operations.
@@ -72,9 +72,9 @@ impl PendingDeletes {
             Operation::DeleteRange { suid, range, .. } => (*suid, DeletedRows::Range(*range)),
             _ => return,
         };
-        let mut known = self.0.lock();
-        known.prune(applied);
-        known.deletes.push_back(PendingDelete { term, hlc, suid, rows });
+        let mut queue = self.0.lock();
+        queue.prune(applied);
+        queue.deletes.push_back(PendingDelete { term, hlc, suid, rows });
     }
 }
 
@@ -82,8 +82,8 @@ impl DeleteQueue {
     /// Forgets the deletes that no UPDATE can miss any more. Those are the deletes that were applied before the oldest
     /// running UPDATE began, or all applied deletes if no UPDATE is running.
     fn prune(&mut self, applied: u64) {
-        let seen = self.active_updates.first_key_value().map_or(applied, |(seen, _)| applied.min(*seen));
-        while self.deletes.front().is_some_and(|delete| delete.hlc <= seen) {
+        let oldest_start = self.active_updates.first_key_value().map_or(applied, |(start, _)| applied.min(*start));
+        while self.deletes.front().is_some_and(|delete| delete.hlc <= oldest_start) {
             self.deletes.pop_front();
         }
     }
@@ -98,10 +98,10 @@ impl UpdateGuard<'_> {
     /// Returns a flag for each of `rows` that is set if the row was deleted since the UPDATE started. Returns `None` if
     /// no row was deleted. Deletes from older Raft terms are ignored: they are either applied by now or never will be.
     pub(crate) fn deleted_mask(&self, suid: Suid, rows: &[i64]) -> Option<Vec<bool>> {
-        let known = self.pending.0.lock();
-        let newer =
+        let queue = self.pending.0.lock();
+        let is_newer =
             |delete: &&PendingDelete| delete.hlc > self.applied_hlc && delete.term == self.term && delete.suid == suid;
-        let deletes: Vec<&PendingDelete> = known.deletes.iter().filter(newer).collect();
+        let deletes: Vec<&PendingDelete> = queue.deletes.iter().filter(is_newer).collect();
         let is_deleted = |row: &i64| {
             deletes.iter().any(|delete| match &delete.rows {
                 DeletedRows::Ids(ids) => ids.binary_search(row).is_ok(),
@@ -115,11 +115,11 @@ impl UpdateGuard<'_> {
 
 impl Drop for UpdateGuard<'_> {
     fn drop(&mut self) {
-        let mut known = self.pending.0.lock();
-        if let Some(count) = known.active_updates.get_mut(&self.applied_hlc) {
+        let mut queue = self.pending.0.lock();
+        if let Some(count) = queue.active_updates.get_mut(&self.applied_hlc) {
             *count -= 1;
             if *count == 0 {
-                known.active_updates.remove(&self.applied_hlc);
+                queue.active_updates.remove(&self.applied_hlc);
             }
         }
     }

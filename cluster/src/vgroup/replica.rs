@@ -107,8 +107,8 @@ impl Replica {
         let start_ms = clock.now_ms();
         group.record_role_change(start_ms);
         let start_index = group.last_position().map_or(0, |last| last.index);
-        let order = Mutex::new(Hlc::default());
-        let removals = PendingDeletes::default();
+        let hlc = Mutex::new(Hlc::default());
+        let pending_deletes = PendingDeletes::default();
         let ready_term = AtomicU64::new(0);
         let epoch = AtomicU64::new(0);
         let splitting = parking_lot::Mutex::default();
@@ -119,8 +119,8 @@ impl Replica {
             start_index,
             clock,
             uids,
-            hlc: order,
-            pending_deletes: removals,
+            hlc,
+            pending_deletes,
             snapshot_gate: Arc::default(),
             locks: parking_lot::Mutex::default(),
             ready_term,
@@ -150,16 +150,18 @@ impl Replica {
     /// Waits until all writes acknowledged before the call are applied here. A sole voter needs no read barrier,
     /// because it applies every write before acknowledging it.
     pub(crate) async fn read_barrier(&self) -> Result<(), ReplicaError> {
-        let current = if self.group.is_sole_voter() {
+        let barrier = if self.group.is_sole_voter() {
             self.wait_term_ready().await.map(drop)
         } else {
             self.group.read_barrier().await.map(drop)
         };
-        current.map_err(ReplicaError::Unavailable)?;
+        barrier.map_err(ReplicaError::Unavailable)?;
+
         // A split has closed the vgroup for reads. Either its two halves replace it, or a catalog change that aborts
         // the split is about to arrive.
-        let left = self.shard.vnode().is_ok_and(|vnode| vnode.epoch() >= self.epoch.load(Ordering::Acquire) + EPOCHS);
-        if left { Err(ReplicaError::Unavailable(ProposeError::NotLeader(None))) } else { Ok(()) }
+        let is_closed =
+            self.shard.vnode().is_ok_and(|vnode| vnode.epoch() >= self.epoch.load(Ordering::Acquire) + EPOCHS);
+        if is_closed { Err(ReplicaError::Unavailable(ProposeError::NotLeader(None))) } else { Ok(()) }
     }
 
     /// Returns the locks of the current term, if this replica is the leader and has granted any.
@@ -183,11 +185,13 @@ impl Replica {
         if let Some(table) = self.current_locks().filter(|table| table.term == term) {
             return Ok(table);
         }
+
         // A restarted leader may resume its term, so the barrier does not cover the entries from before the restart.
         let last = self.group.last_position().map_or(0, |last| last.index);
         if !self.group.wait_applied(last.min(self.start_index), LOG_APPLY_TIMEOUT).await {
             return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
         }
+
         let mut locks = self.locks.lock();
         locks.take_if(|table| table.term < term);
         Ok(Arc::clone(locks.get_or_insert_with(|| LockTable::new(term))))
@@ -218,7 +222,7 @@ impl Replica {
     pub(crate) fn split_wait_time(&self, transaction: u64) -> Duration {
         let mut splitting = self.splitting.lock();
         match *splitting {
-            Some((of, since)) if of == transaction => since.elapsed(),
+            Some((blocking_transaction, since)) if blocking_transaction == transaction => since.elapsed(),
             _ => {
                 *splitting = Some((transaction, Instant::now()));
                 Duration::ZERO
@@ -229,8 +233,8 @@ impl Replica {
     /// Appends a log entry that advances the vgroup to `epoch`, as a step of a split. From then on, the vgroup rejects
     /// writes that were routed under an older epoch.
     pub(crate) async fn begin_epoch(&self, vgroup: &Vgroup, epoch: u64, deadline: Instant) -> io::Result<()> {
-        let said = self.propose_internal(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
-        said.map(drop).map_err(io::Error::other)
+        let outcome = self.propose_internal(vgroup.database, epoch, &[], self.clock.now_ms(), deadline).await;
+        outcome.map(drop).map_err(io::Error::other)
     }
 
     /// Enforces KEEP by deleting the time buckets that lie entirely before the timestamp `floor`. If `only` is set,
@@ -245,12 +249,13 @@ impl Replica {
         floor: i64,
         deadline: Instant,
     ) -> Result<(), model::Error> {
-        let lost = |lost: ProposeError| self.leader_change_error(&lost);
+        let to_client_error = |error: ProposeError| self.leader_change_error(&error);
         match self.wait_term_ready().await {
             Ok(_) => {}
             Err(ProposeError::NotLeader(Some(_))) => return Ok(()),
-            Err(other) => return Err(lost(other)),
+            Err(other) => return Err(to_client_error(other)),
         }
+
         let mut deletes = self.shard.vnode().map_err(halt_to_error)?.retention_deletes(floor);
         deletes.retain(|delete| {
             only.is_none_or(|only| matches!(delete, Operation::DeleteRange { suid, .. } if *suid == only))
@@ -258,10 +263,14 @@ impl Replica {
         if deletes.is_empty() {
             return Ok(());
         }
+
         tracing::info!(vgroup = %self.id(), floor, relations = deletes.len(), "deleting data older than KEEP");
         let items: Vec<Item<'_>> = deletes.iter().map(Item::Other).collect();
         let epoch = self.epoch.load(Ordering::Acquire);
-        self.propose_internal(database, epoch, &items, self.clock.now_ms(), deadline).await.map(drop).map_err(lost)
+        self.propose_internal(database, epoch, &items, self.clock.now_ms(), deadline)
+            .await
+            .map(drop)
+            .map_err(to_client_error)
     }
 
     /// Returns the child tables that have expired. Returns none unless this replica is the leader.
@@ -294,40 +303,43 @@ impl Replica {
             // A table could be recreated, or get rows or a longer TTL, so no other entry may be proposed between the
             // final check and the drop.
             let mut hlc = self.hlc.lock().await;
-            let mut say = |operations: &[Operation]| {
+            let mut propose_and_wait = |operations: &[Operation]| {
                 let (writer, seq) = next_seq();
                 let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), origin: 0, writer, seq };
                 let items: Vec<Item<'_>> = operations.iter().map(Item::Other).collect();
                 let bytes = encode_items(stamp, database, self.epoch.load(Ordering::Acquire), &items);
                 async move { self.group.await_proposal(self.group.propose(bytes).await?, deadline).await }
             };
-            say(&[]).await.map_err(|lost| self.leader_change_error(&lost))?;
+
+            // Once this empty entry is applied, so are all earlier ones, and the check sees their changes.
+            propose_and_wait(&[]).await.map_err(|error| self.leader_change_error(&error))?;
             let vnode = self.shard.vnode().map_err(halt_to_error)?;
             let expiry = expiry.clone();
             let names = names.to_vec();
             let tables = run_blocking(move || vnode.confirm_expired_tables(&expiry, &names)).await;
             let tables = tables.map_err(model::Error::internal)?.map_err(halt_to_error)?.into_iter();
             let drops: Vec<_> = tables.map(|(suid, name)| Operation::DropTables { suid, names: vec![name] }).collect();
+
             if self.group.leading_term() != Some(term) {
                 break;
             }
             tracing::info!(vgroup = %self.id(), tables = drops.len(), "dropping expired child tables");
-            say(&drops).await.map_err(|lost| self.leader_change_error(&lost))?;
+            propose_and_wait(&drops).await.map_err(|error| self.leader_change_error(&error))?;
         }
         Ok(())
     }
 
     /// Returns the error that a client receives when this replica has lost the leadership.
-    pub(crate) fn leader_change_error(&self, lost: &ProposeError) -> model::Error {
+    pub(crate) fn leader_change_error(&self, error: &ProposeError) -> model::Error {
         model::error!(CannotConnectNow, "the leader of vgroup {} is changing", self.id().0)
-            .with_detail(lost.to_string())
+            .with_detail(error.to_string())
     }
 
     /// Proposes an entry that records how far a consumer, such as the WAL archive, has read the log. All replicas then
     /// know which entries to retain. The entry is timestamped without the wall clock, so that a wrong clock cannot
     /// advance the vgroup's timestamps.
-    pub(crate) async fn propose_reader_ack(&self, heard: ReaderAck, deadline: Instant) -> Result<(), ProposeError> {
-        self.propose_internal(DatabaseId::default(), 0, &[Item::Other(&Operation::ReaderAck(heard))], 0, deadline)
+    pub(crate) async fn propose_reader_ack(&self, ack: ReaderAck, deadline: Instant) -> Result<(), ProposeError> {
+        self.propose_internal(DatabaseId::default(), 0, &[Item::Other(&Operation::ReaderAck(ack))], 0, deadline)
             .await
             .map(drop)
     }
@@ -344,8 +356,8 @@ impl Replica {
         deadline: Instant,
     ) -> model::Result<()> {
         let time_ms = self.clock.now_ms().min((latest >> COUNTER_BITS) as i64);
-        let said = self.propose_internal(vgroup.database, vgroup.epoch, items, time_ms, deadline).await;
-        match into_applied(said.map_err(|lost| self.leader_change_error(&lost))?.1)? {
+        let outcome = self.propose_internal(vgroup.database, vgroup.epoch, items, time_ms, deadline).await;
+        match into_applied(outcome.map_err(|error| self.leader_change_error(&error))?.1)? {
             ApplyOutcome::Done(_) => Ok(()),
             ApplyOutcome::Rejected(Rejection::OtherRelation(name)) => Err(model::error!(
                 DuplicateTable,
@@ -369,7 +381,7 @@ impl Replica {
         let operation = Operation::Cold(operation);
         let proposed =
             self.propose_internal(vgroup.database, vgroup.epoch, &[Item::Other(&operation)], 0, deadline).await;
-        match into_applied(proposed.map_err(|lost| self.leader_change_error(&lost))?.1)? {
+        match into_applied(proposed.map_err(|error| self.leader_change_error(&error))?.1)? {
             ApplyOutcome::Done(_) => Ok(()),
             ApplyOutcome::Rejected(_) => {
                 Err(model::error!(CannotConnectNow, "vgroup {} was split or has changed its leader", vgroup.id.0))
@@ -424,8 +436,8 @@ impl Replica {
     }
 
     fn halt_reason(&self) -> Option<Halt> {
-        let sound = self.shard.vnode().and_then(|vnode| vnode.check_running());
-        sound.err().filter(|halt| !matches!(halt, Halt::Closed))
+        let health = self.shard.vnode().and_then(|vnode| vnode.check_running());
+        health.err().filter(|halt| !matches!(halt, Halt::Closed))
     }
 
     /// Returns the timestamp of the last entry, if there is one. After a crash, that entry may be in the log but not
@@ -458,42 +470,55 @@ impl Replica {
             Some(lease) => Box::pin(self.pin_locks(lease, part.stamp, term)).await?,
             None => None,
         };
+
+        // An UPDATE registers before it reads, so that the deletes that it does not see in the vnode are remembered.
         let vnode = self.shard.vnode().map_err(ReplicaError::from)?;
-        let updates = resolve::updates_rows(&vnode, part);
-        let deletes = resolve::deletes_rows(part);
-        let reader = updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
-        let mut resolved = self.resolve(&vnode, part, updates || deletes, rules.keep_floors).await?;
+        let has_updates = resolve::updates_rows(&vnode, part);
+        let has_deletes = resolve::deletes_rows(part);
+        let update_guard = has_updates.then(|| self.pending_deletes.register_update(term, || self.shard.hlc()));
+        let mut resolved = self.resolve(&vnode, part, has_updates || has_deletes, rules.keep_floors).await?;
+
+        // The lock is held until the entry is proposed, so that timestamps are in log order. The write may have expired
+        // while it waited for the lock.
         let mut hlc = self.hlc.lock().await;
         if rules.expiry.is_some_and(|expiry| Instant::now() >= expiry) {
             return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
         }
         let stamp = Stamp { hlc: hlc.next(self.clock.now_ms(), self.shard.hlc()), ..part.stamp };
-        if let Some(reader) = &reader {
-            if self.group.leading_term() != Some(reader.term()) {
+
+        // An UPDATE must not recreate rows that were deleted meanwhile. Only the deletes of its own term are known.
+        if let Some(update_guard) = &update_guard {
+            if self.group.leading_term() != Some(update_guard.term()) {
                 return Err(ReplicaError::Unavailable(ProposeError::NotLeader(None)));
             }
-            resolved.iter_mut().zip(&part.steps).for_each(|(one, step)| one.omit_deleted(step, reader));
+            resolved.iter_mut().zip(&part.steps).for_each(|(resolved, step)| resolved.omit_deleted(step, update_guard));
         }
-        let items: Vec<Item<'_>> = resolved.iter().zip(&part.steps).map(|(one, step)| one.item(step)).collect();
+
+        let items: Vec<Item<'_>> =
+            resolved.iter().zip(&part.steps).map(|(resolved, step)| resolved.item(step)).collect();
         let bytes = encode_items(stamp, part.database, part.epoch, &items);
-        let mut most = storage::wal::RECORD_PAYLOAD_BYTES_MAX;
-        if bytes.len() > most - REPLICATION_RESERVE_BYTES && vnode.pairing().is_some() {
-            most -= REPLICATION_RESERVE_BYTES;
+        let mut bytes_max = storage::wal::RECORD_PAYLOAD_BYTES_MAX;
+        if bytes.len() > bytes_max - REPLICATION_RESERVE_BYTES && vnode.pairing().is_some() {
+            bytes_max -= REPLICATION_RESERVE_BYTES;
         }
-        if bytes.len() > most {
+        if bytes.len() > bytes_max {
             return Err(ReplicaError::Rejected(model::error!(
                 StatementTooComplex,
-                "row or definition is too large: its log entry has {} bytes, the maximum is {most}",
+                "row or definition is too large: its log entry has {} bytes, the maximum is {bytes_max}",
                 bytes.len()
             )));
         }
+
         if let Some((limits, catalog)) = rules.limits {
             let proposal = Proposal { vgroup: self.id(), term, hlc: stamp.hlc, items: &items };
             limits.admit(&catalog, &vnode, &proposal).map_err(ReplicaError::Rejected)?;
         }
-        for delete in resolved.iter().filter_map(|one| one.as_plain_delete(&vnode)) {
+
+        // Concurrent UPDATEs cannot see these deletes in the vnode until the entry is applied.
+        for delete in resolved.iter().filter_map(|resolved| resolved.as_plain_delete(&vnode)) {
             self.pending_deletes.add(term, stamp.hlc, delete, self.shard.hlc());
         }
+
         // A quiescent leader may wait for its lease, and must not block a snapshot installation meanwhile.
         drop(vnode);
         let proposed = match pin {
@@ -503,16 +528,16 @@ impl Replica {
         proposed.map_err(ReplicaError::Unavailable)
     }
 
-    /// Translates the table names of a write to ids. Set `reads` if that also needs rows from disk, as for an UPDATE or
-    /// DELETE. Unless a few cached blocks suffice, the work then runs on a blocking thread.
+    /// Translates the table names of a write to ids. Set `reads_rows` if that also needs rows from disk, as for an
+    /// UPDATE or DELETE. Unless a few cached blocks suffice, the work then runs on a blocking thread.
     async fn resolve(
         &self,
         vnode: &Arc<Vnode>,
         part: &EntryBatch,
-        reads: bool,
+        reads_rows: bool,
         keep_floors: BTreeMap<Suid, i64>,
     ) -> Result<Vec<ResolvedStep>, ReplicaError> {
-        if !reads {
+        if !reads_rows {
             return resolve::resolve(vnode, part, &self.uids, &keep_floors).map_err(ReplicaError::Rejected);
         }
         if resolve::reads_few_rows(part)
@@ -520,6 +545,7 @@ impl Replica {
         {
             return Ok(resolved);
         }
+
         let vnode = Arc::clone(vnode);
         let part = part.clone();
         let uids = self.uids.clone();
@@ -577,15 +603,15 @@ impl Replica {
     /// Flushes all applied data to disk.
     pub(crate) async fn flush(&self) -> Result<(), model::Error> {
         let vnode = self.shard.vnode().map_err(halt_to_error)?;
-        let done = run_blocking(move || vnode.flush().map(drop));
-        done.await.map_err(model::Error::internal)?.map_err(halt_to_error)
+        let task = run_blocking(move || vnode.flush().map(drop));
+        task.await.map_err(model::Error::internal)?.map_err(halt_to_error)
     }
 
     /// Runs COMPACT on the vnode. Other tasks can observe and cancel it through `compaction`.
     pub(crate) async fn compact(&self, compaction: Arc<Compaction>) -> Result<(), model::Error> {
         let vnode = self.shard.vnode().map_err(halt_to_error)?;
-        let done = run_blocking(move || vnode.compact_with_progress(&compaction));
-        done.await.map_err(model::Error::internal)?.map_err(halt_to_error)
+        let task = run_blocking(move || vnode.compact_with_progress(&compaction));
+        task.await.map_err(model::Error::internal)?.map_err(halt_to_error)
     }
 
     /// Stops the replica and closes its vnode.

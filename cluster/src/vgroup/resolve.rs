@@ -29,9 +29,9 @@ fn is_update(vnode: &Vnode, chunk: &Chunk) -> bool {
 /// Returns whether a write contains row deletes. The leader must then read stored rows before proposing it, to count
 /// those that are deleted.
 pub(crate) fn deletes_rows(part: &EntryBatch) -> bool {
-    let deletes =
+    let is_delete =
         |step: &BatchStep| matches!(step.operation, Operation::DeleteRange { .. } | Operation::DeleteKeys { .. });
-    part.steps.iter().any(deletes)
+    part.steps.iter().any(is_delete)
 }
 
 /// One operation of a write after the leader has translated its table names to ids.
@@ -71,33 +71,37 @@ impl ResolvedStep {
     }
 
     /// Removes the rows from an UPDATE that were deleted while it was being prepared, so that it does not recreate
-    /// them. `reader` tracks those deletes.
-    pub(crate) fn omit_deleted(&mut self, step: &BatchStep, reader: &UpdateGuard<'_>) {
-        let left = match (&*self, &step.operation) {
+    /// them. `update_guard` tracks those deletes.
+    pub(crate) fn omit_deleted(&mut self, step: &BatchStep, update_guard: &UpdateGuard<'_>) {
+        let survivors = match (&*self, &step.operation) {
             (Self::SurvivingRows(chunk, picked), _) => {
-                deleted_mask(chunk, reader).map(|gone| surviving_rows(chunk, Some(picked), &gone))
+                deleted_mask(chunk, update_guard).map(|deleted| surviving_rows(chunk, Some(picked), &deleted))
             }
-            (Self::Targets(targets), Operation::Write(chunk)) => deleted_mask(chunk, reader).map(|gone| {
-                surviving_rows(&Chunk { targets: targets.clone(), ..chunk.clone() }, step.selection.as_deref(), &gone)
+            (Self::Targets(targets), Operation::Write(chunk)) => deleted_mask(chunk, update_guard).map(|deleted| {
+                surviving_rows(
+                    &Chunk { targets: targets.clone(), ..chunk.clone() },
+                    step.selection.as_deref(),
+                    &deleted,
+                )
             }),
             _ => None,
         };
-        if let Some(left) = left {
-            *self = left;
+        if let Some(survivors) = survivors {
+            *self = survivors;
         }
     }
 }
 
-fn deleted_mask(chunk: &Chunk, reader: &UpdateGuard<'_>) -> Option<Vec<bool>> {
+fn deleted_mask(chunk: &Chunk, update_guard: &UpdateGuard<'_>) -> Option<Vec<bool>> {
     match &chunk.keys {
-        Keys::Given(keys) => reader.deleted_mask(chunk.suid, keys),
+        Keys::Given(keys) => update_guard.deleted_mask(chunk.suid, keys),
         Keys::Assigned(_) => None,
     }
 }
 
-/// Returns the rows of a chunk that are not marked as `gone`.
-fn surviving_rows(chunk: &Chunk, picked: Option<&[u32]>, gone: &[bool]) -> ResolvedStep {
-    let rows = || (0..gone.len()).filter(|row| !gone[*row]);
+/// Returns the rows of a chunk that are not marked as `deleted`.
+fn surviving_rows(chunk: &Chunk, picked: Option<&[u32]>, deleted: &[bool]) -> ResolvedStep {
+    let rows = || (0..deleted.len()).filter(|row| !deleted[*row]);
     let keys = match &chunk.keys {
         Keys::Given(keys) => Keys::Given(rows().map(|row| keys[row]).collect()),
         Keys::Assigned(_) => Keys::Assigned(rows().count()),
@@ -121,6 +125,7 @@ pub(crate) fn resolve(
     part.steps.iter().map(|step| resolve_step(vnode, step, uids, keep_floors)).collect()
 }
 
+/// Resolves one step: gives new tables their uids, replaces names by sids, and counts the rows that a delete removes.
 fn resolve_step(
     vnode: &Vnode,
     step: &BatchStep,
@@ -140,11 +145,12 @@ fn resolve_step(
             } else {
                 Tables::Named(step.names.iter().map(ToString::to_string).collect())
             };
+
             // Rows hidden by KEEP are not counted. They are still deleted, because a longer KEEP would otherwise bring
             // them back.
             let visible = TimeRange { min: keep_floors.get(suid).copied().unwrap_or(i64::MIN), max: i64::MAX };
-            let found = vnode.resolve_range(*suid, &tables, range.intersect(visible)).map_err(halt_to_error)?;
-            Operation::DeleteRange { suid: *suid, sids: found.sids, range: *range, counted: found.counted }
+            let resolved = vnode.resolve_range(*suid, &tables, range.intersect(visible)).map_err(halt_to_error)?;
+            Operation::DeleteRange { suid: *suid, sids: resolved.sids, range: *range, counted: resolved.counted }
         }
         Operation::DeleteKeys { suid, sids, keys, second_keys, .. } if !second_keys.is_empty() => {
             // A query has just found these rows, so they are not searched again to count them.
@@ -156,12 +162,12 @@ fn resolve_step(
         }
         Operation::DeleteKeys { suid, sids, keys, .. } => {
             let ordinals: Vec<u32> = sids.iter().map(|sid| sid.0).collect();
-            let found = vnode.resolve_keys(*suid, &step.names, &ordinals, keys).map_err(halt_to_error)?;
+            let resolved = vnode.resolve_keys(*suid, &step.names, &ordinals, keys).map_err(halt_to_error)?;
             Operation::DeleteKeys {
                 suid: *suid,
-                sids: found.sids,
-                keys: found.keys,
-                counted: found.counted,
+                sids: resolved.sids,
+                keys: resolved.keys,
+                counted: resolved.counted,
                 second_keys: Vec::new(),
             }
         }
@@ -179,13 +185,14 @@ fn resolve_step(
 
 fn resolve_write(vnode: &Vnode, chunk: &Chunk, step: &BatchStep, uids: &UidGenerator) -> Result<ResolvedStep> {
     let targets = resolve_targets(vnode, chunk, &step.names, uids)?;
+    // An UPDATE leaves out the rows that no longer exist, because applying it would recreate them.
     if let Keys::Given(keys) = &chunk.keys
         && is_update(vnode, chunk)
     {
-        let gone: Vec<bool> =
+        let deleted: Vec<bool> =
             vnode.rows_exist(chunk.suid, keys).map_err(halt_to_error)?.iter().map(|exists| !exists).collect();
-        if gone.contains(&true) {
-            return Ok(surviving_rows(&Chunk { targets, ..chunk.clone() }, step.selection.as_deref(), &gone));
+        if deleted.contains(&true) {
+            return Ok(surviving_rows(&Chunk { targets, ..chunk.clone() }, step.selection.as_deref(), &deleted));
         }
     }
     Ok(ResolvedStep::Targets(targets))
@@ -195,20 +202,20 @@ fn resolve_targets(vnode: &Vnode, chunk: &Chunk, names: &[Name], uids: &UidGener
     if names.len() != chunk.targets.len() {
         return Err(model::Error::internal("the number of table names in a write differs from its number of targets"));
     }
-    let found = vnode.find_ids(names);
-    let targets = chunk.targets.iter().zip(names).zip(found);
-    targets.map(|((wanted, name), found)| resolve_target(chunk.suid, wanted, name, found, uids)).collect()
+    let table_ids = vnode.find_ids(names);
+    let targets = chunk.targets.iter().zip(names).zip(table_ids);
+    targets.map(|((target, name), table_id)| resolve_target(chunk.suid, target, name, table_id, uids)).collect()
 }
 
 fn resolve_target(
     suid: Suid,
-    wanted: &Target,
+    target: &Target,
     name: &str,
-    found: Option<TableId>,
+    table_id: Option<TableId>,
     uids: &UidGenerator,
 ) -> Result<Target> {
-    match (found, wanted) {
-        (Some(found), _) if found.suid == suid => Ok(Target::Existing { uid: found.uid, sid: found.sid }),
+    match (table_id, target) {
+        (Some(table_id), _) if table_id.suid == suid => Ok(Target::Existing { uid: table_id.uid, sid: table_id.sid }),
         (Some(_), Target::Create(_)) => fail!(DuplicateTable, "table \"{name}\" exists in another super table"),
         (None, Target::Create(creation)) => {
             let creation = TableCreation { uid: uids.next(), ..creation.as_ref().clone() };

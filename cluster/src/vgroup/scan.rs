@@ -53,6 +53,7 @@ pub(super) async fn start_scan(
     if vnode.may_read_cold(&request, &point) {
         return start_cold_scan(vnode, request, point).await;
     }
+
     let open = move || -> Result<RowStream, Halt> {
         if *CORES > 1
             && let Some(parts) = vnode.divide_scan(&request, &point, *CORES)
@@ -62,6 +63,7 @@ pub(super) async fn start_scan(
                 Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
             })));
         }
+
         let scan = PrefetchingScan::new(read_batches(vnode.scan_at(request, &point)?, FIRST_TASK)?);
         Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
             Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
@@ -78,14 +80,15 @@ async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoi
     let access = Arc::clone(&worker.0);
     let attempt = start.clone();
     let attempted = run_blocking(move || access.run_offline(attempt)).await;
-    let first = match attempted.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))? {
+    let first_output = match attempted.map_err(|error| ReplicaError::Rejected(model::Error::internal(error)))? {
         Err(Halt::Cold(_)) => None,
         output => Some(output?),
     };
+
     // The wait is part of the stream, because the router gives up on a replica that is slow to start one.
-    let restart = first.is_none().then_some(start);
+    let restart = first_output.is_none().then_some(start);
     Ok(Box::pin(stream::try_unfold(
-        (worker, first.unwrap_or_default(), restart),
+        (worker, first_output.unwrap_or_default(), restart),
         |(worker, mut output, mut restart)| async {
             if let Some(start) = restart.take() {
                 output = worker.run(start).await?;
@@ -177,6 +180,8 @@ impl ParallelScan {
                 part.returned_bytes += batch.get_array_memory_size();
                 return Ok(Some(batch));
             }
+
+            // The part is complete. Size the next one by the bytes that this one returned for each row.
             let fitting_rows = (part.rows * PART_TASK.bytes / 2).checked_div(part.returned_bytes);
             self.part_rows =
                 fitting_rows.unwrap_or(usize::MAX).min(self.part_rows * 4).clamp(PART_ROWS_MIN, PART_ROWS_MAX);

@@ -78,6 +78,8 @@ impl SeriesLimits {
         let created = list_creations(proposal.items);
         let Some(vgroup) = catalog.vgroups.get(&proposal.vgroup).filter(|_| !created.is_empty()) else { return Ok(()) };
         let Some(database) = catalog.database_by_id(vgroup.database) else { return Ok(()) };
+
+        // Forget the admissions that the vnode has applied by now, and those of earlier terms.
         let mut admitted = self.admitted.lock();
         admitted.retain(|id, _| catalog.vgroups.contains_key(id));
         let (term, pending) = admitted.entry(vgroup.id).or_default();
@@ -89,14 +91,15 @@ impl SeriesLimits {
         let children =
             created.into_iter().filter(|(suid, _)| has_children(database, *suid)).map(|(_, name)| name.into());
         let names: Vec<Name> = children.filter(|name| !is_pending(name)).collect();
-        let found = vnode.find_ids(&names).into_iter();
-        let names: BTreeSet<Name> = found.zip(names).filter(|(id, _)| id.is_none()).map(|(_, name)| name).collect();
+        let table_ids = vnode.find_ids(&names).into_iter();
+        let names: BTreeSet<Name> = table_ids.zip(names).filter(|(id, _)| id.is_none()).map(|(_, name)| name).collect();
         let Some(name) = names.first() else { return Ok(()) };
-        let wanted = (names.len() + pending.iter().map(|admission| admission.names.len()).sum::<usize>()) as u64;
+
+        let new_tables = (names.len() + pending.iter().map(|admission| admission.names.len()).sum::<usize>()) as u64;
         if let Some((held, share)) =
-            measure_quota(catalog, vgroup, vnode).filter(|(held, share)| held + wanted > *share)
+            measure_quota(catalog, vgroup, vnode).filter(|(held, share)| held + new_tables > *share)
         {
-            let reason = format!("database \"{}\" would exceed its MAX_TABLES with {wanted} more", database.name);
+            let reason = format!("database \"{}\" would exceed its MAX_TABLES with {new_tables} more", database.name);
             return Err(refuse_table(SqlState::ConfigurationLimitExceeded, name, reason)
                 .with_detail(format!(
                     "Vgroup {} has {held} child tables, and its share of the quota is {share}.",
@@ -104,13 +107,13 @@ impl SeriesLimits {
                 ))
                 .with_hint("Run SHOW CARDINALITY. Drop tables, or raise MAX_TABLES with ALTER DATABASE."));
         }
-        if u64::from(vnode.used_sids()) + wanted > SIDS_MAX {
+        if u64::from(vnode.used_sids()) + new_tables > SIDS_MAX {
             let reason = format!("vgroup {} has used all its series ids", vgroup.id.0);
             return Err(refuse_table(SqlState::ProgramLimitExceeded, name, reason)
                 .with_hint("Copy the data to a new database."));
         }
-        let full = (wanted > self.count_free()).then_some(self.dnode);
-        if let Some(dnode) = full.or_else(|| self.reserve_on_peers(vgroup, names.len() as u64).err()) {
+        let full_dnode = (new_tables > self.count_free()).then_some(self.dnode);
+        if let Some(dnode) = full_dnode.or_else(|| self.reserve_on_peers(vgroup, names.len() as u64).err()) {
             return Err(refuse_table(
                 SqlState::OutOfMemory,
                 name,
@@ -118,6 +121,7 @@ impl SeriesLimits {
             )
             .with_hint("Run SHOW CARDINALITY. Drop tables, raise memory or series_bytes, or add a dnode."));
         }
+
         pending.push(Admission { hlc: proposal.hlc, names });
         Ok(())
     }
@@ -142,11 +146,11 @@ impl SeriesLimits {
         let is_near = |used: u64, limit: u64| used > 0 && used * 100 / ALERT_PERCENT >= limit;
         let held = self.memory.tables();
         let budgeted = self.budgeted.min(self.tables_max);
-        let most = self.tables_max;
+        let tables_max = self.tables_max;
         if is_near(held, budgeted) {
             return Some(format!(
-                "this dnode holds {held} series. Its budget has room for {budgeted}, and it refuses more than {most}. \
-                 Run SHOW CARDINALITY. Drop tables, raise memory or series_bytes, or add a dnode"
+                "this dnode holds {held} series. Its budget has room for {budgeted}, and it refuses more than \
+                 {tables_max}. Run SHOW CARDINALITY. Drop tables, raise memory or series_bytes, or add a dnode"
             ));
         }
         vnodes.find_map(|(id, vnode)| {

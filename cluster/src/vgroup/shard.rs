@@ -159,7 +159,7 @@ impl Checkpoint for Shard {
     fn write_checkpoint(&self, transfer: u64) -> io::Result<(TemporaryDirectory, SnapshotMeta)> {
         let directory = TemporaryDirectory(self.directory.with_extension(format!("outgoing-{transfer:016x}")));
         let vnode = self.vnode()?;
-        let made = vnode.checkpoint(directory.path())?;
-        Ok((directory, Self::snapshot_meta(made)?))
+        let checkpoint = vnode.checkpoint(directory.path())?;
+        Ok((directory, Self::snapshot_meta(checkpoint)?))
     }
 }

@@ -66,14 +66,15 @@ impl WitnessMachine {
 
     async fn store(&self, meta: SnapshotMeta) -> io::Result<SnapshotWithMeta> {
         let _writing = self.0.write_lock.lock().await;
-        let known = self.0.stored.lock().clone().filter(|known| known.last_log_id >= meta.last_log_id);
-        if let Some(meta) = known {
+        let stored = self.0.stored.lock().clone().filter(|stored| stored.last_log_id >= meta.last_log_id);
+        if let Some(meta) = stored {
             return Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly });
         }
-        let own = self.clone();
+
+        let machine = self.clone();
         let body = meta.encode();
         let bytes = [&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
-        let written = run_blocking(move || write_durably(own.0.files.as_ref(), &own.0.name, &bytes)).await;
+        let written = run_blocking(move || write_durably(machine.0.files.as_ref(), &machine.0.name, &bytes)).await;
         written.map_err(io::Error::other)??;
         *self.0.stored.lock() = Some(meta.clone());
         Ok(SnapshotWithMeta { meta, snapshot: Snapshot::MetadataOnly })

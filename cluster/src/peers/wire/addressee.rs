@@ -28,9 +28,9 @@ impl WireNetwork {
 
     /// Rejects a request for another dnode. One that has replaced it under the same endpoint answers for itself.
     pub(super) fn check_addressee(&self, headers: &HeaderMap) -> Result<(), Status> {
-        let own = self.caller.read().identity.dnode;
+        let local_dnode = self.caller.read().identity.dnode;
         match headers.get(ADDRESSEE_HEADER).and_then(|value| value.to_str().ok()?.split_once(' ')) {
-            Some((dnode, endpoint)) if endpoint != self.own_endpoint && dnode != self.format_dnode(own) => {
+            Some((dnode, endpoint)) if endpoint != self.own_endpoint && dnode != self.format_dnode(local_dnode) => {
                 Err(Status::aborted(WRONG_DNODE))
             }
             _ => Ok(()),

@@ -166,10 +166,11 @@ impl WireNetwork {
             None => (SCAN_PATH, encode(&self.envelope(body))),
             Some(reached) => (FOLLOWER_SCAN_PATH, encode(&self.envelope((reached, body)))),
         };
+
         let route = self.links.choose_route(endpoint);
         let mut grpc = self.client(route.first_hop(), Lane::Scans).await?;
         let path = PathAndQuery::from_static(path);
-        let begun = async {
+        let opening = async {
             let answer = grpc.server_streaming(self.address(&route, Lane::Scans, message), path, BytesCodec).await;
             let stream = answer
                 .inspect_err(|status| self.reconnect_if_misdirected(endpoint, status))
@@ -179,7 +180,8 @@ impl WireNetwork {
             let first = frames.next().await;
             Ok((first, frames))
         };
-        let (first, frames) = await_while_alive(self, &route, begun).await?;
+        let (first, frames) = await_while_alive(self, &route, opening).await?;
+
         // The first frame reports whether the scan has started. An error before that is an error of the request.
         match first {
             Some(Ok(Frame::Started)) => Ok(Ok(into_row_stream(frames, route, self.weak_self.clone()))),

@@ -29,21 +29,23 @@ impl WireNetwork {
     ) -> Result<Response, Unreachable> {
         let (answer, answered) = oneshot::channel();
         let waiting = QueuedHeartbeat { heartbeat, reply: answer };
-        let first = {
-            let mut gathered = self.queued_heartbeats.lock();
-            match gathered.get_mut(endpoint) {
+        let is_first = {
+            let mut queues = self.queued_heartbeats.lock();
+            match queues.get_mut(endpoint) {
                 Some(others) => {
                     others.push(waiting);
                     false
                 }
                 None => {
-                    gathered.insert(endpoint.to_owned(), vec![waiting]);
+                    queues.insert(endpoint.to_owned(), vec![waiting]);
                     true
                 }
             }
         };
-        if first && let Some(own) = self.weak_self.upgrade() {
-            tokio::spawn(supervisor::run_critical("heartbeats", own.send_heartbeat_batch(endpoint.to_owned())));
+
+        // The first heartbeat of a batch starts the task that sends it.
+        if is_first && let Some(network) = self.weak_self.upgrade() {
+            tokio::spawn(supervisor::run_critical("heartbeats", network.send_heartbeat_batch(endpoint.to_owned())));
         }
         answered.await.unwrap_or_else(|_| Err(unreachable_error(endpoint, "this dnode is shutting down", false)))
     }
@@ -51,7 +53,8 @@ impl WireNetwork {
     async fn send_heartbeat_batch(self: Arc<Self>, endpoint: String) {
         tokio::time::sleep(BATCH_DELAY).await;
         let waiting = self.queued_heartbeats.lock().remove(&endpoint).unwrap_or_default();
-        let (heartbeats, askers): (Vec<_>, Vec<_>) = waiting.into_iter().map(|one| (one.heartbeat, one.reply)).unzip();
+        let (heartbeats, askers): (Vec<_>, Vec<_>) =
+            waiting.into_iter().map(|queued| (queued.heartbeat, queued.reply)).unzip();
         let answers = match self.call(&endpoint, Request::Heartbeats(heartbeats)).await {
             Ok(Response::Heartbeats(answers)) if answers.len() == askers.len() => answers.into_iter().map(Ok).collect(),
             // The dnode rejected the whole batch or is unreachable.

@@ -26,8 +26,9 @@ pub fn find_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
     {
         return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} cannot be read", TABLES[0])));
     }
+
     let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-    let wanted = (canonical(client), canonical(server));
+    let connection_ends = (canonical(client), canonical(server));
     for table in TABLES.iter().cycle().take(TABLES.len() * READS_MAX) {
         let rows = match File::open(table) {
             Ok(file) => BufReader::new(file).lines(),
@@ -35,7 +36,7 @@ pub fn find_owner(client: SocketAddr, server: SocketAddr) -> io::Result<u32> {
             Err(error) => return Err(error),
         };
         for row in rows {
-            if let Some((_, owner)) = parse_row(&row?).filter(|(ends, _)| *ends == wanted) {
+            if let Some((_, owner)) = parse_row(&row?).filter(|(ends, _)| *ends == connection_ends) {
                 return Ok(owner);
             }
         }

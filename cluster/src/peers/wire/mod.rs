@@ -97,12 +97,12 @@ pub struct WireNetwork {
 }
 
 impl WireNetwork {
-    /// Creates the network for the dnode at the endpoint `own`. Without `tls`, that must be a loopback address.
+    /// Creates the network for the dnode at `own_endpoint`. Without `tls`, that must be a loopback address.
     #[must_use]
-    pub fn new(own: &str, tls: Option<Arc<PeerTls>>) -> Arc<Self> {
+    pub fn new(own_endpoint: &str, tls: Option<Arc<PeerTls>>) -> Arc<Self> {
         Arc::new_cyclic(|myself| Self {
             weak_self: myself.clone(),
-            own_endpoint: own.to_owned(),
+            own_endpoint: own_endpoint.to_owned(),
             tls,
             resolver: Arc::default(),
             caller: RwLock::default(),
@@ -118,9 +118,10 @@ impl WireNetwork {
 
     /// Records the outcome of a request. Logs once when a peer becomes unreachable, and once when it recovers.
     fn record_outcome(&self, endpoint: &str, answer: Result<(), &Unreachable>) {
-        let mut heard = self.reachability.lock();
-        let Some(peer) = heard.get_mut(endpoint) else {
-            heard.insert(endpoint.to_owned(), Reachability { last_response: Instant::now(), is_unreachable: false });
+        let mut reachability = self.reachability.lock();
+        let Some(peer) = reachability.get_mut(endpoint) else {
+            reachability
+                .insert(endpoint.to_owned(), Reachability { last_response: Instant::now(), is_unreachable: false });
             return;
         };
         match answer {

@@ -44,7 +44,7 @@ impl WireNetwork {
         }
         drop(service);
         if lane == Lane::Probes {
-            // What the caller cannot reach may be out of this dnode's reach too.
+            // A dnode that the caller cannot reach may be out of this dnode's reach too.
             self.links.suspect(&endpoint);
         }
 

@@ -128,16 +128,16 @@ struct RejectionLog(Mutex<HashMap<(IpAddr, String), Instant>>);
 
 impl RejectionLog {
     fn record(&self, peer: IpAddr, why: String) {
-        let mut told = self.0.lock();
+        let mut logged_at = self.0.lock();
         let key = (peer, why);
-        if told.get(&key).is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL) {
+        if logged_at.get(&key).is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL) {
             return;
         }
-        if told.len() >= REJECTIONS_MAX {
-            told.clear();
+        if logged_at.len() >= REJECTIONS_MAX {
+            logged_at.clear();
         }
         tracing::warn!(%peer, why = key.1, "refused a connection to the peer port");
-        told.insert(key, Instant::now());
+        logged_at.insert(key, Instant::now());
     }
 }
 
@@ -270,15 +270,15 @@ mod tests {
         assert_eq!(caller, Caller { identity, supported_level: 0, cluster_level: 0, token: None });
         assert!(matches!(body, Request::Status), "{body:?}");
 
-        let mut own =
+        let mut sender =
             Caller { identity, supported_level: feature_level::NEWEST, cluster_level: 0, token: Some([5; 32]) };
-        network.set_caller(own);
-        let said = encode(&network.envelope(Request::Status));
-        assert_eq!(said[..first.len()], first[..], "the first release reads so far");
-        assert_eq!(decode_envelope::<Request>(&said).expect("is understood").0, own);
+        network.set_caller(sender);
+        let message = encode(&network.envelope(Request::Status));
+        assert_eq!(message[..first.len()], first[..], "the first release reads so far");
+        assert_eq!(decode_envelope::<Request>(&message).expect("is understood").0, sender);
 
-        own.cluster_level = feature_level::NEWEST + 1;
-        network.set_caller(own);
+        sender.cluster_level = feature_level::NEWEST + 1;
+        network.set_caller(sender);
         let refused =
             decode_envelope::<Request>(&encode(&network.envelope(Request::Status))).expect_err("needs a newer version");
         assert_eq!(refused.code(), tonic::Code::FailedPrecondition);

@@ -137,13 +137,13 @@ mod tests {
         let service = Arc::new(TokenCheck) as Arc<dyn peers::Service>;
         *network.service.write() = Some(Arc::downgrade(&service));
         network.serve_workers(Arc::new(|_| Box::pin(async { http::Response::new(Body::empty()) })));
-        let own = build_id().await.expect("the program can be read");
+        let own_build = build_id().await.expect("the program can be read");
         for (caller, expected) in [
             (None, Err(Code::Unauthenticated)),
-            (Some((None, own)), Err(Code::PermissionDenied)),
-            (Some((Some([6; 32]), own)), Err(Code::PermissionDenied)),
-            (Some((Some(TOKEN), (own.0, !own.1))), Err(Code::FailedPrecondition)),
-            (Some((Some(TOKEN), own)), Ok(())),
+            (Some((None, own_build)), Err(Code::PermissionDenied)),
+            (Some((Some([6; 32]), own_build)), Err(Code::PermissionDenied)),
+            (Some((Some(TOKEN), (own_build.0, !own_build.1))), Err(Code::FailedPrecondition)),
+            (Some((Some(TOKEN), own_build)), Ok(())),
         ] {
             let mut request = http::Request::new(Body::empty());
             let mut headers = MetadataMap::new();

@@ -25,6 +25,7 @@ impl Group {
         if self.stopping.load(Ordering::Acquire) {
             return Err(io::Error::other("the replica is shutting down"));
         }
+
         Ok(match call {
             RaftCall::Append(rpc) => {
                 let (request, announcement) = decode_append(&rpc)?;
@@ -55,6 +56,8 @@ impl Group {
                 let vote = Vote::decode(&vote)?;
                 let meta = SnapshotMeta::decode(&meta)?;
                 self.check_leader_is_heard(vote).await?;
+
+                // The files, if the snapshot has any, have already arrived as `SnapshotPart` messages.
                 let snapshot = match parts {
                     0 => Snapshot::MetadataOnly,
                     _ => Snapshot::Received(ReceivedSnapshot::new(
@@ -129,24 +132,27 @@ impl Group {
     /// A replica that has just started refuses to vote. A replica that may have lost log entries votes only for a
     /// candidate that has those entries (see `recovery_election.rs`).
     async fn handle_vote(&self, message: &[u8], is_pre_vote: bool) -> io::Result<VoteResponse<Types>> {
-        let own = self.raft.metrics().borrow_watched().vote;
-        let request = decode_vote_request(message, own)?;
-        let lacks = || self.vote_floor.lock().is_none_or(|end| request.last_log_id < end);
-        let order = self.read_lease.lock_if_expired().await;
-        let is_led =
-            request.leadership_transfer_from != Some(own) && (order.is_none() || self.quiescence.has_live_leader());
+        let current_vote = self.raft.metrics().borrow_watched().vote;
+        let request = decode_vote_request(message, current_vote)?;
+
+        let lacks_entries = || self.vote_floor.lock().is_none_or(|floor| request.last_log_id < floor);
+        let lease_guard = self.read_lease.lock_if_expired().await;
+        let is_led = request.leadership_transfer_from != Some(current_vote)
+            && (lease_guard.is_none() || self.quiescence.has_live_leader());
         self.note_candidate(request.vote.leader_id.node_id);
         let is_ignored = self.ignores_candidate(request.vote.leader_id.node_id);
-        if is_led || is_ignored || (self.unsynced.is_set() && lacks()) || Instant::now() < self.votes_from {
-            return Ok(VoteResponse::new(own, None, false));
+        if is_led || is_ignored || (self.unsynced.is_set() && lacks_entries()) || Instant::now() < self.votes_from {
+            return Ok(VoteResponse::new(current_vote, None, false));
         }
-        let end = request.last_log_id;
+
+        let candidate_end = request.last_log_id;
         let answer = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
-        drop(order);
+        drop(lease_guard);
         let answer = answer.map_err(io::Error::other)?;
+
         // The candidate cannot win, but this replica may, so campaign now instead of waiting for the election timeout.
         // This has no effect while the leader is still in contact.
-        if is_pre_vote && end < answer.last_log_id && !is_witness(self.replica) && !self.unsynced.is_set() {
+        if is_pre_vote && candidate_end < answer.last_log_id && !is_witness(self.replica) && !self.unsynced.is_set() {
             self.campaign().await?;
         }
         Ok(answer)

@@ -147,8 +147,9 @@ pub(crate) struct GroupParts {
 impl Group {
     /// Starts a replica. A sole voter campaigns immediately, because no other replica can be the leader.
     pub(crate) async fn start(parts: GroupParts, settings: &Settings) -> io::Result<Arc<Self>> {
-        let GroupParts { id, replica, store, machine, network, unsynced: suspicion, inbox } = parts;
+        let GroupParts { id, replica, store, machine, network, unsynced, inbox } = parts;
         let config = build_config(settings, id, replica).map_err(io::Error::other)?;
+
         // A replica that has never voted has not granted any lease.
         let state = store.log().state();
         let lease_ms = if state.vote.is_none() { 0 } else { settings.election_max_ms };
@@ -156,6 +157,7 @@ impl Group {
         // A dnode cannot start without the catalog, so that is never slowed down.
         let bytes_per_second = if id == VgroupId::MNODE { 0 } else { settings.move_bytes_per_second };
         let transfers = Arc::new(SnapshotTransfers::new(bytes_per_second));
+
         let lease = Duration::from_millis(settings.election_max_ms) * LEASE_PERCENT / 100;
         let gate = Arc::new(WitnessGate::new(
             replica,
@@ -165,9 +167,10 @@ impl Group {
                 no_progress: Duration::from_millis(settings.leader_wait_ms / 2),
             },
         ));
+
         let log = store.log().clone();
         let waking = Arc::new(AtomicBool::new(false));
-        let links = ConnectionFactory {
+        let connections = ConnectionFactory {
             group: id,
             network: network.clone(),
             read_lease: announced_lease(settings),
@@ -177,15 +180,20 @@ impl Group {
             log,
             waking: waking.clone(),
         };
-        let raft = Raft::new(replica, config, links, store.clone(), MachineAdapter(machine))
+        let raft = Raft::new(replica, config, connections, store.clone(), MachineAdapter(machine))
             .await
             .map_err(io::Error::other)?;
+
+        // The gate reads the leader's progress from openraft, which could only be created after the gate.
         let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
         let metrics = raft.metrics();
-        let weak = Arc::downgrade(&quiescence);
+        let weak_quiescence = Arc::downgrade(&quiescence);
         gate.set_view_source(Box::new(move || {
-            weak.upgrade().and_then(|quiet| LeaderView::from_metrics(&metrics.borrow_watched(), &quiet))
+            weak_quiescence
+                .upgrade()
+                .and_then(|quiescence| LeaderView::from_metrics(&metrics.borrow_watched(), &quiescence))
         }));
+
         let group = Arc::new(Self {
             id,
             replica,
@@ -198,7 +206,7 @@ impl Group {
             network: network.clone(),
             quiescence,
             votes_from: Instant::now() + Duration::from_millis(lease_ms),
-            unsynced: suspicion,
+            unsynced,
             vote_floor: Mutex::new(None),
             holds,
             inbox: Arc::new(inbox),
@@ -209,6 +217,7 @@ impl Group {
             #[cfg(test)]
             gate,
         });
+
         group.campaign_if_sole_voter().await?;
         group.wait_for_old_leases();
         spawn_critical("failover", watch_leader(Arc::downgrade(&group), network, group.read_lease.subscribe()));
@@ -457,8 +466,8 @@ impl Group {
             MembershipChange::FinishJoint => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
         };
         self.wake_for_write().await.map_err(io::Error::other)?;
-        let still = openraft::Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
-        self.raft.change_membership_if(change, retain, [still]).await.map(drop).map_err(io::Error::other)
+        let precondition = openraft::Precondition::LastMembershipLogId { last_membership_log_id: seen.at };
+        self.raft.change_membership_if(change, retain, [precondition]).await.map(drop).map_err(io::Error::other)
     }
 
     /// Returns the membership that this replica knows.

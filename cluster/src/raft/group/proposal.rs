@@ -37,6 +37,8 @@ impl Group {
         let (sender, forwarded) = tokio::sync::oneshot::channel();
         let leader = LeaderId { term, node_id: self.replica };
         let request = self.raft.write(Command(command)).responder(responder).with_leader(leader);
+
+        // A task of its own holds the guard and forwards the result, because the caller may stop waiting.
         let answer = PendingProposal(answer);
         spawn_critical("proposal", async move {
             let answer = answer.0.await;
@@ -59,16 +61,16 @@ impl Group {
         deadline: Instant,
     ) -> Result<(u64, ApplyResult), ProposeError> {
         let mut answer = std::pin::pin!(pending.wait());
-        let mut look = deadline;
+        let mut next_check = deadline;
         loop {
-            match tokio::time::timeout_at(look, &mut answer).await {
+            match tokio::time::timeout_at(next_check, &mut answer).await {
                 // Do not acknowledge: the final archive segment contains only what was applied before the shutdown
                 // began.
                 Ok(Ok(_)) if self.stopping.load(Ordering::Acquire) => {
                     return Err(ProposeError::Unknown("the replica has stopped".to_owned()));
                 }
                 Ok(answer) => return answer,
-                Err(_) if self.has_quorum_contact() => look = Instant::now() + self.lease,
+                Err(_) if self.has_quorum_contact() => next_check = Instant::now() + self.lease,
                 Err(_) => return Err(ProposeError::Unknown("no quorum of the replicas is reachable".to_owned())),
             }
         }

@@ -178,7 +178,7 @@ impl Encoded for AppendEntriesRequest<Types> {
     }
 }
 
-/// What a leader tells its followers in the trailer of an append. Older versions leave out the later fields.
+/// A leader's message to its followers in the trailer of an append. Older versions leave out the later fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub(super) read_lease: Option<Duration>,
@@ -253,10 +253,10 @@ pub(super) fn encode_vote_request(request: &VoteRequest<Types>) -> Vec<u8> {
 }
 
 /// Decodes a request for a vote or a pre-vote. Older versions do not name the leader of a transfer. It is then the
-/// one in the receiver's `own` vote, provided that the candidate asks for the next term.
-pub(super) fn decode_vote_request(bytes: &[u8], own: Vote) -> io::Result<VoteRequest<Types>> {
+/// one in the receiver's `current_vote`, provided that the candidate asks for the next term.
+pub(super) fn decode_vote_request(bytes: &[u8], current_vote: Vote) -> io::Result<VoteRequest<Types>> {
     let (layout, leader): (VoteRequestLayout, Option<VoteLayout>) = decode_with_trailer(bytes)?;
-    let assumed = (layout.is_transfer && own.leader_id.term + 1 == layout.vote.term).then_some(own);
+    let assumed = (layout.is_transfer && current_vote.leader_id.term + 1 == layout.vote.term).then_some(current_vote);
     Ok(VoteRequest {
         vote: layout.vote.into(),
         last_log_id: layout.last.map(log_id),

@@ -168,12 +168,14 @@ fn unpack_columns(packed: PackedColumns, rows: usize) -> io::Result<Vec<WriteCol
     if packed.headers.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut bytes = Buffer::from_vec(packed.arrays);
     let batch = StreamDecoder::new().decode(&mut bytes).map_err(io::Error::other)?.ok_or_else(damaged)?;
-    let wanted = packed.headers.iter().map(|(.., absent)| 1 + usize::from(*absent)).sum::<usize>();
-    if batch.num_columns() != wanted || batch.num_rows() != rows {
+    let expected_arrays = packed.headers.iter().map(|(.., absent)| 1 + usize::from(*absent)).sum::<usize>();
+    if batch.num_columns() != expected_arrays || batch.num_rows() != rows {
         return Err(damaged());
     }
+
     let mut arrays = batch.columns().iter();
     let mut columns = Vec::with_capacity(packed.headers.len());
     for (id, data_type, has_absent) in packed.headers {
