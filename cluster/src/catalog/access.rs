@@ -47,24 +47,26 @@ pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
     let has_other_users = old.is_standby() || old.users.keys().ne(catalog.users.keys());
     let mut access = std::mem::take(&mut catalog.access);
     if !is_standby && (has_other_users || !Arc::ptr_eq(&old.access.roles, &access.roles)) {
-        Arc::make_mut(&mut access.roles).retain(|name, own| {
-            own.member_of.retain(|role| catalog.has_role(role));
+        Arc::make_mut(&mut access.roles).retain(|name, role_access| {
+            role_access.member_of.retain(|role| catalog.has_role(role));
             if name != EVERYONE && !catalog.has_role(name) {
-                *own = RoleAccess { restricted: own.restricted && !old.has_role(name), ..RoleAccess::default() };
+                *role_access =
+                    RoleAccess { restricted: role_access.restricted && !old.has_role(name), ..RoleAccess::default() };
             }
-            *own != RoleAccess::default()
+            *role_access != RoleAccess::default()
         });
     }
-    access.databases.retain(|id, own| {
+
+    access.databases.retain(|id, database_access| {
         let Some(database) = catalog.database_by_id(*id) else {
             return restores(catalog).any(|(_, restore)| restore.slice.database.id == *id);
         };
         let is_unchanged = old.database_by_id(*id).is_some_and(|before| Arc::ptr_eq(before, database))
-            && old.access.databases.get(id).is_some_and(|before| Arc::ptr_eq(before, own));
+            && old.access.databases.get(id).is_some_and(|before| Arc::ptr_eq(before, database_access));
         if !is_standby && (has_other_users || !is_unchanged) {
-            Arc::make_mut(own).prune(database, catalog);
+            Arc::make_mut(database_access).prune(database, catalog);
         }
-        **own != DatabaseAccess::default()
+        **database_access != DatabaseAccess::default()
     });
     catalog.access = access;
 }
@@ -72,12 +74,12 @@ pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
 /// Returns whether `change` sets `privileges` to `enforced`, by a statement or as a copy from another cluster.
 pub(crate) fn enforces_privileges(change: &CatalogChange) -> bool {
     match change {
-        CatalogChange::Access(all) => all.contains(&AccessChange::Enforce(true)),
+        CatalogChange::Access(changes) => changes.contains(&AccessChange::Enforce(true)),
         CatalogChange::Recovery(change) => {
             matches!(&**change, RecoveryChange::UsersWithAccess(_, saved, _) if saved.enforced)
         }
         CatalogChange::Replication(change) => match &**change {
-            ReplicationChange::Partner(PartnerChange::MergeAccess(theirs)) => theirs.enforced.1,
+            ReplicationChange::Partner(PartnerChange::MergeAccess(partner_access)) => partner_access.enforced.1,
             ReplicationChange::Partner(PartnerChange::MergeSchemaWithAccess(_, step)) => step.access.enforced.1,
             _ => false,
         },

@@ -48,9 +48,9 @@ pub(super) fn join(
     uuid: u128,
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
-    let known = catalog.dnodes.values().find(|dnode| dnode.endpoint == endpoint).map(|dnode| dnode.id);
+    let registered = catalog.dnodes.values().find(|dnode| dnode.endpoint == endpoint).map(|dnode| dnode.id);
     let dropped = catalog.work.dropped.iter().find(|(_, dropped)| dropped.endpoint == endpoint);
-    let id = match (known, dropped) {
+    let id = match (registered, dropped) {
         (Some(id), _) => id,
         (None, Some((id, _))) => {
             return Err(error!(InsufficientPrivilege, "dnode {} at \"{endpoint}\" was dropped", id.0)
@@ -62,9 +62,11 @@ pub(super) fn join(
             id
         }
     };
+
+    // A repeated request has the same uuid. Any other comes from a different data directory.
     match catalog.joined.get(&id) {
         // The first dnode has created the cluster instead of joining it.
-        known if known.map_or(id == FIRST_DNODE, |known| *known != uuid) => {
+        joined_uuid if joined_uuid.map_or(id == FIRST_DNODE, |joined_uuid| *joined_uuid != uuid) => {
             return Err(error!(
                 DuplicateObject,
                 "dnode {} at \"{endpoint}\" has already joined with a different data directory", id.0
@@ -80,6 +82,7 @@ pub(super) fn join(
         }
         _ => {}
     }
+
     if let Some(dnode) = catalog.dnodes.get_mut(&id) {
         dnode.support_vnodes = support_vnodes;
     }
@@ -198,48 +201,51 @@ pub(super) fn begin_drop(
         catalog.dnodes.remove(&id);
         return Ok(CatalogOutcome::Done);
     }
+
     if let Some(transaction) = catalog.work.drain_transaction(id) {
         return Err(error!(ObjectInUse, "dnode {} is already being dropped", id.0)
             .with_detail(format!("Transaction {transaction} is dropping it"))
             .with_hint("Use SHOW TRANSACTIONS to see the progress"));
     }
     let endpoint = dnode.endpoint.clone();
-    let joined = catalog.dnodes.keys().filter(|other| catalog.has_joined(**other)).count();
-    if joined == 1 {
+    let joined_count = catalog.dnodes.keys().filter(|other| catalog.has_joined(**other)).count();
+    if joined_count == 1 {
         fail!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is the only dnode of the cluster", id.0);
     }
-    let silent = catalog.work.unreachable.contains_key(&id);
-    if silent && !force {
+    let is_unreachable = catalog.work.unreachable.contains_key(&id);
+    if is_unreachable && !force {
         return Err(error!(ObjectNotInPrerequisiteState, "cannot drop dnode {}: it is unreachable", id.0)
             .with_detail("Its vnodes cannot be moved to other dnodes while it is unreachable")
             .with_hint(format!("Use DROP DNODE {} FORCE to drop it if the other dnodes have all of its data", id.0)));
     }
-    if automatic && catalog.work.unreachable.len() * 3 > joined {
+    if automatic && catalog.work.unreachable.len() * 3 > joined_count {
         fail!(
             ObjectNotInPrerequisiteState,
             "cannot drop a dnode automatically while more than a third of the dnodes are unreachable"
         );
     }
+
     let transaction =
         moves::begin_transaction(catalog, TransactionKind::DropDnode { dnode: id, force, automatic }, stamp_ms);
-    let concerned: Vec<Vgroup> =
+    let hosted_vgroups: Vec<Vgroup> =
         catalog.vgroups.values().filter(|vgroup| catalog.replicas_at(vgroup, id).next().is_some()).cloned().collect();
-    if silent || force {
-        check_quorum_without(catalog, &concerned, id)?;
+    if is_unreachable || force {
+        check_quorum_without(catalog, &hosted_vgroups, id)?;
     }
-    for vgroup in concerned {
+    for vgroup in hosted_vgroups {
         if !catalog.target_replicas(&vgroup).iter().any(|replica| replica.dnode == id) {
             // The vgroup is already moving off this dnode.
             continue;
         }
         let dnodes = hosts_after_drop(catalog, &vgroup, id, force && !automatic)?;
         // A move of this vgroup that is in progress becomes part of this transaction.
-        let before = catalog.work.moves.get(&vgroup.id).map(|own| own.transaction);
+        let previous_transaction = catalog.work.moves.get(&vgroup.id).map(|running_move| running_move.transaction);
         moves::set_target_replicas(catalog, transaction, vgroup.id, &dnodes);
-        if let Some(before) = before {
-            moves::end_transaction_if_done(catalog, before);
+        if let Some(previous_transaction) = previous_transaction {
+            moves::end_transaction_if_done(catalog, previous_transaction);
         }
     }
+
     catalog.work.new_dnodes.remove(&id);
     if automatic {
         let message = format!("dnode {} at {endpoint} was unreachable for too long and is being dropped", id.0);

@@ -92,7 +92,7 @@ pub(super) fn check_alterable(old: &DatabaseOptions, new: &DatabaseOptions) -> R
 pub(super) fn check_column(what: &str, column: &Column) -> Result<()> {
     check_name(what, &column.name, COLUMN_NAME_BYTES)?;
     check_comment_length(column.comment.as_ref())?;
-    let (length, most) = match column.data_type {
+    let (length, length_max) = match column.data_type {
         DataType::BYTEA => return Ok(()),
         DataType::Varchar(n) | DataType::Varbinary(n) | DataType::Geometry(n) | DataType::Char(n) => (n, VARCHAR_MAX),
         DataType::NChar(n) => (n, NCHAR_MAX),
@@ -110,11 +110,11 @@ pub(super) fn check_column(what: &str, column: &Column) -> Result<()> {
         }
         _ => return Ok(()),
     };
-    if length == 0 || length > most {
+    if length == 0 || length > length_max {
         let name = column.data_type.name();
         fail!(
             InvalidTableDefinition,
-            "{what} \"{}\": the length of {name} must be between 1 and {most}, not {length}",
+            "{what} \"{}\": the length of {name} must be between 1 and {length_max}, not {length}",
             column.name
         );
     }

@@ -9,26 +9,28 @@ use super::placement::count_in_zone;
 
 /// Finds an mnode move that spreads the mnodes better over zones, and returns its dnodes as `(from, to)`.
 ///
-/// `able` reports whether a dnode can vote now. Nothing moves unless all mnodes can, because a move needs a quorum of
-/// both the old and the new members. Among equally good choices, the mnode on `leader` is not the one to move.
+/// `can_vote` reports whether a dnode can vote now. Nothing moves unless all mnodes can, because a move needs a quorum
+/// of both the old and the new members. Among equally good choices, the mnode on `leader` is not the one to move.
 pub(crate) fn find_mnode_move(
     catalog: &Catalog,
     leader: DnodeId,
-    able: impl Fn(DnodeId) -> bool,
+    can_vote: impl Fn(DnodeId) -> bool,
 ) -> Option<(DnodeId, DnodeId)> {
     let work = &catalog.work;
-    let all = catalog.mnodes.keys().copied().collect::<Vec<_>>();
-    let stays = |dnode: DnodeId| able(dnode) && work.drain_transaction(dnode).is_none();
-    if !all.iter().all(|dnode| stays(*dnode)) {
+    let mnodes = catalog.mnodes.keys().copied().collect::<Vec<_>>();
+    let stays = |dnode: DnodeId| can_vote(dnode) && work.drain_transaction(dnode).is_none();
+    if !mnodes.iter().all(|dnode| stays(*dnode)) {
         return None;
     }
-    let from = *all.iter().max_by_key(|dnode| (count_in_zone(catalog, **dnode, &all), **dnode != leader))?;
-    let others: Vec<DnodeId> = all.iter().copied().filter(|dnode| *dnode != from).collect();
+
+    let from = *mnodes.iter().max_by_key(|dnode| (count_in_zone(catalog, **dnode, &mnodes), **dnode != leader))?;
+    let others: Vec<DnodeId> = mnodes.iter().copied().filter(|dnode| *dnode != from).collect();
     // Skip dnodes without a zone, which may be about to report one. An arbitrator is assumed to be in a separate zone.
     let places = catalog.dnodes.values().filter(|to| work.zones.contains_key(&to.id) || to.is_arbitrator());
-    let free = places.filter(|to| stays(to.id) && !all.contains(&to.id) && !work.without_mnode.contains(&to.id));
-    let (company, _, to) = free.map(|to| (count_in_zone(catalog, to.id, &others), to.is_arbitrator(), to.id)).min()?;
-    (company < count_in_zone(catalog, from, &others)).then_some((from, to))
+    let free = places.filter(|to| stays(to.id) && !mnodes.contains(&to.id) && !work.without_mnode.contains(&to.id));
+    let (zone_peers, _, to) =
+        free.map(|to| (count_in_zone(catalog, to.id, &others), to.is_arbitrator(), to.id)).min()?;
+    (zone_peers < count_in_zone(catalog, from, &others)).then_some((from, to))
 }
 
 /// Moves an mnode in one step, so that the number of mnodes never drops. Unlike DROP MNODE, this does not exclude

@@ -16,15 +16,16 @@ const MOVES_MAX: usize = 4;
 /// Returns the vgroups whose moves may run now. A move to an unreachable dnode is queued after the others.
 pub(crate) fn active_moves(catalog: &Catalog) -> Vec<VgroupId> {
     let work = &catalog.work;
-    let waits = |own: &Move| {
-        own.target.iter().any(|new| work.unreachable.contains_key(&new.dnode) && own.created.contains(new))
+    let is_blocked = |planned: &Move| {
+        planned.target.iter().any(|new| work.unreachable.contains_key(&new.dnode) && planned.created.contains(new))
     };
     // Splits go first, because they block writers.
-    let rank =
-        |(vgroup, own): (&VgroupId, &Move)| (catalog.split_of(*vgroup).is_none(), waits(own), own.transaction, *vgroup);
-    let mut all: Vec<(bool, bool, u64, VgroupId)> = work.moves.iter().map(rank).collect();
-    all.sort_unstable();
-    all.into_iter().take(MOVES_MAX).map(|(.., vgroup)| vgroup).collect()
+    let rank = |(vgroup, planned): (&VgroupId, &Move)| {
+        (catalog.split_of(*vgroup).is_none(), is_blocked(planned), planned.transaction, *vgroup)
+    };
+    let mut ranked: Vec<(bool, bool, u64, VgroupId)> = work.moves.iter().map(rank).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().take(MOVES_MAX).map(|(.., vgroup)| vgroup).collect()
 }
 
 /// Returns error 55006 if the vgroup is being moved. A vgroup can have only one move at a time.
@@ -57,25 +58,27 @@ pub(super) fn begin_transaction(catalog: &mut Catalog, purpose: TransactionKind,
 pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: VgroupId, dnodes: &[DnodeId]) {
     super::split::abort(catalog, id);
     let Some(vgroup) = catalog.vgroups.get(&id) else { return };
-    let known = vgroup.replicas.clone();
-    let mut made = catalog.work.moves.get(&id).map(|own| own.created.clone()).unwrap_or_default();
+
+    let current_replicas = vgroup.replicas.clone();
+    let mut created = catalog.work.moves.get(&id).map(|running_move| running_move.created.clone()).unwrap_or_default();
     let witness = placement::choose_witness_host(catalog, id, dnodes).map(|dnode| (dnode, true));
     let target = dnodes.iter().map(|dnode| (*dnode, false)).chain(witness);
     let target: Vec<Replica> = target
         .map(|(dnode, witness)| {
-            let is_it = |replica: &&Replica| replica.dnode == dnode && replica.is_witness() == witness;
-            let own = known.iter().chain(&made).find(is_it).copied();
-            own.unwrap_or_else(|| {
+            let is_match = |replica: &&Replica| replica.dnode == dnode && replica.is_witness() == witness;
+            let existing = current_replicas.iter().chain(&created).find(is_match).copied();
+            existing.unwrap_or_else(|| {
                 let replica = placement::new_replica(catalog, dnode, witness);
-                made.push(replica);
+                created.push(replica);
                 replica
             })
         })
         .collect();
-    if let Some(of) = catalog.work.transactions.get_mut(&transaction) {
-        of.moves += 1;
+
+    if let Some(record) = catalog.work.transactions.get_mut(&transaction) {
+        record.moves += 1;
     }
-    catalog.work.moves.insert(id, Move { transaction, target, created: made });
+    catalog.work.moves.insert(id, Move { transaction, target, created });
 }
 
 /// Removes a cluster transaction from the catalog if all of its replica moves are done.
@@ -84,12 +87,12 @@ pub(super) fn set_target_replicas(catalog: &mut Catalog, transaction: u64, id: V
 /// TRANSACTION.
 pub(super) fn end_transaction_if_done(catalog: &mut Catalog, transaction: u64) {
     let work = &mut catalog.work;
-    let open = work.moves.values().any(|own| own.transaction == transaction);
-    let Some(own) = work.transactions.get(&transaction) else { return };
-    if !open
-        && (own.killed
+    let has_moves = work.moves.values().any(|running_move| running_move.transaction == transaction);
+    let Some(record) = work.transactions.get(&transaction) else { return };
+    if !has_moves
+        && (record.killed
             || !matches!(
-                own.purpose,
+                record.purpose,
                 TransactionKind::DropDnode { .. } | TransactionKind::Backup(_) | TransactionKind::Restore(_)
             ))
     {
@@ -103,8 +106,8 @@ pub(super) fn prune_dropped(catalog: &mut Catalog) {
     work.leader_zones.retain(|id, _| databases.values().any(|database| database.id == *id));
     work.moves.retain(|vgroup, _| vgroups.contains_key(vgroup));
     work.accepted_losses.retain(|vgroup, _| vgroups.contains_key(vgroup));
-    let all: Vec<u64> = work.transactions.keys().copied().collect();
-    for transaction in all {
+    let transactions: Vec<u64> = work.transactions.keys().copied().collect();
+    for transaction in transactions {
         end_transaction_if_done(catalog, transaction);
     }
 }
@@ -116,30 +119,32 @@ pub(super) fn redistribute(
     dnodes: &[DnodeId],
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
-    let own = vgroup(catalog, id)?;
+    let vgroup = vgroup(catalog, id)?;
     check_not_moving(catalog, id)?;
-    let have = own.vnodes().count();
-    if dnodes.len() != have {
+    let replica_count = vgroup.vnodes().count();
+    if dnodes.len() != replica_count {
         return Err(error!(
             InvalidParameterValue,
-            "vgroup {} has {have} replicas, but {} dnodes were specified",
+            "vgroup {} has {replica_count} replicas, but {} dnodes were specified",
             id.0,
             dnodes.len()
         )
         .with_hint("Use ALTER DATABASE … REPLICA to change the number of replicas"));
     }
+
     let mut seen = std::collections::BTreeSet::new();
     for dnode in dnodes {
         if !seen.insert(*dnode) {
             fail!(InvalidParameterValue, "dnode {} specified more than once", dnode.0);
         }
-        if own.vnodes().all(|replica| replica.dnode != *dnode) {
+        if vgroup.vnodes().all(|replica| replica.dnode != *dnode) {
             placement::check_capacity(catalog, *dnode)?;
         }
     }
-    if own.vnodes().all(|replica| seen.contains(&replica.dnode)) {
+    if vgroup.vnodes().all(|replica| seen.contains(&replica.dnode)) {
         return Ok(CatalogOutcome::Existed);
     }
+
     let transaction = begin_transaction(catalog, TransactionKind::Redistribute(id), stamp_ms);
     set_target_replicas(catalog, transaction, id, dnodes);
     Ok(CatalogOutcome::Done)
@@ -176,24 +181,30 @@ pub(super) fn balance(catalog: &mut Catalog, stamp_ms: i64) -> CatalogOutcome {
 /// Plans one round of a rebalance. Evening out the numbers moves at most one replica of each vgroup in a round.
 fn begin_balance_round(catalog: &mut Catalog, stamp_ms: i64) {
     let transaction = begin_transaction(catalog, TransactionKind::Balance, stamp_ms);
+
+    // First add missing replicas, and put each witness on the best dnode.
     let resting: Vec<VgroupId> =
         catalog.vgroups.keys().filter(|id| !catalog.work.moves.contains_key(id)).copied().collect();
     for id in resting {
         let vgroup = &catalog.vgroups[&id];
-        let wanted = catalog.database_by_id(vgroup.database).map_or(0, |of| usize::from(of.options.replica));
+        let replica_count =
+            catalog.database_by_id(vgroup.database).map_or(0, |database| usize::from(database.options.replica));
         let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
         let witness = vgroup.replicas.iter().find(|replica| replica.is_witness()).map(|witness| witness.dnode);
-        let lacks = dnodes.len() < wanted;
-        if lacks && let Ok(more) = placement::plan_resize(catalog, id, wanted) {
+        let lacks_replicas = dnodes.len() < replica_count;
+        if lacks_replicas && let Ok(more) = placement::plan_resize(catalog, id, replica_count) {
             dnodes = more;
         } else if placement::choose_witness_host(catalog, id, &dnodes) == witness {
             continue;
         }
         set_target_replicas(catalog, transaction, id, &dnodes);
     }
-    let other = |id: &&VgroupId| catalog.work.moves.get(id).is_none_or(|own| own.transaction == transaction);
-    let all: Vec<VgroupId> = catalog.vgroups.keys().filter(other).copied().collect();
-    for id in all {
+
+    // Then separate replicas that share a zone or host, and finally even out the numbers of vnodes.
+    let is_movable =
+        |id: &&VgroupId| catalog.work.moves.get(id).is_none_or(|running_move| running_move.transaction == transaction);
+    let movable: Vec<VgroupId> = catalog.vgroups.keys().filter(is_movable).copied().collect();
+    for id in movable {
         while let Some(dnodes) = placement::plan_spread(catalog, id) {
             set_target_replicas(catalog, transaction, id, &dnodes);
         }
@@ -206,15 +217,15 @@ fn begin_balance_round(catalog: &mut Catalog, stamp_ms: i64) {
 
 /// Completes a move after the vgroup's Raft membership has reached the target replicas.
 pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64, stamp_ms: i64) -> CatalogOutcome {
-    if catalog.work.moves.get(&id).is_none_or(|own| own.transaction != transaction) {
+    if catalog.work.moves.get(&id).is_none_or(|running_move| running_move.transaction != transaction) {
         return CatalogOutcome::Existed;
     }
     if catalog.split_of(id).is_some() {
         return super::split::finish(catalog, id, transaction);
     }
-    let own = catalog.work.moves.remove(&id);
-    if let (Some(vgroup), Some(own)) = (catalog.vgroups.get_mut(&id), own) {
-        vgroup.replicas = own.target;
+    let finished_move = catalog.work.moves.remove(&id);
+    if let (Some(vgroup), Some(finished_move)) = (catalog.vgroups.get_mut(&id), finished_move) {
+        vgroup.replicas = finished_move.target;
     }
 
     let is_rebalance = |running: &Transaction| running.purpose == TransactionKind::Balance && !running.killed;
@@ -233,35 +244,43 @@ pub(super) fn finish_move(catalog: &mut Catalog, id: VgroupId, transaction: u64,
 /// Applies KILL TRANSACTION: reverses the moves in progress. For ALTER DATABASE … REPLICA, completed moves are reversed
 /// too. A backup, restore or split is canceled.
 pub(super) fn kill_transaction(catalog: &mut Catalog, id: u64) -> Result<CatalogOutcome> {
-    let Some(own) = catalog.work.transactions.get_mut(&id) else {
+    let Some(record) = catalog.work.transactions.get_mut(&id) else {
         return Err(error!(UndefinedObject, "transaction {id} does not exist")
             .with_hint("Use SHOW TRANSACTIONS to list the transactions in progress"));
     };
-    if matches!(own.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)) {
+    if matches!(record.purpose, TransactionKind::Backup(_) | TransactionKind::Restore(_)) {
         return Ok(super::recovery::finish_job(catalog, id, Err(error!(QueryCanceled, "transaction {id} was killed"))));
     }
-    if let TransactionKind::Split(split) = &own.purpose {
+    if let TransactionKind::Split(split) = &record.purpose {
         let vgroup = split.vgroup;
         super::split::abort(catalog, vgroup);
         return Ok(CatalogOutcome::Done);
     }
-    if std::mem::replace(&mut own.killed, true) {
+    if std::mem::replace(&mut record.killed, true) {
         return Ok(CatalogOutcome::Existed);
     }
-    let purpose = own.purpose.clone();
-    let vgroups: Vec<VgroupId> =
-        catalog.work.moves.iter().filter(|(_, own)| own.transaction == id).map(|(vgroup, _)| *vgroup).collect();
+
+    // The moves go on, with the replicas that each vgroup had before as their new target.
+    let purpose = record.purpose.clone();
+    let vgroups: Vec<VgroupId> = catalog
+        .work
+        .moves
+        .iter()
+        .filter(|(_, running_move)| running_move.transaction == id)
+        .map(|(vgroup, _)| *vgroup)
+        .collect();
     for vgroup in vgroups {
-        let back = catalog.vgroups[&vgroup].replicas.clone();
-        if let Some(own) = catalog.work.moves.get_mut(&vgroup) {
-            own.target = back;
+        let original_replicas = catalog.vgroups[&vgroup].replicas.clone();
+        if let Some(running_move) = catalog.work.moves.get_mut(&vgroup) {
+            running_move.target = original_replicas;
         }
     }
+
     if let TransactionKind::Replica { database, before } = purpose {
         super::database_mut(catalog, database)?.options.replica = before;
         for vgroup in super::database(catalog, database)?.vgroups.clone() {
-            let changed = catalog.vgroups[&vgroup].vnodes().count() != usize::from(before);
-            if changed && !catalog.work.moves.contains_key(&vgroup) {
+            let is_resized = catalog.vgroups[&vgroup].vnodes().count() != usize::from(before);
+            if is_resized && !catalog.work.moves.contains_key(&vgroup) {
                 let dnodes = placement::plan_resize(catalog, vgroup, usize::from(before))?;
                 set_target_replicas(catalog, id, vgroup, &dnodes);
             }
@@ -274,23 +293,24 @@ pub(super) fn kill_transaction(catalog: &mut Catalog, id: u64) -> Result<Catalog
 /// Applies RESTORE VGROUP … ACCEPT DATA LOSS to a vgroup that still has a quorum, so that it stops waiting for its
 /// unreachable replicas.
 pub(super) fn accept_loss(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<CatalogOutcome> {
-    let own = vgroup(catalog, id)?;
-    let silent = |replica: &&Replica| catalog.work.unreachable.contains_key(&replica.dnode);
-    let Some(missing) = own.replicas.iter().find(silent).map(|replica| replica.dnode) else {
+    let vgroup = vgroup(catalog, id)?;
+    let is_unreachable = |replica: &&Replica| catalog.work.unreachable.contains_key(&replica.dnode);
+    let Some(missing) = vgroup.replicas.iter().find(is_unreachable).map(|replica| replica.dnode) else {
         return Err(error!(
             ObjectNotInPrerequisiteState,
             "vgroup {} does not need RESTORE VGROUP: all of its replicas are reachable", id.0
         )
         .with_hint("A dnode is considered unreachable after five seconds; see SHOW ALERTS and SHOW VNODES"));
     };
-    let votes = own.replicas.iter().filter(|replica| !silent(replica)).count();
-    if votes <= own.replicas.len() / 2 {
+    let votes = vgroup.replicas.iter().filter(|replica| !is_unreachable(replica)).count();
+    if votes <= vgroup.replicas.len() / 2 {
         return Err(error!(
             ObjectNotInPrerequisiteState,
             "cannot restore vgroup {}: no quorum of its replicas is reachable", id.0
         )
         .with_hint("Start more of the dnodes that host it; SHOW VGROUPS lists them"));
     }
+
     // Abort any split: its new vgroups may hold rows that the remaining replicas lack.
     super::split::abort(catalog, id);
     catalog.work.accepted_losses.insert(id, catalog.index);

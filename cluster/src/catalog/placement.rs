@@ -15,19 +15,19 @@ use model::{Catalog, DnodeId, Error, Result, VgroupId, error, fail, feature_leve
 /// even.
 pub(super) fn check_enough_dnodes(catalog: &Catalog, replica: u8) -> Result<()> {
     let dnodes = catalog.available_dnodes().count();
-    let wanted = usize::from(replica);
-    let carriers = catalog.replica_hosts().count();
-    let witness = wanted.is_multiple_of(2);
-    if carriers >= wanted && dnodes >= wanted + usize::from(witness) {
+    let replica_count = usize::from(replica);
+    let hosts = catalog.replica_hosts().count();
+    let needs_witness = replica_count.is_multiple_of(2);
+    if hosts >= replica_count && dnodes >= replica_count + usize::from(needs_witness) {
         return Ok(());
     }
-    let and = if witness { " and one for the witness" } else { "" };
+    let and = if needs_witness { " and one for the witness" } else { "" };
     let error = error!(
         ConfigurationLimitExceeded,
         "Out of dnodes: REPLICA {replica} needs {replica} dnodes{and} and the cluster has {dnodes}, \
          more dnodes are needed"
     );
-    Err(if witness && carriers >= wanted {
+    Err(if needs_witness && hosts >= replica_count {
         error.with_hint(
             "Start one more dnode with --first-ep, or run `marigraph arbitrator -p PORT` and put its \
                  endpoint in the setting arbitrator",
@@ -44,19 +44,30 @@ pub(super) fn choose_witness_host(catalog: &Catalog, id: VgroupId, dnodes: &[Dno
     if !dnodes.len().is_multiple_of(2) {
         return None;
     }
-    let own = catalog.vgroups.get(&id);
-    let here = |dnode: DnodeId| {
-        own.is_some_and(|own| catalog.target_replicas(own).iter().any(|of| of.is_witness() && of.dnode == dnode))
+    let vgroup = catalog.vgroups.get(&id);
+    let is_current_host = |dnode: DnodeId| {
+        vgroup.is_some_and(|vgroup| {
+            catalog.target_replicas(vgroup).iter().any(|replica| replica.is_witness() && replica.dnode == dnode)
+        })
     };
-    let watches = |dnode: DnodeId| {
-        let witness = |of: &&Vgroup| catalog.target_replicas(of).iter().any(|of| of.is_witness() && of.dnode == dnode);
-        catalog.vgroups.values().filter(witness).count()
+    let count_witnesses = |dnode: DnodeId| {
+        let has_witness = |vgroup: &&Vgroup| {
+            catalog.target_replicas(vgroup).iter().any(|replica| replica.is_witness() && replica.dnode == dnode)
+        };
+        catalog.vgroups.values().filter(has_witness).count()
     };
     let rank = |dnode: &Dnode| {
-        let silent = catalog.work.unreachable.contains_key(&dnode.id);
-        let company =
+        let is_unreachable = catalog.work.unreachable.contains_key(&dnode.id);
+        let zone_peers =
             if catalog.level >= feature_level::ZONED_VOTES { count_in_zone(catalog, dnode.id, dnodes) } else { 0 };
-        (silent, company, !dnode.is_arbitrator(), !here(dnode.id), watches(dnode.id), dnode.id)
+        (
+            is_unreachable,
+            zone_peers,
+            !dnode.is_arbitrator(),
+            !is_current_host(dnode.id),
+            count_witnesses(dnode.id),
+            dnode.id,
+        )
     };
     catalog.available_dnodes().filter(|dnode| !dnodes.contains(&dnode.id)).map(rank).min().map(|(.., dnode)| dnode)
 }
@@ -163,14 +174,14 @@ pub(super) fn choose_new_host(catalog: &Catalog, vgroup: &Vgroup, besides: &[Dno
 /// Returns the vgroup's dnodes after that move.
 pub(super) fn plan_spread(catalog: &Catalog, id: VgroupId) -> Option<Vec<DnodeId>> {
     let vgroup = catalog.vgroups.get(&id)?;
-    let rows = catalog.target_replicas(vgroup).iter().filter(|replica| !replica.is_witness());
-    let dnodes: Vec<DnodeId> = rows.map(|replica| replica.dnode).collect();
+    let data_replicas = catalog.target_replicas(vgroup).iter().filter(|replica| !replica.is_witness());
+    let dnodes: Vec<DnodeId> = data_replicas.map(|replica| replica.dnode).collect();
     (0..dnodes.len()).find_map(|at| {
         let mut others = dnodes.clone();
-        let own = count_colocated(catalog, others.remove(at), &others);
+        let colocated = count_colocated(catalog, others.remove(at), &others);
         let to = choose_new_host(catalog, vgroup, &others)?;
-        let better = count_colocated(catalog, to, &others) < own && !dnodes.contains(&to);
-        better.then(|| dnodes.iter().map(|dnode| if *dnode == dnodes[at] { to } else { *dnode }).collect())
+        let is_better = count_colocated(catalog, to, &others) < colocated && !dnodes.contains(&to);
+        is_better.then(|| dnodes.iter().map(|dnode| if *dnode == dnodes[at] { to } else { *dnode }).collect())
     })
 }
 
@@ -190,8 +201,8 @@ pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Re
             let others: Vec<DnodeId> = dnodes.iter().filter(|other| **other != dnode).copied().collect();
             (leaves, count_colocated(catalog, dnode, &others), count_target_vnodes(catalog, dnode), dnode)
         };
-        let most = (0..dnodes.len()).max_by_key(|at| weight(dnodes[*at]));
-        dnodes.remove(most.unwrap_or(0));
+        let worst = (0..dnodes.len()).max_by_key(|at| weight(dnodes[*at]));
+        dnodes.remove(worst.unwrap_or(0));
     }
     Ok(dnodes)
 }
@@ -199,17 +210,17 @@ pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Re
 /// Finds a vgroup to move from a heavily loaded dnode to one with at least two vnodes fewer. Returns the vgroup and its
 /// dnodes after the move.
 pub(super) fn plan_move_by_count(catalog: &Catalog) -> Option<(VgroupId, Vec<DnodeId>)> {
-    let answers = |dnode: &&Dnode| !catalog.work.unreachable.contains_key(&dnode.id);
+    let is_reachable = |dnode: &&Dnode| !catalog.work.unreachable.contains_key(&dnode.id);
     let mut loads: Vec<(usize, DnodeId)> = catalog
         .available_dnodes()
-        .filter(answers)
+        .filter(is_reachable)
         .map(|dnode| (count_target_vnodes(catalog, dnode.id), dnode.id))
         .collect();
     loads.sort_unstable();
-    let room = |dnode: DnodeId| check_capacity(catalog, dnode).is_ok();
-    for (most, from) in loads.iter().rev() {
-        for (least, to) in loads.iter().filter(|(least, to)| least + 2 <= *most && room(*to)) {
-            debug_assert!(least < most);
+    let has_room = |dnode: DnodeId| check_capacity(catalog, dnode).is_ok();
+    for (high_load, from) in loads.iter().rev() {
+        for (low_load, to) in loads.iter().filter(|(low_load, to)| low_load + 2 <= *high_load && has_room(*to)) {
+            debug_assert!(low_load < high_load);
             if let Some(vgroup) = catalog.vgroups.values().find(|vgroup| can_move(catalog, vgroup, *from, *to)) {
                 return Some((vgroup.id, hosts_after_move(vgroup, *from, *to)));
             }
@@ -245,19 +256,23 @@ pub(crate) fn plan_move_by_size(
     apart: u64,
 ) -> Option<(VgroupId, Vec<DnodeId>)> {
     let size = |vgroup: &Vgroup| sizes.get(&vgroup.id).copied().unwrap_or(0);
-    let held = |dnode: DnodeId| {
-        let own = catalog.vgroups.values().filter(|vgroup| vgroup.vnodes().any(|replica| replica.dnode == dnode));
-        own.map(size).sum::<u64>()
+    let stored_bytes = |dnode: DnodeId| {
+        let hosted = catalog.vgroups.values().filter(|vgroup| vgroup.vnodes().any(|replica| replica.dnode == dnode));
+        hosted.map(size).sum::<u64>()
     };
-    let carriers = catalog.replica_hosts();
-    let mut loads: Vec<(u64, DnodeId)> = carriers.map(|dnode| (held(dnode.id), dnode.id)).collect();
+    let hosts = catalog.replica_hosts();
+    let mut loads: Vec<(u64, DnodeId)> = hosts.map(|dnode| (stored_bytes(dnode.id), dnode.id)).collect();
     loads.sort_unstable();
-    let (most, from) = *loads.last()?;
-    let uneven = |(few, to): &&(u64, DnodeId)| most - few > apart.max(most / 4) && check_capacity(catalog, *to).is_ok();
-    loads.iter().filter(uneven).find_map(|(few, to)| {
-        let left = |vgroup: &&Vgroup| (most - few).abs_diff(2 * size(vgroup));
-        let best = catalog.vgroups.values().filter(|vgroup| can_move(catalog, vgroup, from, *to)).min_by_key(left)?;
-        (left(&best) <= (most - few) / 4 * 3).then(|| (best.id, hosts_after_move(best, from, *to)))
+
+    let (high_load, from) = *loads.last()?;
+    let is_uneven = |(low_load, to): &&(u64, DnodeId)| {
+        high_load - low_load > apart.max(high_load / 4) && check_capacity(catalog, *to).is_ok()
+    };
+    loads.iter().filter(is_uneven).find_map(|(low_load, to)| {
+        let gap_after = |vgroup: &&Vgroup| (high_load - low_load).abs_diff(2 * size(vgroup));
+        let best =
+            catalog.vgroups.values().filter(|vgroup| can_move(catalog, vgroup, from, *to)).min_by_key(gap_after)?;
+        (gap_after(&best) <= (high_load - low_load) / 4 * 3).then(|| (best.id, hosts_after_move(best, from, *to)))
     })
 }
 
@@ -275,7 +290,8 @@ pub(super) fn count_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
 
 /// Counts the vnodes that a dnode will host once all moves are complete.
 fn count_target_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
-    let carries =
-        |vgroup: &&Vgroup| catalog.target_replicas(vgroup).iter().any(|of| !of.is_witness() && of.dnode == dnode);
-    catalog.vgroups.values().filter(carries).count()
+    let is_hosted = |vgroup: &&Vgroup| {
+        catalog.target_replicas(vgroup).iter().any(|replica| !replica.is_witness() && replica.dnode == dnode)
+    };
+    catalog.vgroups.values().filter(is_hosted).count()
 }

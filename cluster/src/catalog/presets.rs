@@ -118,14 +118,17 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) 
     }
     let Presets { mut users, mut databases, mut restored_ms } = std::mem::take(&mut catalog.presets);
     users.retain(|name, values| !values.is_empty() && catalog.users.contains_key(name));
-    databases.retain(|id, own| {
-        let restored = || restores(catalog).map(|(_, restore)| &restore.slice.database).find(|of| of.id == *id);
-        let Some(database) = catalog.database_by_id(*id).map(|of| &**of).or_else(restored) else { return false };
-        if !own.lifetimes.is_empty() {
+    databases.retain(|id, presets| {
+        let restored =
+            || restores(catalog).map(|(_, restore)| &restore.slice.database).find(|database| database.id == *id);
+        let Some(database) = catalog.database_by_id(*id).map(|database| &**database).or_else(restored) else {
+            return false;
+        };
+        if !presets.lifetimes.is_empty() {
             let suids: BTreeSet<_> = database.relations.values().map(|relation| relation.suid).collect();
-            own.lifetimes.retain(|suid, _| suids.contains(suid));
+            presets.lifetimes.retain(|suid, _| suids.contains(suid));
         }
-        *own != DatabasePresets::default()
+        *presets != DatabasePresets::default()
     });
     restored_ms.extend(restores(old).map(|(_, restore)| (restore.slice.database.id, stamp_ms)));
     restored_ms.retain(|id, _| catalog.database_by_id(*id).is_some());

@@ -16,28 +16,31 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
         return Err(model::Error::internal("expected a CreateRelation change"));
     };
     let suid = catalog.next.suid;
-    let owner = database_mut(catalog, *database)?;
+    let database = database_mut(catalog, *database)?;
+
     limits::check_name("table", name, limits::TABLE_NAME_BYTES)?;
-    if owner.relations.contains_key(name) && *if_not_exists {
+    if database.relations.contains_key(name) && *if_not_exists {
         return Ok(CatalogOutcome::Existed);
     }
-    check_name_available(owner, name)?;
-    if let Some(renamed) = owner.relations.get_by_series(name) {
+    check_name_available(database, name)?;
+    if let Some(renamed) = database.relations.get_by_series(name) {
         return Err(error!(DuplicateTable, "the name \"{name}\" is not available for this kind of table")
             .with_detail(format!("The rows of table \"{}\" are still stored under it.", renamed.name)));
     }
     limits::check_comment_length(comment.as_ref())?;
     check_definition(*kind, columns, tags)?;
-    let supers = || owner.relations.values().any(|relation| relation.kind == RelationKind::Super);
-    if *kind == RelationKind::Super && owner.options.single_stable && supers() {
+    let has_super_table = || database.relations.values().any(|relation| relation.kind == RelationKind::Super);
+    if *kind == RelationKind::Super && database.options.single_stable && has_super_table() {
         fail!(
             InvalidTableDefinition,
             "database \"{}\" already has a super table, and SINGLE_STABLE 1 allows only one",
-            owner.name
+            database.name
         );
     }
-    let first = if *kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
-    let (columns, next) = assign_column_ids(columns, first);
+
+    // A plain table is keyed by its row id, so none of its columns takes the id of the key.
+    let first_column_id = if *kind == RelationKind::Plain { ColumnId::KEY.next() } else { ColumnId::KEY };
+    let (columns, next) = assign_column_ids(columns, first_column_id);
     let (tags, next_column) = assign_column_ids(tags, next);
     let primary_key = resolve_primary_key(*kind, &columns, primary_key)?;
     let relation = Relation {
@@ -54,7 +57,7 @@ pub(super) fn create(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i6
         altered_ms: stamp_ms,
         properties: Vec::new(),
     };
-    owner.relations.insert(name.clone(), Arc::new(relation));
+    database.relations.insert(name.clone(), Arc::new(relation));
     catalog.next.suid = suid.next();
     Ok(CatalogOutcome::Relation(suid))
 }
@@ -325,21 +328,21 @@ fn drop_column(relation: &mut Relation, id: ColumnId) -> Result<()> {
 }
 
 /// Returns the lengths of two string or binary types, if the types are otherwise the same.
-const fn lengths(one: DataType, other: DataType) -> Option<(u32, u32)> {
-    match (one, other) {
-        (DataType::Varchar(one), DataType::Varchar(other))
-        | (DataType::NChar(one), DataType::NChar(other))
-        | (DataType::Char(one), DataType::Char(other))
-        | (DataType::CharacterVarying(one), DataType::CharacterVarying(other))
-        | (DataType::Varbinary(one), DataType::Varbinary(other))
-        | (DataType::Geometry(one), DataType::Geometry(other)) => Some((one, other)),
+const fn lengths(first: DataType, second: DataType) -> Option<(u32, u32)> {
+    match (first, second) {
+        (DataType::Varchar(first), DataType::Varchar(second))
+        | (DataType::NChar(first), DataType::NChar(second))
+        | (DataType::Char(first), DataType::Char(second))
+        | (DataType::CharacterVarying(first), DataType::CharacterVarying(second))
+        | (DataType::Varbinary(first), DataType::Varbinary(second))
+        | (DataType::Geometry(first), DataType::Geometry(second)) => Some((first, second)),
         _ => None,
     }
 }
 
-/// Returns whether `one` is the same string or binary type as `other`, but longer.
-pub(super) fn is_wider(one: DataType, other: DataType) -> bool {
-    lengths(one, other).is_some_and(|(one, other)| one > other)
+/// Returns whether `first` is the same string or binary type as `second`, but longer.
+pub(super) fn is_wider(first: DataType, second: DataType) -> bool {
+    lengths(first, second).is_some_and(|(first, second)| first > second)
 }
 
 /// Lengthens a string or binary column, or changes a column's compression. Other changes are rejected, because stored

@@ -55,12 +55,14 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
             }
             RecoveryChange::Restore(restore)
             | RecoveryChange::RestoreWithPresets(restore, _)
-            | RecoveryChange::RestoreWithAccess(restore, ..) => {
-                check_relation_levels(catalog.level, restore.slice.database.relations.values().map(|of| &**of))
-            }
-            RecoveryChange::ReplayMetadata { edit: Some(edit), .. } => {
-                check_relation_levels(catalog.level, edit.relations.iter().filter_map(|(_, of)| of.as_deref()))
-            }
+            | RecoveryChange::RestoreWithAccess(restore, ..) => check_relation_levels(
+                catalog.level,
+                restore.slice.database.relations.values().map(|relation| &**relation),
+            ),
+            RecoveryChange::ReplayMetadata { edit: Some(edit), .. } => check_relation_levels(
+                catalog.level,
+                edit.relations.iter().filter_map(|(_, relation)| relation.as_deref()),
+            ),
             _ => Ok(()),
         },
         _ => Ok(()),
@@ -98,19 +100,21 @@ pub(super) fn apply(
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
     let before = Arc::clone(database(catalog, id)?);
-    let first = catalog.next.suid;
-    let mut next = first;
+    let first_suid = catalog.next.suid;
+    let mut next_suid = first_suid;
     let mut allocate_suid = || {
-        let suid = next;
-        next = suid.next();
+        let suid = next_suid;
+        next_suid = suid.next();
         suid
     };
     let after = database_mut(catalog, id)?;
+
     // Free all old names first, so that two tables can swap theirs.
     let replaced = edit.relations.iter().map(|relation| relation.suid).chain(edit.views.iter().map(|view| view.suid));
     let removed: BTreeSet<Suid> = replaced.chain(edit.dropped.iter().copied()).collect();
     after.relations.retain(|_, relation| !removed.contains(&relation.suid));
     after.views.retain(|_, view| !removed.contains(&view.suid));
+
     for relation in &edit.relations {
         check_relation(after, relation)?;
         let (suid, version, created_ms, altered_ms) = match relation.suid {
@@ -132,6 +136,7 @@ pub(super) fn apply(
         let relation = Relation { suid, version, created_ms, altered_ms, ..relation.clone() };
         after.relations.insert(relation.name.clone(), Arc::new(relation));
     }
+
     for view in &edit.views {
         check_stored_name("view", &view.name)?;
         check_name_available(after, &view.name)?;
@@ -142,10 +147,12 @@ pub(super) fn apply(
         };
         after.views.insert(view.name.clone(), Arc::new(view));
     }
+
+    // These checks compare relations with each other, so they need the result of the whole edit.
     check_foreign_keys(&before, after, edit, &removed)?;
     check_schemas(&before, after, edit, &removed)?;
-    catalog.next.suid = next;
-    Ok(if next == first { CatalogOutcome::Done } else { CatalogOutcome::Relation(first) })
+    catalog.next.suid = next_suid;
+    Ok(if next_suid == first_suid { CatalogOutcome::Done } else { CatalogOutcome::Relation(first_suid) })
 }
 
 /// Checks that `relation` is valid and that its name is free.
@@ -189,12 +196,14 @@ fn check_stored_name(what: &str, stored: &str) -> Result<()> {
 fn check_schemas(before: &Database, after: &Database, edit: &RelationEdit, removed: &BTreeSet<Suid>) -> Result<()> {
     let visible = edit.relations.iter().filter(|relation| !relation.is_hidden()).map(Relation::schema_name);
     if let Some(schema) =
-        visible.chain(edit.views.iter().map(|view| split_name(&view.name).0)).find(|of| !after.has_schema(of))
+        visible.chain(edit.views.iter().map(|view| split_name(&view.name).0)).find(|schema| !after.has_schema(schema))
     {
         fail!(InvalidSchemaName, "schema \"{schema}\" does not exist");
     }
+
     let records = removed.iter().filter_map(|suid| before.relations.get_by_suid(*suid));
-    for schema in records.filter(|of| of.is_schema() && !of.is_hidden()).map(|record| record.schema_name()) {
+    for schema in records.filter(|record| record.is_schema() && !record.is_hidden()).map(|record| record.schema_name())
+    {
         if !after.has_schema(schema)
             && (after.relations_in(schema).next().is_some() || after.views_in(schema).next().is_some())
         {

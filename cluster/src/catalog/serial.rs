@@ -55,7 +55,9 @@ fn skip_used_values(counter: Counter, increment: i64, largest: i64) -> Counter {
 /// Returns the column that a counter belongs to.
 fn find_column(catalog: &Catalog, (suid, column): CounterKey) -> Result<&Column> {
     let relation = catalog.relation(suid).map(|(_, relation)| relation);
-    let found = relation.and_then(|of| of.columns.iter().chain(of.hidden_columns()).find(|known| known.id == column));
+    let found = relation.and_then(|relation| {
+        relation.columns.iter().chain(relation.hidden_columns()).find(|candidate| candidate.id == column)
+    });
     found.ok_or_else(|| {
         error!(UndefinedColumn, "a SERIAL column of the table no longer exists")
             .with_detail("It was dropped while the statement was running")

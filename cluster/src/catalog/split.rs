@@ -17,17 +17,18 @@ pub(crate) const EPOCHS: u64 = 2;
 
 /// Starts splitting a vgroup: allocates the two new vgroups and begins the transaction.
 pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Result<CatalogOutcome> {
-    let own = super::vgroup(catalog, id)?.clone();
+    let vgroup = super::vgroup(catalog, id)?.clone();
     moves::check_not_moving(catalog, id)?;
-    let database = super::database(catalog, own.database)?;
-    if database.vgroups.len() >= limits::VGROUPS_MAX as usize || own.hash_begin == own.hash_end {
+    let database = super::database(catalog, vgroup.database)?;
+    if database.vgroups.len() >= limits::VGROUPS_MAX as usize || vgroup.hash_begin == vgroup.hash_end {
         fail!(
             ConfigurationLimitExceeded,
             "cannot split the vgroup: database \"{}\" has reached its maximum number of vgroups",
             database.name
         );
     }
-    for replica in own.vnodes() {
+    // The new vgroups stay on the same dnodes, so each of those must be reachable and have room.
+    for replica in vgroup.vnodes() {
         if catalog.work.unreachable.contains_key(&replica.dnode) {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
@@ -37,36 +38,38 @@ pub(super) fn begin(catalog: &mut Catalog, id: VgroupId, stamp_ms: i64) -> Resul
         }
         placement::check_capacity(catalog, replica.dnode)?;
     }
-    let middle = own.hash_begin + (own.hash_end - own.hash_begin) / 2;
+
+    let middle = vgroup.hash_begin + (vgroup.hash_end - vgroup.hash_begin) / 2;
     let mut parts = Vec::new();
-    for (hash_begin, hash_end) in [(own.hash_begin, middle), (middle + 1, own.hash_end)] {
-        let mut dnodes: Vec<_> = own.replicas.iter().map(|replica| (replica.dnode, replica.is_witness())).collect();
+    for (hash_begin, hash_end) in [(vgroup.hash_begin, middle), (middle + 1, vgroup.hash_end)] {
+        let mut dnodes: Vec<_> = vgroup.replicas.iter().map(|replica| (replica.dnode, replica.is_witness())).collect();
         // The last replica becomes the first leader. Rotate, so that the two new vgroups have different leaders.
-        let rows = own.vnodes().count();
-        dnodes[..rows].rotate_left(parts.len() % rows.max(1));
+        let vnode_count = vgroup.vnodes().count();
+        dnodes[..vnode_count].rotate_left(parts.len() % vnode_count.max(1));
         let replicas =
             dnodes.into_iter().map(|(dnode, witness)| placement::new_replica(catalog, dnode, witness)).collect();
         let part = catalog.next.vgroup;
         catalog.next.vgroup = part.next();
-        let epoch = own.epoch + EPOCHS;
-        parts.push(Vgroup { id: part, database: own.database, hash_begin, hash_end, replicas, epoch });
+        let epoch = vgroup.epoch + EPOCHS;
+        parts.push(Vgroup { id: part, database: vgroup.database, hash_begin, hash_end, replicas, epoch });
     }
+
     let split = Split { vgroup: id, parts, ready: Default::default() };
     let transaction = moves::begin_transaction(catalog, TransactionKind::Split(split), stamp_ms);
-    if let Some(of) = catalog.work.transactions.get_mut(&transaction) {
-        of.moves = 1;
+    if let Some(record) = catalog.work.transactions.get_mut(&transaction) {
+        record.moves = 1;
     }
-    catalog.work.moves.insert(id, Move { transaction, target: own.replicas, created: Vec::new() });
+    catalog.work.moves.insert(id, Move { transaction, target: vgroup.replicas, created: Vec::new() });
     Ok(CatalogOutcome::Done)
 }
 
 /// Records that `replica` of the vgroup being split has finished dividing its data between the two new vgroups.
 pub(super) fn record_ready(catalog: &mut Catalog, id: VgroupId, transaction: u64, replica: u64) -> CatalogOutcome {
-    if catalog.split_of(id).is_none_or(|(own, _)| own != transaction) {
+    if catalog.split_of(id).is_none_or(|(split_transaction, _)| split_transaction != transaction) {
         return CatalogOutcome::Existed;
     }
     if let Some(TransactionKind::Split(split)) =
-        catalog.work.transactions.get_mut(&transaction).map(|own| &mut own.purpose)
+        catalog.work.transactions.get_mut(&transaction).map(|record| &mut record.purpose)
     {
         split.ready.insert(replica);
     }
@@ -75,17 +78,18 @@ pub(super) fn record_ready(catalog: &mut Catalog, id: VgroupId, transaction: u64
 
 /// Returns whether more than half of the vgroup's replicas have built the new vgroups, so that the old one is no longer
 /// needed.
-fn is_majority_ready(own: &Vgroup, ready: &BTreeSet<u64>) -> bool {
-    let made = own.vnodes().filter(|replica| ready.contains(&replica.id)).count();
-    made > own.vnodes().count() / 2
+fn is_majority_ready(vgroup: &Vgroup, ready: &BTreeSet<u64>) -> bool {
+    let ready_count = vgroup.vnodes().filter(|replica| ready.contains(&replica.id)).count();
+    ready_count > vgroup.vnodes().count() / 2
 }
 
 /// Returns whether a split can finish: more than half of the replicas are `ready`, and all others are unreachable.
 /// Those are rebuilt from the ready replicas later.
 pub(crate) fn can_finish(catalog: &Catalog, id: VgroupId, ready: &BTreeSet<u64>) -> bool {
-    let Some(own) = catalog.vgroups.get(&id) else { return false };
-    let silent = |replica: &Replica| catalog.work.unreachable.contains_key(&replica.dnode);
-    is_majority_ready(own, ready) && own.vnodes().all(|replica| ready.contains(&replica.id) || silent(replica))
+    let Some(vgroup) = catalog.vgroups.get(&id) else { return false };
+    let is_unreachable = |replica: &Replica| catalog.work.unreachable.contains_key(&replica.dnode);
+    is_majority_ready(vgroup, ready)
+        && vgroup.vnodes().all(|replica| ready.contains(&replica.id) || is_unreachable(replica))
 }
 
 /// Replaces the old vgroup, which no longer serves requests, with the two new ones.
@@ -93,9 +97,10 @@ pub(super) fn finish(catalog: &mut Catalog, id: VgroupId, transaction: u64) -> C
     let Some((_, split)) = catalog.split_of(id) else { return CatalogOutcome::Existed };
     // Do not wait for a dnode that has returned since the leader's check: the old vgroup already rejects reads, so it
     // must be replaced.
-    if !catalog.vgroups.get(&id).is_some_and(|own| is_majority_ready(own, &split.ready)) {
+    if !catalog.vgroups.get(&id).is_some_and(|vgroup| is_majority_ready(vgroup, &split.ready)) {
         return CatalogOutcome::Existed;
     }
+
     let parts = split.parts.clone();
     let Some(whole) = catalog.vgroups.remove(&id) else { return CatalogOutcome::Existed };
     if let Ok(database) = super::database_mut(catalog, whole.database) {
@@ -117,8 +122,8 @@ pub(super) fn abort(catalog: &mut Catalog, id: VgroupId) {
     let Some((transaction, _)) = catalog.split_of(id) else { return };
     catalog.work.transactions.remove(&transaction);
     catalog.work.moves.remove(&id);
-    if let Some(own) = catalog.vgroups.get_mut(&id) {
-        own.epoch += EPOCHS;
+    if let Some(vgroup) = catalog.vgroups.get_mut(&id) {
+        vgroup.epoch += EPOCHS;
     }
 }
 

@@ -113,25 +113,29 @@ pub(super) fn store(catalog: &mut Catalog, stream: &Stream, definition: StreamDe
 }
 
 fn check_new_stream(catalog: &Catalog, new: &Stream) -> Result<()> {
-    let all = catalog.streams();
+    let streams = catalog.streams();
     let definition = &new.definition;
     let (_, source) = new.source(catalog)?;
     super::check_table_name(model::schema::namespace::split_name(&definition.name).1)?;
     if let Some((prefix, suffix)) = &definition.naming.affixes {
         super::check_table_name(&format!("{prefix}t{suffix}"))?;
     }
-    if all.iter().filter(|other| other.database.id == new.database.id && other.describe() == new.describe()).count() > 1
-    {
+
+    let namesakes = streams
+        .iter()
+        .filter(|other| other.database.id == new.database.id && other.describe() == new.describe())
+        .count();
+    if namesakes > 1 {
         fail!(DuplicateObject, "{} already exists", new.describe());
     }
-    if all.iter().filter(|other| other.definition.source == source.suid).count() > WATCHERS_PER_TABLE_MAX {
+    if streams.iter().filter(|other| other.definition.source == source.suid).count() > WATCHERS_PER_TABLE_MAX {
         fail!(ProgramLimitExceeded, "a table can have at most {WATCHERS_PER_TABLE_MAX} streams");
     }
 
     if new.chain(catalog).any(|stream| stream.definition.source == new.target.suid) {
         fail!(FeatureNotSupported, "{} would read its own results", new.describe());
     }
-    if all.iter().any(|last| last.chain(catalog).nth(CHAIN_MAX).is_some()) {
+    if streams.iter().any(|last| last.chain(catalog).nth(CHAIN_MAX).is_some()) {
         fail!(ProgramLimitExceeded, "a chain can have at most {CHAIN_MAX} streams");
     }
     Ok(())

@@ -194,14 +194,22 @@ impl CatalogRunner {
     fn format_activity(&self) -> String {
         let work = &self.catalog.work;
         let mut text = String::new();
-        for (id, own) in &work.transactions {
-            let killed = if own.killed { " killed" } else { "" };
-            let _ = writeln!(text, "transaction {id} {:?}{killed}", own.purpose);
+        for (id, transaction) in &work.transactions {
+            let killed = if transaction.killed { " killed" } else { "" };
+            let _ = writeln!(text, "transaction {id} {:?}{killed}", transaction.purpose);
         }
-        for (vgroup, own) in &work.moves {
-            let (target, made): (Vec<String>, Vec<String>) =
-                (own.target.iter().map(format_replica).collect(), own.created.iter().map(format_replica).collect());
-            let _ = writeln!(text, "{vgroup} of {} to {} made {}", own.transaction, target.join(" "), made.join(" "));
+        for (vgroup, running_move) in &work.moves {
+            let (target, created): (Vec<String>, Vec<String>) = (
+                running_move.target.iter().map(format_replica).collect(),
+                running_move.created.iter().map(format_replica).collect(),
+            );
+            let _ = writeln!(
+                text,
+                "{vgroup} of {} to {} made {}",
+                running_move.transaction,
+                target.join(" "),
+                created.join(" ")
+            );
         }
         let _ = writeln!(text, "dnodes {:?} mnodes {:?}", ids(&self.catalog.dnodes), ids(&self.catalog.mnodes));
         let _ = writeln!(text, "dropped {:?} silent {:?}", ids(&work.dropped), ids(&work.unreachable));
@@ -311,8 +319,8 @@ fn parse_placement_change(
     }))
 }
 
-fn ids<T>(of: &std::collections::BTreeMap<DnodeId, T>) -> Vec<u32> {
-    of.keys().map(|dnode| dnode.0).collect()
+fn ids<T>(by_dnode: &std::collections::BTreeMap<DnodeId, T>) -> Vec<u32> {
+    by_dnode.keys().map(|dnode| dnode.0).collect()
 }
 
 fn parse_options(

@@ -37,10 +37,11 @@ pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<CatalogOutcome> 
     if name == ROOT {
         fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");
     }
-    let mut lists = catalog.databases.values().filter_map(|own| Some((own, catalog.access.databases.get(&own.id)?)));
+    let mut lists =
+        catalog.databases.values().filter_map(|database| Some((database, catalog.access.databases.get(&database.id)?)));
     if catalog.access.is_restricted(name)
         && let Some((database, _)) =
-            lists.find(|(_, own)| own.acls.values().any(|acl| acl.owner.as_deref() == Some(name)))
+            lists.find(|(_, access)| access.acls.values().any(|acl| acl.owner.as_deref() == Some(name)))
     {
         let error =
             error!(DependentObjectsStillExist, "role \"{name}\" cannot be dropped because some objects depend on it");
