@@ -250,8 +250,8 @@ impl DnodeContext {
     /// progress is adding.
     pub(crate) fn replica_hosts(&self, vgroup: VgroupId) -> BTreeMap<u64, Member> {
         let catalog = self.catalog();
-        let Some(own) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
-        let places = own.replicas.iter().chain(catalog.target_replicas(own));
+        let Some(placement) = catalog.vgroups.get(&vgroup) else { return BTreeMap::new() };
+        let places = placement.replicas.iter().chain(catalog.target_replicas(placement));
         places.filter_map(|place| raft_member(&catalog, place)).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What this dnode has heard about the newest change of definitions or rights.
+/// The newest change of definitions or rights that this dnode has heard of.
 ///
 /// The catalog's own index would not do, because tokens and serial numbers advance it all the time.
 #[derive(Default)]

@@ -47,8 +47,9 @@ impl LeaderHandoff {
         let groups: Vec<Arc<Group>> = vgroups.chain([self.context.mnode.clone()]).collect();
         let candidates = groups.iter().flat_map(|group| group.list_successors().into_values());
         let candidates: BTreeMap<DnodeId, Member> = candidates.map(|member| (member.dnode, member)).collect();
-        let asked: Vec<_> = candidates.values().map(|member| self.ask_successor(member)).collect();
-        let mut successors = join_all(asked).await.into_iter().collect();
+        let requests: Vec<_> = candidates.values().map(|member| self.ask_successor(member)).collect();
+        let mut successors = join_all(requests).await.into_iter().collect();
+
         let mut transfers = Vec::new();
         for group in &groups {
             let chosen = self.choose_successor(group, worst, &mut successors);

@@ -62,9 +62,9 @@ impl PeerInfo {
     }
 }
 
-/// Returns the dnodes other than `own` that have joined the cluster.
-pub(crate) fn joined_peers(catalog: &Catalog, own: DnodeId) -> impl Iterator<Item = &Dnode> {
-    catalog.dnodes.values().filter(move |dnode| dnode.id != own && catalog.has_joined(dnode.id))
+/// Returns the dnodes other than `local_dnode` that have joined the cluster.
+pub(crate) fn joined_peers(catalog: &Catalog, local_dnode: DnodeId) -> impl Iterator<Item = &Dnode> {
+    catalog.dnodes.values().filter(move |dnode| dnode.id != local_dnode && catalog.has_joined(dnode.id))
 }
 
 /// Returns the dnodes that must support a feature level before it is enabled. Dnodes that were declared lost are
@@ -109,11 +109,11 @@ impl PeerMonitor {
     /// Asks all other dnodes for their version and clock, and stores the answers.
     pub(crate) async fn poll(&self) {
         let catalog = self.context.catalog();
-        let asked = joined_peers(&catalog, self.context.dnode())
+        let polls = joined_peers(&catalog, self.context.dnode())
             .map(|peer| async { (peer.id, self.poll_peer(&peer.endpoint).await) });
-        for (dnode, answer) in join_all(asked.collect::<Vec<_>>()).await {
-            if let Some(said) = answer {
-                self.reports.lock().insert(dnode, said);
+        for (dnode, answer) in join_all(polls.collect::<Vec<_>>()).await {
+            if let Some(info) = answer {
+                self.reports.lock().insert(dnode, info);
                 self.missed_polls.lock().remove(&dnode);
             } else {
                 *self.missed_polls.lock().entry(dnode).or_default() += 1;
@@ -136,18 +136,18 @@ impl PeerMonitor {
 
     async fn poll_peer(&self, endpoint: &str) -> Option<PeerInfo> {
         let ask = async |request| {
-            let asked = self.context.world.network.call(endpoint, request);
-            tokio::time::timeout(POLL_TIMEOUT, asked).await.ok()
+            let call = self.context.world.network.call(endpoint, request);
+            tokio::time::timeout(POLL_TIMEOUT, call).await.ok()
         };
-        let begun = Instant::now();
+        let started_at = Instant::now();
         match ask(Request::Hello).await? {
-            Ok(Response::Hello(hello)) => Some(PeerInfo::new(&hello, begun + begun.elapsed() / 2)),
+            Ok(Response::Hello(hello)) => Some(PeerInfo::new(&hello, started_at + started_at.elapsed() / 2)),
             // A dnode of the first release does not understand this request, but it does answer a status request.
             Err(unreachable) if !unreachable.sent => match ask(Request::Status).await? {
                 Ok(Response::Status(_)) => {
                     let version = feature_level::version(feature_level::FIRST).unwrap_or_default().to_owned();
                     let hello = Hello { version, level: feature_level::FIRST, now_ms: 0 };
-                    Some(PeerInfo { clock: None, ..PeerInfo::new(&hello, begun) })
+                    Some(PeerInfo { clock: None, ..PeerInfo::new(&hello, started_at) })
                 }
                 _ => None,
             },
@@ -165,8 +165,8 @@ impl PeerMonitor {
         if dnode == self.context.dnode() {
             return Some(PeerInfo::new(&self.hello(), Instant::now()));
         }
-        let said = self.reports.lock().get(&dnode).cloned()?;
-        (Some(said.received_at) >= since).then_some(said)
+        let info = self.reports.lock().get(&dnode).cloned()?;
+        (Some(info.received_at) >= since).then_some(info)
     }
 
     /// Returns the recent clock readings of the other dnodes.
@@ -180,9 +180,9 @@ impl PeerMonitor {
     /// Returns the change that raises the feature level, if every dnode supports a higher one. An unreachable dnode
     /// prevents this.
     pub(crate) async fn next_feature_level(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        let mut known = active_dnodes(catalog)
-            .map(|dnode| self.recent_peer_info(dnode).map_or(feature_level::FIRST, |said| said.level));
-        if known.any(|level| level <= catalog.level) {
+        let mut levels = active_dnodes(catalog)
+            .map(|dnode| self.recent_peer_info(dnode).map_or(feature_level::FIRST, |info| info.level));
+        if levels.any(|level| level <= catalog.level) {
             return None;
         }
         // Poll again first. Raising the level is irreversible, and a dnode may have been downgraded since its last
@@ -197,12 +197,13 @@ impl PeerMonitor {
         catalog: &Catalog,
         gone: &BTreeSet<DnodeId>,
     ) -> Option<CatalogChange> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         self.poll().await;
-        let asked = active_dnodes(catalog).filter(|dnode| !gone.contains(dnode));
-        let known = asked
-            .map(|dnode| self.peer_info_since(dnode, Some(begun)).map_or(feature_level::FIRST, |hello| hello.level));
-        let level = known.min()?;
+        let remaining = active_dnodes(catalog).filter(|dnode| !gone.contains(dnode));
+        let levels = remaining.map(|dnode| {
+            self.peer_info_since(dnode, Some(started_at)).map_or(feature_level::FIRST, |hello| hello.level)
+        });
+        let level = levels.min()?;
         let known_by = catalog.dnodes.keys().filter(|dnode| catalog.has_joined(**dnode)).copied().collect();
         (level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
     }
@@ -213,11 +214,11 @@ impl PeerMonitor {
             return Vec::new();
         }
         let why = |peer: &Dnode| match self.recent_peer_info(peer.id) {
-            Some(said) if said.level >= self.context.world.feature_level => None,
-            Some(said) => Some(format!("runs marigraph {}", said.version)),
+            Some(info) if info.level >= self.context.world.feature_level => None,
+            Some(info) => Some(format!("runs marigraph {}", info.version)),
             None => Some("is unreachable".to_owned()),
         };
-        let wrong = |peer: &Dnode| {
+        let to_alert = |peer: &Dnode| {
             let message = format!(
                 "dnode {} at {} {}: the cluster stays at feature level {} until all dnodes report support for a \
                  higher one",
@@ -228,30 +229,33 @@ impl PeerMonitor {
             );
             Some((peer.id, AlertKind::Level, message))
         };
-        joined_peers(catalog, self.context.dnode()).filter_map(wrong).collect()
+        joined_peers(catalog, self.context.dnode()).filter_map(to_alert).collect()
     }
 
     /// Returns an alert for each dnode that has other time zone rules than this one.
     pub(crate) fn tzdata_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
         let compare = |peer: &Dnode| {
-            let own = self.context.world.tzdata_version?;
-            let other = self.recent_peer_info(peer.id)?.tzdata_version?;
+            let own_version = self.context.world.tzdata_version?;
+            let peer_version = self.recent_peer_info(peer.id)?.tzdata_version?;
             let message = format!(
-                "dnode {} has the time zone rules {other}, but this dnode has {own}, so local times can differ. Give \
-                 all dnodes the same version and tzdata_dir",
+                "dnode {} has the time zone rules {peer_version}, but this dnode has {own_version}, so local times \
+                 can differ. Give all dnodes the same version and tzdata_dir",
                 peer.id.0
             );
-            (own != other).then_some((peer.id, AlertKind::Tzdata, message))
+            (own_version != peer_version).then_some((peer.id, AlertKind::Tzdata, message))
         };
         joined_peers(catalog, self.context.dnode()).filter_map(compare).collect()
     }
 
     /// Notes it if `caller` belongs to another cluster, and has the `join_token` of this one.
     pub(crate) fn record_foreign_call(&self, caller: &Caller) {
-        let theirs = caller.identity.cluster_id;
-        let ours = self.context.identity().cluster_id;
-        if ![0, ours].contains(&theirs) && ours != 0 && caller.token == Some(self.context.settings.token_digest()) {
-            *self.foreign_call.lock() = Some((theirs, Instant::now()));
+        let caller_cluster = caller.identity.cluster_id;
+        let own_cluster = self.context.identity().cluster_id;
+        if ![0, own_cluster].contains(&caller_cluster)
+            && own_cluster != 0
+            && caller.token == Some(self.context.settings.token_digest())
+        {
+            *self.foreign_call.lock() = Some((caller_cluster, Instant::now()));
         }
     }
 
@@ -268,8 +272,8 @@ impl PeerMonitor {
     pub(crate) fn versions(&self) -> Vec<DnodeVersion> {
         let catalog = self.context.catalog();
         let version = |dnode: &DnodeId| {
-            let said = self.recent_peer_info(*dnode)?;
-            Some(DnodeVersion { dnode: *dnode, version: said.version, level: said.level })
+            let info = self.recent_peer_info(*dnode)?;
+            Some(DnodeVersion { dnode: *dnode, version: info.version, level: info.level })
         };
         catalog.dnodes.keys().filter_map(version).collect()
     }

@@ -37,9 +37,9 @@ pub(crate) fn expired_relations(catalog: &Catalog, id: DatabaseId, now_ms: i64) 
     else {
         return Vec::new();
     };
-    let has_ended = |of: &&Arc<Relation>| {
-        matches!(catalog.presets.lifetime(id, of.suid), Some(Lifetime::Ttl(ttl))
-            if ttl.has_expired(of.created_ms, now_ms))
+    let has_ended = |relation: &&Arc<Relation>| {
+        matches!(catalog.presets.lifetime(id, relation.suid), Some(Lifetime::Ttl(ttl))
+            if ttl.has_expired(relation.created_ms, now_ms))
     };
     database.relations.values().filter(has_ended).map(|relation| relation.suid).collect()
 }
@@ -80,7 +80,7 @@ impl RetentionService {
     pub(crate) async fn delete_expired_rows(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
         let database =
-            catalog.vgroups.get(&replica.id()).and_then(|own| database_with_retention(&catalog, own.database));
+            catalog.vgroups.get(&replica.id()).and_then(|vgroup| database_with_retention(&catalog, vgroup.database));
         let Some(database) = database else { return Ok(()) };
         replica
             .expire_buckets(database.id, None, database.options.retention_cutoff(now_ms), self.context.deadline())
@@ -109,11 +109,13 @@ impl RetentionService {
     pub(crate) async fn drop_expired_children(&self, replica: &Replica, now_ms: i64) -> Result<()> {
         let catalog = self.context.catalog();
         let database =
-            catalog.vgroups.get(&replica.id()).and_then(|own| database_with_retention(&catalog, own.database));
-        let Some(id) = database.map(|own| own.id).filter(|id| !catalog.presets.in_restore_grace_period(*id, now_ms))
+            catalog.vgroups.get(&replica.id()).and_then(|vgroup| database_with_retention(&catalog, vgroup.database));
+        let Some(id) =
+            database.map(|database| database.id).filter(|id| !catalog.presets.in_restore_grace_period(*id, now_ms))
         else {
             return Ok(());
         };
+
         let mut expiry = TableExpiry { now_ms, ..TableExpiry::default() };
         // The source of a one-way link may still write to an empty table, so it decides.
         let is_copy = catalog.inbound(id).is_some() && catalog.outbound(id).is_none();
@@ -126,6 +128,7 @@ impl RetentionService {
                 .map(|stable| (stable.suid, catalog.retention_cutoff(database, stable.suid, now_ms) / ticks_per_ms))
                 .collect();
         }
+
         loop {
             let names = replica.expired_children(expiry.clone()).await?;
             let names = self.schemas.confirm_expired_children(replica, id, names).await;
@@ -161,7 +164,7 @@ impl RetentionService {
 
     /// Drops the normal and plain tables of a database whose TTL has expired.
     pub(crate) async fn drop_expired_relations(&self, database: DatabaseId) -> Result<()> {
-        if self.context.catalog().presets.databases.get(&database).is_none_or(|own| own.lifetimes.is_empty()) {
+        if self.context.catalog().presets.databases.get(&database).is_none_or(|presets| presets.lifetimes.is_empty()) {
             return Ok(());
         }
         let now_ms = self.clock.agreed_time().await?;

@@ -61,8 +61,12 @@ impl SessionCleaner {
 
     async fn drop_abandoned(&self, catalog: &Catalog, owned: &[(Suid, Owner)]) {
         // The sessions are listed after the catalog was read, so a missing owner has ended rather than not begun.
-        let alive: BTreeSet<Owner> =
-            self.sessions.local_connections().iter().map(|of| self.sessions.owner(of.backend)).collect();
+        let alive: BTreeSet<Owner> = self
+            .sessions
+            .local_connections()
+            .iter()
+            .map(|connection| self.sessions.owner(connection.backend))
+            .collect();
         let has_ended =
             |owner: &Owner| match owner.cluster == catalog.cluster_id && catalog.dnodes.contains_key(&owner.dnode) {
                 true => owner.dnode == self.context.dnode() && !alive.contains(owner),
@@ -72,6 +76,7 @@ impl SessionCleaner {
         if ended.is_empty() {
             return;
         }
+
         // A session may have committed its tables just before it ended.
         let catalog = match self.router.refresh().await {
             Ok(catalog) => catalog,
@@ -80,9 +85,10 @@ impl SessionCleaner {
         for database in catalog.databases.values() {
             let abandoned = ended.iter().filter_map(|suid| database.relations.get_by_suid(*suid));
             // The copy of a partner cluster's table is dropped through replication.
-            let own =
-                abandoned.filter(|of| of.owner().is_some() && catalog.check_writable(database.id, of.suid).is_ok());
-            let dropped: Vec<Suid> = own.flat_map(|relation| with_members(database, relation)).collect();
+            let droppable = abandoned.filter(|relation| {
+                relation.owner().is_some() && catalog.check_writable(database.id, relation.suid).is_ok()
+            });
+            let dropped: Vec<Suid> = droppable.flat_map(|relation| with_members(database, relation)).collect();
             if dropped.is_empty() {
                 continue;
             }
@@ -96,10 +102,10 @@ impl SessionCleaner {
 
 /// Returns the id of a relation and, if it is the record of a schema, the ids of everything in that schema.
 fn with_members(database: &Database, relation: &Relation) -> Vec<Suid> {
-    let mut all = vec![relation.suid];
+    let mut suids = vec![relation.suid];
     if relation.is_schema() && !relation.is_hidden() {
-        all.extend(database.relations_in(relation.schema_name()).map(|member| member.suid));
-        all.extend(database.views_in(relation.schema_name()).map(|view| view.suid));
+        suids.extend(database.relations_in(relation.schema_name()).map(|member| member.suid));
+        suids.extend(database.views_in(relation.schema_name()).map(|view| view.suid));
     }
-    all
+    suids
 }

@@ -35,9 +35,9 @@ impl SessionRegistry {
 
     /// Returns the client connections of this dnode.
     pub(crate) fn local_connections(&self) -> Vec<Connection> {
-        let mut own = self.local.get().map(|sessions| sessions.connections()).unwrap_or_default();
-        own.iter_mut().for_each(|connection| connection.dnode = self.context.dnode());
-        own
+        let mut connections = self.local.get().map(|sessions| sessions.connections()).unwrap_or_default();
+        connections.iter_mut().for_each(|connection| connection.dnode = self.context.dnode());
+        connections
     }
 
     /// Returns the identity of a session of this process among all clusters.
@@ -53,14 +53,14 @@ impl SessionRegistry {
 
     /// Returns the client connections of all reachable dnodes, ordered by dnode.
     pub(crate) async fn cluster_connections(&self) -> Vec<Connection> {
-        let mut all = self.local_connections();
+        let mut connections = self.local_connections();
         for (_, answer) in self.ask_peers(0, || Request::Connections).await {
-            if let Response::Connections(said) = answer {
-                all.extend(said);
+            if let Response::Connections(peer_connections) = answer {
+                connections.extend(peer_connections);
             }
         }
-        all.sort_by_key(|of| (of.dnode, of.login_ms, of.backend));
-        all
+        connections.sort_by_key(|connection| (connection.dnode, connection.login_ms, connection.backend));
+        connections
     }
 
     /// Returns or resets the statement statistics of this dnode.
@@ -70,32 +70,33 @@ impl SessionRegistry {
 
     /// Returns or resets the statement statistics of all reachable dnodes. During an upgrade, covers only this one.
     pub(crate) async fn cluster_statistics(&self, request: StatisticsRequest) -> Vec<(DnodeId, StatementStatistics)> {
-        let mut all = vec![(self.context.dnode(), self.local_statistics(request))];
+        let mut by_dnode = vec![(self.context.dnode(), self.local_statistics(request))];
         for (dnode, answer) in
             self.ask_peers(feature_level::STATEMENT_STATISTICS, || Request::Statistics(request)).await
         {
             if let Response::Statistics(statistics) = answer {
-                all.push((dnode, statistics));
+                by_dnode.push((dnode, statistics));
             }
         }
-        all
+        by_dnode
     }
 
     pub(crate) async fn cluster_policy_runs(&self) -> Vec<JobHistory> {
-        let mut all = self.policy_runs.lock().clone();
+        let mut histories = self.policy_runs.lock().clone();
         for (_, answer) in self.ask_peers(feature_level::RELEASE_1_1, || Request::PolicyRuns).await {
             if let Response::PolicyRuns(runs) = answer {
-                all.extend(runs);
+                histories.extend(runs);
             }
         }
-        all
+        histories
     }
 
     /// Returns the answers of the other reachable dnodes, or none if the cluster has not reached `level`.
     async fn ask_peers(&self, level: u32, request: impl Fn() -> Request) -> Vec<(DnodeId, Response)> {
         let catalog = self.context.catalog();
-        let own = self.context.dnode();
-        let others: Vec<_> = catalog.dnodes.values().filter(|peer| catalog.level >= level && peer.id != own).collect();
+        let local_dnode = self.context.dnode();
+        let others: Vec<_> =
+            catalog.dnodes.values().filter(|peer| catalog.level >= level && peer.id != local_dnode).collect();
         let calls: Vec<_> =
             others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, request())).collect();
         join_all(calls)

@@ -148,7 +148,8 @@ impl ClusterClock {
     fn update_cluster_clock(&self, dnodes: usize) {
         let now = Instant::now();
         let own_ms = self.context.world.clock.now_ms();
-        let others: Vec<i64> = self.peers.peer_clocks().into_iter().map(|(_, of)| extrapolate(of, now)).collect();
+        let others: Vec<i64> =
+            self.peers.peer_clocks().into_iter().map(|(_, reading)| extrapolate(reading, now)).collect();
         self.estimator.update(now, own_ms, &others, dnodes, self.context.settings.clock_proven());
     }
 
@@ -180,31 +181,35 @@ impl ClusterClock {
     pub(crate) fn peer_clock_offsets(&self) -> Vec<(DnodeId, i64)> {
         let now = Instant::now();
         let own_ms = self.context.world.clock.now_ms();
-        self.peers.peer_clocks().into_iter().map(|(dnode, of)| (dnode, extrapolate(of, now) - own_ms)).collect()
+        self.peers
+            .peer_clocks()
+            .into_iter()
+            .map(|(dnode, reading)| (dnode, extrapolate(reading, now) - own_ms))
+            .collect()
     }
 
     /// Returns an alert for each dnode whose clock differs too much from the estimated time.
     pub(crate) fn clock_alerts(&self) -> Vec<AlertCondition> {
         let now = Instant::now();
-        let own = (self.context.dnode(), (now, self.context.world.clock.now_ms()));
+        let own_clock = (self.context.dnode(), (now, self.context.world.clock.now_ms()));
         let others = self.peers.peer_clocks();
-        let believed = self.estimator.now_ms(now);
-        let proven = self.context.settings.clock_proven_s * 1000;
+        let estimated_ms = self.estimator.now_ms(now);
+        let proven_ms = self.context.settings.clock_proven_s * 1000;
         let advice = match others.is_empty() {
             true => format!(
                 "the expected time: if the clock is wrong, correct it within {}, before KEEP uses it to delete rows",
-                format_duration(proven)
+                format_duration(proven_ms)
             ),
             false => "the other dnodes: correct its system time".to_owned(),
         };
-        let wrong = |(dnode, of): (DnodeId, ClockReading)| {
-            let ahead = extrapolate(of, now) - believed;
+        let to_alert = |(dnode, reading): (DnodeId, ClockReading)| {
+            let ahead = extrapolate(reading, now) - estimated_ms;
             let side = if ahead > 0 { "ahead of" } else { "behind" };
             let message =
                 format!("the clock of dnode {} is {} {side} {advice}", dnode.0, format_duration(ahead.unsigned_abs()));
             (ahead.abs() > SKEW_MAX_MS).then_some((dnode, AlertKind::Clock, message))
         };
-        others.into_iter().chain([own]).filter_map(wrong).collect()
+        others.into_iter().chain([own_clock]).filter_map(to_alert).collect()
     }
 
     /// Periodically reads the other dnodes' clocks and updates the time estimate, until shutdown.
@@ -310,9 +315,9 @@ mod tests {
 
     #[test]
     fn estimate_is_the_time_a_majority_has_reached() {
-        let begun = (Instant::now(), 1000 * DAY_MS);
+        let start = (Instant::now(), 1000 * DAY_MS);
         let ahead = 30 * DAY_MS;
-        for (own, others, dnodes, believed) in [
+        for (own_offset, others, dnodes, expected) in [
             (ahead, &[0, 0][..], 3, Some(0)),
             (0, &[ahead, 5], 3, Some(5)),
             (ahead, &[0], 2, Some(0)),
@@ -321,10 +326,10 @@ mod tests {
             (0, &[], 2, None),
             (0, &[0], 4, None),
         ] {
-            let clocks = TimeEstimator::new(begun.0, begun.1 + own);
-            let at = pass(&clocks, begun, HOUR * 2, own, others, dnodes);
+            let clocks = TimeEstimator::new(start.0, start.1 + own_offset);
+            let at = pass(&clocks, start, HOUR * 2, own_offset, others, dnodes);
             let found = clocks.trusted_ms(at.0, HOUR).map(|ms| ms - at.1);
-            assert_eq!(found, believed, "{own}, {others:?} of {dnodes}");
+            assert_eq!(found, expected, "{own_offset}, {others:?} of {dnodes}");
         }
     }
 

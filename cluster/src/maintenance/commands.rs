@@ -28,7 +28,7 @@ impl MaintenanceService {
                 // Retry if the leader is changing or a snapshot is replacing the vnode. A flush on the leader can cause
                 // such a snapshot.
                 Err(error) if may_pass(&error) => tokio::time::sleep(Duration::from_millis(20)).await,
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -49,8 +49,8 @@ impl MaintenanceService {
         // Skip dropped dnodes, whose compactions ended with them.
         let others =
             dnodes.iter().filter(|dnode| **dnode != self.context.dnode() && catalog.dnodes.contains_key(dnode));
-        let asked = others.map(|dnode| self.context.request_maintenance(&catalog, *dnode, Request::KillCompact(id)));
-        join_all(asked).await.into_iter().collect()
+        let requests = others.map(|dnode| self.context.request_maintenance(&catalog, *dnode, Request::KillCompact(id)));
+        join_all(requests).await.into_iter().collect()
     }
 
     /// Runs FLUSH or TRIM by sending a request to every replica of a database. One TRIM request per vgroup would not be

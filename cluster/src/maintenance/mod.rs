@@ -62,68 +62,74 @@ pub(crate) struct MaintenanceService {
 impl MaintenanceService {
     /// Runs periodic maintenance until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut round = tokio::time::interval(Duration::from_millis(self.context.settings.background_ms));
-        round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut ages = BTreeMap::new();
-        let mut dropping = TaskSet::new("table expiry");
+        let mut ticker = tokio::time::interval(Duration::from_millis(self.context.settings.background_ms));
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut unflushed_since = BTreeMap::new();
+        let mut expiry_tasks = TaskSet::new("table expiry");
         // Check for expired data as soon as the time is trusted.
         let mut rounds = RETENTION_ROUNDS;
-        let mut looked = CleanupProgress::default();
-        let mut revived = ReopenBackoffs::new();
-        let mut stored = (self.context.catalog().index, self.context.catalog().level);
+        let mut cleanup = CleanupProgress::default();
+        let mut backoffs = ReopenBackoffs::new();
+        let mut stored_version = (self.context.catalog().index, self.context.catalog().level);
+
         loop {
             let next_round = async {
                 tokio::select! {
                     biased;
-                    _ = round.tick() => false,
+                    _ = ticker.tick() => false,
                     () = self.storage.env.memtables().wait_for_flush_request() => true,
                 }
             };
-            let Some(crowded) = self.context.unless_stopping(next_round).await else {
-                return dropping.shut_down().await;
+            let Some(is_flush_requested) = self.context.unless_stopping(next_round).await else {
+                return expiry_tasks.shut_down().await;
             };
-            if !crowded && self.reopen_halted_vnodes(&mut revived).await {
+            if !is_flush_requested && self.reopen_halted_vnodes(&mut backoffs).await {
                 continue;
             }
+
             let replicas = self.vnodes.replicas();
             let pinning: BTreeMap<VgroupId, u64> = self.storage.wal.pinning_groups().into_iter().collect();
             for vnode in replicas.iter().filter_map(|replica| replica.shard.vnode().ok()) {
                 vnode.expire_snapshots(tokio::time::Instant::now().into_std());
             }
-            self.flush_due_vnodes(&replicas, &pinning, &mut ages).await;
-            if crowded {
+            self.flush_due_vnodes(&replicas, &pinning, &mut unflushed_since).await;
+            if is_flush_requested {
                 // Writers may be waiting for memtable space, so skip the other work.
                 continue;
             }
+
             rounds += 1;
             if rounds >= RETENTION_ROUNDS
                 && let Some(now_ms) = self.clock.stable_time_ms()
                 && self.retention.confirm_catalog().await
             {
                 rounds = 0;
-                self.enforce_retention(&replicas, now_ms, &mut dropping).await;
+                self.enforce_retention(&replicas, now_ms, &mut expiry_tasks).await;
             }
+
             self.shipper.trim_logs(&replicas);
             self.vnodes.maintain_witnesses(&pinning).await;
+
             let mut awaited = BTreeMap::new();
             for replica in &replicas {
-                looked.clean_vgroup(&self, replica).await;
+                cleanup.clean_vgroup(&self, replica).await;
                 let vgroup = replica.id();
-                let accepted = self.vnodes.is_loss_accepted(replica.id());
+                let is_accepted = self.vnodes.is_loss_accepted(replica.id());
                 let missing = replica
                     .group
-                    .recover_unsynced(&self.context.world.network, || self.context.replica_hosts(vgroup), accepted)
+                    .recover_unsynced(&self.context.world.network, || self.context.replica_hosts(vgroup), is_accepted)
                     .await;
                 if !missing.is_empty() {
                     awaited.insert(vgroup, missing);
                 }
             }
             self.vnodes.set_awaited_replicas(awaited);
-            let now = (self.context.catalog().index, self.context.catalog().level);
+
+            let version = (self.context.catalog().index, self.context.catalog().level);
             // Also write the file when the feature level changes. An older version rejects that file with a clear
             // error, but would report the log entries as corruption.
-            if now.0 > stored.0 + CATALOG_FLUSH_ENTRIES || now.1 != stored.1 {
-                stored = now;
+            if version.0 > stored_version.0 + CATALOG_FLUSH_ENTRIES || version.1 != stored_version.1 {
+                stored_version = version;
                 if let Err(error) = self.context.mnode.notify_flushed().await {
                     tracing::warn!(%error, "could not write the catalog file");
                 }
@@ -133,7 +139,7 @@ impl MaintenanceService {
 
     /// Enforces KEEP and TTL. Each vgroup leader expires its own rows and child tables, and the mnode leader drops the
     /// expired tables that are in the catalog.
-    async fn enforce_retention(&self, replicas: &[Arc<Replica>], now_ms: i64, dropping: &mut TaskSet<VgroupId>) {
+    async fn enforce_retention(&self, replicas: &[Arc<Replica>], now_ms: i64, expiry_tasks: &mut TaskSet<VgroupId>) {
         let catalog = self.context.catalog();
         for replica in replicas {
             log_failure(
@@ -146,7 +152,7 @@ impl MaintenanceService {
         for replica in replicas {
             let retention = Arc::clone(&self.retention);
             let replica = Arc::clone(replica);
-            dropping.start(replica.id(), || async move {
+            expiry_tasks.start(replica.id(), || async move {
                 let dropped = retention.drop_expired_children(&replica, now_ms).await;
                 log_failure("drop expired child tables", replica.id(), dropped);
             });
@@ -170,10 +176,12 @@ impl MaintenanceService {
 
     /// Reopens halted vnodes: those whose Raft group has stopped, and those that cannot write to disk, which Raft does
     /// not notice. Returns whether the whole dnode has failed.
-    async fn reopen_halted_vnodes(&self, revived: &mut ReopenBackoffs) -> bool {
+    async fn reopen_halted_vnodes(&self, backoffs: &mut ReopenBackoffs) -> bool {
         let replicas = self.vnodes.replicas();
-        let stopped = replicas.iter().any(|replica| !replica.group.is_running()) || !self.context.mnode.is_running();
-        let failure = match stopped {
+        let has_stopped_group =
+            replicas.iter().any(|replica| !replica.group.is_running()) || !self.context.mnode.is_running();
+        // A failed WAL stops every group, and reopening a vnode would not help.
+        let failure = match has_stopped_group {
             false => None,
             true => match self.storage.wal.sync().await {
                 Err(halt) => Some(format!("the WAL has failed: {halt}")),
@@ -190,22 +198,25 @@ impl MaintenanceService {
             }
             return true;
         }
-        revived
+
+        backoffs
             .retain(|vgroup, _| self.vnodes.replica(*vgroup).is_some() || self.vnodes.vnode_fault(*vgroup).is_some());
         for replica in replicas.into_iter().filter(|replica| !replica.group.is_running() || replica.has_halted()) {
             let now = Instant::now();
-            let (last, wait) = revived.get(&replica.id()).copied().unwrap_or((now, Duration::ZERO));
+            let (last, wait) = backoffs.get(&replica.id()).copied().unwrap_or((now, Duration::ZERO));
             if now.duration_since(last) < wait {
                 continue;
             }
             // Reset the backoff of a replica that has been healthy for a long time.
-            let again = if now.duration_since(last) > REOPEN_BACKOFF.1 * 2 { Duration::ZERO } else { wait * 2 };
-            revived.insert(replica.id(), (now, again.clamp(REOPEN_BACKOFF.0, REOPEN_BACKOFF.1)));
-            let panics = replica.group.fatal_error().is_some_and(|(_, panicked)| panicked) && wait >= PANIC_BACKOFF_MAX;
-            let lost = (!replica.group.is_sole_voter() && (panics || replica.is_corrupt()))
+            let next_wait = if now.duration_since(last) > REOPEN_BACKOFF.1 * 2 { Duration::ZERO } else { wait * 2 };
+            backoffs.insert(replica.id(), (now, next_wait.clamp(REOPEN_BACKOFF.0, REOPEN_BACKOFF.1)));
+
+            let keeps_panicking =
+                replica.group.fatal_error().is_some_and(|(_, panicked)| panicked) && wait >= PANIC_BACKOFF_MAX;
+            let rebuild_reason = (!replica.group.is_sole_voter() && (keeps_panicking || replica.is_corrupt()))
                 .then(|| replica.stop_reason())
                 .flatten();
-            self.vnodes.reopen_replica(replica, lost);
+            self.vnodes.reopen_replica(replica, rebuild_reason);
         }
         false
     }
@@ -216,41 +227,46 @@ impl MaintenanceService {
         &self,
         replicas: &[Arc<Replica>],
         pinning: &BTreeMap<VgroupId, u64>,
-        ages: &mut BTreeMap<VgroupId, Instant>,
+        unflushed_since: &mut BTreeMap<VgroupId, Instant>,
     ) {
         self.storage.env.rebalance_memory();
+
         let mut due: Vec<Arc<Replica>> = Vec::new();
-        let limit = Duration::from_millis(self.context.settings.flush_interval_ms);
+        let age_max = Duration::from_millis(self.context.settings.flush_interval_ms);
         let mut sizes = Vec::new();
-        let mut total = 0;
-        let mark = self.storage.env.memtables().flush_threshold();
+        let mut total_bytes = 0;
+        let flush_threshold = self.storage.env.memtables().flush_threshold();
         for replica in replicas {
             let Ok(vnode) = replica.shard.vnode() else { continue };
             let bytes = vnode.memtable_bytes();
-            total += bytes;
+            total_bytes += bytes;
             sizes.push((bytes, replica));
             // Even without rows, created tables and blank entries may pin the WAL. Entries retained for log readers are
             // not counted, because a flush would not free them.
             let unflushed = replica.group.store.log().backlog(vnode.durable().map_or(0, |durable| durable.index));
-            let pins = unflushed.segments > PINNED_SEGMENTS_MAX;
-            let since = *ages.entry(replica.id()).or_insert_with(Instant::now);
-            let deletes = vnode.has_unflushed_deletes();
+            let pins_wal = unflushed.segments > PINNED_SEGMENTS_MAX;
+            let since = *unflushed_since.entry(replica.id()).or_insert_with(Instant::now);
+            let has_deletes = vnode.has_unflushed_deletes();
             vnode.schedule_compactions();
-            if bytes == 0 && !pins && !deletes {
-                ages.insert(replica.id(), Instant::now());
-            } else if pins || since.elapsed() > limit || (deletes && since.elapsed() > DELETE_FLUSH_DELAY) {
-                ages.insert(replica.id(), Instant::now());
+            if bytes == 0 && !pins_wal && !has_deletes {
+                unflushed_since.insert(replica.id(), Instant::now());
+            } else if pins_wal || since.elapsed() > age_max || (has_deletes && since.elapsed() > DELETE_FLUSH_DELAY) {
+                unflushed_since.insert(replica.id(), Instant::now());
                 due.push(replica.clone());
             }
         }
+
+        // Add the largest memtables until the rest is below the threshold.
         sizes.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (bytes, replica) in sizes {
-            if total <= mark {
+            if total_bytes <= flush_threshold {
                 break;
             }
-            total -= bytes;
+            total_bytes -= bytes;
             due.push(replica.clone());
         }
+
+        // The mnode group shares the WAL, and its log can be purged only up to the catalog file.
         if pinning.get(&VgroupId::MNODE).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX)
             && let Err(error) = self.context.mnode.notify_flushed().await
         {
@@ -262,8 +278,8 @@ impl MaintenanceService {
     }
 }
 
-fn log_failure(what: &str, vgroup: VgroupId, done: model::Result<()>) {
-    match done {
+fn log_failure(what: &str, vgroup: VgroupId, result: model::Result<()>) {
+    match result {
         // The full disk has already been reported, and the work will be retried.
         Err(error) if error.state() == SqlState::DiskFull => tracing::debug!(%vgroup, %error, "could not {what}"),
         Err(error) => tracing::error!(%vgroup, %error, "could not {what}"),

@@ -113,25 +113,30 @@ impl MaintenanceService {
     /// leader checks UPDATEs against deletes in progress.
     async fn delete_torn_rows(&self, replica: &Replica, vgroup: &Vgroup) -> io::Result<()> {
         let catalog = self.context.catalog();
-        let strict = |relation: &&Arc<Relation>| {
+        let may_have_torn_rows = |relation: &&Arc<Relation>| {
             relation.kind == RelationKind::Plain
                 && relation.has_original_nullability()
                 && relation.columns.iter().any(|column| !column.nullable)
         };
+
         let mut steps = Vec::new();
         let relations = replica.shard.vnode()?.relations();
-        for relation in relations.into_iter().filter_map(|suid| Some(catalog.relation(suid)?.1)).filter(strict) {
+        for relation in
+            relations.into_iter().filter_map(|suid| Some(catalog.relation(suid)?.1)).filter(may_have_torn_rows)
+        {
             let vnode = replica.shard.vnode()?;
-            let of = Arc::clone(relation);
-            let keys = run_blocking(move || vnode.torn_rows(&of)).await.map_err(io::Error::other)??;
+            let table = Arc::clone(relation);
+            let keys = run_blocking(move || vnode.torn_rows(&table)).await.map_err(io::Error::other)??;
             if keys.is_empty() {
                 continue;
             }
+
             // The NULLs are legitimate if the table was altered before or during the search.
             let newest = self.router.refresh().await.map_err(|error| io::Error::other(error.to_string()))?;
-            if newest.relation(relation.suid).is_none_or(|(_, now)| now.version != relation.version) {
+            if newest.relation(relation.suid).is_none_or(|(_, current)| current.version != relation.version) {
                 continue;
             }
+
             tracing::warn!(
                 table = relation.name,
                 rows = keys.len(),
@@ -146,6 +151,7 @@ impl MaintenanceService {
             };
             steps.push(BatchStep::new(operation, relation.list_series().into_iter().map(Into::into).collect()));
         }
+
         for steps in split_into_entries(steps, ENTRY_BATCH_BYTES_MAX) {
             self.propose_cleanup(replica, vgroup, steps).await?;
         }

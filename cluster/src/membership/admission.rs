@@ -14,13 +14,13 @@ impl MembershipService {
     pub(crate) fn authorize_peer(&self, caller: &Caller) -> Result<()> {
         self.check_identity(&caller.identity)?;
         let catalog = self.context.catalog();
-        let own = self.context.identity();
+        let own_identity = self.context.identity();
         if !catalog.access.enforced {
             return Ok(());
         }
         // After a restart, the catalog may lack dnodes that the log already has.
-        let is_alone = catalog.dnodes.keys().eq([&own.dnode]) && self.context.mnode.other_members().is_empty();
-        if is_alone && caller.identity != own {
+        let is_alone = catalog.dnodes.keys().eq([&own_identity.dnode]) && self.context.mnode.other_members().is_empty();
+        if is_alone && caller.identity != own_identity {
             return Err(error!(InsufficientPrivilege, "this cluster has no other dnodes"));
         }
         if self.context.settings.has_peer_certificates { Ok(()) } else { self.check_token(caller) }
@@ -31,26 +31,29 @@ impl MembershipService {
         if caller.token.is_some_and(|token| constant_time_eq(&token, &self.context.settings.token_digest())) {
             return Ok(());
         }
-        let theirs = caller.identity.dnode.0;
-        let own = self.context.dnode().0;
-        Err(error!(InsufficientPrivilege, "dnodes {theirs} and {own} have different values of join_token")
-            .with_hint("Enforced privileges need the same join_token on all dnodes, or rpc_tls_dir"))
+        let calling_dnode = caller.identity.dnode.0;
+        let local_dnode = self.context.dnode().0;
+        Err(error!(
+            InsufficientPrivilege,
+            "dnodes {calling_dnode} and {local_dnode} have different values of join_token"
+        )
+        .with_hint("Enforced privileges need the same join_token on all dnodes, or rpc_tls_dir"))
     }
 
     /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
     fn check_identity(&self, caller: &Identity) -> Result<()> {
-        let own = self.context.identity();
+        let own_identity = self.context.identity();
         let refused = |why: String| Err(error!(InsufficientPrivilege, "{why}"));
-        if own.cluster_id == 0 {
+        if own_identity.cluster_id == 0 {
             return refused(NOT_JOINED.to_owned());
         }
-        if caller.cluster_id != own.cluster_id {
+        if caller.cluster_id != own_identity.cluster_id {
             return refused(format!("{} {:016x}", OTHER_CLUSTER, caller.cluster_id));
         }
         let catalog = self.context.catalog();
-        let known = catalog.dnodes.contains_key(&caller.dnode);
+        let is_known = catalog.dnodes.contains_key(&caller.dnode);
         // An unknown dnode with a higher id may have joined just now, so it is not rejected.
-        if !known && caller.dnode < catalog.next.dnode {
+        if !is_known && caller.dnode < catalog.next.dnode {
             return Err(dropped_error(caller.dnode));
         }
         match catalog.joined.get(&caller.dnode) {

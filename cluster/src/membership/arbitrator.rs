@@ -71,21 +71,21 @@ impl MembershipService {
     /// explains the problem.
     pub(super) fn invite_arbitrator(&self, catalog: &Catalog, last: &mut Option<Instant>) {
         let endpoint = self.context.settings.arbitrator.clone();
-        let there = |known: &&model::catalog::Dnode| {
-            known.endpoint == endpoint
-                && catalog.joined.contains_key(&known.id)
-                && !catalog.work.unreachable.contains_key(&known.id)
+        let is_present = |dnode: &&model::catalog::Dnode| {
+            dnode.endpoint == endpoint
+                && catalog.joined.contains_key(&dnode.id)
+                && !catalog.work.unreachable.contains_key(&dnode.id)
         };
-        let lately = last.is_some_and(|last| last.elapsed() < INVITE_INTERVAL);
-        if endpoint.is_empty() || lately || catalog.dnodes.values().any(|known| there(&known)) {
+        let was_just_invited = last.is_some_and(|last| last.elapsed() < INVITE_INTERVAL);
+        if endpoint.is_empty() || was_just_invited || catalog.dnodes.values().any(|dnode| is_present(&dnode)) {
             return;
         }
         *last = Some(Instant::now());
         let network = self.context.world.network.clone();
         let first_ep = self.context.settings.endpoint.clone();
         spawn_critical("arbitrator invitation", async move {
-            let asked = network.call(&endpoint, Request::Invite { first_ep });
-            if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_INTERVAL, asked).await {
+            let call = network.call(&endpoint, Request::Invite { first_ep });
+            if let Ok(Ok(Response::Failed(refusal))) = tokio::time::timeout(INVITE_INTERVAL, call).await {
                 tracing::warn!(endpoint, why = %model::Error::from(refusal), "the arbitrator rejected the invitation");
             }
         });

@@ -36,7 +36,8 @@ impl InitialDatabase {
     /// were missing, if it is due and there are enough dnodes.
     pub(super) fn plan_replica_increase(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let awaits = |database: &&Database| database.options.comment.as_deref() == Some(AWAITS_REPLICAS);
-        let waiting = catalog.databases.values().map(AsRef::as_ref).filter(awaits).find(|of| of.options.replica == 1);
+        let waiting =
+            catalog.databases.values().map(AsRef::as_ref).filter(awaits).find(|database| database.options.replica == 1);
         let first = unreplicated_database(catalog).filter(|_| self.needs_replicas);
         let database = first.or(waiting.filter(|_| !self.was_rejected))?;
         let comment = database.options.comment.clone().filter(|_| !awaits(&database));
@@ -55,7 +56,7 @@ impl InitialDatabase {
 fn unreplicated_database(catalog: &Catalog) -> Option<&Database> {
     catalog
         .database_by_id(DatabaseId(1))
-        .filter(|of| of.name == FIRST_DATABASE && of.options.replica == 1)
+        .filter(|database| database.name == FIRST_DATABASE && database.options.replica == 1)
         .map(AsRef::as_ref)
 }
 

@@ -122,21 +122,25 @@ impl MembershipService {
 
     /// Takes one step to align the membership of the mnode group with the catalog, and proposes the catalog changes
     /// that are due.
-    async fn reconcile_members(&self, watch: &mut MembershipState) -> Result<()> {
+    async fn reconcile_members(&self, state: &mut MembershipState) -> Result<()> {
         let catalog = self.context.catalog();
         let members = self.context.mnode.membership();
-        self.invite_arbitrator(&catalog, &mut watch.invited_at);
-        let belongs = |of: &&Dnode| catalog.has_joined(of.id) && catalog.joined.get(&of.id) != Some(&ABANDONED_UUID);
-        for dnode in catalog.dnodes.values().filter(belongs) {
+        self.invite_arbitrator(&catalog, &mut state.invited_at);
+
+        // Every dnode follows the catalog, so each one is at least a learner.
+        let is_member =
+            |dnode: &&Dnode| catalog.has_joined(dnode.id) && catalog.joined.get(&dnode.id) != Some(&ABANDONED_UUID);
+        for dnode in catalog.dnodes.values().filter(is_member) {
             let replica = mnode_replica(dnode.id);
             if !members.all.contains(&replica) {
                 let member = Member { dnode: dnode.id, endpoint: dnode.endpoint.clone() };
-                let follow = MembershipChange::AddLearners(BTreeMap::from([(replica, member)]));
-                self.context.mnode.change_membership(follow, &members).await.map_err(internal_error)?;
+                let change = MembershipChange::AddLearners(BTreeMap::from([(replica, member)]));
+                self.context.mnode.change_membership(change, &members).await.map_err(internal_error)?;
                 tracing::info!(dnode = dnode.id.0, "added a dnode to the mnode group as a learner");
                 return Ok(());
             }
         }
+
         if members.joint {
             return self
                 .context
@@ -150,37 +154,40 @@ impl MembershipService {
             let change = MembershipChange::SetEndpoints(moved);
             return self.context.mnode.change_membership(change, &members).await.map_err(internal_error);
         }
+
         let ready = self.context.mnode.caught_up_replicas(LAG_ENTRIES_MAX);
         // If leadership has moved in the meantime, the new leader repeats these checks.
-        let risen = self.peers.next_feature_level(&catalog).await;
-        watch.initial_database.update(&catalog, risen.is_some() && catalog.level == feature_level::FIRST);
-        let mut changes: Vec<CatalogChange> = risen.into_iter().collect();
+        let level_change = self.peers.next_feature_level(&catalog).await;
+        state.initial_database.update(&catalog, level_change.is_some() && catalog.level == feature_level::FIRST);
+        let mut changes: Vec<CatalogChange> = level_change.into_iter().collect();
         changes.extend(self.context.addresses.pending_change(&catalog));
-        changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &watch.initial_database));
-        if watch.usage_checked_at.is_none_or(|at| {
+        changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &state.initial_database));
+        if state.usage_checked_at.is_none_or(|at| {
             at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * REBALANCE_ROUNDS
         }) {
-            watch.usage_checked_at = Some(Instant::now());
+            state.usage_checked_at = Some(Instant::now());
             changes.extend(self.plan_rebalance(&catalog).await);
         }
+
         for change in changes {
             let may_fail = matches!(change, CatalogChange::AlterDatabase { .. });
             match self.context.propose_change(change).await {
                 Err(_) => return Ok(()),
                 Ok((Err(error), _)) if may_fail => {
-                    watch.initial_database.record_rejection();
+                    state.initial_database.record_rejection();
                     tracing::warn!(%error, database = FIRST_DATABASE, "could not add replicas to the initial database");
                 }
                 // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
                 // just reported its zone.
                 Ok(_) if may_fail && !catalog.work.zones.is_empty() => break,
-                Ok((defined, _)) => {
-                    defined?;
+                Ok((outcome, _)) => {
+                    outcome?;
                 }
             }
         }
-        self.reconcile_voters(&self.context.catalog(), &ready, watch).await?;
-        self.balance_leaders_after_join(&catalog, watch).await
+
+        self.reconcile_voters(&self.context.catalog(), &ready, state).await?;
+        self.balance_leaders_after_join(&catalog, state).await
     }
 
     /// Balances the leaders once, when the replicas have moved to a new dnode.
@@ -266,19 +273,21 @@ impl MembershipService {
     /// other moves are in progress.
     async fn plan_rebalance(&self, catalog: &Catalog) -> Option<CatalogChange> {
         let work = &catalog.work;
-        let rests = work.transactions.is_empty() && work.unreachable.is_empty() && work.new_dnodes.is_empty();
-        if !self.context.settings.balance || !rests || catalog.dnodes.len() < 2 {
+        let is_idle = work.transactions.is_empty() && work.unreachable.is_empty() && work.new_dnodes.is_empty();
+        if !self.context.settings.balance || !is_idle || catalog.dnodes.len() < 2 {
             return None;
         }
         let status = tokio::time::timeout(STATUS_TIMEOUT, self.status.cluster_status()).await.ok()?;
         // A vnode that has not reported its size must not be counted as empty.
-        let told = |vgroup: &Vgroup, dnode| {
-            let is_it = |of: &VnodeStatus| (of.vgroup, of.dnode) == (vgroup.id, dnode) && of.role != "offline";
-            status.vnodes.iter().any(is_it)
+        let has_reported = |vgroup: &Vgroup, dnode| {
+            let is_report =
+                |vnode: &VnodeStatus| (vnode.vgroup, vnode.dnode) == (vgroup.id, dnode) && vnode.role != "offline";
+            status.vnodes.iter().any(is_report)
         };
-        if !catalog.vgroups.values().all(|vgroup| vgroup.vnodes().all(|replica| told(vgroup, replica.dnode))) {
+        if !catalog.vgroups.values().all(|vgroup| vgroup.vnodes().all(|replica| has_reported(vgroup, replica.dnode))) {
             return None;
         }
+
         let mut sizes: BTreeMap<VgroupId, u64> = BTreeMap::new();
         for vnode in status.vnodes {
             let size = sizes.entry(vnode.vgroup).or_default();
@@ -330,27 +339,33 @@ impl MembershipService {
         &self,
         catalog: &Catalog,
         ready: &BTreeSet<u64>,
-        watch: &mut MembershipState,
+        state: &mut MembershipState,
     ) -> Result<()> {
         let members = self.context.mnode.membership();
-        let wanted = target_voters(catalog, self.context.mnode.replica);
-        let missing: BTreeSet<u64> = wanted.difference(&members.voters).copied().collect();
-        let able: BTreeSet<u64> = missing.intersection(ready).copied().collect();
-        let surplus: BTreeSet<u64> = members.voters.difference(&wanted).copied().collect();
-        // Promote only some of the missing voters only if the number of voters ends up odd.
-        if !able.is_empty() && (able == missing || (members.voters.len() + able.len()) % 2 == 1 || !surplus.is_empty())
+        let target = target_voters(catalog, self.context.mnode.replica);
+        let missing: BTreeSet<u64> = target.difference(&members.voters).copied().collect();
+        let promotable: BTreeSet<u64> = missing.intersection(ready).copied().collect();
+        let surplus: BTreeSet<u64> = members.voters.difference(&target).copied().collect();
+
+        // If only some of the missing voters are ready, promote them only if that makes the number of voters odd, or if
+        // there are voters to replace.
+        if !promotable.is_empty()
+            && (promotable == missing || (members.voters.len() + promotable.len()) % 2 == 1 || !surplus.is_empty())
         {
             self.context
                 .mnode
-                .change_membership(MembershipChange::AddVoters(able.clone()), &members)
+                .change_membership(MembershipChange::AddVoters(promotable.clone()), &members)
                 .await
                 .map_err(internal_error)?;
-            tracing::info!(replicas = ?able, "added voters to the mnode group");
+            tracing::info!(replicas = ?promotable, "added voters to the mnode group");
             return Ok(());
         }
+
+        // Votes are taken away only after all new voters have theirs. A leader that is to lose its own hands over
+        // first.
         if !surplus.is_empty() && missing.is_empty() {
             if surplus.contains(&self.context.mnode.replica) {
-                let Some(heir) = wanted.iter().find(|replica| ready.contains(replica)) else { return Ok(()) };
+                let Some(heir) = target.iter().find(|replica| ready.contains(replica)) else { return Ok(()) };
                 return self.context.mnode.transfer_leadership(*heir).await.map_err(internal_error);
             }
             self.context
@@ -361,20 +376,22 @@ impl MembershipService {
             tracing::info!(replicas = ?surplus, "removed voters from the mnode group");
             return Ok(());
         }
-        let known = mnode_replicas(catalog.dnodes.keys());
-        let gone: BTreeSet<u64> = members.all.difference(&known).copied().collect();
-        watch.pending_removals.retain(|replica, _| gone.contains(replica));
-        for replica in &gone {
-            watch.pending_removals.entry(*replica).or_insert_with(Instant::now);
+
+        // A dropped dnode remains a learner for a while, so that it learns from the log that it was dropped.
+        let registered = mnode_replicas(catalog.dnodes.keys());
+        let dropped: BTreeSet<u64> = members.all.difference(&registered).copied().collect();
+        state.pending_removals.retain(|replica, _| dropped.contains(replica));
+        for replica in &dropped {
+            state.pending_removals.entry(*replica).or_insert_with(Instant::now);
         }
-        let over = |replica: &u64| {
-            watch.pending_removals.get(replica).is_some_and(|since| since.elapsed() > REMOVAL_GRACE_PERIOD)
+        let is_overdue = |replica: &u64| {
+            state.pending_removals.get(replica).is_some_and(|since| since.elapsed() > REMOVAL_GRACE_PERIOD)
         };
-        let gone: BTreeSet<u64> = gone.into_iter().filter(over).collect();
-        if !gone.is_empty() && gone.is_disjoint(&members.voters) {
+        let removable: BTreeSet<u64> = dropped.into_iter().filter(is_overdue).collect();
+        if !removable.is_empty() && removable.is_disjoint(&members.voters) {
             self.context
                 .mnode
-                .change_membership(MembershipChange::RemoveLearners(gone), &members)
+                .change_membership(MembershipChange::RemoveLearners(removable), &members)
                 .await
                 .map_err(internal_error)?;
         }
@@ -390,34 +407,36 @@ fn mnode_replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet
 /// Returns the replicas that should vote in the mnode group: normally all mnodes. Of exactly two mnodes only the leader
 /// votes, because two voters would lose their quorum if either failed.
 fn target_voters(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
-    let all = mnode_replicas(catalog.mnodes.keys());
-    match all.contains(&leader) && all.len() == 2 {
+    let mnodes = mnode_replicas(catalog.mnodes.keys());
+    match mnodes.contains(&leader) && mnodes.len() == 2 {
         true => BTreeSet::from([leader]),
-        false => all,
+        false => mnodes,
     }
 }
 
-/// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `wanted` and stays odd. A
+/// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `target` and stays odd. A
 /// target of two is treated as three.
-fn choose_new_mnodes(catalog: &Catalog, ready: &BTreeSet<u64>, wanted: usize) -> Vec<DnodeId> {
-    let wanted = if wanted == 2 { 3 } else { wanted };
-    let may = |dnode: &DnodeId| {
+fn choose_new_mnodes(catalog: &Catalog, ready: &BTreeSet<u64>, target: usize) -> Vec<DnodeId> {
+    let target = if target == 2 { 3 } else { target };
+    let is_eligible = |dnode: &DnodeId| {
         catalog.work.drain_transaction(*dnode).is_none() && !catalog.work.without_mnode.contains(dnode)
     };
     let free = |dnode: &&DnodeId| !catalog.mnodes.contains_key(dnode) && ready.contains(&mnode_replica(**dnode));
-    let mut free: Vec<DnodeId> = catalog.dnodes.keys().filter(free).filter(|dnode| may(dnode)).copied().collect();
-    let have = catalog.mnodes.len();
-    let most = wanted.min(have + free.len());
-    let odd = if most.is_multiple_of(2) { most.saturating_sub(1) } else { most };
-    let mut all: Vec<DnodeId> = catalog.mnodes.keys().copied().collect();
-    while all.len() < odd {
+    let mut free: Vec<DnodeId> =
+        catalog.dnodes.keys().filter(free).filter(|dnode| is_eligible(dnode)).copied().collect();
+
+    let current_count = catalog.mnodes.len();
+    let attainable = target.min(current_count + free.len());
+    let odd_count = if attainable.is_multiple_of(2) { attainable.saturating_sub(1) } else { attainable };
+    let mut mnodes: Vec<DnodeId> = catalog.mnodes.keys().copied().collect();
+    while mnodes.len() < odd_count {
         // Prefer zones with fewer mnodes, and then dnodes that are not arbitrators.
         free.sort_by_key(|dnode| {
-            (placement::count_in_zone(catalog, *dnode, &all), catalog.dnodes[dnode].is_arbitrator(), *dnode)
+            (placement::count_in_zone(catalog, *dnode, &mnodes), catalog.dnodes[dnode].is_arbitrator(), *dnode)
         });
-        all.push(free.remove(0));
+        mnodes.push(free.remove(0));
     }
-    all.split_off(have)
+    mnodes.split_off(current_count)
 }
 
 /// Returns the dnodes that are being dropped.
@@ -426,8 +445,8 @@ fn draining_dnodes(catalog: &Catalog) -> Vec<DnodeId> {
         TransactionKind::DropDnode { dnode, .. } => Some(*dnode),
         _ => None,
     };
-    let all = catalog.work.transactions.values().filter(|own| !own.killed);
-    all.filter_map(|own| drops(&own.purpose)).collect()
+    let running = catalog.work.transactions.values().filter(|transaction| !transaction.killed);
+    running.filter_map(|transaction| drops(&transaction.purpose)).collect()
 }
 
 fn internal_error(error: std::io::Error) -> model::Error {

@@ -138,8 +138,8 @@ impl CatalogMachine {
         }
         write_mirrored(self.0.files.as_ref(), CatalogFile::NAME, &bytes)?;
         catalog.index = state.applied.as_ref().map_or(0, |id| id.index);
-        let mut own = self.0.state.lock();
-        *own = state;
+        let mut current_state = self.0.state.lock();
+        *current_state = state;
         self.0.catalog.send_replace(Arc::new(catalog));
         Ok(())
     }

@@ -71,20 +71,22 @@ impl ReplicaMover {
 
     /// Drives the moves and splits of this dnode's vgroups until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut look = tokio::time::interval(CHECK_INTERVAL);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(CHECK_INTERVAL);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut steps = TaskSet::new("move step");
-        let mut looks = 0_u32;
-        while self.context.unless_stopping(look.tick()).await.is_some() {
-            looks = looks.wrapping_add(1);
-            if self.context.catalog().work.moves.is_empty() && !looks.is_multiple_of(IDLE_INTERVALS) {
+        let mut ticks = 0_u32;
+        while self.context.unless_stopping(ticker.tick()).await.is_some() {
+            ticks = ticks.wrapping_add(1);
+            if self.context.catalog().work.moves.is_empty() && !ticks.is_multiple_of(IDLE_INTERVALS) {
                 continue;
             }
+
             let catalog = self.context.catalog();
             // Only the leader drives a move, but every replica takes part in a split.
-            let works = |own: &Arc<Replica>| own.group.is_leader() || catalog.split_of(own.id()).is_some();
-            let all: Vec<Arc<Replica>> = self.vnodes.replicas().into_iter().filter(works).collect();
-            for replica in all {
+            let has_work =
+                |replica: &Arc<Replica>| replica.group.is_leader() || catalog.split_of(replica.id()).is_some();
+            let replicas: Vec<Arc<Replica>> = self.vnodes.replicas().into_iter().filter(has_work).collect();
+            for replica in replicas {
                 if steps.is_running(&replica.id()) || self.matches_target(&replica) {
                     continue;
                 }
@@ -109,9 +111,10 @@ impl ReplicaMover {
         let catalog = self.context.catalog();
         let Some((target, transaction)) = target_replicas(&catalog, replica.id()) else { return true };
         let members = replica.group.membership();
-        let wanted = replica_ids(target);
-        let settled = transaction.is_none() && !members.joint && members.voters == wanted && members.all == wanted;
-        settled
+        let target_ids = replica_ids(target);
+        let is_settled =
+            transaction.is_none() && !members.joint && members.voters == target_ids && members.all == target_ids;
+        is_settled
             && changed_endpoints(&catalog, &replica.group).is_empty()
             && self.list_preferred_leaders(&catalog, replica).is_empty()
     }
@@ -142,6 +145,7 @@ impl ReplicaMover {
     /// Performs the next step of moving or splitting one vgroup.
     async fn run_move_step(&self, replica: &Arc<Replica>) -> io::Result<()> {
         let group = &replica.group;
+        // The membership is read before the catalog, and each change below fails if it is no longer current.
         let members = group.membership();
         let catalog = self.router.refresh().await.map_err(io::Error::other)?;
         let Some((target, transaction)) = target_replicas(&catalog, replica.id()) else { return Ok(()) };
@@ -152,6 +156,7 @@ impl ReplicaMover {
         if !moved.is_empty() {
             return group.change_membership(MembershipChange::SetEndpoints(moved), &members).await;
         }
+
         let step =
             choose_step(&members, &replica_ids(target), group.replica, &group.caught_up_replicas(LAG_ENTRIES_MAX));
         if !matches!(step, MoveStep::Wait) {
@@ -161,6 +166,7 @@ impl ReplicaMover {
             // Archive the log first, because new replicas lack the entries from before their snapshots.
             self.archiver.archive_before_move(replica.id(), STEP_TIMEOUT * 3 / 4).await;
         }
+
         match step {
             MoveStep::Wait => Ok(()),
             MoveStep::Finish => group.change_membership(MembershipChange::FinishJoint, &members).await,
@@ -186,20 +192,22 @@ impl ReplicaMover {
                 // Confirm leadership first. If this leader was deposed, the membership that it sees may not be in
                 // effect.
                 group.read_barrier().await.map_err(io::Error::other)?;
-                let done = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
-                self.changes.define(done).await.map(drop).map_err(io::Error::other)
+                let change = CatalogChange::MoveDone { vgroup: replica.id(), transaction };
+                self.changes.define(change).await.map(drop).map_err(io::Error::other)
             }
         }
     }
 
     /// Transfers leadership of a vgroup to replica `heir`, if this dnode is the leader and `heir` is a caught-up voter.
     pub(crate) async fn transfer_leadership(&self, vgroup: VgroupId, heir: u64) -> model::Result<()> {
-        let Some(own) = self.vnodes.replica(vgroup).filter(|own| own.group.is_leader()) else { return Ok(()) };
-        let able = !is_witness(heir)
-            && own.group.voters().contains(&heir)
-            && own.group.caught_up_replicas(LAG_ENTRIES_MAX).contains(&heir);
-        if heir != own.group.replica && able {
-            own.group.transfer_leadership(heir).await.map_err(|why| {
+        let Some(replica) = self.vnodes.replica(vgroup).filter(|replica| replica.group.is_leader()) else {
+            return Ok(());
+        };
+        let is_eligible = !is_witness(heir)
+            && replica.group.voters().contains(&heir)
+            && replica.group.caught_up_replicas(LAG_ENTRIES_MAX).contains(&heir);
+        if heir != replica.group.replica && is_eligible {
+            replica.group.transfer_leadership(heir).await.map_err(|why| {
                 error!(CannotConnectNow, "could not transfer the leadership of vgroup {}: {why}", vgroup.0)
                     .with_hint("Check SHOW DNODES for offline dnodes, then retry")
             })?;
@@ -217,27 +225,29 @@ impl ReplicaMover {
 
     fn move_status(&self, catalog: &Catalog, replica: &Replica) -> MoveStatus {
         let group = &replica.group;
-        let wanted =
+        let target_ids =
             target_replicas(catalog, replica.id()).map_or_else(BTreeSet::new, |(target, _)| replica_ids(target));
         let members = group.membership();
-        let new = wanted.difference(&members.voters).filter(|replica| !is_witness(**replica));
+        let new = target_ids.difference(&members.voters).filter(|replica| !is_witness(**replica));
         let new: BTreeSet<u64> = new.copied().collect();
         let size = replica.shard.vnode().map_or(0, |vnode| vnode.disk_bytes());
         let sent: BTreeMap<u64, (u64, u64)> = group.transfers.in_progress();
         let lags = group.lags();
         let ready = group.caught_up_replicas(LAG_ENTRIES_MAX);
+
         let mut bytes = 0;
         let mut done = 0;
         for id in &new {
-            let (total, have) = sent.get(id).copied().unwrap_or((size, 0));
+            let (total, delivered) = sent.get(id).copied().unwrap_or((size, 0));
             bytes += total;
-            done += if ready.contains(id) { total } else { have };
+            done += if ready.contains(id) { total } else { delivered };
         }
+
         let stage = match () {
             () if catalog.split_of(replica.id()).is_some() => "split",
-            () if wanted.is_empty() => "wait",
+            () if target_ids.is_empty() => "wait",
             () if !new.is_empty() && !new.is_subset(&ready) => "copy",
-            () if members.joint || members.voters != wanted => "vote",
+            () if members.joint || members.voters != target_ids => "vote",
             () => "remove",
         };
         let lag = new.iter().map(|id| lags.get(id).copied().unwrap_or(u64::MAX)).max().unwrap_or(0);
@@ -271,47 +281,49 @@ enum MoveStep {
     Done,
 }
 
-/// Chooses the next membership change that moves a vgroup to the `wanted` replicas. `own` is the leader's replica id.
+/// Chooses the next membership change that moves a vgroup to the `target` replicas. `leader` is a replica id, and
 /// `ready` holds the replicas that are reachable and caught up.
 ///
-/// The voters change only when a majority of the wanted data replicas is ready. Witnesses do not count toward that
+/// The voters change only when a majority of the target data replicas is ready. Witnesses do not count toward that
 /// majority, because they store no rows.
-fn choose_step(members: &Members, wanted: &BTreeSet<u64>, own: u64, ready: &BTreeSet<u64>) -> MoveStep {
+fn choose_step(members: &Members, target: &BTreeSet<u64>, leader: u64, ready: &BTreeSet<u64>) -> MoveStep {
     if members.joint {
         return MoveStep::Finish;
     }
-    let up = |replica: &u64| *replica == own || ready.contains(replica);
-    if members.voters == *wanted {
-        let extra: BTreeSet<u64> = members.all.difference(wanted).copied().collect();
+    let is_ready = |replica: &u64| *replica == leader || ready.contains(replica);
+    if members.voters == *target {
+        let extra: BTreeSet<u64> = members.all.difference(target).copied().collect();
         return if extra.is_empty() { MoveStep::Done } else { MoveStep::Forget(extra) };
     }
-    let missing: BTreeSet<u64> = wanted.difference(&members.all).copied().collect();
+
+    let missing: BTreeSet<u64> = target.difference(&members.all).copied().collect();
     if !missing.is_empty() {
         return MoveStep::Follow(missing);
     }
-    let new = wanted.difference(&members.voters);
-    let copies: Vec<&u64> = wanted.iter().filter(|replica| !is_witness(**replica)).collect();
-    let majority = copies.iter().filter(|replica| up(replica)).count() > copies.len() / 2;
-    if !new.clone().all(up) || !majority {
+    let new = target.difference(&members.voters);
+    let data_replicas: Vec<&u64> = target.iter().filter(|replica| !is_witness(**replica)).collect();
+    let has_majority = data_replicas.iter().filter(|replica| is_ready(replica)).count() > data_replicas.len() / 2;
+    if !new.clone().all(is_ready) || !has_majority {
         return MoveStep::Wait;
     }
-    if wanted.contains(&own) {
-        return MoveStep::Settle(wanted.clone());
+
+    if target.contains(&leader) {
+        return MoveStep::Settle(target.clone());
     }
-    match copies.into_iter().find(|replica| members.voters.contains(replica) && up(replica)) {
+    match data_replicas.into_iter().find(|replica| members.voters.contains(replica) && is_ready(replica)) {
         Some(heir) => MoveStep::HandOver(*heir),
-        None => MoveStep::Vote(wanted.clone()),
+        None => MoveStep::Vote(target.clone()),
     }
 }
 
 /// Returns the target replicas of a vgroup, and the transaction that is moving it if there is one. Returns `None` if
 /// the vgroup does not exist or its move is still queued.
 fn target_replicas(catalog: &Catalog, vgroup: VgroupId) -> Option<(&[Place], Option<u64>)> {
-    let own = catalog.vgroups.get(&vgroup)?;
+    let placement = catalog.vgroups.get(&vgroup)?;
     match catalog.work.moves.get(&vgroup) {
         Some(_) if !active_moves(catalog).contains(&vgroup) => None,
         Some(under_way) => Some((&under_way.target, Some(under_way.transaction))),
-        None => Some((&own.replicas, None)),
+        None => Some((&placement.replicas, None)),
     }
 }
 
@@ -336,19 +348,19 @@ mod tests {
     /// Every step is chosen twice, as after a lost response.
     fn walk(from: &[u64], to: &[u64]) -> Vec<String> {
         let mut members = Members { at: None, voters: set(from), all: set(from), joint: false };
-        let mut own = from[0];
+        let mut leader = from[0];
         let mut steps = Vec::new();
         loop {
-            let ready: BTreeSet<u64> = members.all.iter().copied().filter(|id| *id != own).collect();
-            let step = choose_step(&members, &set(to), own, &ready);
-            assert_eq!(step, choose_step(&members, &set(to), own, &ready));
+            let ready: BTreeSet<u64> = members.all.iter().copied().filter(|id| *id != leader).collect();
+            let step = choose_step(&members, &set(to), leader, &ready);
+            assert_eq!(step, choose_step(&members, &set(to), leader, &ready));
             steps.push(format!("{step:?}"));
             assert!(steps.len() < 10, "{steps:?}");
             match step {
                 MoveStep::Done => return steps,
                 MoveStep::Follow(new) => members.all.extend(new),
                 MoveStep::Vote(new) => members.voters.extend(new),
-                MoveStep::HandOver(heir) => own = heir,
+                MoveStep::HandOver(heir) => leader = heir,
                 MoveStep::Settle(voters) => {
                     members.all.retain(|id| voters.contains(id) || !members.voters.contains(id));
                     members.voters = voters;

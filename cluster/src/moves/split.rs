@@ -34,13 +34,14 @@ impl ReplicaMover {
     /// Performs this dnode's next step in splitting a vgroup of which it has a replica.
     pub(super) async fn run_split_step(&self, replica: &Arc<Replica>, catalog: &Catalog) -> io::Result<()> {
         let Some((transaction, split)) = catalog.split_of(replica.id()) else { return Ok(()) };
-        let Some(own) = catalog.vgroups.get(&replica.id()) else { return Ok(()) };
-        let vgroup = own.id;
-        if replica.shard.vnode()?.epoch() <= own.epoch {
-            return self.pause_writes(replica, (catalog, own)).await;
+        let Some(placement) = catalog.vgroups.get(&replica.id()) else { return Ok(()) };
+        let vgroup = placement.id;
+        if replica.shard.vnode()?.epoch() <= placement.epoch {
+            return self.pause_writes(replica, (catalog, placement)).await;
         }
-        let patience = Duration::from_millis(self.context.settings.leader_wait_ms);
-        if replica.group.is_leader() && replica.split_wait_time(transaction) > patience * WRITE_PAUSE_FACTOR {
+
+        let leader_wait = Duration::from_millis(self.context.settings.leader_wait_ms);
+        if replica.group.is_leader() && replica.split_wait_time(transaction) > leader_wait * WRITE_PAUSE_FACTOR {
             tracing::warn!(%vgroup, transaction, ready = ?split.ready, "aborting a vgroup split that timed out");
             return self
                 .changes
@@ -49,22 +50,25 @@ impl ReplicaMover {
                 .map(drop)
                 .map_err(io::Error::other);
         }
+
         if !split.ready.contains(&replica.group.replica) {
             // Run in a separate task, so that the work finishes even if this step times out.
             let vnodes = self.vnodes.clone();
-            let of = replica.clone();
+            let source = replica.clone();
             let split = split.clone();
-            let made = spawn_task(async move { vnodes.build_split_vnodes(&of, &split).await });
-            made.await.map_err(io::Error::other)??;
+            let build = spawn_task(async move { vnodes.build_split_vnodes(&source, &split).await });
+            build.await.map_err(io::Error::other)??;
             let ready = CatalogChange::SplitReady { vgroup, transaction, replica: replica.group.replica };
             self.changes.define(ready).await.map_err(io::Error::other)?;
         }
+
         let catalog = self.context.catalog();
         let ready = |split: &Split| can_finish(&catalog, vgroup, &split.ready);
-        let done = catalog.split_of(vgroup).is_some_and(|(now, split)| now == transaction && ready(split));
-        if done && replica.group.is_leader() {
+        let is_complete =
+            catalog.split_of(vgroup).is_some_and(|(current, split)| current == transaction && ready(split));
+        if is_complete && replica.group.is_leader() {
             self.archiver.archive_before_move(vgroup, ARCHIVE_TIMEOUT).await;
-            replica.begin_epoch(own, own.epoch + EPOCHS, self.context.deadline()).await?;
+            replica.begin_epoch(placement, placement.epoch + EPOCHS, self.context.deadline()).await?;
             tracing::info!(%vgroup, transaction, "completing a vgroup split");
             self.changes.define(CatalogChange::MoveDone { vgroup, transaction }).await.map_err(io::Error::other)?;
         }
@@ -75,18 +79,18 @@ impl ReplicaMover {
     ///
     /// Every replica flushes its memtable if that is large. Once enough replicas are nearly caught up, the leader
     /// appends a log entry that makes the vgroup reject later writes.
-    async fn pause_writes(&self, replica: &Replica, (catalog, own): (&Catalog, &Vgroup)) -> io::Result<()> {
+    async fn pause_writes(&self, replica: &Replica, (catalog, vgroup): (&Catalog, &Vgroup)) -> io::Result<()> {
         // Flush first, so that less is left to flush while writers wait.
         if replica.shard.vnode()?.memtable_rows() > UNFLUSHED_ROWS_MAX {
             let vnode = replica.shard.vnode()?;
             run_blocking(move || vnode.flush()).await.map_err(io::Error::other)??;
         }
-        let mut near = replica.group.caught_up_replicas(LAG_ENTRIES_MAX);
-        near.insert(replica.group.replica);
-        if replica.group.is_leader() && can_finish(catalog, own.id, &near) {
-            self.archiver.archive_before_move(own.id, ARCHIVE_TIMEOUT).await;
-            tracing::info!(vgroup = %own.id, "pausing writes to split a vgroup");
-            replica.begin_epoch(own, own.epoch + 1, self.context.deadline()).await?;
+        let mut caught_up = replica.group.caught_up_replicas(LAG_ENTRIES_MAX);
+        caught_up.insert(replica.group.replica);
+        if replica.group.is_leader() && can_finish(catalog, vgroup.id, &caught_up) {
+            self.archiver.archive_before_move(vgroup.id, ARCHIVE_TIMEOUT).await;
+            tracing::info!(vgroup = %vgroup.id, "pausing writes to split a vgroup");
+            replica.begin_epoch(vgroup, vgroup.epoch + 1, self.context.deadline()).await?;
         }
         Ok(())
     }

@@ -57,13 +57,13 @@ impl OfflineMnode {
         self.log.last_position().map(log_id)
     }
 
-    /// Makes `own` the only member of the mnode group, and stores the catalog as modified by `change`.
-    pub(super) async fn force_single_voter(self, own: Member, change: impl FnOnce(&mut Catalog)) -> io::Result<()> {
+    /// Makes `member` the only member of the mnode group, and stores the catalog as modified by `change`.
+    pub(super) async fn force_single_voter(self, member: Member, change: impl FnOnce(&mut Catalog)) -> io::Result<()> {
         use crate::raft::machine::StateMachine;
         let (applied, _) = self.machine.applied()?;
-        let replica = mnode_replica(own.dnode);
+        let replica = mnode_replica(member.dnode);
         let at = self.log.next_term_position(replica, applied.as_ref().map(position))?;
-        let members = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, own)]));
+        let members = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, member)]));
         self.log.save_vote_for(at).await?;
         self.machine.force_state(log_id(at), members.map_err(io::Error::other)?, change)?;
         self.log.purge_through(at).await
@@ -81,30 +81,34 @@ pub(super) async fn update_endpoint(
     stored: &Catalog,
     files: Arc<dyn LogFiles>,
     wal: &Wal,
-    own: Member,
+    member: Member,
     is_copy: bool,
 ) -> io::Result<()> {
-    if stored.dnodes.get(&own.dnode).is_some_and(|known| known.endpoint == own.endpoint) {
+    if stored.dnodes.get(&member.dnode).is_some_and(|registered| registered.endpoint == member.endpoint) {
         return Ok(());
     }
+
     let metadata = OfflineMnode::open(files, wal)?;
     let catalog = metadata.catalog();
-    let others = catalog.dnodes.keys().any(|dnode| *dnode != own.dnode && catalog.has_joined(*dnode));
-    let Some(known) = catalog.dnodes.get(&own.dnode).filter(|known| known.endpoint != own.endpoint) else {
+    let has_other_dnodes = catalog.dnodes.keys().any(|dnode| *dnode != member.dnode && catalog.has_joined(*dnode));
+    let Some(registered) =
+        catalog.dnodes.get(&member.dnode).filter(|registered| registered.endpoint != member.endpoint)
+    else {
         return Ok(());
     };
-    if others || metadata.members()?.membership().nodes().count() > 1 {
+    if has_other_dnodes || metadata.members()?.membership().nodes().count() > 1 {
         return Ok(());
     }
+
     tracing::warn!(
-        from = known.endpoint,
-        to = own.endpoint,
+        from = registered.endpoint,
+        to = member.endpoint,
         "updating the endpoint of the cluster's only dnode in the catalog"
     );
-    let dnode = own.dnode;
-    let endpoint = own.endpoint.clone();
+    let dnode = member.dnode;
+    let endpoint = member.endpoint.clone();
     let change = move |catalog: &mut Catalog| {
         crate::catalog::dnodes::set_endpoints(catalog, &BTreeMap::from([(dnode, endpoint)]), is_copy);
     };
-    metadata.force_single_voter(own, change).await
+    metadata.force_single_voter(member, change).await
 }

@@ -43,30 +43,34 @@ pub async fn force_metadata_recovery(
     let refused = |why: String| Err(StartError::Setting(why));
     let directory = &settings.data_dir;
     let dnode = StoppedDnode::open(&world, settings)?;
-    let StoppedDnode { identity: own, metadata, addresses, wal, .. } = dnode;
-    let speaks = metadata.catalog().level;
+    let StoppedDnode { identity, metadata, addresses, wal, .. } = dnode;
+    let cluster_level = metadata.catalog().level;
     world.network = addresses.wrap(world.network, tokio::sync::watch::channel(metadata.catalog()).1);
     world.network.set_caller(Caller {
-        identity: own,
+        identity,
         supported_level: world.feature_level,
-        cluster_level: speaks,
+        cluster_level,
         token: Some(settings.token_digest()),
     });
+
     let gone: BTreeSet<DnodeId> = gone.iter().copied().map(DnodeId).collect();
-    let done = match check_preconditions(&world, &metadata, own.dnode, &gone).await {
+    let result = match check_preconditions(&world, &metadata, identity.dnode, &gone).await {
         Err(why) => return refused(why),
         Ok(member) => {
             let now_ms = world.clock.now_ms();
-            metadata.force_single_voter(member, |catalog| mark_dnodes_lost(catalog, own.dnode, &gone, now_ms)).await
+            metadata
+                .force_single_voter(member, |catalog| mark_dnodes_lost(catalog, identity.dnode, &gone, now_ms))
+                .await
         }
     };
-    done.map_err(io_context("write the metadata in", directory))?;
+    result.map_err(io_context("write the metadata in", directory))?;
     wal.close().await?;
+
     Ok(format!(
         "The metadata was recovered from dnode {}. Start that dnode, and then:\n\
          1. Check SHOW VNODES. For each vgroup without a leader, run RESTORE VGROUP n ACCEPT DATA LOSS\n\
          2. Run DROP DNODE n FORCE for each lost dnode",
-        own.dnode.0
+        identity.dnode.0
     ))
 }
 
@@ -75,31 +79,41 @@ pub async fn force_metadata_recovery(
 async fn check_preconditions(
     world: &World,
     metadata: &OfflineMnode,
-    own: DnodeId,
+    local_dnode: DnodeId,
     gone: &BTreeSet<DnodeId>,
 ) -> Result<Member, String> {
     let members = metadata.members().map_err(|error| error.to_string())?;
     let members = members.membership();
-    let all: Vec<(u64, Member)> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
-    let Some((_, member)) = all.iter().find(|(_, member)| member.dnode == own) else {
-        return Err(format!("dnode {} has not finished joining the cluster: restore from another dnode", own.0));
+    let nodes: Vec<(u64, Member)> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+    let Some((_, member)) = nodes.iter().find(|(_, member)| member.dnode == local_dnode) else {
+        return Err(format!(
+            "dnode {} has not finished joining the cluster: restore from another dnode",
+            local_dnode.0
+        ));
     };
-    if let Some(unknown) = gone.iter().find(|dnode| **dnode == own || all.iter().all(|of| of.1.dnode != **dnode)) {
+    if let Some(unknown) =
+        gone.iter().find(|dnode| **dnode == local_dnode || nodes.iter().all(|(_, node)| node.dnode != **dnode))
+    {
         return Err(format!("--gone names dnode {}, which is not another member of the cluster", unknown.0));
     }
-    let lost = members.voter_ids().filter(|voter| gone.iter().any(|dnode| mnode_replica(*dnode) == *voter)).count();
+
+    let lost_voters =
+        members.voter_ids().filter(|voter| gone.iter().any(|dnode| mnode_replica(*dnode) == *voter)).count();
     let voters = members.voter_ids().count();
-    let names = |of: &[&Member]| of.iter().map(|member| member.to_string()).collect::<Vec<_>>().join(", ");
-    if lost * 2 < voters {
-        let voting = all.iter().filter(|(id, _)| members.voter_ids().any(|voter| voter == *id));
+    let format_members =
+        |members: &[&Member]| members.iter().map(|member| member.to_string()).collect::<Vec<_>>().join(", ");
+    if lost_voters * 2 < voters {
+        let voting = nodes.iter().filter(|(id, _)| members.voter_ids().any(|voter| voter == *id));
         let voting: Vec<&Member> = voting.map(|(_, member)| member).collect();
         return Err(format!(
             "forced recovery is not needed: a majority of the mnodes ({}) is not listed in --gone. Start those \
              dnodes to recover without data loss",
-            names(&voting)
+            format_members(&voting)
         ));
     }
-    let others: Vec<&(u64, Member)> = all.iter().filter(|(_, member)| member.dnode != own).collect();
+
+    // Exactly the dnodes in `gone` must be unreachable, and no survivor may have entries that this dnode lacks.
+    let others: Vec<&(u64, Member)> = nodes.iter().filter(|(_, member)| member.dnode != local_dnode).collect();
     let ends = join_all(others.iter().map(|(replica, member)| probe_log(world, *replica, member))).await;
     let own_end = metadata.last_log_id();
     for ((_, other), end) in others.into_iter().zip(ends) {
@@ -149,14 +163,14 @@ async fn probe_log(world: &World, replica: u64, member: &Member) -> LogProbe {
 
 /// Removes the mnodes of the lost dnodes from the catalog, and marks those dnodes so that they are rejected from now
 /// on.
-fn mark_dnodes_lost(catalog: &mut Catalog, own: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
+fn mark_dnodes_lost(catalog: &mut Catalog, local_dnode: DnodeId, gone: &BTreeSet<DnodeId>, now_ms: i64) {
     for dnode in gone {
         catalog.joined.insert(*dnode, ABANDONED_UUID);
         catalog.mnodes.remove(dnode);
     }
-    catalog.mnodes.entry(own).or_insert(Mnode { replica: mnode_replica(own), created_ms: now_ms });
+    catalog.mnodes.entry(local_dnode).or_insert(Mnode { replica: mnode_replica(local_dnode), created_ms: now_ms });
     let list: Vec<String> = gone.iter().map(|dnode| dnode.0.to_string()).collect();
     let message =
-        format!("the metadata was recovered from dnode {}, without the lost dnodes {}", own.0, list.join(", "));
-    record_alert(catalog, own, AlertKind::Restored, message, now_ms);
+        format!("the metadata was recovered from dnode {}, without the lost dnodes {}", local_dnode.0, list.join(", "));
+    record_alert(catalog, local_dnode, AlertKind::Restored, message, now_ms);
 }

@@ -184,16 +184,20 @@ impl Node {
     }
 
     async fn shut_down_cleanly(&self, deadline: Duration) -> std::io::Result<()> {
-        let whole = deadline;
+        let total_timeout = deadline;
         let deadline = Instant::now() + deadline;
+
+        // These steps need a dnode that still serves requests.
         if !self.context.stopping.load(Ordering::Acquire) {
-            self.archiver.archive_before_shutdown(whole).await;
+            self.archiver.archive_before_shutdown(total_timeout).await;
             self.drain().await;
         }
+
         if self.context.stopping.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
         self.context.stop.send_replace(true);
+        // A log write that waits for disk space would hold up the shutdown.
         self.storage.space.set_retry_when_full(false);
         self.vnodes.compactions.stop_all();
         for task in self.context.take_tasks() {
@@ -202,12 +206,13 @@ impl Node {
                 tracing::warn!("a background task did not finish before the shutdown deadline");
             }
         }
+
         let replicas = self.vnodes.replicas();
         let flushes = replicas.iter().map(|replica| replica.flush());
         let flushes = tokio::time::timeout_at(deadline, futures::future::join_all(flushes));
-        let (clean, ()) = tokio::join!(flushes, self.archiver.write_final_segments(deadline));
+        let (flush_results, ()) = tokio::join!(flushes, self.archiver.write_final_segments(deadline));
         self.jobs.remote_wal.copy_topics(deadline).await;
-        match &clean {
+        match &flush_results {
             Ok(flushed) => {
                 for error in flushed.iter().filter_map(|result| result.as_ref().err()) {
                     tracing::warn!(%error, "could not flush a vnode; its WAL will be replayed at the next start");
@@ -218,17 +223,20 @@ impl Node {
         if let Err(error) = self.context.catalog.make_snapshot().await {
             tracing::warn!(%error, "could not write the catalog; its WAL will be replayed at the next start");
         }
+
         for replica in &replicas {
             replica.stop().await;
         }
-        let mut lasts = self.vnodes.stop_witnesses().await;
+        let mut last_positions = self.vnodes.stop_witnesses().await;
         self.context.mnode.stop().await;
         self.storage.env.stop();
-        lasts.extend(replicas.iter().map(|replica| (replica.id(), replica.group.last_position())));
-        lasts.insert(VgroupId::MNODE, self.context.mnode.last_position());
+
+        // The marker vouches for the end of each log, so all groups must have stopped and the WAL must be synced.
+        last_positions.extend(replicas.iter().map(|replica| (replica.id(), replica.group.last_position())));
+        last_positions.insert(VgroupId::MNODE, self.context.mnode.last_position());
         self.storage.wal.sync().await?;
         self.storage.wal.close().await?;
-        self.storage.boot.mark_clean_shutdown(&lasts)
+        self.storage.boot.mark_clean_shutdown(&last_positions)
     }
 
     /// Simulates a process crash: stops without a flush, a sync or a clean-shutdown marker.

@@ -54,12 +54,15 @@ pub async fn readdress(
 ) -> Result<String, StartError> {
     let dnode = StoppedDnode::open(&world, settings)?;
     dnode.wal.close().await?;
-    let own = dnode.identity.dnode;
+    let local_dnode = dnode.identity.dnode;
     let is_copy = copy_detection::is_copy(&settings.data_dir);
     let plan = dnode.addresses.revise(&dnode.metadata.catalog(), endpoints, is_copy).map_err(StartError::Setting)?;
-    let Some((_, endpoint)) = endpoints.iter().find(|(id, _)| *id == own) else {
-        return Err(StartError::Setting(format!("dnode {} is not a member of the cluster", own.0)));
+    let Some((_, endpoint)) = endpoints.iter().find(|(id, _)| *id == local_dnode) else {
+        return Err(StartError::Setting(format!("dnode {} is not a member of the cluster", local_dnode.0)));
     };
     plan.store(&*dnode.boot_files).map_err(io_context("write the addresses in", &settings.data_dir))?;
-    Ok(format!("Run the same command for every other dnode, and start dnode {} with the endpoint {endpoint}", own.0))
+    Ok(format!(
+        "Run the same command for every other dnode, and start dnode {} with the endpoint {endpoint}",
+        local_dnode.0
+    ))
 }

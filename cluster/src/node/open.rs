@@ -103,62 +103,70 @@ pub(super) fn open_wal(
 pub(super) async fn start(
     mut world: World,
     settings: Settings,
-    waiting: StartupStatus,
+    status: StartupStatus,
 ) -> Result<Arc<Node>, StartError> {
     check_settings(&settings)?;
     let stores = StoreCache::new(&settings).map_err(|error| StartError::Setting(format_with_hint(&error)))?;
+
     let directory = settings.data_dir.clone();
     let lock = lock_directory(&directory)?;
     let space = world.disk.space(&directory);
-    let marks =
+    let boot_files =
         world.disk.open_directory(&directory.join("boot")).map_err(io_context("create", &directory.join("boot")))?;
-    let takeover = recover_from::prepare_recovery((&world, &settings, &stores), &marks).await?;
+    let takeover = recover_from::prepare_recovery((&world, &settings, &stores), &boot_files).await?;
+
+    // A new dnode calls its peers to join, before it has an identity to present.
     let caller =
         Caller { supported_level: world.feature_level, token: Some(settings.token_digest()), ..Caller::default() };
     world.network.set_caller(caller);
     let is_new = !join::has_metadata(&directory);
-    let identity = join::establish_identity(&world, &settings, &marks, &waiting).await?;
+    let identity = join::establish_identity(&world, &settings, &boot_files, &status).await?;
     world.network.set_caller(Caller { identity, ..caller });
-    let boot = BootState::open(&marks, &world.disk.boot_id()?)?;
+
+    let boot = BootState::open(&boot_files, &world.disk.boot_id()?)?;
     let wal_files =
         world.disk.open_directory(&directory.join("wal")).map_err(io_context("create", &directory.join("wal")))?;
     let wal_files = Arc::new(RetryOnDiskFull::new(wal_files, Arc::clone(&space)));
     let same_boot = boot.is_same_machine_boot();
     let disk = world.disk.clone();
-    let log = WalSettings { same_boot, ..WalSettings::for_memory(settings.log_bytes) };
-    let opened = run_blocking(move || open_wal(&*disk, wal_files, log)).await;
+    let wal_settings = WalSettings { same_boot, ..WalSettings::for_memory(settings.log_bytes) };
+    let opened = run_blocking(move || open_wal(&*disk, wal_files, wal_settings)).await;
     let (wal, _) = opened.map_err(|error| io_context("open", &directory)(io::Error::other(error)))??;
     let env = world.disk.create_storage_env(&settings)?;
     env.set_disk_space(Arc::clone(&space));
-    let addresses = AddressPlan::load(&*marks).map_err(io_context("read the addresses in", &directory))?;
-    let (group, catalog) = open_mnode(&world, &settings, &wal, &marks, &addresses, identity.dnode).await?;
+
+    let addresses = AddressPlan::load(&*boot_files).map_err(io_context("read the addresses in", &directory))?;
+    let (group, catalog) = open_mnode(&world, &settings, &wal, &boot_files, &addresses, identity.dnode).await?;
     world.network = addresses.wrap(world.network, catalog.watch());
     check_feature_level(&world, catalog.catalog().level)?;
+
     let is_copy = !is_new && copy_detection::is_copy(&directory);
     copy_detection::mark_as_original(&directory, &lock);
-    let occupants = ReplicaManifest::load(marks.clone()).map_err(io_context("read", &directory.join("boot")))?;
+    let manifest = ReplicaManifest::load(boot_files.clone()).map_err(io_context("read", &directory.join("boot")))?;
     let context = DnodeContext::new(settings, world, identity, group, catalog, addresses, lock);
-    let storage = LocalStorage::new(&context, wal, env, space, boot, marks);
-    let node = Arc::new(assemble(&CoreServices::new(context, storage, occupants, stores)));
+    let storage = LocalStorage::new(&context, wal, env, space, boot, boot_files);
+    let node = Arc::new(assemble(&CoreServices::new(context, storage, manifest, stores)));
+
     if is_copy && !node.storage.boot.was_shut_down() {
+        // The directory may have been copied from a server that still writes to the same object stores.
         node.jobs.stores.ownership.defer_to_original();
     }
-    node.enter_service(&waiting, takeover, is_copy).await?;
+    node.enter_service(&status, takeover, is_copy).await?;
     Ok(node)
 }
 
-/// Fails if the cluster's feature level (`of`) is higher than this version supports, because the data would then be
+/// Fails if the cluster's feature `level` is higher than this version supports, because the data would then be
 /// unreadable.
-pub(super) fn check_feature_level(world: &World, of: u32) -> Result<(), StartError> {
-    if of <= world.feature_level {
+pub(super) fn check_feature_level(world: &World, level: u32) -> Result<(), StartError> {
+    if level <= world.feature_level {
         return Ok(());
     }
     Err(StartError::NewerFormat(format!(
         "the cluster's data is at feature level {}, but this version of marigraph supports only up to level {}: \
          install {} or newer",
-        of,
+        level,
         world.feature_level,
-        feature_level::version(of).unwrap_or("the version that the other dnodes run")
+        feature_level::version(level).unwrap_or("the version that the other dnodes run")
     )))
 }
 
@@ -166,30 +174,31 @@ async fn open_mnode(
     world: &World,
     settings: &Settings,
     wal: &Wal,
-    marks: &Arc<dyn LogFiles>,
+    boot_files: &Arc<dyn LogFiles>,
     addresses: &AddressPlan,
     dnode: DnodeId,
 ) -> Result<(Arc<Group>, mnode::CatalogMachine), StartError> {
     let directory = settings.data_dir.join("mnode");
     let files = world.disk.open_directory(&directory).map_err(io_context("create", &directory))?;
-    let own = Member { dnode, endpoint: settings.endpoint.clone() };
+    let member = Member { dnode, endpoint: settings.endpoint.clone() };
     let stored = mnode::CatalogMachine::open(files.clone(), None)?.catalog();
     let is_copy = copy_detection::is_copy(&settings.data_dir);
-    force_membership::update_endpoint(&stored, files.clone(), wal, own, is_copy)
+    force_membership::update_endpoint(&stored, files.clone(), wal, member, is_copy)
         .await
         .map_err(io_context("update the endpoint in", &directory))?;
+
     let replica = mnode_replica(dnode);
     let store = LogStore::open(wal, VgroupId::MNODE, FsyncPolicy::Always)?;
     let machine = mnode::CatalogMachine::open(files, Some(&store.log().state()))?;
     // The mnode group syncs before every acknowledgement, so it can never lose unsynced entries.
-    let suspicion = UnsyncedMarker::load(marks.clone(), replica, false).map_err(io_context("read", &directory))?;
+    let unsynced = UnsyncedMarker::load(boot_files.clone(), replica, false).map_err(io_context("read", &directory))?;
     let parts = GroupParts {
         id: VgroupId::MNODE,
         replica,
         store,
         machine: Arc::new(machine.clone()),
         network: addresses.wrap(world.network.clone(), machine.watch()),
-        unsynced: suspicion,
+        unsynced,
         inbox: SnapshotInbox::new(directory.join("incoming")).map_err(io_context("clear", &directory))?,
     };
     let group = Group::start(parts, settings).await.map_err(io_context("start the mnode in", &directory))?;

@@ -73,9 +73,9 @@ pub(super) async fn prepare_recovery(
 /// Returns the record of the cluster that may now write the remote WAL in an object store, and those of earlier
 /// writers. Fails if there is no record, because the URL is then most likely wrong, and after a promotion.
 async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>)> {
-    let mut all = archive.list_owners().await?;
+    let mut owners = archive.list_owners().await?;
     let none = || error!(UndefinedObject, "{} has no remote WAL", archive.url());
-    let last = all.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?;
+    let last = owners.pop().ok_or_else(|| none().with_hint("Use RESTORE CLUSTER for backups and WAL archives"))?;
     if let Some(successor) = archive.find_promotion(last.source).await? {
         return Err(error!(
             ObjectInUse,
@@ -84,7 +84,7 @@ async fn read_owners(archive: &Archive) -> Result<(OwnerRecord, Vec<OwnerRecord>
         )
         .with_hint("Connect to that cluster. If it is lost too, start without recover_from and run RESTORE CLUSTER"));
     }
-    Ok((last, all))
+    Ok((last, owners))
 }
 
 /// Returns a handle that uses the Kafka topic of the remote WAL, if it has one, after copying that to the store.
@@ -156,27 +156,35 @@ impl RemoteWalTakeover {
             );
             archive = archive.with_topic(None);
         }
+
+        // Claim the store, unless an earlier attempt has done so.
         if owner.cluster != cluster {
             // This cluster was an owner before, so its data may be older than what the current owner has acknowledged.
-            if earlier.iter().any(|of| of.cluster == cluster) {
+            if earlier.iter().any(|record| record.cluster == cluster) {
                 return Err(fenced_error(&archive, owner));
             }
             owner = OwnerRecord { number: owner.number + 1, cluster, source: owner.source };
             archive.claim_ownership(owner).await?;
         }
+
+        // An earlier attempt may have completed the recovery.
         if owner.source == cluster {
             return Ok(());
         }
+
+        // Fence first, so that the old cluster cannot add anything to what is restored.
         archive.announce_owner(owner).await?;
-        let found = fence_timelines(&archive, owner).await?;
-        self.recover_users(&found).await?;
-        try_join_all(found.iter().map(|found| self.recover_database(found, &archive))).await?;
+        let databases = fence_timelines(&archive, owner).await?;
+        self.recover_users(&databases).await?;
+        try_join_all(databases.iter().map(|database| self.recover_database(database, &archive))).await?;
         self.recover_policies(&archive, owner.source, original.as_deref()).await?;
+
         // A standby may have been promoted meanwhile.
         read_owners(&archive).await?;
         let owner = self.stores.check_store_owner(&archive).await?;
+        // Naming this cluster as the source makes its own base backups the ones to recover from.
         archive.claim_ownership(OwnerRecord { number: owner.number + 1, cluster, source: cluster }).await?;
-        for database in &found {
+        for database in &databases {
             if let (Some(cold), _) = database.plan.cold()
                 && original.as_ref().is_none_or(|original| *original == cold.url)
             {
@@ -254,26 +262,29 @@ impl RemoteWalTakeover {
 
     /// Recreates the users that were saved in the remote WAL. Unlike RESTORE, this also sets root's password, because
     /// clients expect the replacement server to accept the same logins.
-    async fn recover_users(&self, found: &[RecoverableDatabase]) -> Result<()> {
-        let plans = found.iter().map(|of| &of.plan);
-        let Some(route) = plans.max_by_key(|plan| (plan.users().is_some(), plan.catalog_version())) else {
+    async fn recover_users(&self, databases: &[RecoverableDatabase]) -> Result<()> {
+        let plans = databases.iter().map(|database| &database.plan);
+        let Some(plan) = plans.max_by_key(|plan| (plan.users().is_some(), plan.catalog_version())) else {
             return Ok(());
         };
         let before = self.context.catalog();
-        let saved = route.access().cluster;
+        let saved = plan.access().cluster;
         let mut named: std::collections::BTreeSet<String> = saved.roles.keys().cloned().collect();
-        named.extend(found.iter().flat_map(|of| access::named_roles(of.plan.access().database.acls.values())));
-        if let Some(change) = access::import_change(&before, route.users().cloned(), saved, route.reached_ms()) {
+        named.extend(
+            databases.iter().flat_map(|database| access::named_roles(database.plan.access().database.acls.values())),
+        );
+        if let Some(change) = access::import_change(&before, plan.users().cloned(), saved, plan.reached_ms()) {
             self.router.apply_recovery_change(change).await?;
         }
         for note in access::describe_import(&before, &self.context.catalog(), &named) {
             tracing::warn!("{note}");
         }
-        let Some(users) = route.users() else {
+
+        let Some(users) = plan.users() else {
             tracing::warn!("users were not recovered: only encrypted archives store them; run CREATE USER for each");
             return Ok(());
         };
-        self.router.apply_recovery_change(RecoveryChange::UserPresets(route.presets().users)).await?;
+        self.router.apply_recovery_change(RecoveryChange::UserPresets(plan.presets().users)).await?;
         if let Some(root) = users.iter().find(|user| user.name == ROOT) {
             self.changes.define(CatalogChange::PutUser { user: root.clone(), create: false }).await?;
         }
@@ -282,31 +293,32 @@ impl RemoteWalTakeover {
 
     async fn recover_database(
         &self,
-        RecoverableDatabase { name, plan: route, linger_ms }: &RecoverableDatabase,
+        RecoverableDatabase { name, plan, linger_ms }: &RecoverableDatabase,
         archive: &Archive,
     ) -> Result<()> {
         let catalog = self.router.refresh().await?;
         let url = archive.url();
-        let begun = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
-        if let Some((transaction, _)) = begun {
+        let running_restore = restores(&catalog).find(|(_, restore)| restore.slice.database.name == *name);
+        if let Some((transaction, _)) = running_restore {
             self.progress.await_job_outcome(transaction).await?;
         } else if catalog
             .database(name)
-            .is_none_or(|own| is_empty_initial_database(own) && !self.archiver.has_remote_wal(own.id))
+            .is_none_or(|database| is_empty_initial_database(database) && !self.archiver.has_remote_wal(database.id))
         {
             let options = RestoreOptions { url: url.to_owned(), ..RestoreOptions::default() };
             self.progress
-                .await_job_outcome(self.router.begin_transaction(restore_change(route, name, &options, false)?).await?)
+                .await_job_outcome(self.router.begin_transaction(restore_change(plan, name, &options, false)?).await?)
                 .await?;
         }
-        let Some(database) = self.context.catalog().database(name).map(|own| own.id) else {
+
+        let Some(database) = self.context.catalog().database(name).map(|database| database.id) else {
             fail!(InternalError, "database \"{name}\" is missing after its restore");
         };
         let topic = archive.topic().map(|topic| topic.url().to_owned());
         self.remote_wal.set_remote_wal(database, Some(url.to_owned()), topic, Some(*linger_ms)).await?;
         tracing::info!(
             database = name,
-            last_cut = format_time_ms(route.reached_ms()),
+            last_cut = format_time_ms(plan.reached_ms()),
             "recovered a database from the remote WAL"
         );
         Ok(())

@@ -34,22 +34,25 @@ impl Node {
     /// is set, then recovers the databases from the remote WAL at that URL.
     pub(super) async fn enter_service(
         &self,
-        waiting: &StartupStatus,
+        status: &StartupStatus,
         takeover: Option<String>,
         is_copy: bool,
     ) -> Result<(), StartError> {
-        let own: Arc<dyn crate::peers::Service> = self.peer_service.clone();
-        self.context.world.network.serve(&self.context.settings.endpoint, Arc::downgrade(&own));
+        // Serve peers first, because the mnode group may need this dnode's vote to elect a leader.
+        let service: Arc<dyn crate::peers::Service> = self.peer_service.clone();
+        self.context.world.network.serve(&self.context.settings.endpoint, Arc::downgrade(&service));
         if self.context.dnode() == FIRST_DNODE {
             self.initialize_mnode().await?;
         }
         tokio::select! {
             biased;
-            registered = self.register_with_mnodes(waiting) => registered?,
+            registered = self.register_with_mnodes(status) => registered?,
             // The leader of the mnodes may be reachable only through a relay.
             () = self.context.world.network.monitor_links() => {}
         }
-        waiting.clear();
+        status.clear();
+
+        // The catalog is up to date now, so it can tell which files are orphans.
         self.vnodes
             .remove_orphan_files()
             .await
@@ -59,6 +62,7 @@ impl Node {
             .check_clock_at_startup(self.vnodes.replicas().iter().filter_map(|replica| replica.last_stamp()).max());
         self.report_unsynced_restart().await;
         self.finish_crash_recovery()?;
+
         // The other dnodes of a larger cluster may be the ones that write.
         if is_copy && !self.jobs.stores.ownership.is_enabled() && self.context.catalog().dnodes.len() == 1 {
             self.jobs.stores.look_for_original().await;
@@ -67,15 +71,16 @@ impl Node {
         self.jobs.stores.check_stores_at_startup().await;
         self.spawn_services();
         self.create_initial_database().await?;
+
         let Some(url) = takeover else { return Ok(()) };
-        let taken = self.takeover.recover_from_remote_wal(&url, waiting).await;
+        let recovery = self.takeover.recover_from_remote_wal(&url, status).await;
         self.jobs.restores.is_taking_over.store(false, std::sync::atomic::Ordering::Release);
-        if taken.is_err() {
+        if recovery.is_err() {
             // Stop the background tasks, which are already running. The takeover error is reported even if the shutdown
             // fails.
             let _ = self.shutdown(Duration::from_millis(self.context.settings.leader_wait_ms)).await;
         }
-        taken
+        recovery
     }
 
     /// Catches up with the catalog, and records this start in it.
@@ -89,8 +94,8 @@ impl Node {
     /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
     async fn initialize_mnode(&self) -> Result<(), StartError> {
         let failed = |source| StartError::Io { what: "could not start the mnode group".to_owned(), source };
-        let own = Member { dnode: FIRST_DNODE, endpoint: self.context.settings.endpoint.clone() };
-        self.context.mnode.initialize(BTreeMap::from([(mnode_replica(FIRST_DNODE), own)])).await.map_err(failed)
+        let member = Member { dnode: FIRST_DNODE, endpoint: self.context.settings.endpoint.clone() };
+        self.context.mnode.initialize(BTreeMap::from([(mnode_replica(FIRST_DNODE), member)])).await.map_err(failed)
     }
 
     /// Waits for the mnode group to have a leader, and creates the cluster in the catalog if this is its first start.
@@ -195,8 +200,8 @@ impl Node {
 
     /// Sends a status request to a peer. Returns the error if the peer rejects it.
     async fn probe_rejection(&self, peer: &Member) -> Option<model::Error> {
-        let asked = self.context.world.network.call(&peer.endpoint, Request::Status);
-        match tokio::time::timeout(PROBE_TIMEOUT, asked).await {
+        let call = self.context.world.network.call(&peer.endpoint, Request::Status);
+        match tokio::time::timeout(PROBE_TIMEOUT, call).await {
             Ok(Ok(Response::Failed(refusal))) => Some(refusal.into()),
             _ => None,
         }
@@ -204,13 +209,15 @@ impl Node {
 
     /// Asks the peers whether this dnode was dropped or declared lost. If so, returns the message for the operator.
     pub(super) async fn poll_removal_reason(&self) -> Option<String> {
-        let known = [context::dropped_error(self.context.dnode()), context::declared_lost_error(self.context.dnode())];
+        let removal_errors =
+            [context::dropped_error(self.context.dnode()), context::declared_lost_error(self.context.dnode())];
         for peer in self.context.mnode.other_members() {
             // A dnode of another cluster also rejects this one, so compare the exact message.
             let refusal = self.probe_rejection(&peer).await;
-            let is_it =
-                |error: &&model::Error| refusal.as_ref().is_some_and(|said| said.to_string() == error.to_string());
-            if let Some(error) = known.iter().find(is_it) {
+            let is_match = |error: &&model::Error| {
+                refusal.as_ref().is_some_and(|refusal| refusal.to_string() == error.to_string())
+            };
+            if let Some(error) = removal_errors.iter().find(is_match) {
                 return Some(format_with_hint(error));
             }
         }
@@ -222,15 +229,18 @@ impl Node {
     fn confirm_identity(&self) -> Result<(), StartError> {
         let mut identity = self.context.identity.write();
         let catalog = self.context.catalog();
-        let own =
-            catalog.dnodes.get(&identity.dnode).map(|own| self.context.addresses.redirect(&catalog, &own.endpoint));
-        if let Some(own) = own.filter(|own| *own != self.context.settings.endpoint && catalog.dnodes.len() > 1) {
+        let registered =
+            catalog.dnodes.get(&identity.dnode).map(|dnode| self.context.addresses.redirect(&catalog, &dnode.endpoint));
+        if let Some(registered) =
+            registered.filter(|endpoint| *endpoint != self.context.settings.endpoint && catalog.dnodes.len() > 1)
+        {
             return Err(StartError::Setting(format!(
-                "this dnode is registered in the cluster as {own}, but was started as {}: set endpoint or rpc_listen \
-                 to the previous value, or see `marigraph readdress --help`",
+                "this dnode is registered in the cluster as {registered}, but was started as {}: set endpoint or \
+                 rpc_listen to the previous value, or see `marigraph readdress --help`",
                 self.context.settings.endpoint
             )));
         }
+
         let cluster_id = catalog.cluster_id;
         if identity.cluster_id == cluster_id {
             return Ok(());

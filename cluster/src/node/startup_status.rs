@@ -24,12 +24,13 @@ impl StartupStatus {
 
     /// Records that startup is waiting because of `why`, and logs that periodically.
     pub(super) fn set_reason(&self, why: String) {
-        let mut known = self.0.lock();
-        let said = known.as_ref().map(|(_, said)| *said).filter(|said| said.elapsed() < LOG_INTERVAL);
-        if said.is_none() {
+        let mut reason = self.0.lock();
+        let logged_at =
+            reason.as_ref().map(|(_, logged_at)| *logged_at).filter(|logged_at| logged_at.elapsed() < LOG_INTERVAL);
+        if logged_at.is_none() {
             tracing::warn!(why, "waiting to start");
         }
-        *known = Some((why, said.unwrap_or_else(Instant::now)));
+        *reason = Some((why, logged_at.unwrap_or_else(Instant::now)));
     }
 
     /// Records that startup is no longer waiting.

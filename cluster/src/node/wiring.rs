@@ -117,7 +117,9 @@ impl CoreServices {
 pub(super) fn assemble(core: &CoreServices) -> Node {
     let replication = create_replication(core);
     let jobs = create_job_runner(core, &replication);
+    // This is the only call that goes upward, so it is connected afterwards, through a weak reference.
     core.tasks.set_handler(Arc::<JobRunner>::downgrade(&jobs));
+
     let retention =
         RetentionService::new(&core.context, &core.clock, &core.router, &core.changes, &replication.schemas);
     let mover = ReplicaMover::new(&core.context, &core.vnodes, &core.router, &core.archiver, &core.changes);
@@ -134,6 +136,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
     });
     let membership = MembershipService::new(&core.context, &core.peers, &mover, &status);
     let sessions = SessionRegistry::new(&core.context);
+
     let plane = Arc::new(Plane {
         context: core.context.clone(),
         peers: core.peers.clone(),
@@ -153,6 +156,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         notifications: NotificationService::new(&core.context),
         sessions: sessions.clone(),
     });
+
     Node {
         context: core.context.clone(),
         storage: core.storage.clone(),
@@ -266,6 +270,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
         archiver: core.archiver.clone(),
         progress: core.progress.clone(),
     });
+
     let restores = Arc::new(RestoreService {
         rebuilding: Semaphore::new(1),
         is_taking_over: AtomicBool::new(false),
@@ -281,6 +286,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
         links: replication.links.clone(),
         progress: core.progress.clone(),
     });
+
     let standby = Arc::new(StandbyFollower {
         follower: tokio::sync::Mutex::default(),
         context: core.context.clone(),
@@ -292,6 +298,7 @@ fn create_job_runner(core: &CoreServices, replication: &Arc<ReplicationService>)
         archiver: core.archiver.clone(),
         restores: restores.clone(),
     });
+
     Arc::new(JobRunner {
         started: AtomicBool::new(false),
         context: core.context.clone(),

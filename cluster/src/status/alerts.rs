@@ -41,9 +41,9 @@ impl Alerts {
 
     /// Returns the active alerts, oldest first.
     pub(crate) fn all(&self) -> Vec<Alert> {
-        let mut all: Vec<Alert> = self.0.lock().values().cloned().collect();
-        all.sort_by_key(|alert| alert.time_ms);
-        all
+        let mut alerts: Vec<Alert> = self.0.lock().values().cloned().collect();
+        alerts.sort_by_key(|alert| alert.time_ms);
+        alerts
     }
 }
 
@@ -53,11 +53,11 @@ impl StatusReporter {
         let mut missed: BTreeMap<DnodeId, (String, Vec<String>)> = BTreeMap::new();
         for (vgroup, members) in &self.vnodes.awaited_replicas() {
             for member in members {
-                let of = missed.entry(member.dnode).or_insert_with(|| (member.to_string(), Vec::new()));
-                of.1.push(vgroup.0.to_string());
+                let (_, vgroups) = missed.entry(member.dnode).or_insert_with(|| (member.to_string(), Vec::new()));
+                vgroups.push(vgroup.0.to_string());
             }
         }
-        let wrong = |(dnode, (name, vgroups)): (DnodeId, (String, Vec<String>))| {
+        let to_alert = |(dnode, (name, vgroups)): (DnodeId, (String, Vec<String>))| {
             let vgroups = vgroups.join(", ");
             let message = format!(
                 "vgroup {vgroups} is waiting for all its replicas after a power failure, but {name} is \
@@ -66,7 +66,7 @@ impl StatusReporter {
             );
             (dnode, AlertKind::Unsynced, message)
         };
-        missed.into_iter().map(wrong).collect()
+        missed.into_iter().map(to_alert).collect()
     }
 
     /// Returns an alert for the longest wait for a lock in the vgroups that this dnode leads.
@@ -138,6 +138,7 @@ impl StatusReporter {
                 () = self.clock.wait_for_comparison() => {}
                 () = self.health.polled.notified() => {}
             }
+
             let catalog = self.context.catalog();
             let mut problems = self.peers.feature_level_alerts(&catalog);
             problems.extend(self.clock.clock_alerts());
@@ -146,6 +147,7 @@ impl StatusReporter {
             let lost_quorums = super::quorum::describe_lost_quorums(&self.context, &self.peers.unreachable_dnodes());
             problems.extend(lost_quorums.map(|message| (self.context.dnode(), AlertKind::Quorum, message)));
             problems.extend(self.health.alerts(self.context.dnode()));
+
             problems.extend(self.lock_alert());
             problems.extend(self.healing_alerts());
             problems.extend(self.backpressure_alert());
@@ -157,11 +159,13 @@ impl StatusReporter {
                     .fenced_error()
                     .map(|why| (self.context.dnode(), AlertKind::Fenced, crate::context::format_with_hint(&why))),
             );
+
             let raised = self.process_alerts.lock().clone().into_iter();
             problems.extend(raised.filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))));
             problems.extend(super::security::security_alerts(&self.context, &catalog));
             problems.extend(self.constraint_alert(&catalog));
             problems.extend(self.key_index_alert(&catalog));
+
             let vnodes = self
                 .vnodes
                 .replicas()
@@ -171,6 +175,7 @@ impl StatusReporter {
             problems.extend(shortage.map(|message| (self.context.dnode(), AlertKind::Series, message)));
             problems.extend(self.recovery_alerts(&catalog));
             problems.extend(self.replication.replication_alerts(&catalog));
+
             self.alerts.set(self.context.wall_clock_ms(), problems);
         }
     }
@@ -189,7 +194,8 @@ mod tests {
     fn ongoing_alert_keeps_its_start_time() {
         let alerts = Alerts::default();
         let wrong = |dnode, message: &str| (DnodeId(dnode), AlertKind::Clock, message.to_owned());
-        let shown = || alerts.all().into_iter().map(|of| (of.time_ms, of.dnode.0, of.message)).collect::<Vec<_>>();
+        let shown =
+            || alerts.all().into_iter().map(|alert| (alert.time_ms, alert.dnode.0, alert.message)).collect::<Vec<_>>();
         alerts.set(10, vec![wrong(2, "5 s")]);
         alerts.set(20, vec![wrong(1, "7 s"), wrong(2, "6 s")]);
         assert_eq!(shown(), [(10, 2, "6 s".to_owned()), (20, 1, "7 s".to_owned())]);

@@ -123,7 +123,7 @@ impl StatusReporter {
     fn vnode_gauges(&self, replica: &Replica) -> VnodeGauges {
         let status = self.vnode_status(replica);
         let catalog = self.context.catalog();
-        let database = catalog.vgroups.get(&status.vgroup).and_then(|own| catalog.database_by_id(own.database));
+        let database = catalog.vgroups.get(&status.vgroup).and_then(|vgroup| catalog.database_by_id(vgroup.database));
         let group = &replica.group;
         VnodeGauges {
             vgroup: status.vgroup.0,

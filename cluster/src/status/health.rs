@@ -92,7 +92,7 @@ impl HealthMonitor {
     }
 
     /// Returns the alerts for cut links, wiped dnodes, stalled disks and lost redundancy.
-    pub(super) fn alerts(&self, own: DnodeId) -> Vec<AlertCondition> {
+    pub(super) fn alerts(&self, local_dnode: DnodeId) -> Vec<AlertCondition> {
         let links = self.cut_links().into_iter().map(|(dnode, link)| (dnode, AlertKind::Link, link.describe(dnode)));
         let mut alerts: Vec<AlertCondition> = links.collect();
         let [older, newer] = &*self.polls.lock();
@@ -108,11 +108,13 @@ impl HealthMonitor {
             );
             alerts.push((*dnode, AlertKind::Foreign, message));
         }
+
+        // Lost redundancy is reported only if two polls in a row have seen it.
         let degraded = older.redundancy.groups.iter().filter(|group| group.missing_voters() > 0);
         let degraded: BTreeSet<VgroupId> = degraded.map(|group| group.id).collect();
         let names = newer.redundancy.name_groups(|group| group.missing_voters() > 0 && degraded.contains(&group.id));
         let describe = |names| format!("replicas of {names} are missing, down or catching up. See SHOW REDUNDANCY");
-        alerts.extend(names.map(|names| (own, AlertKind::Redundancy, describe(names))));
+        alerts.extend(names.map(|names| (local_dnode, AlertKind::Redundancy, describe(names))));
         alerts
     }
 }
@@ -249,10 +251,12 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
     let joined = status.dnodes.iter().filter(|dnode| catalog.has_joined(dnode.dnode));
     let dnodes: BTreeMap<DnodeId, String> = joined.map(|dnode| (dnode.dnode, dnode.status.clone())).collect();
     let is_up = |dnode: DnodeId| dnodes.get(&dnode).is_some_and(|status| status == "ready");
-    let mut led = BTreeSet::new();
+
+    // A replica is ready if its dnode is up, it has caught up, and its role lets it vote.
+    let mut led_vgroups = BTreeSet::new();
     let mut ready = BTreeSet::new();
     for vnode in &status.vnodes {
-        led.extend((vnode.role == "leader").then_some(vnode.vgroup));
+        led_vgroups.extend((vnode.role == "leader").then_some(vnode.vgroup));
         if is_up(vnode.dnode)
             && vnode.restored
             && matches!(vnode.role.as_str(), "leader" | "follower" | "candidate" | "arb")
@@ -260,6 +264,7 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
             ready.insert((vnode.vgroup, vnode.dnode, vnode.role == "arb"));
         }
     }
+
     let to_voter = |dnode| Voter { dnode, is_witness: false, is_ready: is_up(dnode) };
     let voters: Vec<Voter> = list_voting_mnodes(context).into_iter().map(to_voter).collect();
     let mnodes = GroupRedundancy {
@@ -269,6 +274,7 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
         voters,
         changing: Vec::new(),
     };
+
     let vgroups = catalog.vgroups.values().map(|vgroup| {
         let to_voter = |replica: &Replica| {
             let dnode = replica.dnode;
@@ -277,12 +283,15 @@ fn assess_redundancy(context: &DnodeContext, survey: &Survey) -> Redundancy {
         };
         GroupRedundancy {
             id: vgroup.id,
-            replicas_wanted: catalog.database_by_id(vgroup.database).map_or(0, |own| own.options.replica.into()),
-            has_leader: led.contains(&vgroup.id),
+            replicas_wanted: catalog
+                .database_by_id(vgroup.database)
+                .map_or(0, |database| database.options.replica.into()),
+            has_leader: led_vgroups.contains(&vgroup.id),
             voters: vgroup.replicas.iter().map(to_voter).collect(),
             changing: list_changing_dnodes(&catalog, vgroup),
         }
     });
+
     Redundancy {
         groups: std::iter::once(mnodes).chain(vgroups).collect(),
         dnodes,

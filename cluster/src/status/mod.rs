@@ -60,12 +60,15 @@ impl StatusReporter {
     /// Returns the status of this dnode and its replicas.
     pub(crate) fn local_status(&self) -> Status {
         let dnode = self.context.dnode();
-        let mut vnodes: Vec<VnodeStatus> = self.vnodes.replicas().iter().map(|own| self.vnode_status(own)).collect();
+        let mut vnodes: Vec<VnodeStatus> =
+            self.vnodes.replicas().iter().map(|replica| self.vnode_status(replica)).collect();
         vnodes.extend(self.vnodes.witness_status());
         let faults = self.vnodes.vnode_faults();
         for vnode in &mut vnodes {
             vnode.fault = faults.get(&vnode.vgroup).cloned().filter(|_| vnode.role != "arb");
         }
+
+        // Replicas that could not be opened are listed too, as offline.
         for vgroup in &self.vnodes.broken_vgroups() {
             vnodes.push(VnodeStatus {
                 dnode,
@@ -81,6 +84,7 @@ impl StatusReporter {
                 applied: 0,
             });
         }
+
         let role = self.context.mnode.role().to_owned();
         let status = self.context.state().name();
         let role_ms = self.context.mnode.role_ms().max(self.context.start_ms);
@@ -118,7 +122,7 @@ impl StatusReporter {
     fn vnode_status(&self, replica: &Replica) -> VnodeStatus {
         let vnode = replica.shard.vnode().ok();
         let is_open = vnode.is_some() || replica.shard.is_installing() || replica.shard.vnode().is_ok();
-        let count = |of: fn(&storage::vnode::Vnode) -> u64| vnode.as_deref().map_or(0, of);
+        let count = |counter: fn(&storage::vnode::Vnode) -> u64| vnode.as_deref().map_or(0, counter);
         let applied = replica.group.applied_index();
         VnodeStatus {
             dnode: self.context.dnode(),

@@ -21,19 +21,19 @@ fn archived_databases(catalog: &Catalog) -> impl Iterator<Item = (&String, &Arch
 }
 
 fn has_remote_wal(catalog: &Catalog, name: &str) -> bool {
-    catalog.database(name).is_some_and(|of| catalog.remote_wals.contains_key(&of.id))
+    catalog.database(name).is_some_and(|database| catalog.remote_wals.contains_key(&database.id))
 }
 
-fn describe_archive_problem(own: &ArchiveState, now_ms: i64) -> Option<String> {
-    let lag_ms = own.lag_ms(now_ms);
-    match (&own.health, own.bases_ms, own.gaps.last()) {
+fn describe_archive_problem(state: &ArchiveState, now_ms: i64) -> Option<String> {
+    let lag_ms = state.lag_ms(now_ms);
+    match (&state.health, state.bases_ms, state.gaps.last()) {
         (ArchiveHealth::Failing(why), ..) => Some(format!("is failing: {why}")),
         (_, None, Some(gap)) => Some(format!("has a gap until its next base backup: {}", gap.reason)),
         (_, None, None) => Some("has no base backup yet".to_owned()),
         (_, Some((_, newest_ms)), _) if now_ms - newest_ms > 2 * BASE_BACKUP_INTERVAL_MS => {
             Some("has had no new base backup for two days".to_owned())
         }
-        _ => (lag_ms > i64::from(own.interval_s) * 1_000 + LAG_TOLERANCE_MS)
+        _ => (lag_ms > i64::from(state.interval_s) * 1_000 + LAG_TOLERANCE_MS)
             .then(|| format!("is {} s behind", lag_ms / 1_000)),
     }
 }
@@ -70,25 +70,29 @@ impl StatusReporter {
     pub(super) fn backup_ages(&self) -> Vec<(String, i64)> {
         let catalog = self.context.catalog();
         let now_ms = self.context.wall_clock_ms();
-        let own =
+        let databases =
             catalog.databases.values().filter(|database| !is_empty_initial_database(database) && !catalog.is_standby());
-        own.map(|of| (of.name.clone(), now_ms - catalog.recovery.backed_up.get(&of.id).unwrap_or(&of.created_ms)))
+        databases
+            .map(|database| {
+                let backup_ms = catalog.recovery.backed_up.get(&database.id).unwrap_or(&database.created_ms);
+                (database.name.clone(), now_ms - backup_ms)
+            })
             .collect()
     }
 
     /// Returns the lag of each database's WAL archive in milliseconds.
     pub(super) fn archive_lags(&self) -> Vec<(String, i64)> {
         let catalog = self.context.catalog();
-        let lag_ms = |name, own: &ArchiveState| {
-            if has_remote_wal(&catalog, name) { 0 } else { own.lag_ms(self.context.wall_clock_ms()) }
+        let lag_ms = |name, state: &ArchiveState| {
+            if has_remote_wal(&catalog, name) { 0 } else { state.lag_ms(self.context.wall_clock_ms()) }
         };
-        archived_databases(&catalog).map(|(name, own)| (name.clone(), lag_ms(name, own))).collect()
+        archived_databases(&catalog).map(|(name, state)| (name.clone(), lag_ms(name, state))).collect()
     }
 
     /// Returns for each archived database whether its archive has an alert.
     pub(super) fn failing_archives(&self) -> Vec<(String, bool)> {
         archived_databases(&self.context.catalog())
-            .map(|(name, own)| (name.clone(), self.archive_problem(own).is_some()))
+            .map(|(name, state)| (name.clone(), self.archive_problem(state).is_some()))
             .collect()
     }
 
@@ -97,7 +101,7 @@ impl StatusReporter {
         let catalog = self.context.catalog();
         let now_ms = self.context.wall_clock_ms();
         let followed = catalog.recovery.standby.iter().flat_map(|standby| &standby.databases);
-        followed.map(|(name, own)| (name.clone(), own.lag_ms(now_ms))).collect()
+        followed.map(|(name, state)| (name.clone(), state.lag_ms(now_ms))).collect()
     }
 
     /// Returns the reason why this cluster is stuck or lagging, if it is a standby.
@@ -117,38 +121,40 @@ impl StatusReporter {
     ///
     /// Archiving also stops while the mnode group has no leader. The catalog cannot be updated then, so that case is
     /// checked separately.
-    fn archive_problem(&self, own: &ArchiveState) -> Option<String> {
+    fn archive_problem(&self, state: &ArchiveState) -> Option<String> {
         self.router
             .mnode_leader_error()
             .map(|why| format!("is failing: {why}"))
-            .or_else(|| describe_archive_problem(own, self.context.wall_clock_ms()))
+            .or_else(|| describe_archive_problem(state, self.context.wall_clock_ms()))
     }
 
     /// Returns the alerts about object stores, backups, WAL archives, the standby, restores and backup schedules.
     pub(super) fn recovery_alerts(&self, catalog: &Catalog) -> Vec<AlertCondition> {
-        let most = self.context.settings.backup_age_max_s;
+        let age_max_s = self.context.settings.backup_age_max_s;
         let old = self
             .backup_ages()
             .into_iter()
-            .filter(|(_, ms)| most > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= most));
+            .filter(|(_, ms)| age_max_s > 0 && u64::try_from(ms / 1_000).is_ok_and(|s| s >= age_max_s));
         let old = old.map(|(name, ms)| format!("database \"{name}\" has had no backup for {} s", ms / 1_000));
-        let failing = archived_databases(catalog).filter_map(|(name, own)| {
+        let failing = archived_databases(catalog).filter_map(|(name, state)| {
             let what = if has_remote_wal(catalog, name) { "remote WAL" } else { "WAL archive" };
-            Some(format!("the {what} of \"{name}\" {}", self.archive_problem(own)?))
+            Some(format!("the {what} of \"{name}\" {}", self.archive_problem(state)?))
         });
         let stuck = self.standby_problem().into_iter().map(|why| format!("the standby is stuck: {why}"));
         let left_out =
             self.unarchived_databases().into_iter().map(|name| format!("database \"{name}\" is not archived"));
         let unusable = catalog.stores.unusable.iter().filter(|(dnode, _)| catalog.dnodes.contains_key(dnode));
         let unusable = unusable.map(|(dnode, why)| format!("dnode {} cannot use an object store: {why}", dnode.0));
-        let all: [(_, Vec<String>); 5] = [
+
+        let problems: [(_, Vec<String>); 5] = [
             (AlertKind::Store, unusable.collect()),
             (AlertKind::Backup, old.collect()),
             (AlertKind::Archive, failing.collect()),
             (AlertKind::Standby, stuck.collect()),
             (AlertKind::Unarchived, left_out.collect()),
         ];
-        all.into_iter()
+        problems
+            .into_iter()
             .chain([(AlertKind::Restore, self.restores.stalled_restores(catalog))])
             .chain([
                 (AlertKind::Owner, crate::object_stores::ownership::list_ownership_problems(catalog)),
@@ -157,8 +163,8 @@ impl StatusReporter {
                 (AlertKind::Kafka, self.restores.stores.list_topic_problems()),
             ])
             .chain([(AlertKind::Schedule, schedule::schedule_failures(catalog))])
-            .filter(|(_, said)| !said.is_empty())
-            .map(|(name, said)| (self.context.dnode(), name, said.join("; ")))
+            .filter(|(_, messages)| !messages.is_empty())
+            .map(|(name, messages)| (self.context.dnode(), name, messages.join("; ")))
             .collect()
     }
 }

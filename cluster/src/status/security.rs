@@ -38,7 +38,9 @@ pub(super) fn security_alerts(context: &DnodeContext, catalog: &Catalog) -> Vec<
         );
         alerts.push((context.dnode(), AlertKind::Enforcement, message));
     }
-    if let Some(users) = list_users(catalog, |user| user.password.as_ref().is_some_and(|own| !is_converted(own))) {
+    if let Some(users) =
+        list_users(catalog, |user| user.password.as_ref().is_some_and(|password| !is_converted(password)))
+    {
         let message = format!(
             "a subscriber runs an older version, so the passwords of these users are stored in a form that suffices to \
              log in: {users}. Upgrade the subscriber"

@@ -63,8 +63,8 @@ impl StatusReporter {
             match transaction.purpose {
                 TransactionKind::Backup(_) => {
                     let parts = self.restores.progress.cluster_progress().await;
-                    let done = parts.iter().filter(|part| part.transaction == *id).map(|part| part.done).sum();
-                    progress.insert(format!("the backup of transaction {id}"), done);
+                    let amount_done = parts.iter().filter(|part| part.transaction == *id).map(|part| part.done).sum();
+                    progress.insert(format!("the backup of transaction {id}"), amount_done);
                 }
                 TransactionKind::DropDnode { dnode, .. } if catalog.work.moves.is_empty() => {
                     progress.insert(format!("the removal of dnode {}", dnode.0), 0);

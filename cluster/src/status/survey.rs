@@ -151,11 +151,13 @@ fn mask_seconds(message: &str) -> Vec<&str> {
 /// Changes a follower's displayed role to `unsynced` if it is behind the log of its vgroup's witness. The witness would
 /// not vote for that follower, so it cannot become the leader yet.
 fn mark_unsynced(vnodes: &mut [VnodeStatus]) {
-    let heard: Vec<(VgroupId, u64)> =
-        vnodes.iter().filter(|of| of.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();
-    for (vgroup, heard) in heard {
-        let lacks = |of: &&mut VnodeStatus| of.vgroup == vgroup && of.role == "follower" && of.applied < heard;
-        vnodes.iter_mut().filter(lacks).for_each(|of| "unsynced".clone_into(&mut of.role));
+    let witness_indexes: Vec<(VgroupId, u64)> =
+        vnodes.iter().filter(|vnode| vnode.role == "arb").map(|witness| (witness.vgroup, witness.applied)).collect();
+    for (vgroup, witness_index) in witness_indexes {
+        let is_behind = |vnode: &&mut VnodeStatus| {
+            vnode.vgroup == vgroup && vnode.role == "follower" && vnode.applied < witness_index
+        };
+        vnodes.iter_mut().filter(is_behind).for_each(|vnode| "unsynced".clone_into(&mut vnode.role));
     }
 }
 

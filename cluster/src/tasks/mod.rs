@@ -85,12 +85,12 @@ impl TaskClient {
     /// and unreachable dnodes come last.
     pub(crate) fn vnode_hosts(&self, vgroup: VgroupId) -> Vec<DnodeId> {
         let catalog = self.context.catalog();
-        let leader = self.vnodes.replica(vgroup).and_then(|own| own.group.leader());
+        let leader = self.vnodes.replica(vgroup).and_then(|replica| replica.group.leader());
         let carriers =
             self.context.replica_hosts(vgroup).into_iter().filter(|(replica, _)| !model::catalog::is_witness(*replica));
         let mut dnodes: Vec<DnodeId> = carriers.map(|(_, member)| member.dnode).collect();
         dnodes.sort_by_key(|dnode| {
-            (catalog.work.unreachable.contains_key(dnode), leader.as_ref().is_none_or(|of| of.dnode != *dnode))
+            (catalog.work.unreachable.contains_key(dnode), leader.as_ref().is_none_or(|leader| leader.dnode != *dnode))
         });
         dnodes
     }
@@ -100,7 +100,7 @@ impl TaskClient {
     pub(crate) async fn run_on_leader(&self, group: VgroupId, task: RecoveryTask) -> Result<TaskResponse> {
         let deadline = self.context.deadline();
         // Keep the last error, because the mnode leader may have failed while waiting for another group's leader.
-        let mut said = None;
+        let mut last_error = None;
         while Instant::now() < deadline {
             let dnodes = match group {
                 VgroupId::MNODE => self.context.mnode.leader().map(|leader| leader.dnode).into_iter().collect(),
@@ -108,7 +108,7 @@ impl TaskClient {
             };
             for dnode in dnodes {
                 match self.run_on_dnode(dnode, task.clone()).await {
-                    Err(error) if is_unavailable(&error) => said = Some(error),
+                    Err(error) if is_unavailable(&error) => last_error = Some(error),
                     report => return report,
                 }
             }
@@ -116,7 +116,7 @@ impl TaskClient {
             self.router.check_vgroup_exists(group)?;
             tokio::time::sleep(LEADER_RETRY_DELAY).await;
         }
-        match said.filter(|_| group == VgroupId::MNODE) {
+        match last_error.filter(|_| group == VgroupId::MNODE) {
             Some(error) => Err(error),
             None => Err(self.router.no_leader_error(group).await),
         }

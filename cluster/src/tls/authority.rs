@@ -39,10 +39,10 @@ pub fn create_ca(folder: &Path, days: u32) -> io::Result<()> {
     let public = folder.join(CA_CERTIFICATE);
     check_files_absent(&[&secret, &public])?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
-    let mut own = certificate_params(&ca_name(&key), validity_for_days(days));
-    own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = own.self_signed(&key).map_err(io::Error::other)?;
+    let mut params = certificate_params(&ca_name(&key), validity_for_days(days));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let certificate = params.self_signed(&key).map_err(io::Error::other)?;
     fs::create_dir_all(folder)?;
     write_atomically(&secret, &key.serialize_pem(), KEY_FILE_MODE)?;
     write_atomically(&public, &certificate.pem(), CERTIFICATE_FILE_MODE)
@@ -71,9 +71,9 @@ pub fn issue_certificate(authority: &Path, hosts: &[String], days: u32, folder: 
 
     // Verify before writing, so that no unusable certificate is left, such as one signed by a key that does not match
     // `ca.crt`.
-    let made = [&ca, &certificate, &key].map(|pem| pem.as_bytes().to_vec());
+    let contents = [&ca, &certificate, &key].map(|pem| pem.as_bytes().to_vec());
     for name in &names {
-        build_peer_state(&[CA_CERTIFICATE, CERTIFICATE, KEY].map(PathBuf::from), &made, name)?;
+        build_peer_state(&[CA_CERTIFICATE, CERTIFICATE, KEY].map(PathBuf::from), &contents, name)?;
     }
 
     fs::create_dir_all(folder)?;
@@ -92,14 +92,14 @@ pub(super) fn sign(authority: KeyPair, hosts: &[String], valid: Validity) -> io:
         .first()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a certificate needs at least one host name"))?;
     let issuer = Issuer::new(certificate_params(&ca_name(&authority), valid), authority);
-    let mut own = certificate_params(first, valid);
-    own.subject_alt_names = CertificateParams::new(hosts).map_err(io::Error::other)?.subject_alt_names;
-    own.use_authority_key_identifier_extension = true;
-    own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    let mut params = certificate_params(first, valid);
+    params.subject_alt_names = CertificateParams::new(hosts).map_err(io::Error::other)?.subject_alt_names;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     // A dnode acts as both a TLS server and a TLS client. The same certificate may also be presented to SQL clients.
-    own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
-    let certificate = own.signed_by(&key, &issuer).map_err(io::Error::other)?;
+    let certificate = params.signed_by(&key, &issuer).map_err(io::Error::other)?;
     Ok((key.serialize_pem(), certificate.pem()))
 }
 
@@ -111,12 +111,12 @@ fn ca_name(authority: &KeyPair) -> String {
 }
 
 fn certificate_params(name: &str, (from, until): Validity) -> CertificateParams {
-    let mut own = CertificateParams::default();
-    own.distinguished_name = DistinguishedName::new();
-    own.distinguished_name.push(DnType::CommonName, name);
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
     let since = |time: SystemTime| date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    (own.not_before, own.not_after) = (since(from), since(until));
-    own
+    (params.not_before, params.not_after) = (since(from), since(until));
+    params
 }
 
 fn validity_for_days(days: u32) -> Validity {

@@ -62,9 +62,9 @@ impl PeerTls {
     /// If a file is missing or corrupt, or the certificate is invalid. The message gives the file and the reason.
     pub fn open(folder: &Path, endpoint: &str) -> io::Result<Arc<Self>> {
         let files = [CA_CERTIFICATE, CERTIFICATE, KEY].map(|name| folder.join(name)).to_vec();
-        let own = endpoint_server_name(endpoint)?;
-        let parts = Reloadable::open(files, move |files, contents| build_peer_state(files, contents, &own))?;
-        Ok(Arc::new(Self { state: parts }))
+        let server_name = endpoint_server_name(endpoint)?;
+        let state = Reloadable::open(files, move |files, contents| build_peer_state(files, contents, &server_name))?;
+        Ok(Arc::new(Self { state }))
     }
 
     /// Performs the server side of a handshake. Fails unless the peer presents a certificate from a trusted CA.
@@ -132,7 +132,11 @@ impl ServerTls {
     }
 }
 
-fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'static>) -> io::Result<PeerTlsState> {
+fn build_peer_state(
+    files: &[PathBuf],
+    contents: &[Vec<u8>],
+    server_name: &ServerName<'static>,
+) -> io::Result<PeerTlsState> {
     let provider = provider();
     let other = io::Error::other::<Box<dyn std::error::Error + Send + Sync>>;
     let mut roots = RootCertStore::empty();
@@ -149,7 +153,7 @@ fn build_peer_state(files: &[PathBuf], contents: &[Vec<u8>], own: &ServerName<'s
 
     // Verify the certificate as peers will, because a dnode that all peers would reject should not start.
     let refused = |fault| invalid_file_error(&files[1], describe_failure(&io::Error::other(fault)));
-    called.verify_server_cert(&chain[0], &chain[1..], own, &[], UnixTime::now()).map_err(refused)?;
+    called.verify_server_cert(&chain[0], &chain[1..], server_name, &[], UnixTime::now()).map_err(refused)?;
     callers.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(refused)?;
 
     // Session resumption is disabled, so that every connection checks the current certificates.
@@ -178,9 +182,13 @@ fn invalid_file_error(file: &Path, fault: impl Display) -> io::Error {
 
 /// Parses the certificates in a PEM file. Fails if there are none.
 fn parse_certificates(file: &Path, pem: &[u8]) -> io::Result<Vec<CertificateDer<'static>>> {
-    let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|fault| invalid_file_error(file, fault))?;
-    if all.is_empty() { Err(invalid_file_error(file, "the file contains no certificate")) } else { Ok(all) }
+    let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.map_err(|fault| invalid_file_error(file, fault))?;
+    if certificates.is_empty() {
+        Err(invalid_file_error(file, "the file contains no certificate"))
+    } else {
+        Ok(certificates)
+    }
 }
 
 fn parse_private_key(file: &Path, pem: &[u8]) -> io::Result<PrivateKeyDer<'static>> {

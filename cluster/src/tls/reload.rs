@@ -49,24 +49,24 @@ impl<T> Reloadable<T> {
     /// Returns the current value, and first rebuilds it if the files have changed. Keeps the previous value while the
     /// files are invalid, as when only some of them have been replaced.
     pub(super) fn current(&self) -> Arc<T> {
-        let mut made = self.cached.lock();
-        if made.checked_at.elapsed() < RELOAD_INTERVAL {
-            return Arc::clone(&made.value);
+        let mut cached = self.cached.lock();
+        if cached.checked_at.elapsed() < RELOAD_INTERVAL {
+            return Arc::clone(&cached.value);
         }
-        made.checked_at = Instant::now();
+        cached.checked_at = Instant::now();
         // Treat a missing file as empty, which is invalid too.
         let contents: Vec<_> = self.files.iter().map(|file| std::fs::read(file).unwrap_or_default()).collect();
-        if contents != made.contents {
+        if contents != cached.contents {
             let file = self.files[0].display();
             match (self.build)(&self.files, &contents) {
                 Ok(value) => {
                     tracing::info!(%file, "reloaded the TLS certificates");
-                    made.value = Arc::new(value);
+                    cached.value = Arc::new(value);
                 }
                 Err(fault) => tracing::warn!(%fault, "could not load the new TLS certificates, keeping the old ones"),
             }
-            made.contents = contents;
+            cached.contents = contents;
         }
-        Arc::clone(&made.value)
+        Arc::clone(&cached.value)
     }
 }

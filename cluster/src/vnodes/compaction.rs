@@ -43,9 +43,9 @@ pub(crate) struct CompactionGuard<'a> {
 impl Drop for CompactionGuard<'_> {
     fn drop(&mut self) {
         let mut running = self.registry.running.lock();
-        let Some(own) = running.get_mut(&self.key) else { return };
-        own.guards -= 1;
-        if own.guards == 0 {
+        let Some(entry) = running.get_mut(&self.key) else { return };
+        entry.guards -= 1;
+        if entry.guards == 0 {
             running.remove(&self.key);
             self.compaction.stop();
         }
@@ -72,18 +72,18 @@ impl CompactionRegistry {
         start_ms: i64,
     ) -> Result<CompactionGuard<'_>> {
         let mut running = self.running.lock();
-        if let Some((other, _)) = running.keys().find(|(other, of)| *of == vgroup && *other != id) {
+        if let Some((other, _)) = running.keys().find(|(other, other_vgroup)| *other_vgroup == vgroup && *other != id) {
             return Err(already_compacting(*other));
         }
-        let own = running.entry((id, vgroup)).or_insert_with(|| RunningCompaction {
+        let entry = running.entry((id, vgroup)).or_insert_with(|| RunningCompaction {
             database,
             start_ms,
             started: false,
             compaction: Arc::new(Compaction::new(range)),
             guards: 0,
         });
-        own.guards += 1;
-        Ok(CompactionGuard { registry: self, key: (id, vgroup), compaction: Arc::clone(&own.compaction) })
+        entry.guards += 1;
+        Ok(CompactionGuard { registry: self, key: (id, vgroup), compaction: Arc::clone(&entry.compaction) })
     }
 
     /// Signals this dnode's compactions for COMPACT `id` to stop.
@@ -93,7 +93,7 @@ impl CompactionRegistry {
 
     /// Signals any compaction of `vgroup` to stop.
     pub(crate) fn stop_vgroup(&self, vgroup: VgroupId) {
-        self.stop_matching(|(_, of)| *of == vgroup);
+        self.stop_matching(|(_, compacted)| *compacted == vgroup);
     }
 
     /// Signals all compactions to stop, for shutdown.
@@ -101,27 +101,27 @@ impl CompactionRegistry {
         self.stop_matching(|_| true);
     }
 
-    fn stop_matching(&self, which: impl Fn(&(u64, VgroupId)) -> bool) {
+    fn stop_matching(&self, is_match: impl Fn(&(u64, VgroupId)) -> bool) {
         let running = self.running.lock();
-        running.iter().filter(|(key, _)| which(key)).for_each(|(_, own)| own.compaction.stop());
+        running.iter().filter(|(key, _)| is_match(key)).for_each(|(_, entry)| entry.compaction.stop());
     }
 
     /// Returns this dnode's rows for SHOW COMPACTS.
     pub(crate) fn status(&self, dnode: DnodeId) -> Vec<CompactStatus> {
         let running = self.running.lock();
-        let status = |((id, vgroup), own): (&(u64, VgroupId), &RunningCompaction)| {
-            let progress = own.compaction.progress();
+        let status = |((id, vgroup), entry): (&(u64, VgroupId), &RunningCompaction)| {
+            let progress = entry.compaction.progress();
             CompactStatus {
                 id: *id,
-                database: own.database,
+                database: entry.database,
                 dnode,
                 vgroup: *vgroup,
-                start_ms: own.start_ms,
+                start_ms: entry.start_ms,
                 buckets: progress.buckets,
                 finished: progress.finished,
                 bytes: progress.bytes,
                 done: progress.done,
-                started: own.started,
+                started: entry.started,
             }
         };
         running.iter().map(status).collect()
@@ -139,8 +139,11 @@ impl VnodeManager {
     /// Compacts this dnode's replica of a vgroup as part of COMPACT `id`.
     pub(crate) async fn compact(&self, id: u64, vgroup: VgroupId, range: TimeRange) -> Result<()> {
         let catalog = self.context.catalog();
-        let (Some(replica), Some(own)) = (self.replica(vgroup), catalog.vgroups.get(&vgroup)) else { return Ok(()) };
-        let hold = self.compactions.register((id, vgroup), own.database, range, self.context.world.clock.now_ms())?;
+        let (Some(replica), Some(placement)) = (self.replica(vgroup), catalog.vgroups.get(&vgroup)) else {
+            return Ok(());
+        };
+        let hold =
+            self.compactions.register((id, vgroup), placement.database, range, self.context.world.clock.now_ms())?;
         if let Some(running) = self.compactions.running.lock().get_mut(&(id, vgroup)) {
             running.started = true;
         }
@@ -149,8 +152,8 @@ impl VnodeManager {
         if compaction.is_stopped() {
             return Err(stopped());
         }
-        let done = replica.compact(Arc::clone(&compaction)).await;
-        if done.is_err() && compaction.is_stopped() { Err(stopped()) } else { done }
+        let result = replica.compact(Arc::clone(&compaction)).await;
+        if result.is_err() && compaction.is_stopped() { Err(stopped()) } else { result }
     }
 }
 

@@ -37,8 +37,9 @@ impl VnodeManager {
     /// Removes the files and the log of a vnode that is not open.
     pub(super) async fn erase_vnode(&self, vgroup: VgroupId) -> io::Result<()> {
         let directory = self.vnode_directory(vgroup);
-        let all = [directory.with_extension(COPY_EXTENSION), directory.with_extension(DAMAGED_EXTENSION), directory];
-        let removed = run_blocking(move || all.iter().try_for_each(|directory| remove_directory(directory)));
+        let directories =
+            [directory.with_extension(COPY_EXTENSION), directory.with_extension(DAMAGED_EXTENSION), directory];
+        let removed = run_blocking(move || directories.iter().try_for_each(|directory| remove_directory(directory)));
         removed.await.map_err(io::Error::other)??;
         self.rebuilding.lock().remove(&vgroup);
         self.drop_log(vgroup).await?;
@@ -47,8 +48,8 @@ impl VnodeManager {
 
     /// Drops the WAL records of a group that is not open.
     pub(super) async fn drop_log(&self, vgroup: VgroupId) -> io::Result<()> {
-        let (done, dropped) = tokio::sync::oneshot::channel();
-        self.storage.wal.drop_group(vgroup, Box::new(move |result| drop(done.send(result))));
+        let (sender, dropped) = tokio::sync::oneshot::channel();
+        self.storage.wal.drop_group(vgroup, Box::new(move |result| drop(sender.send(result))));
         Ok(dropped.await.map_err(io::Error::other)??)
     }
 
@@ -58,32 +59,33 @@ impl VnodeManager {
         let catalog = self.context.catalog();
         let directory = self.context.settings.data_dir.join("vnode");
         std::fs::create_dir_all(&directory)?;
-        let wanted = |id: &VgroupId| match witness_vgroup(*id) {
+        let is_needed = |id: &VgroupId| match witness_vgroup(*id) {
             Some(vgroup) => self.assigned_witness(&catalog, vgroup).is_some(),
             None => self.needs_files(&catalog, *id),
         };
-        let mut gone: Vec<VgroupId> = self.storage.wal.groups();
+        let mut orphans: Vec<VgroupId> = self.storage.wal.groups();
         for entry in std::fs::read_dir(&directory)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             match name.parse::<u32>() {
-                Ok(id) => gone.push(VgroupId(id)),
+                Ok(id) => orphans.push(VgroupId(id)),
                 Err(_) => {
                     let Some((id, what)) = name.split_once('.') else { continue };
                     let Ok(id) = id.parse::<u32>() else { continue };
                     // Remove the directories left by snapshots, such as `2.incoming` and `2.outgoing-…`. Keep a state
                     // that a snapshot was about to replace: it may be the only one, and opening the vnode restores it.
                     // For the same reason, keep a damaged state that a rebuild is to replace.
-                    if ![storage::vnode::REPLACED, DAMAGED_EXTENSION].contains(&what) || !wanted(&VgroupId(id)) {
+                    if ![storage::vnode::REPLACED, DAMAGED_EXTENSION].contains(&what) || !is_needed(&VgroupId(id)) {
                         std::fs::remove_dir_all(&path)?;
                     }
                 }
             }
         }
-        gone.retain(|id| *id != VgroupId::MNODE && !wanted(id));
-        gone.sort_unstable();
-        gone.dedup();
-        for vgroup in gone {
+
+        orphans.retain(|id| *id != VgroupId::MNODE && !is_needed(id));
+        orphans.sort_unstable();
+        orphans.dedup();
+        for vgroup in orphans {
             tracing::info!(%vgroup, "deleting the orphaned files of a dropped vnode");
             let erased = match witness_vgroup(vgroup) {
                 Some(vgroup) => self.erase_witness(vgroup).await,
@@ -138,10 +140,11 @@ impl VnodeManager {
     ) -> io::Result<()> {
         let place = part.vnodes().find(|place| place.dnode == self.context.dnode());
         let occupant = place.map(|place| ManifestEntry { replica: place.id, founder: true });
-        let Some(occupant) = occupant.filter(|wanted| self.manifest.get(part.id) != Some(*wanted)) else {
+        let Some(occupant) = occupant.filter(|entry| self.manifest.get(part.id) != Some(*entry)) else {
             return Ok(());
         };
         self.storage.check_vnode_capacity(1).map_err(io::Error::other)?;
+
         // Remove any files left by a crash.
         self.erase_vnode(part.id).await?;
         // Record the files under replica 0 until they are complete, so that cleanup finds them if the work is
@@ -152,6 +155,7 @@ impl VnodeManager {
         run_blocking(move || make(&directory, (INITIAL_POSITION, encode_initial_membership(members))))
             .await
             .map_err(io::Error::other)??;
+
         let log = LogStore::open(&self.storage.wal, part.id, database.options.fsync_policy())?;
         log.log().purge(INITIAL_POSITION)?;
         log.sync().await?;

@@ -38,31 +38,37 @@ impl VnodeManager {
     pub(crate) async fn reconcile(self: &Arc<Self>) {
         let _changing = self.change_lock.lock().await;
         let catalog = self.context.catalog();
+
         let open = self.replicas();
         for replica in open {
-            let own = catalog.vgroups.get(&replica.id());
-            let kept =
-                own.filter(|of| self.assigned_replica(&catalog, of).is_some_and(|own| own.id == replica.group.replica));
+            let placement = catalog.vgroups.get(&replica.id());
+            let kept = placement.filter(|vgroup| {
+                self.assigned_replica(&catalog, vgroup).is_some_and(|assigned| assigned.id == replica.group.replica)
+            });
             match kept {
                 Some(vgroup) => {
                     replica.set_epoch(vgroup.epoch);
                     self.apply_fsync_policy(&catalog, vgroup, &replica);
                 }
                 // Forced quorum recovery: reopen the same files under a new replica id.
-                None if own.is_some_and(|of| self.has_forced_successor(&catalog, of, replica.group.replica)) => {
+                None if placement
+                    .is_some_and(|vgroup| self.has_forced_successor(&catalog, vgroup, replica.group.replica)) =>
+                {
                     self.reopen_replica(replica, None)
                 }
                 None => self.delete_replica(replica),
             }
         }
-        let here = |id| self.replicas.read().contains_key(id) || self.closing.lock().contains(id);
-        let missing = catalog.vgroups.values().filter(|vgroup| !here(&vgroup.id));
+
+        let is_present = |id| self.replicas.read().contains_key(id) || self.closing.lock().contains(id);
+        let missing = catalog.vgroups.values().filter(|vgroup| !is_present(&vgroup.id));
         let opening = missing.filter_map(|vgroup| {
-            let own = self.assigned_replica(&catalog, vgroup)?;
+            let assigned = self.assigned_replica(&catalog, vgroup)?;
             let database = catalog.database_by_id(vgroup.database)?;
-            Some(self.open_or_record_fault(&catalog, database, vgroup, own.id))
+            Some(self.open_or_record_fault(&catalog, database, vgroup, assigned.id))
         });
         futures::future::join_all(opening.collect::<Vec<_>>()).await;
+
         self.erase_unassigned_broken(&catalog).await;
         self.erase_abandoned_vnodes(&catalog).await;
         self.reconcile_witnesses(&catalog).await;
@@ -70,12 +76,12 @@ impl VnodeManager {
 
     /// Removes the files of vnodes that could not be opened and are no longer assigned to this dnode.
     async fn erase_unassigned_broken(&self, catalog: &Catalog) {
-        let wanted = |id: &VgroupId| match witness_vgroup(*id) {
+        let is_needed = |id: &VgroupId| match witness_vgroup(*id) {
             Some(vgroup) => self.assigned_witness(catalog, vgroup).is_some(),
             None => self.needs_files(catalog, *id) || self.closing.lock().contains(id),
         };
-        let gone: Vec<VgroupId> = self.broken.lock().keys().filter(|id| !wanted(id)).copied().collect();
-        for vgroup in gone {
+        let unassigned: Vec<VgroupId> = self.broken.lock().keys().filter(|id| !is_needed(id)).copied().collect();
+        for vgroup in unassigned {
             let erased = match witness_vgroup(vgroup) {
                 Some(vgroup) => self.erase_witness(vgroup).await,
                 None => self.erase_vnode(vgroup).await,
@@ -97,7 +103,7 @@ impl VnodeManager {
     /// Returns whether a forced quorum recovery has given this dnode's replica a new id. `before` is the old id. If so,
     /// the replica's files must be reused and not deleted.
     fn has_forced_successor(&self, catalog: &Catalog, vgroup: &Vgroup, before: u64) -> bool {
-        self.assigned_replica(catalog, vgroup).is_some_and(|own| is_recovered_from(own.id, before))
+        self.assigned_replica(catalog, vgroup).is_some_and(|assigned| is_recovered_from(assigned.id, before))
     }
 
     /// Returns whether the catalog assigns a vnode of this vgroup to this dnode, so that its files must be kept.
@@ -110,19 +116,24 @@ impl VnodeManager {
     /// Returns whether RESTORE VGROUP … ACCEPT DATA LOSS was run for a vgroup since this dnode started. An earlier
     /// statement does not count: a power failure since then may have lost data that the operator did not know about.
     pub(crate) fn is_loss_accepted(&self, vgroup: VgroupId) -> bool {
-        let began = self.context.startup_index.load(Ordering::Acquire);
-        self.context.catalog().work.accepted_losses.get(&vgroup).is_some_and(|said| *said >= began)
+        let startup_index = self.context.startup_index.load(Ordering::Acquire);
+        self.context
+            .catalog()
+            .work
+            .accepted_losses
+            .get(&vgroup)
+            .is_some_and(|accepted_index| *accepted_index >= startup_index)
     }
 
     /// Records `replica` as the owner of a vgroup's local files, and deletes any files left by an earlier replica.
     /// Returns whether it is one of the vgroup's original members, which may initialize the Raft group.
     async fn claim_directory(&self, vgroup: &Vgroup, replica: u64) -> io::Result<bool> {
         // A vgroup created by a split has no founders. Its rows are already here or come from the other replicas.
-        let founder = vgroup.epoch == 1 && vgroup.replicas.iter().any(|own| own.id == replica);
+        let founder = vgroup.epoch == 1 && vgroup.replicas.iter().any(|member| member.id == replica);
         match self.manifest.get(vgroup.id) {
-            Some(own) if own.replica == replica => return Ok(own.founder),
+            Some(entry) if entry.replica == replica => return Ok(entry.founder),
             // The files are taken over in a forced quorum recovery, when the vnode is opened.
-            Some(own) if is_recovered_from(replica, own.replica) => return Ok(false),
+            Some(entry) if is_recovered_from(replica, entry.replica) => return Ok(false),
             Some(_) => self.erase_vnode(vgroup.id).await?,
             // The vnode is new, or from a version that had no replica manifest and never moved replicas.
             None if founder => {}
@@ -145,11 +156,11 @@ impl VnodeManager {
         store: &LogStore,
         shard: &Shard,
     ) -> io::Result<bool> {
-        if !self.manifest.get(vgroup).is_some_and(|own| is_recovered_from(replica, own.replica)) {
+        if !self.manifest.get(vgroup).is_some_and(|entry| is_recovered_from(replica, entry.replica)) {
             return Ok(false);
         }
-        let own = Member { dnode: self.context.dnode(), endpoint: self.context.settings.endpoint.clone() };
-        store.force_single_voter(replica, own, shard.vnode()?.applied()).await?;
+        let member = Member { dnode: self.context.dnode(), endpoint: self.context.settings.endpoint.clone() };
+        store.force_single_voter(replica, member, shard.vnode()?.applied()).await?;
         self.manifest.put(vgroup, ManifestEntry { replica, founder: false })?;
         tracing::warn!(%vgroup, "forced quorum recovery: this replica is now the only voter");
         Ok(true)
@@ -198,8 +209,9 @@ impl VnodeManager {
     ) -> io::Result<Arc<Replica>> {
         let directory = self.vnode_directory(vgroup.id);
         let policy = database.options.fsync_policy();
-        let founder = self.claim_directory(vgroup, replica).await?;
+        let is_founder = self.claim_directory(vgroup, replica).await?;
         let store = LogStore::open(&self.storage.wal, vgroup.id, policy)?;
+        // An empty vnode could be refilled only from a complete log, so opening one here would hide the loss.
         if let Some(purged) = store.log().state().purged
             && !storage::vnode::exists(&directory)
         {
@@ -208,14 +220,16 @@ impl VnodeManager {
         }
         self.restore_vote(replica, &store).await?;
         self.resume_rebuild(vgroup.id);
+
         let log = Some(store.log().state());
         let options = VnodeOptions { log, ..vnode_options(&self.context.settings, database, vgroup) };
         let path = directory.clone();
         let env = self.storage.env.clone();
         let opened = run_blocking(move || Shard::open(path, options, env)).await;
         let shard = opened.map_err(io::Error::other)??;
-        let doubtful = self.storage.boot.check_unsynced(vgroup.id, policy, store.log())?;
-        let alone = self.finish_quorum_recovery(vgroup.id, replica, &store, &shard).await?;
+
+        let may_have_lost_entries = self.storage.boot.check_unsynced(vgroup.id, policy, store.log())?;
+        let is_sole_survivor = self.finish_quorum_recovery(vgroup.id, replica, &store, &shard).await?;
         let parts = GroupParts {
             id: vgroup.id,
             replica,
@@ -223,15 +237,20 @@ impl VnodeManager {
             machine: Arc::new(VnodeMachine::new(shard.clone())),
             network: self.context.world.network.clone(),
             // After a forced quorum recovery there is no other replica from which to recover unsynced entries.
-            unsynced: UnsyncedMarker::load(self.storage.boot_files.clone(), replica, doubtful && !alone)?,
+            unsynced: UnsyncedMarker::load(
+                self.storage.boot_files.clone(),
+                replica,
+                may_have_lost_entries && !is_sole_survivor,
+            )?,
             inbox: SnapshotInbox::new(directory.with_extension("incoming"))?,
         };
         let group = Group::start(parts, &self.context.settings).await?;
-        if founder {
+        if is_founder {
             let members = vgroup.replicas.iter().filter_map(|place| raft_member(catalog, place));
-            let before = vgroup.vnodes().filter(|other| other.id > replica).count();
-            group.bootstrap(members.collect::<BTreeMap<_, _>>(), before as u32).await?;
+            let replicas_ahead = vgroup.vnodes().filter(|other| other.id > replica).count();
+            group.bootstrap(members.collect::<BTreeMap<_, _>>(), replicas_ahead as u32).await?;
         }
+
         let clock = Arc::new(StampClock::new(&self.clock, database.id));
         let replica = Replica::new(group, shard, clock, self.context.uids.read().clone());
         replica.set_epoch(vgroup.epoch);
@@ -316,12 +335,12 @@ impl VnodeManager {
     /// Waits until the last reference to a closed vnode is dropped. Returns `false` if the dnode shuts down first.
     async fn wait_until_released(&self, vgroup: VgroupId, vnode: &Weak<Vnode>) -> bool {
         let released = async {
-            let begun = tokio::time::Instant::now();
-            let mut told = false;
+            let started_at = tokio::time::Instant::now();
+            let mut has_warned = false;
             while vnode.strong_count() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
-                if !told && begun.elapsed() > SCAN_WARNING_DELAY {
-                    told = true;
+                if !has_warned && started_at.elapsed() > SCAN_WARNING_DELAY {
+                    has_warned = true;
                     tracing::warn!(%vgroup, "still waiting for the scans of a closed vnode to finish");
                 }
             }
@@ -332,11 +351,12 @@ impl VnodeManager {
     /// Reconciles the vnodes whenever the catalog changes, until shutdown.
     pub(crate) async fn follow_catalog(self: Arc<Self>) {
         let mut catalog = self.context.catalog.watch();
-        let mut vgroups = None;
+        let mut reconciled = None;
         let mut level = None;
-        let mut seen: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
+        let mut seen_databases: BTreeMap<DatabaseId, Arc<Database>> = BTreeMap::new();
         loop {
-            let now: (Vec<VgroupAssignment>, Vec<FsyncPolicy>) = {
+            // Most catalog changes affect neither the placement nor the sync policies, and need no reconciliation.
+            let desired: (Vec<VgroupAssignment>, Vec<FsyncPolicy>) = {
                 // The borrow is a read lock and must end here: `update_caller` reads the catalog too, and would
                 // deadlock with a writer that arrives in between.
                 let catalog = Arc::clone(&catalog.borrow_and_update());
@@ -344,25 +364,32 @@ impl VnodeManager {
                     self.context.update_caller();
                 }
                 let policies = catalog.databases.values().map(|database| database.options.fsync_policy());
-                let both = |of: &Vgroup| [self.assigned_replica(&catalog, of), self.assigned_witness(&catalog, of.id)];
-                let wanted = catalog.vgroups.values().map(|vgroup| (vgroup.id, vgroup.epoch, both(vgroup)));
+                let assigned_places = |vgroup: &Vgroup| {
+                    [self.assigned_replica(&catalog, vgroup), self.assigned_witness(&catalog, vgroup.id)]
+                };
+                let assignments =
+                    catalog.vgroups.values().map(|vgroup| (vgroup.id, vgroup.epoch, assigned_places(vgroup)));
                 let parts = catalog.pending_vgroups().map(|part| (part.id, part.epoch, [None; 2]));
-                (wanted.chain(parts).collect(), policies.collect())
+                (assignments.chain(parts).collect(), policies.collect())
             };
-            if vgroups.as_ref() != Some(&now) {
+            if reconciled.as_ref() != Some(&desired) {
                 self.reconcile().await;
-                vgroups = Some(now);
+                reconciled = Some(desired);
             }
-            self.apply_column_options(&mut seen);
+
+            self.apply_column_options(&mut seen_databases);
             if let Some(why) = self.context.removal_reason() {
                 tracing::error!(why, "stopping this dnode");
                 self.context.failure.send_replace(Some(why));
             }
+
+            // A finished deletion also needs a reconciliation, because a replica cannot open while its predecessor
+            // closes.
             let change = async {
                 tokio::select! {
                     biased;
                     Ok(()) = catalog.changed() => {}
-                    () = self.deletion_finished.notified() => vgroups = None,
+                    () = self.deletion_finished.notified() => reconciled = None,
                 }
             };
             if self.context.unless_stopping(change).await.is_none() {

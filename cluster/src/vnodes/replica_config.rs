@@ -27,7 +27,8 @@ pub(crate) fn vnode_options(settings: &crate::Settings, database: &Database, vgr
 
 /// Returns the `ENCODE`, `COMPRESS` and `LEVEL` options of all columns in a database that set any of them.
 pub(super) fn column_options(database: &Database) -> BTreeMap<(Suid, ColumnId), Compression> {
-    let columns = database.relations.values().flat_map(|of| of.columns.iter().map(|column| (of.suid, column)));
-    let asks = columns.filter(|(_, column)| column.compression != Compression::default());
-    asks.map(|(suid, column)| ((suid, column.id), column.compression.clone())).collect()
+    let columns =
+        database.relations.values().flat_map(|relation| relation.columns.iter().map(|column| (relation.suid, column)));
+    let customized = columns.filter(|(_, column)| column.compression != Compression::default());
+    customized.map(|(suid, column)| ((suid, column.id), column.compression.clone())).collect()
 }

@@ -36,14 +36,15 @@ impl ReplicaManifest {
     /// Loads the manifest. It is empty if the file does not exist, as in a data directory of an older version.
     pub(crate) fn load(files: Arc<dyn LogFiles>) -> io::Result<Self> {
         let parse = |bytes: &[u8]| parse(bytes).ok_or_else(|| Halt::corrupt(format!("the file {FILE_NAME:?}")));
-        let (known, summed) = read_mirrored(files.as_ref(), FILE_NAME, parse)?.unwrap_or((BTreeMap::new(), true));
-        let own = Self { files, entries: Mutex::new(known) };
-        if !summed {
+        let (entries, has_checksum) =
+            read_mirrored(files.as_ref(), FILE_NAME, parse)?.unwrap_or((BTreeMap::new(), true));
+        let manifest = Self { files, entries: Mutex::new(entries) };
+        if !has_checksum {
             // Rewrite the file with a checksum. An undetected bit flip in it would cause healthy vnode files to be
             // deleted.
-            own.store(&own.entries.lock())?;
+            manifest.store(&manifest.entries.lock())?;
         }
-        Ok(own)
+        Ok(manifest)
     }
 
     /// Returns the manifest entry of a vgroup, if it has one.

@@ -75,23 +75,23 @@ impl From<&io::Error> for VnodeFault {
 impl VnodeManager {
     /// Rebuilds lost replicas and retries opening failed vnodes, until shutdown.
     pub(crate) async fn rebuild_lost_replicas(self: Arc<Self>) {
-        let mut opened = Instant::now();
+        let mut reconciled_at = Instant::now();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let lost: Vec<VgroupId> = {
                 let broken = self.broken.lock();
                 broken.iter().filter(|(_, fault)| fault.is_permanent).map(|(vgroup, _)| *vgroup).collect()
             };
-            let mut renewed = false;
+            let mut has_new_rebuild = false;
             for vgroup in lost {
                 match self.try_start_rebuild(vgroup).await {
-                    Ok(begun) => renewed |= begun,
+                    Ok(has_started) => has_new_rebuild |= has_started,
                     Err(error) => tracing::warn!(%vgroup, %error, "could not start rebuilding a lost replica"),
                 }
             }
-            if renewed || (opened.elapsed() > REOPEN_INTERVAL && !self.broken.lock().is_empty()) {
+            if has_new_rebuild || (reconciled_at.elapsed() > REOPEN_INTERVAL && !self.broken.lock().is_empty()) {
                 self.reconcile().await;
-                opened = Instant::now();
+                reconciled_at = Instant::now();
             }
             self.finish_rebuilds().await;
         }
@@ -119,14 +119,19 @@ impl VnodeManager {
         if crate::tests::simulation::rules::SafetyRule::LostReplicasAreRebuilt.is_broken() {
             return Ok(false);
         }
+
         let catalog = self.context.catalog();
         let vgroup = vgroup_of_log(id);
-        let Some(of) = catalog.vgroups.get(&vgroup) else { return Ok(false) };
-        let wanted =
-            if id == vgroup { self.assigned_replica(&catalog, of) } else { self.assigned_witness(&catalog, vgroup) };
-        let Some(own) = wanted else { return Ok(false) };
+        let Some(placement) = catalog.vgroups.get(&vgroup) else { return Ok(false) };
+        let assigned = if id == vgroup {
+            self.assigned_replica(&catalog, placement)
+        } else {
+            self.assigned_witness(&catalog, vgroup)
+        };
+        let Some(replica) = assigned else { return Ok(false) };
+
         let mut others = self.context.replica_hosts(vgroup);
-        others.remove(&own.id);
+        others.remove(&replica.id);
         if others.keys().all(|replica| is_witness(*replica)) {
             let directory = self.vnode_directory(vgroup);
             self.set_fault_hint(
@@ -140,34 +145,39 @@ impl VnodeManager {
             );
             return Ok(false);
         }
+
+        // The replica is emptied only if a leader has everything that it acknowledged.
         let log = self.storage.wal.group(id).ok().map(|log| log.state());
-        let Some(heir) = find_rebuild_source(&self.context.world.network, vgroup, (own.id, log), &others).await? else {
+        let Some(source) = find_rebuild_source(&self.context.world.network, vgroup, (replica.id, log), &others).await?
+        else {
             self.set_fault_hint(
                 id,
                 "The replica will be rebuilt once the vgroup has a leader with all its rows".to_owned(),
             );
             return Ok(false);
         };
-        if !is_witness(own.id) && !self.has_space_for_rebuild(&heir, vgroup).await? {
+        if !is_witness(replica.id) && !self.has_space_for_rebuild(&source, vgroup).await? {
             return Ok(false);
         }
+
+        // The replica may have been reopened or dropped while the peers were asked, so check again under the lock.
         let _changing = self.change_lock.lock().await;
-        let still = self.vnode_fault(id).filter(|fault| fault.is_permanent);
-        let Some(fault) = still.filter(|_| !self.closing.lock().contains(&id)) else { return Ok(false) };
-        tracing::warn!(%vgroup, leader = heir.endpoint, why = fault.reason, "rebuilding a lost replica");
-        self.reset_replica(id, own.id, &heir).await?;
-        if !is_witness(own.id) {
+        let permanent_fault = self.vnode_fault(id).filter(|fault| fault.is_permanent);
+        let Some(fault) = permanent_fault.filter(|_| !self.closing.lock().contains(&id)) else { return Ok(false) };
+        tracing::warn!(%vgroup, leader = source.endpoint, why = fault.reason, "rebuilding a lost replica");
+        self.reset_replica(id, replica.id, &source).await?;
+        if !is_witness(replica.id) {
             self.rebuilding.lock().insert(id, fault.reason);
         }
         Ok(true)
     }
 
     /// Returns whether the disk has space for a new copy next to the damaged files.
-    async fn has_space_for_rebuild(&self, heir: &RebuildSource, vgroup: VgroupId) -> io::Result<bool> {
-        let needed = match self.context.world.network.call(&heir.endpoint, Request::Status).await {
-            Ok(Response::Status(said)) => {
-                let own = said.vnodes.iter().filter(|vnode| vnode.vgroup == vgroup);
-                own.map(|vnode| vnode.disk_bytes).max().unwrap_or(0)
+    async fn has_space_for_rebuild(&self, source: &RebuildSource, vgroup: VgroupId) -> io::Result<bool> {
+        let needed = match self.context.world.network.call(&source.endpoint, Request::Status).await {
+            Ok(Response::Status(status)) => {
+                let vnodes = status.vnodes.iter().filter(|vnode| vnode.vgroup == vgroup);
+                vnodes.map(|vnode| vnode.disk_bytes).max().unwrap_or(0)
             }
             _ => 0,
         };
@@ -225,7 +235,8 @@ impl VnodeManager {
     async fn finish_rebuilds(&self) {
         let renewing: Vec<VgroupId> = self.rebuilding.lock().keys().copied().collect();
         for vgroup in renewing {
-            let Some(replica) = self.replica(vgroup).filter(|own| own.group.is_running() && !own.group.is_unsynced())
+            let Some(replica) =
+                self.replica(vgroup).filter(|replica| replica.group.is_running() && !replica.group.is_unsynced())
             else {
                 continue;
             };
@@ -254,7 +265,7 @@ impl VnodeManager {
     pub(crate) fn vnode_faults(&self) -> BTreeMap<VgroupId, String> {
         let anew = |why: &String| format!("the replica is being rebuilt from the other replicas: {why}");
         let mut faults: BTreeMap<_, _> = self.rebuilding.lock().iter().map(|(id, why)| (*id, anew(why))).collect();
-        let stopped = |own: &Arc<crate::vgroup::Replica>| Some((own.id(), own.stop_reason()?));
+        let stopped = |replica: &Arc<crate::vgroup::Replica>| Some((replica.id(), replica.stop_reason()?));
         faults.extend(self.replicas.read().values().filter_map(stopped));
         let broken = |(id, fault): (&VgroupId, &VnodeFault)| (*id, format!("{}. {}", fault.reason, fault.hint));
         faults.extend(self.broken.lock().iter().map(broken));

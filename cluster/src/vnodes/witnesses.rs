@@ -56,33 +56,35 @@ fn state_file_name(vgroup: VgroupId) -> String {
 impl VnodeManager {
     /// Returns the witness of `vgroup` that the catalog assigns to this dnode, if any.
     pub(super) fn assigned_witness(&self, catalog: &Catalog, vgroup: VgroupId) -> Option<Place> {
-        catalog.vgroups.get(&vgroup).and_then(|of| catalog.witness_at(of, self.context.dnode()))
+        catalog.vgroups.get(&vgroup).and_then(|vgroup| catalog.witness_at(vgroup, self.context.dnode()))
     }
 
     /// Opens and deletes witnesses until those on this dnode match the catalog, and reopens any that have stopped.
     pub(super) async fn reconcile_witnesses(&self, catalog: &Catalog) {
         let open: Vec<(VgroupId, Arc<Witness>)> =
-            self.witnesses.read().iter().map(|(vgroup, own)| (*vgroup, own.clone())).collect();
-        for (vgroup, own) in open {
-            let wanted = self.assigned_witness(catalog, vgroup).is_some_and(|place| place.id == own.group.replica);
-            if wanted && own.group.is_running() {
+            self.witnesses.read().iter().map(|(vgroup, witness)| (*vgroup, witness.clone())).collect();
+        for (vgroup, witness) in open {
+            let is_assigned =
+                self.assigned_witness(catalog, vgroup).is_some_and(|place| place.id == witness.group.replica);
+            if is_assigned && witness.group.is_running() {
                 continue;
             }
             self.witnesses.write().remove(&vgroup);
-            own.group.stop().await;
-            if !wanted && let Err(error) = self.erase_witness(vgroup).await {
+            witness.group.stop().await;
+            if !is_assigned && let Err(error) = self.erase_witness(vgroup).await {
                 tracing::warn!(%vgroup, %error, "could not delete a removed witness; will retry at startup");
             }
         }
-        let wanted = catalog.vgroups.keys().filter_map(|id| Some((*id, self.assigned_witness(catalog, *id)?)));
-        for (vgroup, place) in wanted {
+
+        let assigned = catalog.vgroups.keys().filter_map(|id| Some((*id, self.assigned_witness(catalog, *id)?)));
+        for (vgroup, place) in assigned {
             if self.witnesses.read().contains_key(&vgroup) {
                 continue;
             }
             match self.open_witness(vgroup, place.id).await {
-                Ok(own) => {
+                Ok(witness) => {
                     self.broken.lock().remove(&witness_log_id(vgroup));
-                    self.witnesses.write().insert(vgroup, Arc::new(own));
+                    self.witnesses.write().insert(vgroup, Arc::new(witness));
                 }
                 Err(error) => {
                     let known = self.broken.lock().insert(witness_log_id(vgroup), VnodeFault::from(&error));
@@ -97,26 +99,27 @@ impl VnodeManager {
     async fn open_witness(&self, vgroup: VgroupId, replica: u64) -> io::Result<Witness> {
         let id = witness_log_id(vgroup);
         match self.manifest.get(id) {
-            Some(own) if own.replica == replica => {}
+            Some(entry) if entry.replica == replica => {}
             _ => {
                 self.erase_witness(vgroup).await?;
                 self.manifest.put(id, ManifestEntry { replica, founder: false })?;
             }
         }
+
         // Always sync, whatever the database's policy is. A witness's vote depends on its log, and it receives few
         // entries.
         let policy = FsyncPolicy::Always;
         let store = LogStore::open(&self.storage.wal, id, policy)?;
         self.restore_vote(replica, &store).await?;
         let machine = WitnessMachine::open(self.storage.boot_files.clone(), state_file_name(vgroup), store.clone())?;
-        let doubtful = self.storage.boot.check_unsynced(id, policy, store.log())?;
+        let may_have_lost_entries = self.storage.boot.check_unsynced(id, policy, store.log())?;
         let parts = GroupParts {
             id: vgroup,
             replica,
             store,
             machine: Arc::new(machine.clone()),
             network: self.context.world.network.clone(),
-            unsynced: UnsyncedMarker::load(self.storage.boot_files.clone(), replica, doubtful)?,
+            unsynced: UnsyncedMarker::load(self.storage.boot_files.clone(), replica, may_have_lost_entries)?,
             inbox: SnapshotInbox::new(
                 self.context.settings.data_dir.join("vnode").join(format!("{}.witness", vgroup.0)),
             )?,
@@ -150,29 +153,30 @@ impl VnodeManager {
     /// Returns the index of the last entry in the log of this dnode's witness of a vgroup.
     #[cfg(test)]
     pub(crate) fn witness_last_index(&self, vgroup: VgroupId) -> Option<u64> {
-        self.witness(vgroup).and_then(|own| own.group.last_position()).map(|last| last.index)
+        self.witness(vgroup).and_then(|witness| witness.group.last_position()).map(|last| last.index)
     }
 
     /// Runs the periodic maintenance of witnesses. Reopens any witness that has stopped. Purges a witness's log if it
     /// is long or keeps too many WAL segments from being reused. Recovers any witness that may have lost unsynced
     /// entries.
     pub(crate) async fn maintain_witnesses(&self, pinning: &BTreeMap<VgroupId, u64>) {
-        let all: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
-        if all.iter().any(|own| !own.group.is_running()) {
+        let witnesses: Vec<Arc<Witness>> = self.witnesses.read().values().cloned().collect();
+        if witnesses.iter().any(|witness| !witness.group.is_running()) {
             let _changing = self.change_lock.lock().await;
             self.reconcile_witnesses(&self.context.catalog()).await;
         }
-        for own in all {
-            let vgroup = own.group.id;
-            let unstored = own.machine.unsaved_entries();
-            let pins = pinning.get(&witness_log_id(vgroup)).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
-            if (unstored >= FLUSH_ENTRIES || (unstored > 0 && pins))
-                && let Err(error) = own.group.notify_flushed().await
+        for witness in witnesses {
+            let vgroup = witness.group.id;
+            let unstored = witness.machine.unsaved_entries();
+            let pins_wal = pinning.get(&witness_log_id(vgroup)).is_some_and(|segments| *segments > PINNED_SEGMENTS_MAX);
+            if (unstored >= FLUSH_ENTRIES || (unstored > 0 && pins_wal))
+                && let Err(error) = witness.group.notify_flushed().await
             {
                 tracing::warn!(%vgroup, %error, "could not purge the WAL of a witness");
             }
             let accepted = self.is_loss_accepted(vgroup);
-            own.group
+            witness
+                .group
                 .recover_unsynced(&self.context.world.network, || self.context.replica_hosts(vgroup), accepted)
                 .await;
         }
@@ -180,28 +184,28 @@ impl VnodeManager {
 
     /// Stops all witnesses and returns the last position of each log.
     pub(crate) async fn stop_witnesses(&self) -> storage::files::boot::LastPositions {
-        let all = std::mem::take(&mut *self.witnesses.write());
+        let witnesses = std::mem::take(&mut *self.witnesses.write());
         let mut lasts = storage::files::boot::LastPositions::new();
-        for (vgroup, own) in all {
-            own.group.stop().await;
-            lasts.insert(witness_log_id(vgroup), own.group.last_position());
+        for (vgroup, witness) in witnesses {
+            witness.group.stop().await;
+            lasts.insert(witness_log_id(vgroup), witness.group.last_position());
         }
         lasts
     }
 
     /// Returns the SHOW VNODES rows of this dnode's witnesses.
     pub(crate) fn witness_status(&self) -> Vec<VnodeStatus> {
-        let status = |own: &Arc<Witness>| VnodeStatus {
+        let status = |witness: &Arc<Witness>| VnodeStatus {
             dnode: self.context.dnode(),
-            vgroup: own.group.id,
-            role: own.group.role().to_owned(),
-            role_ms: own.group.role_ms(),
-            start_ms: own.start_ms,
+            vgroup: witness.group.id,
+            role: witness.group.role().to_owned(),
+            role_ms: witness.group.role_ms(),
+            start_ms: witness.start_ms,
             restored: true,
             tables: 0,
             memtable_rows: 0,
             disk_bytes: 0,
-            applied: own.group.last_position().map_or(0, |last| last.index),
+            applied: witness.group.last_position().map_or(0, |last| last.index),
             fault: None,
         };
         self.witnesses.read().values().map(status).collect()
