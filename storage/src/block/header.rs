@@ -139,8 +139,8 @@ impl Header {
         Self::decode_columns(bytes, None)
     }
 
-    /// Decodes a header, keeping only the `wanted` columns, or all columns for `None`. `wanted` must be sorted.
-    pub(crate) fn decode_columns(bytes: &[u8], wanted: Option<&[ColumnId]>) -> Result<Self, Corrupt> {
+    /// Decodes a header, keeping only the columns `column_ids`, or all for `None`. The ids must be sorted.
+    pub(crate) fn decode_columns(bytes: &[u8], column_ids: Option<&[ColumnId]>) -> Result<Self, Corrupt> {
         let mut reader = Reader::new(bytes, ERROR_CONTEXT);
         let format = reader.u8()?;
         if format != FORMAT {
@@ -152,9 +152,11 @@ impl Header {
             2 => Precision::Nano,
             found => return Err(Corrupt::Encoding { place: "block precision", found }),
         };
+
         let suid = Suid(reader.varint_up_to(u32::MAX as usize)? as u32);
         let rows = reader.varint_up_to(ROWS_MAX)?;
         let directory = take_directory(&mut reader, rows)?;
+
         let key_min = reader.zigzag()?;
         let key_max = key_min.checked_add_unsigned(reader.varint()?);
         let version_min = reader.varint()?;
@@ -162,10 +164,12 @@ impl Header {
         let (Some(key_max), Some(version_max)) = (key_max, version_max) else {
             return Err(reader.damaged("key or version range overflows"));
         };
+
         let chunks = reader.varint_up_to(usize::from(u16::MAX))? as u16;
         let keys = take_location(&mut reader, chunks)?;
+        // If all rows have the same version, the header holds it and no chunk does.
         let versions = if version_min < version_max { Some(take_location(&mut reader, chunks)?) } else { None };
-        let columns = take_columns(&mut reader, chunks, wanted)?;
+        let columns = take_columns(&mut reader, chunks, column_ids)?;
         Ok(Self {
             suid,
             precision,
@@ -382,9 +386,13 @@ fn count_decoded(rows: &Range<usize>) {
     metrics::counter!("storage_decoded_values_total").increment(rows.len() as u64);
 }
 
-fn take_columns(reader: &mut Reader<'_>, chunks: u16, wanted: Option<&[ColumnId]>) -> Result<Vec<ColumnMeta>, Corrupt> {
+fn take_columns(
+    reader: &mut Reader<'_>,
+    chunks: u16,
+    column_ids: Option<&[ColumnId]>,
+) -> Result<Vec<ColumnMeta>, Corrupt> {
     let stored = reader.varint_up_to(usize::from(u16::MAX).min(reader.rest().len()))?;
-    let needed = wanted.map_or(stored, <[ColumnId]>::len);
+    let needed = column_ids.map_or(stored, <[ColumnId]>::len);
     let mut columns = Vec::with_capacity(needed);
     for _ in 0..stored {
         if columns.len() == needed {
@@ -394,7 +402,7 @@ fn take_columns(reader: &mut Reader<'_>, chunks: u16, wanted: Option<&[ColumnId]
         let data_type = take_type(reader)?;
         let place = take_location(reader, chunks)?;
         let statistics = take_statistics(reader)?;
-        if wanted.is_none_or(|wanted| wanted.binary_search(&id).is_ok()) {
+        if column_ids.is_none_or(|column_ids| column_ids.binary_search(&id).is_ok()) {
             columns.push(ColumnMeta { id, data_type, statistics, location: place });
         }
     }

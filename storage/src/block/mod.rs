@@ -91,27 +91,33 @@ pub fn encode(input: &BlockInput<'_>) -> EncodedBlock {
 /// Like [`encode`], with another encoding of the versions.
 pub(crate) fn encode_with(input: &BlockInput<'_>, encode_versions: impl FnOnce(&[u64], &mut Vec<u8>)) -> EncodedBlock {
     check_input(input);
+
+    // The keys come first, because readers expect them at the start of `KEYS_CHUNK`.
     let mut chunks = ChunkPacker::default();
     let mut bytes = Vec::new();
     codec::encode_longs_as(input.keys, input.coding, &mut bytes);
     let keys = chunks.add(&bytes);
+
+    // If all rows have the same version, the header alone holds it.
     let (version_min, version_max) = min_max(input.versions.iter().copied());
     let versions = (version_min != version_max).then(|| {
         bytes.clear();
         encode_versions(input.versions, &mut bytes);
         chunks.add(&bytes)
     });
+
     let directory = build_directory(input.sids);
-    let single = directory.len() == 1;
+    let is_single_series = directory.len() == 1;
     let mut columns = Vec::with_capacity(input.columns.len());
     for column in &input.columns {
         bytes.clear();
         let absent = column.absent.as_ref();
         codec::encode_column_as(&column.values, column.data_type, absent, column.coding, &mut bytes);
-        let statistics = stats::compute(&column.values, column.data_type, absent, single);
-        let place = chunks.add(&bytes);
-        columns.push(ColumnMeta { id: column.id, data_type: column.data_type, statistics, location: place });
+        let statistics = stats::compute(&column.values, column.data_type, absent, is_single_series);
+        let location = chunks.add(&bytes);
+        columns.push(ColumnMeta { id: column.id, data_type: column.data_type, statistics, location });
     }
+
     let (key_min, key_max) = min_max(input.keys.iter().copied());
     let chunks = chunks.finish();
     let header = Header {
@@ -136,16 +142,16 @@ pub(crate) fn encode_with(input: &BlockInput<'_>, encode_versions: impl FnOnce(&
 /// is larger.
 #[must_use]
 pub fn rows_that_fit(columns: &[ArrayRef], rows: usize, from: usize) -> usize {
-    let most = rows.saturating_sub(from).min(ROWS_MAX);
+    let rows_max = rows.saturating_sub(from).min(ROWS_MAX);
     let texts: Vec<&[i32]> = columns.iter().filter_map(offsets).collect();
     let bytes =
         |count: usize| -> usize { texts.iter().map(|offsets| (offsets[from + count] - offsets[from]) as usize).sum() };
-    if bytes(most) <= TEXT_BYTES_MAX {
-        return most;
+    if bytes(rows_max) <= TEXT_BYTES_MAX {
+        return rows_max;
     }
     // Binary search: the largest row count that fits is in `fits..too_many`.
     let mut fits = 0;
-    let mut too_many = most;
+    let mut too_many = rows_max;
     while fits + 1 < too_many {
         let middle = usize::midpoint(fits, too_many);
         if bytes(middle) <= TEXT_BYTES_MAX {

@@ -61,15 +61,20 @@ impl Statistics {
 impl super::Header {
     /// Returns the value that a column has in all rows, if that is known. An absent cell counts as NULL.
     pub(crate) fn find_constant(&self, column: model::ColumnId) -> Option<&Value> {
-        let Some(own) = self.column(column).map(|own| &own.statistics).filter(|own| own.count > 0) else {
+        let Some(statistics) =
+            self.column(column).map(|stored| &stored.statistics).filter(|statistics| statistics.count > 0)
+        else {
             return Some(&Value::Null);
         };
-        own.min.as_ref().filter(|_| own.count as usize == self.rows && !own.nan && own.min == own.max)
+        statistics
+            .min
+            .as_ref()
+            .filter(|_| statistics.count as usize == self.rows && !statistics.nan && statistics.min == statistics.max)
     }
 
     /// Returns the range of a column of signed integers or times, and the number of its values.
     pub(crate) fn find_bounds(&self, column: model::ColumnId) -> (TimeRange, usize) {
-        self.column(column).and_then(|own| own.statistics.integer_bounds()).unwrap_or((TimeRange::NONE, 0))
+        self.column(column).and_then(|stored| stored.statistics.integer_bounds()).unwrap_or((TimeRange::NONE, 0))
     }
 }
 
@@ -133,31 +138,32 @@ pub(super) fn compute(
         absent: absent as u32,
         ..Statistics::default()
     };
-    let mut cells = StatisticsCollector { values, valid, single, statistics: &mut statistics };
+
+    let mut collector = StatisticsCollector { values, valid, single, statistics: &mut statistics };
     match data_type {
-        timestamp_types!() | DataType::Time(_) => cells.add_integers(false, |v: i64| Value::Int(v), i128::from),
-        DataType::Date => cells.add_integers(false, |v: i32| Value::Int(i64::from(v)), i128::from),
-        DataType::TinyInt => cells.add_integers(true, |v: i8| Value::Int(i64::from(v)), i128::from),
-        DataType::SmallInt => cells.add_integers(true, |v: i16| Value::Int(i64::from(v)), i128::from),
-        DataType::Int => cells.add_integers(true, |v: i32| Value::Int(i64::from(v)), i128::from),
-        DataType::BigInt => cells.add_integers(true, |v: i64| Value::Int(v), i128::from),
-        DataType::UTinyInt => cells.add_integers(true, |v: u8| Value::UInt(u64::from(v)), i128::from),
-        DataType::USmallInt => cells.add_integers(true, |v: u16| Value::UInt(u64::from(v)), i128::from),
-        DataType::UInt => cells.add_integers(true, |v: u32| Value::UInt(u64::from(v)), i128::from),
-        DataType::UBigInt => cells.add_integers(true, |v: u64| Value::UInt(v), i128::from),
-        DataType::Decimal(..) => cells.add_integers(true, Value::Decimal, |v: i128| v),
-        DataType::Float | DataType::UnsizedFloat => cells.add_floats(|v: f32| f64::from(v)),
-        DataType::Double => cells.add_floats(|v: f64| v),
+        timestamp_types!() | DataType::Time(_) => collector.add_integers(false, |v: i64| Value::Int(v), i128::from),
+        DataType::Date => collector.add_integers(false, |v: i32| Value::Int(i64::from(v)), i128::from),
+        DataType::TinyInt => collector.add_integers(true, |v: i8| Value::Int(i64::from(v)), i128::from),
+        DataType::SmallInt => collector.add_integers(true, |v: i16| Value::Int(i64::from(v)), i128::from),
+        DataType::Int => collector.add_integers(true, |v: i32| Value::Int(i64::from(v)), i128::from),
+        DataType::BigInt => collector.add_integers(true, |v: i64| Value::Int(v), i128::from),
+        DataType::UTinyInt => collector.add_integers(true, |v: u8| Value::UInt(u64::from(v)), i128::from),
+        DataType::USmallInt => collector.add_integers(true, |v: u16| Value::UInt(u64::from(v)), i128::from),
+        DataType::UInt => collector.add_integers(true, |v: u32| Value::UInt(u64::from(v)), i128::from),
+        DataType::UBigInt => collector.add_integers(true, |v: u64| Value::UInt(v), i128::from),
+        DataType::Decimal(..) => collector.add_integers(true, Value::Decimal, |v: i128| v),
+        DataType::Float | DataType::UnsizedFloat => collector.add_floats(|v: f32| f64::from(v)),
+        DataType::Double => collector.add_floats(|v: f64| v),
         // Intervals do not sort by their fields, so they have no minimum and maximum.
         DataType::Interval(..) => {}
-        DataType::Bool => cells.add_bools(),
+        DataType::Bool => collector.add_bools(),
         text_types!() => {
             let texts = values.as_string::<i32>();
-            cells.add_strings(|row| texts.value(row).as_bytes(), |row| Value::Text(texts.value(row).to_owned()));
+            collector.add_strings(|row| texts.value(row).as_bytes(), |row| Value::Text(texts.value(row).to_owned()));
         }
         binary_types!() => {
             let blobs = values.as_binary::<i32>();
-            cells.add_strings(|row| blobs.value(row), |row| Value::Bytes(blobs.value(row).to_vec()));
+            collector.add_strings(|row| blobs.value(row), |row| Value::Bytes(blobs.value(row).to_vec()));
         }
     }
     statistics

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn column_options_override_database_options() {
-        let of = |encode, compress, level, comp, last| {
+        let choose_coding = |encode, compress, level, comp, last| {
             Coding::from_options(Some(&wanted(encode, compress, level)), DataType::Int, comp, last)
         };
         let plain = Coding { light: LightEncoding::Off, general: GeneralCompression::Off, packs_floats: false };
@@ -160,25 +160,25 @@ mod tests {
             Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
         );
         assert_eq!(
-            of("", "", "", 2, true),
+            choose_coding("", "", "", 2, true),
             Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
         );
         assert_eq!(
-            of("simple8b", "", "", 0, false),
+            choose_coding("simple8b", "", "", 0, false),
             Coding { light: LightEncoding::Frame, general: GeneralCompression::Off, packs_floats: false }
         );
-        assert_eq!(of("disabled", "disabled", "", 2, true), plain);
+        assert_eq!(choose_coding("disabled", "disabled", "", 2, true), plain);
         assert_eq!(
-            of("", "zstd", "high", 0, false),
+            choose_coding("", "zstd", "high", 0, false),
             Coding { light: LightEncoding::Off, general: GeneralCompression::Zstd(9), packs_floats: false }
         );
         assert_eq!(
-            of("", "", "low", 2, true),
+            choose_coding("", "", "low", 2, true),
             Coding { light: LightEncoding::Any, general: GeneralCompression::Zstd(-5), packs_floats: false }
         );
-        assert_eq!(of("", "", "disabled", 1, false), Coding::default());
+        assert_eq!(choose_coding("", "", "disabled", 1, false), Coding::default());
         assert_eq!(
-            of("delta-i", "tsz", "low", 1, false),
+            choose_coding("delta-i", "tsz", "low", 1, false),
             Coding { light: LightEncoding::Delta, general: GeneralCompression::Pco, packs_floats: false }
         );
         let float = Coding::from_options(Some(&wanted("delta-d", "", "")), DataType::Double, 1, false);

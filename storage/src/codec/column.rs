@@ -283,10 +283,12 @@ fn is_text(data_type: DataType) -> bool {
 /// Encodes the non-null `values` of `rows` and appends them to `out`. Returns whether the chosen encoding requires the
 /// newer column format, [`FORMAT_GENERAL`].
 fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
-    let none = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
-    if none {
+    let has_no_values = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
+    if has_no_values {
         return false;
     }
+
+    // Only an encoding of integers can require the newer format.
     let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, *coding, out);
     match data_type {
         timestamp_types!() | DataType::Time(_) | DataType::BigInt => {

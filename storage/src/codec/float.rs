@@ -78,9 +78,9 @@ impl Float for f32 {
 /// switched off in `coding`, for the rest of the column.
 pub(super) fn encode<T: Float>(values: &[T], coding: &mut Coding, out: &mut Vec<u8>) {
     let start = out.len();
-    let raw = values.len() * T::BYTES;
-    let light = coding.light != LightEncoding::Off;
-    if light
+    let raw_bytes = values.len() * T::BYTES;
+    let uses_light_encoding = coding.light != LightEncoding::Off;
+    if uses_light_encoding
         && let Some(first) = values.first()
         && values.iter().all(|value| value.bits() == first.bits())
     {
@@ -88,31 +88,37 @@ pub(super) fn encode<T: Float>(values: &[T], coding: &mut Coding, out: &mut Vec<
         put_bits(*first, out);
         return;
     }
-    let decimal = light && choose_power(values).is_some_and(|power| encode_decimal(values, power, out));
+
+    let is_decimal =
+        uses_light_encoding && choose_power(values).is_some_and(|power| encode_decimal(values, power, out));
     // If the decimal encoding saves little, the values are noisy and pco may compress their bits better.
     let level = coding.pco_level();
-    if decimal && level.is_none() && out.len() - start <= raw / 2 {
+    if is_decimal && level.is_none() && out.len() - start <= raw_bytes / 2 {
         return;
     }
-    let may_pack = light
+
+    // Values that are not decimals are packed, unless the settings ask for pco or zstd.
+    let may_pack = uses_light_encoding
         && coding.packs_floats
         && !matches!(coding.general, GeneralCompression::Pco | GeneralCompression::Zstd(_));
-    let packed = !decimal && may_pack;
-    if packed {
+    let is_packed = !is_decimal && may_pack;
+    if is_packed {
         encode_packed(values, out);
     }
-    let best = if decimal || packed { out.len() - start } else { raw };
+
+    // Use pco if it saves enough over the encoding in `out`. Otherwise keep that, unless raw values are smaller.
+    let best_bytes = if is_decimal || is_packed { out.len() - start } else { raw_bytes };
     let is_worthwhile = |bytes: usize| {
-        if packed {
-            bytes * 4 <= best * 3
+        if is_packed {
+            bytes * 4 <= best_bytes * 3
         } else {
-            coding.is_worthwhile(bytes, best) || best >= raw / 2 && bytes < best
+            coding.is_worthwhile(bytes, best_bytes) || best_bytes >= raw_bytes / 2 && bytes < best_bytes
         }
     };
     let config = ChunkConfig::default().with_compression_level(level.unwrap_or(PCO_LEVEL));
     if values.len() >= 64
         && coding.general != GeneralCompression::Off
-        && (light || level.is_some())
+        && (uses_light_encoding || level.is_some())
         && let Ok(file) = simple_compress(values, &config)
         && is_worthwhile(file.len() + 4)
     {
@@ -120,9 +126,9 @@ pub(super) fn encode<T: Float>(values: &[T], coding: &mut Coding, out: &mut Vec<
         out.push(PCO);
         put_varint(out, file.len() as u64);
         out.extend_from_slice(&file);
-    } else if packed && best <= raw {
+    } else if is_packed && best_bytes <= raw_bytes {
         coding.general = GeneralCompression::Off;
-    } else if !decimal || best > raw {
+    } else if !is_decimal || best_bytes > raw_bytes {
         out.truncate(start);
         out.push(RAW);
         values.iter().for_each(|value| put_bits(*value, out));

@@ -434,7 +434,7 @@ fn computed_doubles_are_packed_if_the_cluster_can_read_them() {
 
 #[test]
 fn comp_is_respected() {
-    let of = |data_type, shape, comp, last| {
+    let encode_with = |data_type, shape, comp, last| {
         encoding_and_size(data_type, shape, Coding::from_options(None, data_type, comp, last))
     };
     // COMP 0 stores the raw values plus a few bytes per vector, even if all values are equal.
@@ -442,24 +442,24 @@ fn comp_is_respected() {
         [(DataType::Int, 4), (DataType::BigInt, 8), (DataType::UTinyInt, 1), (DataType::Double, 8)]
     {
         for shape in [0, 3] {
-            let (_, size) = of(data_type, shape, 0, true);
+            let (_, size) = encode_with(data_type, shape, 0, true);
             assert!((4096 * bytes..4096 * bytes + 80).contains(&size), "{data_type}: {size}");
         }
     }
-    assert_eq!(of(DataType::Bool, 0, 0, true).0, "bitmap");
-    assert!(of(DataType::Text, 0, 0, true).0.starts_with("plain"));
+    assert_eq!(encode_with(DataType::Bool, 0, 0, true).0, "bitmap");
+    assert!(encode_with(DataType::Text, 0, 0, true).0.starts_with("plain"));
     // Hot data, and cold data under COMP 1, use only the lightweight encodings.
-    let light = of(DataType::Int, 3, 1, false);
+    let light = encode_with(DataType::Int, 3, 1, false);
     assert_eq!(light.0, "frame");
-    assert_eq!(of(DataType::Int, 3, 1, true), light);
-    assert_eq!(of(DataType::Int, 3, 2, false), light);
+    assert_eq!(encode_with(DataType::Int, 3, 1, true), light);
+    assert_eq!(encode_with(DataType::Int, 3, 2, false), light);
     // With both stages, the result is hardly ever larger, and smaller if the data is compressible.
     for data_type in TYPES {
         for shape in 0..SHAPES {
-            let hot = of(data_type, shape, 2, false);
-            let cold = of(data_type, shape, 2, true);
+            let hot = encode_with(data_type, shape, 2, false);
+            let cold = encode_with(data_type, shape, 2, true);
             assert!(cold.1 <= hot.1 + hot.1 / 32 + 16, "{data_type} {shape}: {cold:?} after {hot:?}");
-            let raw = of(data_type, shape, 0, false);
+            let raw = encode_with(data_type, shape, 0, false);
             assert!(hot.1 <= raw.1 + 160, "{data_type} {shape}: {hot:?}, as they are {raw:?}");
         }
     }
@@ -487,19 +487,19 @@ fn comp_is_respected() {
 
 #[test]
 fn column_options_select_the_encoding() {
-    let of = |data_type, shape, encode: &str, compress: &str, level: &str| {
+    let encode_with = |data_type, shape, encode: &str, compress: &str, level: &str| {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let wanted = model::schema::Compression { encode: some(encode), compress: some(compress), level: some(level) };
         encoding_and_size(data_type, shape, Coding::from_options(Some(&wanted), data_type, 2, false))
     };
-    assert!(of(DataType::BigInt, 2, "simple8b", "", "").0.starts_with("frame"));
-    assert!(of(DataType::BigInt, 3, "delta-i", "", "").0.starts_with("delta"));
-    assert!(of(DataType::BigInt, 2, "disabled", "disabled", "").1 > 4096 * 8);
-    let zstd = of(DataType::BigInt, 2, "disabled", "zstd", "high");
+    assert!(encode_with(DataType::BigInt, 2, "simple8b", "", "").0.starts_with("frame"));
+    assert!(encode_with(DataType::BigInt, 3, "delta-i", "", "").0.starts_with("delta"));
+    assert!(encode_with(DataType::BigInt, 2, "disabled", "disabled", "").1 > 4096 * 8);
+    let zstd = encode_with(DataType::BigInt, 2, "disabled", "zstd", "high");
     assert!(zstd.0.ends_with("+zstd") && zstd.1 < 4096 * 4, "{zstd:?}");
-    assert_eq!(of(DataType::Double, 3, "", "disabled", "").0, "raw");
-    assert_eq!(of(DataType::Double, 3, "", "tsz", "").0, "pco");
-    let text = |compress: &str, level: &str| of(DataType::Text, 6, "disabled", compress, level).1;
+    assert_eq!(encode_with(DataType::Double, 3, "", "disabled", "").0, "raw");
+    assert_eq!(encode_with(DataType::Double, 3, "", "tsz", "").0, "pco");
+    let text = |compress: &str, level: &str| encode_with(DataType::Text, 6, "disabled", compress, level).1;
     assert!(text("zstd", "low") < text("disabled", ""), "{} {}", text("zstd", "low"), text("disabled", ""));
     assert!(text("xz", "high") < text("disabled", ""));
 }

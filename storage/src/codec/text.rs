@@ -284,9 +284,9 @@ fn compress_smallest(blob: &[u8], level: i32) -> Option<Vec<u8>> {
 pub(super) fn compress(bytes: &[u8], level: i32) -> Option<Vec<u8>> {
     COMPRESSOR.with_borrow_mut(|compressor| {
         match compressor {
-            Some((of, compressor)) if *of != level => {
+            Some((current_level, compressor)) if *current_level != level => {
                 compressor.set_compression_level(level).ok()?;
-                *of = level;
+                *current_level = level;
             }
             Some(_) => {}
             None => *compressor = Some((level, Compressor::new(level).ok()?)),

@@ -25,8 +25,8 @@ const ERROR_CONTEXT: &str = "versions";
 ///
 /// If there are more versions.
 pub(crate) fn encode_versions(versions: &[u64], out: &mut Vec<u8>) {
-    let part = |of: fn(u64) -> u64| {
-        let part: Vec<i64> = versions.iter().map(|version| of(*version) as i64).collect();
+    let part = |extract: fn(u64) -> u64| {
+        let part: Vec<i64> = versions.iter().map(|version| extract(*version) as i64).collect();
         let mut bytes = Vec::new();
         encode_longs(&part, &mut bytes);
         bytes
@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn millisecond_steps_take_few_bits() {
         for (every, step, most) in [(1, 10_000, 900), (3, 4, 600)] {
-            let of = |row: u64| (1_451_606_400_000 + row / every * step + row * row % 5) << COUNTER_BITS;
+            let version_at = |row: u64| (1_451_606_400_000 + row / every * step + row * row % 5) << COUNTER_BITS;
             let mut bytes = Vec::new();
-            encode_versions(&(0..1024).map(of).collect::<Vec<_>>(), &mut bytes);
+            encode_versions(&(0..1024).map(version_at).collect::<Vec<_>>(), &mut bytes);
             assert!(bytes.len() <= most, "{} bytes", bytes.len());
         }
     }

@@ -31,8 +31,8 @@ pub(super) fn column_head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadC
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => Precision::Nano,
         _ => Precision::Milli,
     };
-    let own = native_width(values.data_type());
-    let fits = integer_type(column.data_type, precision, own).as_ref() == Some(values.data_type())
+    let array_width = native_width(values.data_type());
+    let fits = integer_type(column.data_type, precision, array_width).as_ref() == Some(values.data_type())
         || *values.data_type() == column.data_type.arrow(precision);
     assert!(fits, "column {} of type {} has an array of type {}", column.id, column.data_type, values.data_type());
     let some = |mut is: Box<dyn FnMut(usize) -> bool + '_>| match picked {
@@ -49,9 +49,9 @@ pub(super) fn column_head(column: &WriteColumn, picked: Option<&[u32]>) -> HeadC
             .as_ref()
             .is_some_and(|absent| picked.is_none() || some(Box::new(|row| absent.value(row)))),
         bytes: text_bytes(values, picked) as u64,
-        width: match integer_type(column.data_type, precision, own) {
+        width: match integer_type(column.data_type, precision, array_width) {
             Some(_) => narrow_width(values, picked),
-            None => own,
+            None => array_width,
         },
     }
 }
@@ -91,13 +91,13 @@ pub(super) fn native_width(arrow: &Arrow) -> u8 {
 /// Returns the Arrow integer type of `width` bytes in which an integer column can be stored. Returns `None` for other
 /// columns, or if `width` exceeds the width of the column's type.
 fn integer_type(data_type: DataType, precision: Precision, width: u8) -> Option<Arrow> {
-    let own = data_type.arrow(precision);
-    let signed = match own {
+    let native_type = data_type.arrow(precision);
+    let signed = match native_type {
         Arrow::Int8 | Arrow::Int16 | Arrow::Int32 | Arrow::Int64 => true,
         Arrow::UInt8 | Arrow::UInt16 | Arrow::UInt32 | Arrow::UInt64 => false,
         _ => return None,
     };
-    if width > native_width(&own) {
+    if width > native_width(&native_type) {
         return None;
     }
     Some(match (width, signed) {
@@ -262,12 +262,12 @@ impl BufferWriter {
             Arrow::Binary => self.put_text(values.as_binary::<i32>(), picked),
             Arrow::Boolean => self.put_bits(values.as_boolean().values(), picked),
             arrow => {
-                let own = native_width(arrow);
+                let array_width = native_width(arrow);
                 let data = values.to_data();
-                let width = usize::from(own);
+                let width = usize::from(array_width);
                 let start = data.offset() * width;
                 let numbers = &data.buffers()[0].as_slice()[start..start + data.len() * width];
-                match (own, head.width) {
+                match (array_width, head.width) {
                     (16, _) => self.put_truncated::<16, 16>(numbers, picked),
                     (8, 8) => self.put_truncated::<8, 8>(numbers, picked),
                     (8, 4) => self.put_truncated::<8, 4>(numbers, picked),
@@ -385,9 +385,9 @@ impl BufferReader {
                 Arc::new(BinaryArray::try_new(offsets, self.take(bytes, 1)?, nulls).map_err(refused)?)
             }
             Arrow::Boolean => Arc::new(BooleanArray::new(self.take_bits(rows)?, nulls)),
-            own => {
+            native_type => {
                 let arrow = match column.width {
-                    same if same == native_width(own) && same > 0 => own.clone(),
+                    same if same == native_width(native_type) && same > 0 => native_type.clone(),
                     other => integer_type(column.data_type, column.precision, other)
                         .ok_or_else(|| Corrupt::damaged(ERROR_CONTEXT, "invalid number width for the column type"))?,
                 };

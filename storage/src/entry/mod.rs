@@ -248,8 +248,8 @@ fn size_of_operation(operation: &HeadOperation<HeadChunk<'_>>) -> usize {
     let column = |column: &head::HeadColumn| {
         let bits = usize::from(column.nulls) + usize::from(column.absent) + usize::from(column.width == 0);
         // A text column needs four bytes per row for its offsets.
-        let each = if column.bytes > 0 { 4 } else { usize::from(column.width) };
-        rows * each + bits * rows / 8 + column.bytes as usize + 64
+        let row_bytes = if column.bytes > 0 { 4 } else { usize::from(column.width) };
+        rows * row_bytes + bits * rows / 8 + column.bytes as usize + 64
     };
     targets + rows * (key + usize::from(chunk.ordinals)) + chunk.columns.iter().map(column).sum::<usize>()
 }
@@ -289,6 +289,7 @@ fn take_chunk(source: &mut BufferReader, head: HeadChunk<'_>) -> Result<Chunk, C
     if rows > u32::MAX as usize {
         return Err(damaged("row count is too large"));
     }
+
     let targets = match head.targets {
         HeadTargets::Listed(targets) => targets.into_owned(),
         HeadTargets::Existing { count, uids, sids } => {
@@ -298,20 +299,23 @@ fn take_chunk(source: &mut BufferReader, head: HeadChunk<'_>) -> Result<Chunk, C
             uids.into_iter().zip(sids).map(|(uid, sid)| Table::Existing { uid, sid: Sid(sid) }).collect()
         }
     };
+
     let ordinals: Vec<u32> = match head.ordinals {
         0 => Vec::new(),
         bytes => source.take_deltas(rows, bytes, |distance| distance as u32)?,
     };
-    let most = ordinals.iter().copied().max().unwrap_or(0) as usize;
-    if rows > 0 && most >= targets.len() {
+    let ordinal_max = ordinals.iter().copied().max().unwrap_or(0) as usize;
+    if rows > 0 && ordinal_max >= targets.len() {
         return Err(damaged("a row refers to a target table that is not listed"));
     }
+
     let keys = match head.keys {
         HeadKeys::Given { base, bytes, .. } => {
             Keys::Given(source.take_deltas(rows, bytes, |distance| base.wrapping_add(distance as i64))?)
         }
         HeadKeys::Assigned(_) => Keys::Assigned(rows),
     };
+
     let mut columns = Vec::with_capacity(head.columns.len());
     for column in head.columns {
         let (values, absent) = source.take_column(&column, rows)?;

@@ -60,7 +60,7 @@ impl DiskSpace {
     /// [`DiskSpace::is_full`] changed.
     pub fn refresh(&self, unwritten: u64) -> bool {
         let Some((directory, (free, total))) =
-            self.directory.as_ref().and_then(|of| Some((of, free_and_total_bytes(of)?)))
+            self.directory.as_ref().and_then(|directory| Some((directory, free_and_total_bytes(directory)?)))
         else {
             return false;
         };

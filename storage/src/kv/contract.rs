@@ -59,6 +59,7 @@ fn check_contract(open: &Open<'_>, root: &Path) {
         .expect("visit");
     assert_eq!(seen, 2, "from is inside, to is outside");
 
+    // The checkpoint must keep this state, whatever happens to the store afterwards.
     let mut batch = MetaBatch::default();
     batch.put(b"x".to_vec(), b"1".to_vec());
     batch.put(b"y".to_vec(), b"2".to_vec());
@@ -72,13 +73,13 @@ fn check_contract(open: &Open<'_>, root: &Path) {
     store.write_meta(batch).expect("meta");
     store.remove(b"a", b"b").expect("remove");
     assert_eq!(data(&*store), ["b1=2", "b2=2"]);
-    let never = write(&*store, "3", &["c1"]);
+    let never_ingested = write(&*store, "3", &["c1"]);
     drop(store);
 
     let store = open(&dir);
     assert_eq!(data(&*store), ["b1=2", "b2=2"]);
     assert_eq!(meta(&*store), ["y=2", "z=3"]);
-    assert!(store.ingest(&[never]).is_err(), "an unfinished flush leaves nothing behind");
+    assert!(store.ingest(&[never_ingested]).is_err(), "an unfinished flush leaves nothing behind");
     assert!(store.bytes() > 0);
 
     let copy = open(&copy);

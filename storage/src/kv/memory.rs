@@ -294,7 +294,7 @@ impl BlockStore for MemoryStore {
 
     fn bytes(&self) -> u64 {
         let content = self.content.lock();
-        let of = |map: &Map| map.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
-        of(&content.data) + of(&content.meta)
+        let count_bytes = |map: &Map| map.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+        count_bytes(&content.data) + count_bytes(&content.meta)
     }
 }

@@ -505,7 +505,7 @@ impl BlockStore for RocksStore {
     }
 
     fn bytes(&self) -> u64 {
-        let of = |property: &str, meta: bool| {
+        let read_property = |property: &str, meta: bool| {
             let value = if meta {
                 self.db.property_int_value_cf(self.meta(), property)
             } else {
@@ -515,7 +515,7 @@ impl BlockStore for RocksStore {
         };
         let files = rocksdb::properties::TOTAL_SST_FILES_SIZE.as_str();
         let memtable = rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES.as_str();
-        of(files, false) + of(files, true) + of(memtable, true)
+        read_property(files, false) + read_property(files, true) + read_property(memtable, true)
     }
 }
 

@@ -92,16 +92,17 @@ fn open_runs(store: &Arc<dyn BlockStore>) -> Result<Vec<Arc<Run>>, Halt> {
 
 fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) -> io::Result<()> {
     match identity {
-        Some(of) => writeln!(
+        Some(identity) => writeln!(
             out,
             "vnode of vgroup {} in database {}, precision {}, buckets of {} ticks",
-            of.vgroup.0,
-            of.database.0,
-            of.precision.name(),
-            of.duration_ticks
+            identity.vgroup.0,
+            identity.database.0,
+            identity.precision.name(),
+            identity.duration_ticks
         )?,
         None => writeln!(out, "a vnode that was never opened")?,
     }
+
     let position = |position: Option<crate::wal::Position>| position.map_or("nothing".to_owned(), |at| at.to_string());
     writeln!(out, "watermark: applied up to {}, clock {}", position(state.applied), state.clock)?;
     let members = state.membership.as_ref().map(|(at, _)| *at);
@@ -119,6 +120,7 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
             state.inherited
         )?;
     }
+
     writeln!(out, "series {}", state.table_count())?;
     for part in state.relations().into_iter().flat_map(|suid| state.relation(suid).parts().to_vec()) {
         for series in super::series::source::read_tables(part.sources()).map_err(io::Error::other)? {
@@ -127,6 +129,7 @@ fn print_state(identity: Option<&Identity>, state: &State, out: &mut dyn Write) 
             writeln!(out, "  {}", line.trim_end())?;
         }
     }
+
     if !state.dropped.is_empty() {
         let dropped = state.dropped.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         writeln!(out, "dropped relations {dropped}")?;
@@ -159,26 +162,26 @@ fn bucket_name(bucket: i32) -> String {
 }
 
 fn format_run(run: &Run, precision: Precision) -> String {
-    let of = &run.header;
-    let bytes: u64 = of.relations.iter().map(|(.., bytes)| bytes).sum();
+    let header = &run.header;
+    let bytes: u64 = header.relations.iter().map(|(.., bytes)| bytes).sum();
     let times = if is_plain_bucket(run.bucket) { "rows".to_owned() } else { format!("times in {}", precision.name()) };
-    let TimeRange { min, max } = of.key_range;
-    let up_to = of.position.map_or("nothing".to_owned(), |at| at.to_string());
+    let TimeRange { min, max } = header.key_range;
+    let up_to = header.position.map_or("nothing".to_owned(), |at| at.to_string());
     let mut text = format!(
         "bucket {} run {}: {} rows, {times} {min}..={max}, level {}, {bytes} bytes, versions {}..={}, entries up to \
          {up_to}",
         bucket_name(run.bucket),
         run.number,
-        of.rows,
-        of.level,
-        of.version_min,
-        of.version_max,
+        header.rows,
+        header.level,
+        header.version_min,
+        header.version_max,
     );
-    if of.deletes_applied > 0 {
-        text.push_str(&format!(", deletes applied up to version {}", of.deletes_applied));
+    if header.deletes_applied > 0 {
+        text.push_str(&format!(", deletes applied up to version {}", header.deletes_applied));
     }
-    if !of.replaces.is_empty() {
-        let replaced = of.replaces.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    if !header.replaces.is_empty() {
+        let replaced = header.replaces.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         text.push_str(&format!(", replaces runs {replaced}"));
     }
     text
@@ -191,29 +194,36 @@ pub(crate) fn inspect_store_runs(
     number: Option<u32>,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
+    // The runs are worth printing even if the metadata is damaged. It only supplies the precision.
     let identity = read_metadata(store).ok().and_then(|(identity, _)| identity);
     let precision = identity.map_or(Precision::Milli, |identity| identity.precision);
-    let mut found = open_runs(store).map_err(io::Error::other)?;
-    found.retain(|run| bucket.is_none_or(|of| of == run.bucket) && number.is_none_or(|of| of == run.number));
-    if found.is_empty() && (bucket.is_some() || number.is_some()) {
+
+    let mut runs = open_runs(store).map_err(io::Error::other)?;
+    runs.retain(|run| {
+        bucket.is_none_or(|selected| selected == run.bucket) && number.is_none_or(|selected| selected == run.number)
+    });
+    if runs.is_empty() && (bucket.is_some() || number.is_some()) {
         return Err(io::Error::new(io::ErrorKind::NotFound, "no such run: use `inspect vnode` to list the runs"));
     }
-    let mut damaged = false;
-    for run in &found {
+
+    let mut is_damaged = false;
+    for run in &runs {
         writeln!(out, "{}", format_run(run, precision))?;
         let mut blocks: Vec<(keys::BlockId, Vec<u8>)> = Vec::new();
         let from = keys::kind_prefix(run.bucket, run.number, keys::KIND_HEADER);
         let to = keys::kind_prefix(run.bucket, run.number, keys::KIND_RUN);
-        let read = store.visit(&from, &to, &mut |key, value| {
+        let listing = store.visit(&from, &to, &mut |key, value| {
             let id = keys::parse_block(key).ok_or_else(|| Halt::corrupt("invalid block key"))?;
             blocks.push((id, value.to_vec()));
             Ok(true)
         });
+
+        // If the listing failed, the blocks before the failure are still printed.
         for (id, header) in blocks {
             match format_block(&**store, run, id, &header) {
                 Ok(text) => text.lines().try_for_each(|line| writeln!(out, "  {line}"))?,
                 Err(fault) => {
-                    damaged = true;
+                    is_damaged = true;
                     writeln!(
                         out,
                         "  DAMAGED: block of {} ending at series s{}, key {}: {fault}",
@@ -222,12 +232,12 @@ pub(crate) fn inspect_store_runs(
                 }
             }
         }
-        if let Err(halt) = read {
-            damaged = true;
+        if let Err(halt) = listing {
+            is_damaged = true;
             writeln!(out, "  DAMAGED: {halt}")?;
         }
     }
-    Ok(damaged)
+    Ok(is_damaged)
 }
 
 /// Reads all chunks of a block, and returns a human-readable dump of it.

@@ -180,6 +180,7 @@ impl Changes {
             (tombstones.has_composite_records, FORMAT_COMPOSITE),
             (tombstones.has_pages, FORMAT),
         ]);
+
         for suid in self.dropped {
             batch.put(keys::meta(b'D', &suid.0.to_be_bytes()), Vec::new());
         }
@@ -193,11 +194,14 @@ impl Changes {
             put_chunks(&mut batch, suid, chunks.as_deref(), self.chunk_buckets);
         }
         put_retries(&mut batch, self.retries);
-        let (changed, pairing) = self.pairing;
+
+        let (has_pairing_changed, pairing) = self.pairing;
         if let Some(cold) = &self.cold {
             cold.encode(&mut batch);
         }
-        if changed
+
+        // The identity record holds the format version, so it is rewritten whenever a record that affects it changes.
+        if has_pairing_changed
             || format >= FORMAT_COMPOSITE
             || self.cold.is_some()
             || self.bookmarks.is_some()
@@ -206,18 +210,20 @@ impl Changes {
         {
             put_identity(&mut batch, options, format);
         }
+
         if let Some(watchers) = &self.watchers {
-            put_or_delete(&mut batch, b'X', &[], Some(watchers).filter(|all| !all.is_empty()));
+            put_or_delete(&mut batch, b'X', &[], Some(watchers).filter(|watchers| !watchers.is_empty()));
         }
         if let Some(bookmarks) = &self.bookmarks {
             put_or_delete(&mut batch, b'L', &[], Some(bookmarks));
         }
-        if changed {
+        if has_pairing_changed {
             put_or_delete(&mut batch, b'Y', &[], pairing.as_ref());
         }
         for (name, history) in self.histories {
             put_or_delete(&mut batch, b'V', name.as_bytes(), history.as_ref());
         }
+
         // The runs follow the counters, so that older releases can still read the counters.
         batch.put(keys::meta(b'A', &[]), [encode(&self.counters), encode(&runs)].concat());
         Ok((batch, pages, tombstones))
@@ -379,15 +385,16 @@ pub(crate) fn split_batch(
     inherited: u32,
     place: &str,
 ) -> Result<MetaBatch, Halt> {
-    let own = Identity::from_options(options);
+    let new_identity = Identity::from_options(options);
     let mut batch = MetaBatch::default();
-    let mut found = None;
+    let mut stored_identity = None;
     let mut gaps = BTreeSet::new();
     let mut format = FORMAT_SPLIT;
+
     // Edit the records directly. Loading the state of all tables would be slow, and writers are waiting.
     store.visit_meta(&mut |key, value| {
         match key.first() {
-            Some(b'F') => found = Some(read_identity(place, value)?),
+            Some(b'F') => stored_identity = Some(read_identity(place, value)?),
             Some(b'A') => {
                 let counters: Counters = decode(place, key, value)?;
                 let membership = Some((position, membership.to_vec()));
@@ -401,7 +408,7 @@ pub(crate) fn split_batch(
             Some(b'L') => {
                 // Readers continue from the start of the new log.
                 let mut bookmarks: Bookmarks = decode(place, key, value)?;
-                bookmarks.acks.values_mut().for_each(|heard| heard.index = position.index);
+                bookmarks.acks.values_mut().for_each(|ack| ack.index = position.index);
                 put_or_delete(&mut batch, b'L', &[], Some(&bookmarks));
                 format = format.max(FORMAT_BOOKMARKED);
             }
@@ -432,14 +439,20 @@ pub(crate) fn split_batch(
         }
         Ok(true)
     })?;
-    let is_part = |of: &Identity| Identity { vgroup: own.vgroup, ..of.clone() } == own;
-    if !found.as_ref().is_some_and(is_part) {
-        return Err(Halt::corrupt(format!("cannot split {place}: {found:?} does not match the new vnode {own:?}")));
+
+    let is_same_database =
+        |stored: &Identity| Identity { vgroup: new_identity.vgroup, ..stored.clone() } == new_identity;
+    if !stored_identity.as_ref().is_some_and(is_same_database) {
+        return Err(Halt::corrupt(format!(
+            "cannot split {place}: {stored_identity:?} does not match the new vnode {new_identity:?}"
+        )));
     }
+
+    // The runs still hold the rows of the other vnode's tables, which are treated like those of dropped tables.
     for suid in gaps {
         batch.put(keys::meta(b'G', &suid.0.to_be_bytes()), Vec::new());
     }
-    batch.put(keys::meta(b'F', &[]), own.encode(format));
+    batch.put(keys::meta(b'F', &[]), new_identity.encode(format));
     put_or_delete(&mut batch, b'K', &[], Some(&inherited));
     Ok(batch)
 }
@@ -478,14 +491,15 @@ fn remap_suids(
     // Write the moved keys after all deletes, because one relation's new key may be another's old key.
     let mut moved = MetaBatch::default();
     let mut aliases = Aliases::default();
+
     store.visit_meta(&mut |key, value| {
         match key.split_first() {
             Some((b'N', _)) => aliases = decode(place, key, value)?,
             Some((b'D' | b'R' | b'W', _)) => batch.delete(key.to_vec()),
             Some((letter @ (b'G' | b'P' | b'Q' | b'T' | b'U'), suid)) => {
                 batch.delete(key.to_vec());
-                if let Some(new) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
-                    moved.put(keys::meta(*letter, &new.0.to_be_bytes()), value.to_vec());
+                if let Some(new_suid) = suids.get(&Suid(u32::from_be_bytes(fixed_bytes(place, suid)?))) {
+                    moved.put(keys::meta(*letter, &new_suid.0.to_be_bytes()), value.to_vec());
                 }
             }
             Some((b'C', id)) => {
@@ -500,12 +514,13 @@ fn remap_suids(
             }
             Some((b'X', _)) => {
                 let watchers: Watchers = decode(place, key, value)?;
-                put_or_delete(batch, b'X', &[], Some(&watchers.remap(suids)).filter(|all| !all.is_empty()));
+                put_or_delete(batch, b'X', &[], Some(&watchers.remap(suids)).filter(|watchers| !watchers.is_empty()));
             }
             Some((b'I', _)) => {
                 let mut info: PageInfo = decode(place, key, value)?;
                 match suids.get(&info.suid) {
-                    Some(new) => info.suid = *new,
+                    Some(new_suid) => info.suid = *new_suid,
+                    // Deleting its identities retires the page.
                     None => batch.delete(identities_key(key)),
                 }
                 batch.put(key.to_vec(), encode(&info));
@@ -517,13 +532,14 @@ fn remap_suids(
                     batch,
                     b'S',
                     sid,
-                    suids.get(&series.suid).map(|new| Series { suid: *new, ..series }).as_ref(),
+                    suids.get(&series.suid).map(|new_suid| Series { suid: *new_suid, ..series }).as_ref(),
                 );
             }
             _ => {}
         }
         Ok(true)
     })?;
+
     batch.changes.extend(moved.changes);
     Ok(aliases)
 }
@@ -545,6 +561,7 @@ fn fixed_bytes<const N: usize>(place: &str, bytes: &[u8]) -> Result<[u8; N], Hal
         .map_err(|_| Halt::corrupt(format!("{place}: metadata key has an invalid length of {} bytes", bytes.len())))
 }
 
+/// Adds one metadata record to `state`. The letters are listed in [`keys`].
 fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Result<(), Halt> {
     let rest = &key[1..];
     let suid = || Ok::<_, Halt>(Suid(u32::from_be_bytes(fixed_bytes(place, rest)?)));
@@ -552,6 +569,7 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         b'A' => {
             let failed = |error| Halt::corrupt(format!("{place}: could not decode the last flush record: {error}"));
             let (counters, runs): (Counters, &[u8]) = postcard::take_from_bytes(value).map_err(failed)?;
+            // No runs follow the counters if the record comes from an older release, or not from a flush.
             if !runs.is_empty() {
                 state.flushed = decode(place, key, runs)?;
             }
@@ -598,8 +616,8 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         b'X' => state.watchers = decode(place, key, value)?,
         b'Y' => state.pairing = Some(decode(place, key, value)?),
         b'W' => {
-            let floor: LowWatermark = decode(place, key, value)?;
-            state.retries.load_watermark(u128::from_be_bytes(fixed_bytes(place, rest)?), floor);
+            let watermark: LowWatermark = decode(place, key, value)?;
+            state.retries.load_watermark(u128::from_be_bytes(fixed_bytes(place, rest)?), watermark);
         }
         other => return Err(Halt::corrupt(format!("{place}: metadata key has the unknown kind {other}"))),
     }

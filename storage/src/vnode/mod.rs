@@ -258,38 +258,46 @@ impl Vnode {
         if let [Operation::Cold(operation)] = &entry.operations[..] {
             return self.halt_on_error(self.apply_cold(position, entry, operation));
         }
-        let (verdict, changed_tables) = {
+
+        // Validating the entry and reading the tables that it changes need only the read lock, so that scans can start
+        // meanwhile. An entry that is copied from another log and arrives out of order gets no decision.
+        let (decision, changed_tables) = {
             let inner = self.inner.read();
             if inner.state.applied.is_some_and(|applied| position.index <= applied.index) {
                 return Ok(inner.outcome_of(entry));
             }
-            let verdict =
+            let decision =
                 inner.state.bookmarks.is_in_sequence(entry).then(|| apply::plan(&inner.state, &self.options, entry));
-            let tables = verdict.as_ref().map_or(Ok(Vec::new()), |verdict| verdict.read_changed_tables(&inner.state));
-            (verdict, tables)
+            let tables =
+                decision.as_ref().map_or(Ok(Vec::new()), |decision| decision.read_changed_tables(&inner.state));
+            (decision, tables)
         };
         let changed_tables = self.halt_on_error(changed_tables)?;
+
+        // Bookmarks advance even if the rest of the entry is rejected.
         let mut inner = self.inner.write();
-        for bookmark in entry.operations.iter().filter(|operation| verdict.is_some() && operation.is_bookmark()) {
+        for bookmark in entry.operations.iter().filter(|operation| decision.is_some() && operation.is_bookmark()) {
             inner.state.bookmarks.update(bookmark);
             inner.state.dirty.bookmarks = true;
         }
+
         // Do not advance the clock: a standby has different bookmarks, but must assign the same versions.
-        let Some(verdict) = verdict.filter(|_| !entry.is_bookkeeping()) else {
+        let Some(decision) = decision.filter(|_| !entry.is_bookkeeping()) else {
             inner.state.applied = Some(position);
             return Ok(ApplyOutcome::Done(model::write::Effect::default()));
         };
+
         let version = apply::next_version(&inner.state, entry);
         let memtable_bytes = inner.active.bytes;
-        let (applied, remember) = match verdict {
-            EntryDecision::Duplicate(applied) => (applied, false),
+        let (outcome, is_remembered) = match decision {
+            EntryDecision::Duplicate(outcome) => (outcome, false),
             // Record nothing but the position. A split uses a new epoch to freeze the vnode's state, so that each
             // replica can copy it at its own pace.
             EntryDecision::Misrouted => {
                 inner.state.applied = Some(position);
                 return Ok(ApplyOutcome::Rejected(Rejection::WrongVgroup));
             }
-            EntryDecision::Rejected(applied) => (applied, true),
+            EntryDecision::Rejected(outcome) => (outcome, true),
             EntryDecision::Execute(plan) => {
                 inner.state.epoch = inner.state.epoch.max(entry.epoch);
                 let bytes_before = inner.state.series.resident_bytes;
@@ -305,21 +313,23 @@ impl Vnode {
                 (outcome, true)
             }
         };
-        if remember && entry.stamp.writer != 0 {
-            let most = self.options.retries_max;
-            let window = self.options.retry_window_ms;
-            inner.state.retries.put(entry.stamp, version, applied.clone(), most, window);
+
+        if is_remembered && entry.stamp.writer != 0 {
+            let retries_max = self.options.retries_max;
+            let window_ms = self.options.retry_window_ms;
+            inner.state.retries.put(entry.stamp, version, outcome.clone(), retries_max, window_ms);
         }
         inner.state.clock = inner.state.clock.max(version);
         inner.state.applied = Some(position);
+
         self.backpressure.record_write(inner.active.bytes.saturating_sub(memtable_bytes), std::time::Instant::now());
-        let full = self.needs_flush(&inner.active);
+        let is_full = self.needs_flush(&inner.active);
         self.budget_usage.set(inner.memtable_size().1);
         drop(inner);
-        if full {
+        if is_full {
             self.env.scheduler().request_flush(self.work_handle());
         }
-        Ok(applied)
+        Ok(outcome)
     }
 
     /// Applies a Raft membership change. The vnode stores the membership without interpreting it.
@@ -630,7 +640,7 @@ impl Inner {
     /// runs that it does not read, and all versions above `horizon`, which may still arrive. `merged` lists the runs
     /// that it does read, and is empty for a flush.
     fn version_gaps(&self, bucket: i32, merged: &[Arc<Run>], horizon: u64) -> VersionGaps {
-        let others = self.bucket_runs(bucket).filter(|run| !merged.iter().any(|own| Arc::ptr_eq(own, run)));
+        let others = self.bucket_runs(bucket).filter(|run| !merged.iter().any(|input| Arc::ptr_eq(input, run)));
         VersionGaps::above(horizon).with_ranges(others.map(|run| (run.header.version_min, run.header.version_max)))
     }
 

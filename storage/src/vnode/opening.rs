@@ -107,21 +107,24 @@ impl Vnode {
     pub fn open(dir: &Path, options: VnodeOptions, env: Arc<StorageEnv>) -> Result<Arc<Self>, Halt> {
         options.check();
         snapshot::recover(dir)?;
+
+        // Check the store before changing it. With a stale watermark, valid runs would be removed as orphans.
         let place = options::display_name(dir);
         let store = open_store(dir, &options, &env, &place)?;
-        let found = StoreContents::read(&store, &env, &place)?;
-        found.check(options.log.as_ref(), &place)?;
-        let StoreContents { identity, state, runs } = found;
+        let contents = StoreContents::read(&store, &env, &place)?;
+        contents.check(options.log.as_ref(), &place)?;
+        let StoreContents { identity, state, runs } = contents;
         meta::ensure_identity(&*store, identity.as_ref(), &options, &place)?;
+
         let watermark = state.applied;
         let next_run = next_run(&runs).max(state.inherited).max(state.aliases.min_next_run());
-        let share = BudgetUsage::new(env.memtables());
-        let vnode = Arc::new_cyclic(|me| Self {
+        let budget_usage = BudgetUsage::new(env.memtables());
+        let vnode = Arc::new_cyclic(|weak_self| Self {
             dir: dir.to_path_buf(),
             metrics: write_stats::WriteMetrics::new(options.vgroup),
             backpressure: Backpressure::new(options.merge_trigger),
             options,
-            budget_usage: share,
+            budget_usage,
             windows: VnodeWindows::new(&env.windows),
             snapshots: super::ReadSnapshots::new(env.memtables()),
             series_usage: SeriesUsage::new(env.series(), &state.series),
@@ -134,8 +137,7 @@ impl Vnode {
             halted: Mutex::new(None),
             durable: watch::Sender::new(watermark),
             last_cache: last_cache::LastCache::default(),
-
-            weak_self: me.clone(),
+            weak_self: weak_self.clone(),
         });
         let runs = vnode.remove_orphan_runs(runs, watermark)?;
         {
@@ -150,14 +152,16 @@ impl Vnode {
     /// Removes the runs that a crash left behind: those newer than `watermark` (the last durable log position), and
     /// those that a compaction replaced. Returns the remaining runs.
     fn remove_orphan_runs(&self, runs: Vec<Arc<Run>>, watermark: Option<Position>) -> Result<Vec<Arc<Run>>, Halt> {
-        let uncovered = |run: &Run| run.header.position > watermark;
-        let (gone, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| uncovered(run));
-        for run in &gone {
+        let is_uncovered = |run: &Run| run.header.position > watermark;
+        let (orphans, mut runs): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| is_uncovered(run));
+        for run in &orphans {
             tracing::info!(vnode = %self.display_name(), bucket = run.bucket, run = run.number,
                 "removing an orphaned run left by a crash");
             run.remove()?;
         }
-        let replaces = |run: &Arc<Run>| run.header.replaces.iter().map(|of| (run.bucket, *of)).collect::<Vec<_>>();
+
+        let replaces =
+            |run: &Arc<Run>| run.header.replaces.iter().map(|number| (run.bucket, *number)).collect::<Vec<_>>();
         let replaced = runs.iter().flat_map(replaces).collect::<BTreeSet<(i32, u32)>>();
         for run in runs.iter().filter(|run| replaced.contains(&(run.bucket, run.number))) {
             run.remove()?;

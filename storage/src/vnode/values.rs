@@ -22,11 +22,11 @@ pub(crate) fn array_of<'a>(
 ) -> ArrayRef {
     // All NaNs are equal in SQL, but Arrow compares their bits.
     let float = |value| float(value).map(|x| if x.is_nan() { f64::NAN } else { x });
-    let wanted = data_type.arrow(precision);
+    let arrow_type = data_type.arrow(precision);
     match data_type {
         timestamp_types!() | DataType::Time(_) => {
             let ticks: Int64Array = values.map(int).collect();
-            arrow::compute::cast(&ticks, &wanted).expect("a timestamp is an integer")
+            arrow::compute::cast(&ticks, &arrow_type).expect("a timestamp is an integer")
         }
         DataType::Bool => Arc::new(values.map(boolean).collect::<BooleanArray>()),
         DataType::TinyInt => Arc::new(values.map(|value| narrow(int(value))).collect::<Int8Array>()),

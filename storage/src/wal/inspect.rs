@@ -40,14 +40,14 @@ pub fn inspect(path: &Path, out: &mut dyn Write) -> io::Result<bool> {
 ///
 /// The same as for [`inspect`].
 pub fn inspect_files(files: &dyn LogFiles, out: &mut dyn Write) -> io::Result<bool> {
-    let all = files.list()?;
-    let names: Vec<&String> = all.iter().filter(|name| segment_sequence(name).is_some()).collect();
+    let file_names = files.list()?;
+    let names: Vec<&String> = file_names.iter().filter(|name| segment_sequence(name).is_some()).collect();
     let mut damaged = false;
     for (place, name) in names.iter().enumerate() {
         let end = names.get(place + 1).and_then(|next| read_header(files, next).ok()).map(|next| next.previous_end);
         damaged |= print_segment(files, name, end, out)?;
     }
-    for name in all.iter().filter(|name| name.ends_with(".free")) {
+    for name in file_names.iter().filter(|name| name.ends_with(".free")) {
         print_free_file(files, name, out)?;
     }
     Ok(damaged)
@@ -78,7 +78,8 @@ fn print_segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut d
         Err(Halt::Disk { error, .. }) => return Err(io::Error::new(error.kind(), error.to_string())),
         Err(halt) => return Err(io::Error::other(halt)),
     };
-    let mut damaged = false;
+
+    let mut is_damaged = false;
     let file = files.open(name)?;
     let mut bytes = vec![0; usize::try_from(file.length()?).map_err(io::Error::other)?];
     file.read_at(0, &mut bytes)?;
@@ -90,15 +91,17 @@ fn print_segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut d
         end.map_or("open,".to_owned(), |end| format!("ends at {end},")),
         header.previous_end
     )?;
-    for found in Scan::new(&bytes, header.seed(), end) {
-        match found {
+
+    // Invalid bytes count as damage only in the synced part. Beyond it, they are a torn tail or unused space.
+    for item in Scan::new(&bytes, header.seed(), end) {
+        match item {
             ScanItem::Record { offset, header, payload } => {
-                let lost = || StateRecord::decode(payload).is_none_or(|state| state.damaged.is_some());
-                damaged |= header.kind == RecordKind::State && lost();
+                let is_state_damaged = || StateRecord::decode(payload).is_none_or(|state| state.damaged.is_some());
+                is_damaged |= header.kind == RecordKind::State && is_state_damaged();
                 writeln!(out, "  {offset:>8} {}", format_record(&header, payload))?;
             }
             ScanItem::Invalid { range, header: Some(header) } => {
-                damaged |= range.start < synced;
+                is_damaged |= range.start < synced;
                 let verdict = classify_invalid_bytes(range.start, synced);
                 writeln!(out, "  {:>8} {verdict}, was {}", range.start, format_record(&header, &[]))?;
             }
@@ -106,7 +109,7 @@ fn print_segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut d
                 writeln!(out, "  {:>8} free", range.start)?;
             }
             ScanItem::Invalid { range, header: None } => {
-                damaged |= range.start < synced;
+                is_damaged |= range.start < synced;
                 writeln!(
                     out,
                     "  {:>8} {}, up to {}",
@@ -117,7 +120,7 @@ fn print_segment(files: &dyn LogFiles, name: &str, end: Option<u64>, out: &mut d
             }
         }
     }
-    Ok(damaged)
+    Ok(is_damaged)
 }
 
 fn classify_invalid_bytes(offset: u64, synced: u64) -> &'static str {

@@ -194,9 +194,11 @@ impl Replay {
     fn replay_record(&mut self, current: &mut SegmentReplay<'_>, offset: u64, header: &RecordHeader, payload: &[u8]) {
         let place = || format!("{} at {offset}", current.name);
         let sequence = current.header.sequence;
+
         match header.kind {
             RecordKind::Batch => {
                 let batch = BatchRecord::decode(header, payload);
+                // The batch record of the opening lists all groups, so none of them can go unnoticed.
                 if offset < current.header.opening_end {
                     current.opened = current.header.groups;
                 }
@@ -209,6 +211,9 @@ impl Replay {
                     return self.handle_damaged_payload(current, header, &place());
                 };
                 current.opened += 1;
+
+                // A group that is already known must continue where the previous segment ended. An unknown one starts
+                // from this state, which is valid only in the oldest segment.
                 if let Some(group) = self.groups.get_mut(&header.group).filter(|group| group.has_records) {
                     group.check_serial(Some(group.serial), header.serial, || {
                         format!("records are missing before {}", place())
@@ -229,12 +234,14 @@ impl Replay {
             }
             _ => {}
         }
-        let known = self.groups.get(&header.group).is_some_and(|group| group.has_records);
+
+        // Every other record takes the next serial number of its group, so a gap reveals a lost record.
+        let is_known = self.groups.get(&header.group).is_some_and(|group| group.has_records);
         let group = self
             .groups
             .entry(header.group)
             .or_insert_with(|| GroupReplay { oldest: sequence, ..GroupReplay::default() });
-        let expected = match (known, header.first) {
+        let expected = match (is_known, header.first) {
             (false, true) => Some(header.serial),
             (true, false) => Some(group.serial + 1),
             // Either the group's first record is missing, or the drop of its predecessor is.
@@ -242,10 +249,11 @@ impl Replay {
         };
         group.has_records = true;
         group.check_serial(expected, header.serial, || format!("records are missing before {}", place()));
+
         if header.kind == RecordKind::Drop {
             self.groups.remove(&header.group);
-        } else if let Err(what) = group.apply(header, payload, RecordLocation { sequence, offset }) {
-            group.mark_damaged(|| format!("{}: {what}", place()));
+        } else if let Err(problem) = group.apply(header, payload, RecordLocation { sequence, offset }) {
+            group.mark_damaged(|| format!("{}: {problem}", place()));
         }
     }
 
@@ -309,27 +317,34 @@ impl Replay {
 /// Rebuilds the log of every Raft group from the segment files, and syncs the valid part of the last one. `same_boot`
 /// is true if the machine has not rebooted since the log was written, so that unsynced writes cannot have been lost.
 pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<RecoveredLog, Halt> {
-    let mut open = open_segments(files)?;
+    let mut opened_segments = open_segments(files)?;
     let mut replay = Replay::default();
     let mut segments = BTreeMap::new();
     let mut last = (0, 0);
+
+    // The end of a segment is recorded in the header of the next one, so that of the newest is unknown.
     let ends: Vec<Option<u64>> =
-        open.iter().skip(1).map(|(header, ..)| Some(header.previous_end)).chain([None]).collect();
-    for (place, ((header, file, length), end)) in open.drain(..).zip(ends).enumerate() {
+        opened_segments.iter().skip(1).map(|(header, ..)| Some(header.previous_end)).chain([None]).collect();
+    for (index, ((header, file, length), end)) in opened_segments.drain(..).zip(ends).enumerate() {
         let name = segment_name(header.sequence);
         let mut bytes =
             vec![0; usize::try_from(length).map_err(|_| Halt::corrupt(format!("segment {name} is too large")))?];
         file.read_at(0, &mut bytes).map_err(Halt::disk_at(format!("read {name}")))?;
+
+        // Older segments were synced to their end. In the newest, unsynced records are sure to be intact only if the
+        // machine has stayed up.
         let seed = header.seed();
         let (synced, written) =
             end.map_or_else(|| find_synced_and_valid_ends(&bytes, seed, header.opening_end), |end| (end, end));
-        let certain = if same_boot { written } else { synced };
-        let mut current =
-            SegmentReplay { name: &name, header, oldest: place == 0, intact_end: certain, opened: 0, batch: None };
+        let intact_end = if same_boot { written } else { synced };
+
+        let mut current = SegmentReplay { name: &name, header, oldest: index == 0, intact_end, opened: 0, batch: None };
         let valid_end = replay.replay_segment(&mut current, &bytes, end);
-        if place == 0 && current.opened < header.groups {
+        // The opening of the oldest segment may be the only trace of a group, so the damage cannot be attributed.
+        if index == 0 && current.opened < header.groups {
             return Err(Halt::corrupt(format!("group states at the start of segment {name} are unreadable")));
         }
+
         if end.is_none() {
             persist_tail(&*file, &name, &bytes, synced, valid_end)?;
         }
@@ -337,14 +352,15 @@ pub(crate) fn recover(files: &dyn LogFiles, same_boot: bool) -> Result<Recovered
         last = (header.sequence, end.unwrap_or(valid_end));
         segments.insert(header.sequence, Arc::new(Segment { sequence: header.sequence, seed, file, length }));
     }
+
     let mut recovery = replay.recovery;
     let groups: BTreeMap<_, _> = replay.groups.into_iter().map(|(id, group)| (id, group.finish())).collect();
-    for (id, (core, carried)) in &groups {
-        let found = match &carried.state.damaged {
+    for (id, (core, group_state)) in &groups {
+        let status = match &group_state.state.damaged {
             None => GroupRecovery::Ok { last: core.last() },
             Some(place) => GroupRecovery::Damaged { place: place.clone() },
         };
-        recovery.groups.insert(*id, found);
+        recovery.groups.insert(*id, status);
     }
     Ok(RecoveredLog { recovery, segments, groups, last })
 }

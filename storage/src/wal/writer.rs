@@ -192,9 +192,12 @@ impl Writer {
             self.encode(op, now_ms)?;
         }
         self.flush()?;
+
+        // One sync serves all operations that were queued.
         if self.sync_wanted || self.sync_due_ms.is_some_and(|due| due <= now_ms) {
             self.sync()?;
         }
+
         if std::mem::take(&mut self.allocation_wanted) && !self.stopped {
             self.allocate_ahead()?;
         }
@@ -215,13 +218,15 @@ impl Writer {
                         return Err(halt);
                     }
                 }
-                let after = if policy == FsyncPolicy::Always { AckAfter::Sync } else { AckAfter::Write };
+
+                // Only `Always` waits for the sync. A period merely limits how long the next sync may be put off.
+                let ack_after = if policy == FsyncPolicy::Always { AckAfter::Sync } else { AckAfter::Write };
                 self.sync_wanted |= policy == FsyncPolicy::Always;
                 if let FsyncPolicy::Every { period_ms } = policy {
                     let due = now_ms.saturating_add(u64::from(period_ms));
                     self.sync_due_ms = Some(self.sync_due_ms.map_or(due, |earlier| earlier.min(due)));
                 }
-                self.batch.completions.push((after, done));
+                self.batch.completions.push((ack_after, done));
             }
             Op::Vote { group, serial, vote, done } => {
                 let header = RecordHeader::new(RecordKind::Vote, group.id, serial);
@@ -256,18 +261,21 @@ impl Writer {
 
     fn encode_entry(&mut self, group: &Arc<Group>, serial: u64, record: &Record) -> Result<(), Halt> {
         self.reserve_batch_space(group.id, record_bytes(record.payload.len()))?;
-        let first = !self.groups.contains_key(&group.id);
-        let header = RecordHeader::new(RecordKind::Entry, group.id, serial).with_first(first);
+
+        let is_first = !self.groups.contains_key(&group.id);
+        let header = RecordHeader::new(RecordKind::Entry, group.id, serial).with_first(is_first);
         let header = header.with_position(record.position).with_tag(record.kind);
         let at = self.batch.bytes.len();
         let length = record.payload.len();
         let index = record.position.index;
         put_record(&mut self.batch.bytes, self.active.segment.seed, header, &record.payload);
+
         self.batch.entries.push(BatchEntry { group: Arc::clone(group), index, serial, length, at });
         self.batch.groups.insert(group.id);
-        let carried = self.groups.entry(group.id).or_default();
-        carried.serial = serial;
-        carried.record_entry(self.active.segment.sequence, index);
+
+        let group_state = self.groups.entry(group.id).or_default();
+        group_state.serial = serial;
+        group_state.record_entry(self.active.segment.sequence, index);
         Ok(())
     }
 
@@ -285,6 +293,7 @@ impl Writer {
             }
             return Err(halt);
         }
+
         let header = header.with_first(!self.groups.contains_key(&group.id));
         put_record(&mut self.batch.bytes, self.active.segment.seed, header, payload);
         self.batch.groups.insert(group.id);
@@ -293,22 +302,25 @@ impl Writer {
             self.sync_wanted = true;
             self.batch.completions.push((AckAfter::Sync, done));
         }
-        let carried = self.groups.entry(group.id).or_default();
-        carried.serial = header.serial;
-        Ok(carried)
+
+        let group_state = self.groups.entry(group.id).or_default();
+        group_state.serial = header.serial;
+        Ok(group_state)
     }
 
     /// Ensures that a record of `group` with `bytes` bytes fits into the current batch. Writes the batch and starts a
     /// new segment if necessary.
     fn reserve_batch_space(&mut self, group: VgroupId, bytes: usize) -> Result<(), Halt> {
         if !self.batch.bytes.is_empty() {
-            let batch = self.batch.bytes.len() + bytes;
-            let full = self.active.end + batch as u64 > self.active.segment.length;
-            if !full && batch <= self.shared.settings.batch_bytes_max {
+            let batch_bytes = self.batch.bytes.len() + bytes;
+            let is_full = self.active.end + batch_bytes as u64 > self.active.segment.length;
+            if !is_full && batch_bytes <= self.shared.settings.batch_bytes_max {
                 return Ok(());
             }
             self.flush()?;
         }
+
+        // A new batch starts with a placeholder for its leading record, which `write_batch` fills in.
         let groups = self.count_queued_groups(group);
         let needed = BatchRecord::record_bytes(groups) + bytes;
         if self.active.end + needed as u64 > self.active.segment.length {
@@ -343,6 +355,7 @@ impl Writer {
     }
 
     fn write_batch(&mut self) -> Result<(), Halt> {
+        // Fill in the leading record, now that the size and the groups of the batch are known.
         let segment = Arc::clone(&self.active.segment);
         let groups = std::mem::take(&mut self.batch.groups);
         let batch = BatchRecord {
@@ -352,11 +365,13 @@ impl Writer {
         };
         let head = batch.encode(segment.seed, self.batch.group_slots);
         self.batch.bytes[..head.len()].copy_from_slice(&head);
+
         let written = segment.file.write_at(self.active.end, &self.batch.bytes);
         written.map_err(Halt::disk_at(format!("write {}", segment.name())))?;
         metrics::counter!("wal_written_bytes").increment(self.batch.bytes.len() as u64);
         metrics::counter!("wal_writes").increment(1);
         metrics::counter!("marigraph_wal_entries_total").increment(self.batch.entries.len() as u64);
+
         let start = self.active.end;
         self.active.end += self.batch.bytes.len() as u64;
         self.batch.bytes.clear();
@@ -369,16 +384,16 @@ impl Writer {
     /// Records the disk locations of the written entries in their groups, and evicts payloads that exceed the cache
     /// limit.
     fn record_locations(&mut self, start: u64, sequence: u64) {
-        let notes = std::mem::take(&mut self.batch.entries);
-        for same in notes.chunk_by(|a, b| Arc::ptr_eq(&a.group, &b.group)) {
-            let group = &same[0].group;
+        let entries = std::mem::take(&mut self.batch.entries);
+        for group_entries in entries.chunk_by(|a, b| Arc::ptr_eq(&a.group, &b.group)) {
+            let group = &group_entries[0].group;
             let mut core = group.core.lock();
-            for note in same {
-                let place = RecordLocation { sequence, offset: start + note.at as u64 };
-                if core.mark_written(note.index, note.serial, place) {
-                    let index = note.index;
-                    let serial = note.serial;
-                    let length = record_bytes(note.length);
+            for entry in group_entries {
+                let location = RecordLocation { sequence, offset: start + entry.at as u64 };
+                if core.mark_written(entry.index, entry.serial, location) {
+                    let index = entry.index;
+                    let serial = entry.serial;
+                    let length = record_bytes(entry.length);
                     self.cache_bytes += length;
                     self.cache.push_back(CachedPayload { group: Arc::clone(group), index, serial, length });
                 }
@@ -386,6 +401,7 @@ impl Writer {
             drop(core);
             self.unsynced.insert(group.id, Arc::clone(group));
         }
+
         while self.cache_bytes > self.shared.settings.cache_bytes_max {
             let Some(oldest) = self.cache.pop_front() else { break };
             self.cache_bytes -= oldest.length;
@@ -402,6 +418,7 @@ impl Writer {
         {
             std::thread::park_timeout(Duration::from_millis(10));
         }
+
         if self.active.synced < self.active.end {
             self.allocate_ahead()?;
             let started = Instant::now();
@@ -410,6 +427,7 @@ impl Writer {
             metrics::histogram!("wal_sync_seconds").record(started.elapsed().as_secs_f64());
             self.active.synced = self.active.end;
         }
+
         for group in std::mem::take(&mut self.unsynced).into_values() {
             group.core.lock().mark_synced();
         }
@@ -465,6 +483,7 @@ impl Writer {
             // The records that made these segments obsolete must be durable before the segments are removed.
             self.sync()?;
         }
+
         for sequence in old {
             fail::fail_point!("wal_release");
             let segment = self.shared.segments.lock().remove(&sequence).expect("the segment was just listed");
@@ -552,6 +571,7 @@ fn new_segment(
     header.opening_end += opening.len() as u64;
     let mut start = header.encode().to_vec();
     start.extend_from_slice(&opening);
+
     let needed = (start.len() + bytes) as u64;
     let free = match pool.take() {
         Some(free) if needed <= free.length => free,
@@ -560,12 +580,15 @@ fn new_segment(
             pool.create(needed.max(settings.segment_bytes))?
         }
     };
+
+    // The file gets a segment's name only after its opening is durable, so recovery never sees a partial one.
     let name = segment_name(sequence);
     let disk = || Halt::disk_at(format!("create {name}"));
     free.file.write_at(0, &start).map_err(disk())?;
     free.file.sync().map_err(disk())?;
     files.rename(&free.name, &name).map_err(disk())?;
     files.sync_directory().map_err(disk())?;
+
     let segment = Segment { sequence, seed, file: free.file, length: free.length };
     let end = header.opening_end;
     Ok(ActiveSegment { segment: Arc::new(segment), end, synced: end, allocated: free.allocated })

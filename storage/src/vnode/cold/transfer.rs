@@ -79,6 +79,7 @@ impl Vnode {
             return Ok(false);
         }
         self.flush()?;
+
         let (cold, input, number, horizon) = {
             let mut inner = self.inner.write();
             let Some(cold) = inner.cold.buckets.values().flatten().find(|run| describe(run).is_recalled).cloned()
@@ -88,12 +89,15 @@ impl Vnode {
             inner.next_run += 1;
             (Arc::clone(&cold), inner.select_live_rows(vec![cold]), inner.next_run - 1, inner.durable_horizon)
         };
+
+        // The copy is written without the lock, so the cold run may be removed meanwhile.
         if !self.env.has_room_for(cold.bytes()) {
             return Err(Halt::Cold(error!(DiskFull, "the disk has no room for the rows from cold storage")));
         }
         let mut writer = self.create_writer((cold.bucket, number), horizon, VersionGaps::above(0));
         self.transfer_rows(&input, &mut writer)?;
         let copy = writer.finish()?;
+
         let id = describe(&cold).objects.id;
         let _open = self.changing_runs.read_recursive();
         self.check_running()?;

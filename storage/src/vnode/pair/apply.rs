@@ -131,12 +131,12 @@ impl State {
     /// Returns whether the received changes to table `name` must be ignored, because this cluster dropped the table and
     /// the partner cluster did not know that when it sent them.
     fn is_stale_incarnation(&self, incoming: &IncomingPage, suid: Suid, name: &str) -> bool {
-        let own = self.histories.drop_version(name);
+        let dropped_at = self.histories.drop_version(name);
         let known = || incoming.dropped.get(name).copied().unwrap_or(0).max(incoming.page.seen);
         let outbound = self.pairing.as_ref().and_then(|pairing| pairing.outbound.as_ref());
-        self.must_replicate(own)
+        self.must_replicate(dropped_at)
             && !incoming.is_standalone(suid)
-            && outbound.is_some_and(|flow| own > known().max(flow.floor))
+            && outbound.is_some_and(|flow| dropped_at > known().max(flow.floor))
     }
 
     /// Returns the local series id of table `name`, for applying replicated rows or deletes to it. Returns `None` if it
@@ -187,7 +187,9 @@ impl State {
         let page = &incoming.page;
         let sids: Option<Vec<u32>> = match &delete.table {
             Some(name) if incoming.checked => Some(self.target_sid(incoming, suid, name).into_iter().collect()),
-            Some(name) => Some(self.by_name(name).filter(|of| of.suid == suid).map(|of| of.sid).into_iter().collect()),
+            Some(name) => Some(
+                self.by_name(name).filter(|series| series.suid == suid).map(|series| series.sid).into_iter().collect(),
+            ),
             None if page.hashes.covers(options.hashes()) => None,
             // Limit the delete to the page's hash range. The source's other vgroups send their own deletes, with
             // different versions.
@@ -211,19 +213,23 @@ impl State {
 
 /// Merges this cluster's and the partner cluster's metadata of one table. Each tag gets the value that was set last. On
 /// a tie, the partner's value wins if `yields` is true.
-fn merge_tables(own: &LiveTable, theirs: &LiveTable, yields: bool) -> LiveTable {
-    let version = |of: &LiveTable, id: ColumnId| {
-        of.tag_versions.iter().find(|(tag, _)| *tag == id).map_or(of.created, |(_, version)| of.created.max(*version))
+fn merge_tables(ours: &LiveTable, theirs: &LiveTable, yields: bool) -> LiveTable {
+    let version = |table: &LiveTable, id: ColumnId| {
+        table
+            .tag_versions
+            .iter()
+            .find(|(tag, _)| *tag == id)
+            .map_or(table.created, |(_, version)| table.created.max(*version))
     };
-    let wins = |id: ColumnId| (version(theirs, id), yields) > (version(own, id), false);
-    let tags = own.tags.iter().filter(|(id, _)| !wins(*id)).chain(theirs.tags.iter().filter(|(id, _)| wins(*id)));
+    let wins = |id: ColumnId| (version(theirs, id), yields) > (version(ours, id), false);
+    let tags = ours.tags.iter().filter(|(id, _)| !wins(*id)).chain(theirs.tags.iter().filter(|(id, _)| wins(*id)));
     let tags: Vec<(ColumnId, Value)> = tags.cloned().collect();
-    let set = own
+    let set = ours
         .tag_versions
         .iter()
         .chain(&theirs.tag_versions)
-        .map(|(id, _)| (*id, version(own, *id).max(version(theirs, *id))));
-    LiveTable { created: own.created.max(theirs.created), tags, tag_versions: set.collect(), ..own.clone() }
+        .map(|(id, _)| (*id, version(ours, *id).max(version(theirs, *id))));
+    LiveTable { created: ours.created.max(theirs.created), tags, tag_versions: set.collect(), ..ours.clone() }
 }
 
 impl Inner {

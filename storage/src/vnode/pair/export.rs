@@ -163,23 +163,23 @@ struct PageBuilder<'a> {
 }
 
 impl Vnode {
-    /// Returns the next batch of changes that the partner cluster asks for in `wish`, or `None` if this vnode does not
-    /// send over the requested replication link. `database` supplies the schemas, because an initial copy sends every
-    /// column. This call blocks on disk I/O.
+    /// Returns the next batch of changes that the partner cluster asks for in `request`, or `None` if this vnode does
+    /// not send over the requested replication link. `database` supplies the schemas, because an initial copy sends
+    /// every column. This call blocks on disk I/O.
     ///
     /// # Errors
     ///
     /// The same as for [`Vnode::scan`].
-    pub fn export_changes(&self, wish: &PullRequest, database: &Database) -> Result<Option<ExportedPage>, Halt> {
+    pub fn export_changes(&self, request: &PullRequest, database: &Database) -> Result<Option<ExportedPage>, Halt> {
         loop {
             self.check_running()?;
             let horizon = self.inner.read().state.horizon();
-            let Some((given, sids)) = self.fill_page(wish, database)? else { return Ok(None) };
+            let Some((page, sids)) = self.fill_page(request, database)? else { return Ok(None) };
             // A page must refer to only one incarnation of each table. Read it again if a DROP happened meanwhile, or
             // if one may already have been forgotten.
             let state = &self.inner.read().state;
             if sids.iter().all(|sid| state.by_sid(*sid).is_some()) && state.horizon() < horizon.saturating_add(MARGIN) {
-                return Ok(Some(given));
+                return Ok(Some(page));
             }
         }
     }
@@ -187,69 +187,82 @@ impl Vnode {
     /// Collects one batch of changes for the partner cluster while writes continue. Also returns the series ids of its
     /// tables, so that the caller can detect a concurrent DROP. Returns `None` if the requested replication link is
     /// unknown.
-    fn fill_page(&self, wish: &PullRequest, database: &Database) -> Result<Option<(ExportedPage, Vec<u32>)>, Halt> {
+    fn fill_page(&self, request: &PullRequest, database: &Database) -> Result<Option<(ExportedPage, Vec<u32>)>, Halt> {
         let (pairing, applied) = {
             let state = &self.inner.read().state;
             (state.pairing.clone(), state.applied)
         };
         let Some(pairing) = pairing else { return Ok(None) };
-        let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == wish.link) else { return Ok(None) };
-        let after = wish.after.map_or(flow.floor.max(wish.floor), |mark| mark.version);
-        let first = wish.after.is_none();
+        let Some(flow) = pairing.outbound.as_ref().filter(|flow| flow.link == request.link) else { return Ok(None) };
+        let after = request.after.map_or(flow.floor.max(request.floor), |position| position.version);
+        let is_initial_copy = request.after.is_none();
+
         // If the sink's floor is above everything received from it, the sink was paired again and may have lost rows
         // that it once sent.
-        let taken = pairing.inbound.as_ref().map(|flow| (flow.initial_copy_version(), flow.position(wish.hashes)));
-        let taken = taken.filter(|(_, mark)| mark.is_none_or(|mark| mark.version >= wish.floor));
-        let copied = taken.map(|(copied, _)| copied);
-        let returned = if pairing.has_only_partner_rows() && taken.is_some_and(|(_, mark)| mark.is_some()) {
-            wish.floor
+        let received =
+            pairing.inbound.as_ref().map(|flow| (flow.initial_copy_version(), flow.position(request.hashes)));
+        let received =
+            received.filter(|(_, position)| position.is_none_or(|position| position.version >= request.floor));
+        let copied = received.map(|(copied, _)| copied);
+        let returned = if pairing.has_only_partner_rows() && received.is_some_and(|(_, position)| position.is_some()) {
+            request.floor
         } else {
             0
         };
-        let Cursor { end, mut next } = wish.cursor.clone().unwrap_or_else(|| Cursor {
+
+        // The end of a round is fixed by its first page. Only an initial copy starts with all tables.
+        let Cursor { end, mut next } = request.cursor.clone().unwrap_or_else(|| Cursor {
             end: ReplicationPosition {
                 version: pairing.latest | SITE_BITS,
                 index: applied.map_or(0, |applied| applied.index),
             },
-            next: if first { RoundPhase::Tables(0) } else { RoundPhase::Histories((after, String::new())) },
+            next: if is_initial_copy { RoundPhase::Tables(0) } else { RoundPhase::Histories((after, String::new())) },
         });
-        let until = if wish.eager { u64::MAX } else { end.version };
-        let seen = pairing.inbound.as_ref().and_then(|flow| flow.position(wish.hashes)).map_or(0, |mark| mark.version);
+        let until = if request.eager { u64::MAX } else { end.version };
+
+        let seen = pairing
+            .inbound
+            .as_ref()
+            .and_then(|flow| flow.position(request.hashes))
+            .map_or(0, |position| position.version);
         let tables = Vec::new();
         let deletes = Vec::new();
         let plain = Vec::new();
-        let page =
-            Page { link: wish.link, hashes: wish.hashes, after: wish.after, seen, tables, deletes, plain, end: None };
-        let sieve = VersionFilter { site: pairing.site, after, until, first, copied, returned };
-        let given = ExportedPage { page, rows: Vec::new(), cursor: None };
-        let mut filling = PageBuilder {
-            vnode: self,
-            request: wish,
-            database,
-            filter: sieve,
-            output: given,
-            bytes: 0,
-            sids: Vec::new(),
+        let page = Page {
+            link: request.link,
+            hashes: request.hashes,
+            after: request.after,
+            seen,
+            tables,
+            deletes,
+            plain,
+            end: None,
         };
-        while next != RoundPhase::Done && filling.has_capacity() {
+        let filter = VersionFilter { site: pairing.site, after, until, first: is_initial_copy, copied, returned };
+        let output = ExportedPage { page, rows: Vec::new(), cursor: None };
+        let mut builder = PageBuilder { vnode: self, request, database, filter, output, bytes: 0, sids: Vec::new() };
+
+        while next != RoundPhase::Done && builder.has_capacity() {
             next = match next {
-                _ if !first && pairing.written <= after => RoundPhase::Done,
-                RoundPhase::Tables(sid) => filling.export_tables(sid)?,
-                RoundPhase::Histories(age) => filling.export_histories(&age)?,
+                // No client of this cluster has changed anything since the sink's position.
+                _ if !is_initial_copy && pairing.written <= after => RoundPhase::Done,
+                RoundPhase::Tables(sid) => builder.export_tables(sid)?,
+                RoundPhase::Histories(history_key) => builder.export_histories(&history_key)?,
                 RoundPhase::Rows(suid, place) => {
-                    filling.export_rows(suid, place.map(|(sid, key)| (sid, key, SecondKey::Absent)))?
+                    builder.export_rows(suid, place.map(|(sid, key)| (sid, key, SecondKey::Absent)))?
                 }
-                RoundPhase::CompositeRows(suid, place) => filling.export_rows(suid, Some(place))?,
-                RoundPhase::Deletes(place) => filling.export_deletes(place.map(|place| (place, SecondKey::Absent)))?,
-                RoundPhase::CompositeDeletes(place, key) => filling.export_deletes(Some((place, key.borrowed())))?,
+                RoundPhase::CompositeRows(suid, place) => builder.export_rows(suid, Some(place))?,
+                RoundPhase::Deletes(place) => builder.export_deletes(place.map(|place| (place, SecondKey::Absent)))?,
+                RoundPhase::CompositeDeletes(place, key) => builder.export_deletes(Some((place, key.borrowed())))?,
                 RoundPhase::Done => RoundPhase::Done,
             };
         }
+
         match next {
-            RoundPhase::Done => filling.output.page.end = Some(end),
-            next => filling.output.cursor = Some(Cursor { end, next }),
+            RoundPhase::Done => builder.output.page.end = Some(end),
+            next => builder.output.cursor = Some(Cursor { end, next }),
         }
-        Ok(Some((filling.output, filling.sids)))
+        Ok(Some((builder.output, builder.sids)))
     }
 }
 
@@ -306,9 +319,9 @@ impl PageBuilder<'_> {
         Ok(RoundPhase::Histories((self.filter.after, String::new())))
     }
 
-    fn export_histories(&mut self, done: &HistoryKey) -> Result<RoundPhase, Halt> {
+    fn export_histories(&mut self, after: &HistoryKey) -> Result<RoundPhase, Halt> {
         let state = &self.vnode.inner.read().state;
-        for (last, name, history) in state.histories.iter_after(done) {
+        for (last, name, history) in state.histories.iter_after(after) {
             self.bytes += 16 * SKIPPED_ITEM_BYTES;
             if history.written > self.filter.after && self.request.hashes.contains_table(name) {
                 let table = self.describe_table(state, name, state.series.read_named([name])?.pop().as_deref());
@@ -321,24 +334,24 @@ impl PageBuilder<'_> {
         Ok(RoundPhase::Rows(Suid(0), None))
     }
 
-    fn export_rows(&mut self, from: Suid, mut done: Option<RowKey>) -> Result<RoundPhase, Halt> {
+    fn export_rows(&mut self, from: Suid, mut after: Option<RowKey>) -> Result<RoundPhase, Halt> {
         for suid in self.vnode.relations_with_rows(from, |version_max| self.filter.may_pass(version_max)) {
-            let mut done = done.take().filter(|_| suid == from);
-            let (mut merge, columns) = self.start_merge(self.vnode.view(suid), done.as_ref())?;
+            let mut after = after.take().filter(|_| suid == from);
+            let (mut merge, columns) = self.start_merge(self.vnode.view(suid), after.as_ref())?;
             let width: usize = columns.iter().map(|column| column.arrow.primitive_width().unwrap_or(4)).sum();
-            let most = if self.request.include_tables { DESCRIBED_ROWS_MAX } else { BATCH_ROWS_MAX };
-            let step = (BATCH_BYTES.min(PAGE_BYTES) / (width + 16)).clamp(1, most);
+            let rows_max = if self.request.include_tables { DESCRIBED_ROWS_MAX } else { BATCH_ROWS_MAX };
+            let step = (BATCH_BYTES.min(PAGE_BYTES) / (width + 16)).clamp(1, rows_max);
             loop {
                 let picks = merge.next(step)?;
                 if picks.rows == 0 && !picks.paused {
                     break;
                 }
-                let last = self.add_rows(suid, picks, &columns, done.as_ref())?;
+                let last = self.add_rows(suid, picks, &columns, after.as_ref())?;
                 // Rows before the cursor do not count as progress, because the next page would have to skip them again.
-                if last > done {
-                    done = last;
+                if last > after {
+                    after = last;
                     if !self.has_capacity() {
-                        return Ok(match done {
+                        return Ok(match after {
                             Some(place) if place.2 != SecondKey::Absent => RoundPhase::CompositeRows(suid, place),
                             place => RoundPhase::Rows(suid, place.map(|(sid, key, _)| (sid, key))),
                         });
@@ -350,25 +363,30 @@ impl PageBuilder<'_> {
     }
 
     /// Starts a merge of the rows in `view` that the partner cluster may need. Returns the merge and its columns.
-    /// Reading resumes near `done`, the (series id, key) of the last processed row. The merge does not combine row
+    /// Reading resumes near `after`, the (series id, key) of the last processed row. The merge does not combine row
     /// versions that the partner lacks.
-    fn start_merge(&self, mut view: View, done: Option<&RowKey>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
-        let sieve = self.filter;
-        let mut runs: Vec<_> = view.runs.iter().filter(|run| sieve.may_pass(run.header.version_max)).collect();
+    fn start_merge(&self, mut view: View, after: Option<&RowKey>) -> Result<(SeriesMerge, Vec<ScanColumn>), Halt> {
+        let filter = self.filter;
+        let mut runs: Vec<_> = view.runs.iter().filter(|run| filter.may_pass(run.header.version_max)).collect();
         runs.sort_by_key(|run| run.header.version_max);
         view.chunks.retain(|chunk| {
-            sieve.first || (chunk.version_max > sieve.after && chunk.versions.iter().any(|of| sieve.passes(*of)))
+            filter.first
+                || (chunk.version_max > filter.after && chunk.versions.iter().any(|version| filter.passes(*version)))
         });
-        let relation = self.database.relations.get_by_suid(view.suid).filter(|_| sieve.first);
-        let defined = relation.into_iter().flat_map(|relation| &relation.columns).map(|of| (of.id, of.data_type));
+
+        let relation = self.database.relations.get_by_suid(view.suid).filter(|_| filter.first);
+        let defined =
+            relation.into_iter().flat_map(|relation| &relation.columns).map(|column| (column.id, column.data_type));
         let stored = runs.iter().map(|run| run.columns(view.suid)).collect::<Result<Vec<_>, _>>()?;
-        let held = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|of| (of.id, of.data_type));
-        let all = stored.into_iter().flatten().chain(held).chain(defined).filter(|(id, _)| *id != VERSIONS);
-        let columns = ScanColumn::distinct(all, self.vnode.options.precision);
+        let unflushed = view.chunks.iter().flat_map(|chunk| &chunk.columns).map(|column| (column.id, column.data_type));
+        let column_types =
+            stored.into_iter().flatten().chain(unflushed).chain(defined).filter(|(id, _)| *id != VERSIONS);
+        let columns = ScanColumn::distinct(column_types, self.vnode.options.precision);
+
         // With a composite key, only the previous timestamp is complete.
-        let done = done.map(|(sid, key, second_key)| (*sid, key - i64::from(*second_key != SecondKey::Absent)));
+        let after = after.map(|(sid, key, second_key)| (*sid, key - i64::from(*second_key != SecondKey::Absent)));
         let [from_cursor, after_cursor] = [0, 1].map(|skip| {
-            let series = done.map_or(SeriesFilter::All, |(sid, _)| {
+            let series = after.map_or(SeriesFilter::All, |(sid, _)| {
                 SeriesFilter::Set(view.list.sids().iter().copied().filter(|other| *other >= sid + skip).collect())
             });
             Arc::new(ScanSpec {
@@ -378,55 +396,61 @@ impl PageBuilder<'_> {
                 tombstones: view.tombstones.clone(),
             })
         });
+
         // Streams are opened when the merge reaches them, so a page reads only the runs that its rows come from.
         let stream = |run: &Arc<Run>| -> Box<dyn Source> {
-            let (wanted, key) = match done {
+            let (spec, key) = match after {
                 Some((_, key)) if run.header.key_range.max <= key => (&after_cursor, i64::MIN),
                 Some((sid, key)) if from_cursor.series.contains(sid) => (&from_cursor, key + 1),
                 _ => (&from_cursor, i64::MIN),
             };
-            let may_pass = move |_: &Run, block: &Block| Ok(sieve.may_pass(block.header.version_max));
-            Box::new(BlockStream::new(run, view.suid, wanted, key, Box::new(may_pass)))
+            let may_pass = move |_: &Run, block: &Block| Ok(filter.may_pass(block.header.version_max));
+            Box::new(BlockStream::new(run, view.suid, spec, key, Box::new(may_pass)))
         };
         let sources = runs.into_iter().map(stream).chain(chunk_sources(&view.chunks, &from_cursor)).collect();
-        Ok((SeriesMerge::new(sources).with_layers(VersionGaps::above(sieve.after)), columns))
+        Ok((SeriesMerge::new(sources).with_layers(VersionGaps::above(filter.after)), columns))
     }
 
-    /// Adds the rows after `done` that the partner needs, and returns the last row that was examined.
+    /// Adds the rows beyond `after` that the partner needs, and returns the last row that was examined.
     fn add_rows(
         &mut self,
         suid: Suid,
         mut picks: MergedRows,
         columns: &[ScanColumn],
-        done: Option<&RowKey>,
+        after: Option<&RowKey>,
     ) -> Result<Option<RowKey>, Halt> {
         let sids = picks.sids();
         let keys = picks.keys();
         let versions = picks.versions();
         let Some(last) = picks.rows.checked_sub(1) else { return Ok(None) };
-        let at = columns.iter().position(|column| column.id == model::ColumnId::SECOND_KEY);
-        let second_keys = at.map_or(SecondKeys::Absent, |at| SecondKeys::new(&picks.column(at, &columns[at]).values));
-        let done = done.map(|(sid, key, second_key)| (*sid, *key, second_key.borrowed()));
+        let second_key_column = columns.iter().position(|column| column.id == model::ColumnId::SECOND_KEY);
+        let second_keys =
+            second_key_column.map_or(SecondKeys::Absent, |at| SecondKeys::new(&picks.column(at, &columns[at]).values));
+        let after = after.map(|(sid, key, second_key)| (*sid, *key, second_key.borrowed()));
+
+        // Each series with rows to send becomes a target, which names its table because sids differ between clusters.
         let mut targets = Vec::new();
         let mut ordinals = Vec::new();
         let mut mask = vec![false; sids.len()];
         let vnode = self.vnode;
         let mut start = 0;
         let inner = vnode.inner.read();
-        for of_series in sids.chunk_by(|a, b| a == b) {
-            let sid = of_series[0];
-            let rows = start..start + of_series.len();
+        for series_rows in sids.chunk_by(|a, b| a == b) {
+            let sid = series_rows[0];
+            let rows = start..start + series_rows.len();
             start = rows.end;
             let mut passing = rows
                 .filter(|row| {
-                    Some((sid, keys[*row], second_keys.get(*row))) > done && self.filter.passes(versions[*row])
+                    Some((sid, keys[*row], second_keys.get(*row))) > after && self.filter.passes(versions[*row])
                 })
                 .peekable();
+
             // Use the current state rather than the view: rows of a table that was dropped since must not be sent
             // together with that DROP.
             let Some(series) = passing.peek().map_or(Ok(None), |_| self.read_table(&inner.state, sid))? else {
                 continue;
             };
+
             for row in passing {
                 mask[row] = true;
                 ordinals.push(targets.len() as u32);
@@ -437,12 +461,13 @@ impl PageBuilder<'_> {
             self.add_incarnation(&inner.state, &series);
         }
         drop(inner);
+
         self.bytes += sids.len() * SKIPPED_ITEM_BYTES;
         if !ordinals.is_empty() {
             picks.retain(&mask.into_iter().collect());
             let columns = self.build_columns(&picks, columns);
             self.bytes +=
-                picks.rows * 16 + columns.iter().map(|of| model::scan::column_bytes(&of.values)).sum::<usize>();
+                picks.rows * 16 + columns.iter().map(|column| model::scan::column_bytes(&column.values)).sum::<usize>();
             self.output.rows.push(Chunk {
                 suid,
                 version: 0,
@@ -457,47 +482,61 @@ impl PageBuilder<'_> {
 
     /// Builds the columns to send to the partner cluster for the rows `picks`, plus a column with their versions. In
     /// pre-existing rows sent by the initial copy, cells that were never written become explicit NULLs.
-    fn build_columns(&self, picks: &MergedRows, wanted: &[ScanColumn]) -> Vec<WriteColumn> {
+    fn build_columns(&self, picks: &MergedRows, scan_columns: &[ScanColumn]) -> Vec<WriteColumn> {
         let versions = picks.versions();
         let partial: BooleanBuffer = versions.iter().map(|version| *version > self.filter.after).collect();
-        let column = |(at, want): (usize, &ScanColumn)| {
-            let cells = picks.column(at, want);
+        let column = |(at, scan_column): (usize, &ScanColumn)| {
+            let cells = picks.column(at, scan_column);
             let absent = cells.absent.and_then(|absent| if_any_set(&absent & &partial));
-            let is_there = absent.as_ref().is_none_or(|absent| absent.count_set_bits() < picks.rows);
-            is_there.then_some(WriteColumn { id: want.id, data_type: want.data_type, values: cells.values, absent })
+            let is_written = absent.as_ref().is_none_or(|absent| absent.count_set_bits() < picks.rows);
+            is_written.then_some(WriteColumn {
+                id: scan_column.id,
+                data_type: scan_column.data_type,
+                values: cells.values,
+                absent,
+            })
         };
-        let mut columns: Vec<WriteColumn> = wanted.iter().enumerate().filter_map(column).collect();
+        let mut columns: Vec<WriteColumn> = scan_columns.iter().enumerate().filter_map(column).collect();
         let values = Arc::new(UInt64Array::from(versions));
         columns.push(WriteColumn { id: VERSIONS, data_type: DataType::UBigInt, values, absent: None });
         columns
     }
 
-    /// Adds the deletes that sort after `done` to the outgoing batch, and returns where to continue.
+    /// Adds the deletes that sort beyond `after` to the outgoing batch, and returns where to continue.
     ///
     /// Deletes are sent after all rows. If a row is deleted during the transfer, the row is not sent. The receiver may
     /// have an older version of it, and so still needs the delete.
-    fn export_deletes(&mut self, done: Option<(TombstoneKey, SecondKey<&str>)>) -> Result<RoundPhase, Halt> {
+    fn export_deletes(&mut self, after: Option<(TombstoneKey, SecondKey<&str>)>) -> Result<RoundPhase, Halt> {
         let vnode = self.vnode;
-        let sieve = VersionFilter { first: false, ..self.filter };
+        // Even an initial copy sends only the deletes that were made after the link's starting version.
+        let filter = VersionFilter { first: false, ..self.filter };
         let relations: BTreeMap<Suid, Arc<Tombstones>> = {
             let state = &vnode.inner.read().state;
-            let any = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > sieve.after);
-            state.tombstones.iter().filter(|_| any).map(|(suid, tombstones)| (suid, Arc::clone(tombstones))).collect()
+            let has_new_deletes = state.pairing.as_ref().is_some_and(|pairing| pairing.deleted > filter.after);
+            state
+                .tombstones
+                .iter()
+                .filter(|_| has_new_deletes)
+                .map(|(suid, tombstones)| (suid, Arc::clone(tombstones)))
+                .collect()
         };
+
         let (first_suid, first_place) =
-            done.map_or((Suid(0), None), |((suid, sid, key, ..), _)| (suid, sid.zip(Some(key))));
+            after.map_or((Suid(0), None), |((suid, sid, key, ..), _)| (suid, sid.zip(Some(key))));
         let listed = relations.range(first_suid..).flat_map(|(suid, tombstones)| {
             let start = first_place.filter(|_| *suid == first_suid);
-            tombstones.list_from(start, sieve.after).map(|tombstone| (*suid, tombstone))
+            tombstones.list_from(start, filter.after).map(|tombstone| (*suid, tombstone))
         });
+
         for (suid, tombstone) in listed {
             let Tombstone { sid, range, version, second_key } = tombstone?;
             let place = (suid, sid, range.min, range.max, version);
             let second_key = second_key.borrowed();
-            if !sieve.passes(version) || Some((place, second_key)) <= done {
+            if !filter.passes(version) || Some((place, second_key)) <= after {
                 continue;
             }
 
+            // The delete of one table is sent only if that table still exists and is in the requested range of hashes.
             let state = &vnode.inner.read().state;
             let series = sid.map_or(Ok(None), |sid| self.read_table(state, sid))?;
             if sid.is_none() || series.is_some() {
@@ -509,6 +548,7 @@ impl PageBuilder<'_> {
                 self.bytes += 8 + second_key.bytes() + table.as_ref().map_or(0, String::len);
                 self.output.page.deletes.push(Delete { suid, table, range, second_key, version });
             }
+
             if !self.has_capacity() {
                 return Ok(match second_key {
                     SecondKey::Absent => RoundPhase::Deletes(Some(place)),
@@ -525,7 +565,7 @@ impl Vnode {
     /// file is considered only if `matters` returns true for its newest row version.
     fn relations_with_rows(&self, from: Suid, matters: impl Fn(u64) -> bool) -> BTreeSet<Suid> {
         let inner = self.inner.read();
-        let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|of| &of.relations);
+        let held = inner.frozen.as_deref().into_iter().chain([&inner.active]).flat_map(|memtable| &memtable.relations);
         let held =
             held.filter(|(_, chunks)| chunks.iter().any(|chunk| matters(chunk.version_max))).map(|(suid, _)| *suid);
         let runs = inner.all_runs().filter(|run| matters(run.header.version_max));

@@ -39,9 +39,9 @@ impl Vnode {
             let table = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)].as_ref()?;
             (versions[row] <= floor).then(|| (table.sid, keys[row], second_keys.get(row).into_owned()))
         };
-        let mut own: HashMap<(u32, i64, SecondKey), u64> =
+        let mut local_versions: HashMap<(u32, i64, SecondKey), u64> =
             (0..keys.len()).filter_map(place).map(|place| (place, 0)).collect();
-        if own.is_empty() {
+        if local_versions.is_empty() {
             return Ok(None);
         }
         let mut sids: Vec<u32> = tables.iter().flatten().map(|series| series.sid).collect();
@@ -49,18 +49,18 @@ impl Vnode {
         sids.dedup();
         let series = SeriesFilter::Set(sids.into());
         let range = TimeRange::covering(keys.iter().copied());
-        let wanted = Arc::new(ScanSpec { columns: Vec::new(), series, range, tombstones: view.tombstones.clone() });
+        let spec = Arc::new(ScanSpec { columns: Vec::new(), series, range, tombstones: view.tombstones.clone() });
         view.retain_runs(|run| run.header.version_min <= floor);
         view.chunks.retain(|chunk| chunk.versions.iter().any(|version| *version <= floor));
-        for mut source in view.sources(&wanted)? {
-            collect_versions(&mut *source, floor, &mut own)?;
+        for mut source in view.sources(&spec)? {
+            collect_versions(&mut *source, floor, &mut local_versions)?;
         }
         // If equal versions identify their cluster, the source's row has all local cells, and perhaps older cells of
         // its own.
         let wins = |row: &usize| {
             let theirs = versions[*row];
-            let own = place(*row).map_or(0, |place| own[&place]);
-            theirs > own || (theirs == own && (own > pairing.paired_at || pairing.partner_wins_ties()))
+            let ours = place(*row).map_or(0, |place| local_versions[&place]);
+            theirs > ours || (theirs == ours && (ours > pairing.paired_at || pairing.partner_wins_ties()))
         };
         let taken: Vec<u32> = (0..keys.len()).filter(wins).map(|row| row as u32).collect();
         Ok((taken.len() < keys.len()).then_some(taken))
@@ -78,7 +78,7 @@ fn collect_versions(
         let Some(segment) = source.next()? else { continue };
         for row in (0..segment.rows()).filter(|row| segment.versions.get(*row) <= floor) {
             let place = (segment.sids[row], segment.keys[row], segment.second_keys.get(row).into_owned());
-            places.entry(place).and_modify(|own| *own = segment.versions.get(row).max(*own));
+            places.entry(place).and_modify(|newest| *newest = segment.versions.get(row).max(*newest));
         }
     }
     Ok(())

@@ -155,9 +155,9 @@ impl State {
         self.dirty.pairing = true;
     }
 
-    /// Applies a control operation that starts, ends or confirms a replication link. `own` is the hash range of this
-    /// vnode.
-    pub(crate) fn apply_link_op(&mut self, change: &ReplicationOp, own: HashRange) {
+    /// Applies a control operation that starts, ends or confirms a replication link. `vnode_hashes` is this vnode's
+    /// range of table name hashes.
+    pub(crate) fn apply_link_op(&mut self, change: &ReplicationOp, vnode_hashes: HashRange) {
         match *change {
             ReplicationOp::Begin { direction, link, site } => self.start_link(direction, link, site),
             ReplicationOp::End(link) => {
@@ -170,7 +170,7 @@ impl State {
                 let Some(pairing) = &mut self.pairing else { return };
                 if let Some(flow) = pairing.outbound.as_mut().filter(|flow| flow.link == link) {
                     flow.advance(hashes, mark);
-                    self.skipped_positions.forget_before(flow.reached_version(own));
+                    self.skipped_positions.forget_before(flow.reached_version(vnode_hashes));
                     self.observe_version(above);
                 }
             }
@@ -178,7 +178,7 @@ impl State {
             ReplicationOp::AcceptClockLead(version) => self.observe_version(version),
             ReplicationOp::Apply(_) | ReplicationOp::ApplyChecked { .. } => {}
         }
-        self.advance_horizon(own);
+        self.advance_horizon(vnode_hashes);
     }
 
     fn start_link(&mut self, direction: Direction, link: u64, site: Site) {
@@ -222,12 +222,12 @@ impl State {
     }
 
     /// Recomputes the version up to which both clusters have all changes ([`ReplicationState::horizon`]) from the
-    /// progress of the links. `own` is this vnode's range of table name hashes. If no link is left, the replication
-    /// state is removed.
-    fn advance_horizon(&mut self, own: HashRange) {
+    /// progress of the links. `vnode_hashes` is this vnode's range of table name hashes. If no link is left, the
+    /// replication state is removed.
+    fn advance_horizon(&mut self, vnode_hashes: HashRange) {
         let Some(pairing) = &mut self.pairing else { return };
         self.dirty.pairing = true;
-        match pairing.inbound.iter().chain(&pairing.outbound).map(|flow| flow.reached_version(own)).min() {
+        match pairing.inbound.iter().chain(&pairing.outbound).map(|flow| flow.reached_version(vnode_hashes)).min() {
             Some(reached) => {
                 pairing.horizon = pairing.horizon.max(reached);
                 self.histories.forget_before(pairing.horizon);

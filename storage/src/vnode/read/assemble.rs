@@ -53,27 +53,27 @@ impl MergedRows {
         versions
     }
 
-    /// Builds one output column for the merged rows. `at` is its index in the scan's column list, and `wanted` gives
-    /// its type. Cells that were never written are null in the values and set in the `absent` bitmap.
-    pub(crate) fn column(&self, at: usize, wanted: &ScanColumn) -> Cells {
+    /// Builds one output column for the merged rows. `at` is its index in the scan's column list, and `scan_column`
+    /// gives its type. Cells that were never written are null in the values and set in the `absent` bitmap.
+    pub(crate) fn column(&self, at: usize, scan_column: &ScanColumn) -> Cells {
         if let [Item::Span { segment, start, len }] = self.items[..] {
             let segment = &self.segments[segment as usize];
             let start = start as usize;
             let len = len as usize;
             match &segment.columns[at] {
-                None => return all_absent(wanted, len),
+                None => return all_absent(scan_column, len),
                 Some(cells) if segment.is_in_row_order() => {
                     let absent = cells.absent.as_ref().and_then(|absent| if_any_set(absent.slice(start, len)));
-                    return Cells { values: as_type(&cells.values.slice(start, len), &wanted.arrow), absent };
+                    return Cells { values: as_type(&cells.values.slice(start, len), &scan_column.arrow), absent };
                 }
                 Some(_) => {}
             }
         }
         let columns: Vec<Option<&Cells>> = self.segments.iter().map(|segment| segment.columns[at].as_ref()).collect();
         if self.rows == 0 || columns.iter().all(Option::is_none) {
-            return all_absent(wanted, self.rows);
+            return all_absent(scan_column, self.rows);
         }
-        if let Some(parts) = self.column_slices(at, wanted) {
+        if let Some(parts) = self.column_slices(at, scan_column) {
             let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
             let values = arrow::compute::concat(&parts).expect("all segments have the requested type");
             return Cells { values, absent: None };
@@ -81,15 +81,15 @@ impl MergedRows {
         if self.segments.iter().all(|segment| segment.complete) {
             let arrays: Vec<&dyn Array> = columns.iter().flatten().map(|cells| &*cells.values).collect();
             let indices = self.complete_cells.get_or_init(|| self.cell_positions(&columns));
-            return Cells { values: interleave_as(&arrays, indices, &wanted.arrow), absent: None };
+            return Cells { values: interleave_as(&arrays, indices, &scan_column.arrow), absent: None };
         }
-        let stored_type = columns.iter().flatten().next().map_or(&wanted.arrow, |cells| cells.values.data_type());
+        let stored_type = columns.iter().flatten().next().map_or(&scan_column.arrow, |cells| cells.values.data_type());
         let nowhere = new_null_array(stored_type, 1);
         let mut arrays: Vec<&dyn Array> =
             columns.iter().map(|cells| cells.map_or(&*nowhere, |cells| &*cells.values)).collect();
         arrays.push(&*nowhere);
         let indices = self.cell_positions(&columns);
-        let values = interleave_as(&arrays, &indices, &wanted.arrow);
+        let values = interleave_as(&arrays, &indices, &scan_column.arrow);
         let absent: BooleanBuffer = indices.iter().map(|(array, _)| *array == self.segments.len()).collect();
         Cells { values, absent: if_any_set(absent) }
     }
@@ -97,7 +97,7 @@ impl MergedRows {
     /// Returns the scan's column number `at` as slices of the merge's input arrays, ready to be concatenated. Returns
     /// `None` if it must be copied row by row instead, for example because the slices would be very short or some cell
     /// was never written.
-    fn column_slices(&self, at: usize, wanted: &ScanColumn) -> Option<Vec<ArrayRef>> {
+    fn column_slices(&self, at: usize, scan_column: &ScanColumn) -> Option<Vec<ArrayRef>> {
         if self.items.len() * SPAN_ROWS_MIN > self.rows {
             return None;
         }
@@ -127,7 +127,7 @@ impl MergedRows {
                     })?
                 }
             };
-            Some(as_type(&values, &wanted.arrow))
+            Some(as_type(&values, &scan_column.arrow))
         };
         self.items.iter().map(part).collect()
     }
@@ -160,12 +160,12 @@ impl MergedRows {
     }
 }
 
-/// Gathers the cells at the given (array, position) pairs, and converts them to `wanted`. The arrays may be integers of
-/// different widths.
-fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arrow) -> ArrayRef {
+/// Gathers the cells at the given (array, position) pairs, and converts them to `arrow_type`. The arrays may be
+/// integers of different widths.
+fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], arrow_type: &Arrow) -> ArrayRef {
     let is_like_first = |array: &&dyn Array| array.data_type() == arrays[0].data_type();
     if arrays.iter().all(is_like_first) {
-        return as_type(&arrow::compute::interleave(arrays, indices).expect("the arrays have one type"), wanted);
+        return as_type(&arrow::compute::interleave(arrays, indices).expect("the arrays have one type"), arrow_type);
     }
     // The cells of the first type and those of the other types are gathered separately, and then put back in order.
     let mut sources = [Vec::new(), Vec::new()];
@@ -182,12 +182,12 @@ fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], wanted: &Arr
         order.push((part, cells[part].len()));
         cells[part].push((source, *cell));
     }
-    let parts = [0, 1].map(|part| interleave_as(&sources[part], &cells[part], wanted));
-    interleave_as(&[&*parts[0], &*parts[1]], &order, wanted)
+    let parts = [0, 1].map(|part| interleave_as(&sources[part], &cells[part], arrow_type));
+    interleave_as(&[&*parts[0], &*parts[1]], &order, arrow_type)
 }
 
-fn all_absent(wanted: &ScanColumn, rows: usize) -> Cells {
-    Cells { values: new_null_array(&wanted.arrow, rows), absent: Some(BooleanBuffer::new_set(rows)) }
+fn all_absent(scan_column: &ScanColumn, rows: usize) -> Cells {
+    Cells { values: new_null_array(&scan_column.arrow, rows), absent: Some(BooleanBuffer::new_set(rows)) }
 }
 
 /// Builds a column whose value depends only on the row's series, such as a tag. `sids` has each row's series id.
@@ -278,15 +278,15 @@ mod tests {
 
     #[test]
     fn texts_are_repeated() {
-        let of = |texts: &[Option<&str>]| -> ArrayRef { Arc::new(StringArray::from(texts.to_vec())) };
+        let to_array = |texts: &[Option<&str>]| -> ArrayRef { Arc::new(StringArray::from(texts.to_vec())) };
         let sids = [4, 4, 4, 7, 9, 9];
         let repeated = per_series(&sids, |distinct| {
             assert_eq!(distinct, [4, 7, 9]);
-            of(&[Some("a"), Some(""), Some("ccc")])
+            to_array(&[Some("a"), Some(""), Some("ccc")])
         });
-        assert_eq!(&repeated, &of(&[Some("a"), Some("a"), Some("a"), Some(""), Some("ccc"), Some("ccc")]));
-        let nulls = per_series(&sids, |_| of(&[Some("a"), None, Some("b")]));
-        assert_eq!(&nulls, &of(&[Some("a"), Some("a"), Some("a"), None, Some("b"), Some("b")]));
-        assert_eq!(per_series(&[], |_| of(&[])).len(), 0);
+        assert_eq!(&repeated, &to_array(&[Some("a"), Some("a"), Some("a"), Some(""), Some("ccc"), Some("ccc")]));
+        let nulls = per_series(&sids, |_| to_array(&[Some("a"), None, Some("b")]));
+        assert_eq!(&nulls, &to_array(&[Some("a"), Some("a"), Some("a"), None, Some("b"), Some("b")]));
+        assert_eq!(per_series(&[], |_| to_array(&[])).len(), 0);
     }
 }

@@ -65,12 +65,12 @@ impl CellBuffer {
         &mut self,
         header: &Header,
         column: &ColumnMeta,
-        wanted: &ScanColumn,
+        scan_column: &ScanColumn,
         chunk: &[u8],
         rows: Range<usize>,
     ) -> Result<(), Corrupt> {
         let stored = column.data_type;
-        let now = wanted.data_type;
+        let now = scan_column.data_type;
         // The column may have been altered to a wider integer type since the block was written.
         if <i64 as Number>::supports(now) && (stored == now || <i64 as Number>::supports(stored) && now.is_integer()) {
             header.decode_numbers(column, chunk, rows, &mut self.longs)?;
@@ -83,7 +83,7 @@ impl CellBuffer {
             self.kind = Kind::Doubles;
         } else {
             let (values, _) = header.decode_column(column, chunk, rows)?;
-            self.kind = Kind::Array(as_type(&values, &wanted.arrow));
+            self.kind = Kind::Array(as_type(&values, &scan_column.arrow));
         }
         Ok(())
     }

@@ -192,7 +192,7 @@ pub(crate) fn apply_test(
 /// Evaluates a condition once for each entry of a dictionary.
 pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBuffer {
     let is_among = |values: &[Value], text: &[u8]| {
-        values.iter().any(|value| matches!(value, Value::Text(own) if own.as_bytes() == text))
+        values.iter().any(|value| matches!(value, Value::Text(listed) if listed.as_bytes() == text))
     };
     match &filter.test {
         ValueTest::Range | ValueTest::Indexed => texts.test(|text| matches_text(filter, text)),
@@ -205,7 +205,7 @@ pub(crate) fn mask_texts(filter: &ColumnFilter, texts: &CodedTexts) -> BooleanBu
 }
 
 /// Returns a bitmap of the integers that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
-pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
+pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, values: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: i64| match bound {
         Some(Value::Int(bound)) => *bound,
         // The column is an unsigned type of at most 32 bits, so a bound that exceeds `i64` is above all its values.
@@ -214,14 +214,14 @@ pub(crate) fn mask_signed<T: Copy + Into<i64>>(filter: &ColumnFilter, all: &[T])
     };
     let min = bound(&filter.min, i64::MIN);
     let max = bound(&filter.max, i64::MAX);
-    test_values(all, move |value| (min <= value.into()) & (value.into() <= max))
+    test_values(values, move |value| (min <= value.into()) & (value.into() <= max))
 }
 
-fn mask_decimals(filter: &ColumnFilter, all: &[i128]) -> BooleanBuffer {
+fn mask_decimals(filter: &ColumnFilter, values: &[i128]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: i128| if let Some(Value::Decimal(bound)) = bound { *bound } else { open };
     let min = bound(&filter.min, i128::MIN);
     let max = bound(&filter.max, i128::MAX);
-    test_values(all, move |value| (min <= value) & (value <= max))
+    test_values(values, move |value| (min <= value) & (value <= max))
 }
 
 /// Returns whether a text is within the bounds of a condition.
@@ -235,18 +235,18 @@ pub(crate) fn is_filtered_by_row(data_type: DataType) -> bool {
     data_type.is_integer() || data_type.is_text() || matches!(data_type, DataType::Date | DataType::Decimal(..))
 }
 
-fn mask_unsigned(filter: &ColumnFilter, all: &[u64]) -> BooleanBuffer {
+fn mask_unsigned(filter: &ColumnFilter, values: &[u64]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: u64| match bound {
         Some(Value::UInt(bound)) => *bound,
         _ => open,
     };
     let min = bound(&filter.min, 0);
     let max = bound(&filter.max, u64::MAX);
-    test_values(all, move |value| (min <= value) & (value <= max))
+    test_values(values, move |value| (min <= value) & (value <= max))
 }
 
 /// Returns a bitmap of the floats that satisfy a condition. Unlike [`mask`], it does not handle NULLs.
-pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T]) -> BooleanBuffer {
+pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, values: &[T]) -> BooleanBuffer {
     let bound = |bound: &Option<Value>, open: f64| match bound {
         Some(Value::Float(bound)) => *bound,
         _ => open,
@@ -254,7 +254,7 @@ pub(crate) fn mask_floats<T: Copy + Into<f64>>(filter: &ColumnFilter, all: &[T])
     let min = bound(&filter.min, f64::NEG_INFINITY);
     let max = bound(&filter.max, f64::INFINITY);
     let nan = filter.max.is_none();
-    test_values(all, move |value| {
+    test_values(values, move |value| {
         let value: f64 = value.into();
         (min <= value) & (value <= max) | nan & value.is_nan()
     })

@@ -133,36 +133,43 @@ impl KeySearch<'_> {
     fn search_run(&mut self, run: &Run) -> Result<(), Halt> {
         let Some((rows, _)) = run.relation_size(self.view.suid) else { return Ok(()) };
         let rows = rows as usize;
-        let id = (run.cache_id, self.view.suid, Arc::clone(&self.index_columns), IndexForm::Hashed);
-        if let Some(slot) = run.cache.find_key_index(&id) {
+        let index_id = (run.cache_id, self.view.suid, Arc::clone(&self.index_columns), IndexForm::Hashed);
+        if let Some(slot) = run.cache.find_key_index(&index_id) {
             return self.search_run_index(run, rows, &slot);
         }
+
         let mut blocks = self.view.run_blocks(run, &self.spec)?;
         let is_small = blocks.len() <= SEARCHED_BLOCKS_MAX;
         blocks.retain(|block| self.may_have_keys(block));
+
         // The blocks of a single device need no index.
         let is_constant = |block: &mut Arc<Block>| {
-            self.bounds
-                .iter()
-                .all(|own| block.header.find_constant(own.column).is_some_and(|value| *value != model::Value::Null))
+            self.bounds.iter().all(|condition| {
+                block.header.find_constant(condition.column).is_some_and(|value| *value != model::Value::Null)
+            })
         };
         self.found.ranges.extend(blocks.extract_if(.., is_constant).map(|block| block.keys()));
-        let bytes = KeyIndex::bytes_for(rows);
+
+        let index_bytes = KeyIndex::bytes_for(rows);
         let has_many_blocks = blocks.len() > SEARCHED_BLOCKS_MAX;
         if has_many_blocks && self.prefers_scan(run, &blocks)? {
             self.found.ranges.extend(blocks.iter().map(|block| block.keys()));
             return Ok(());
         }
+
+        // A run gets an index if many blocks remain to be searched, if it is small, or once its searches have cost as
+        // much as the index would.
         let is_frequent = || {
             run.unindexed_lookups.fetch_add(1, Ordering::Relaxed) >= rows / ROWS_PER_LOOKUP
-                && run.cache.has_key_index_room(bytes)
+                && run.cache.has_key_index_room(index_bytes)
         };
         let needs_index = has_many_blocks || (!blocks.is_empty() && (is_small || is_frequent()));
-        if needs_index && self.may_build_index(run, bytes) {
-            return self.search_run_index(run, rows, &run.cache.reserve_key_index(id, bytes));
+        if needs_index && self.may_build_index(run, index_bytes) {
+            return self.search_run_index(run, rows, &run.cache.reserve_key_index(index_id, index_bytes));
         }
+
         if has_many_blocks {
-            run.cache.refuse_key_index(id);
+            run.cache.refuse_key_index(index_id);
         }
         for block in blocks {
             if has_many_blocks {
@@ -189,9 +196,10 @@ impl KeySearch<'_> {
         if self.scan_conditions.is_empty() {
             return Ok(false);
         }
-        let headers = self.view.run_headers(run, &self.spec, self.scan_conditions.iter().map(|own| own.column))?;
+        let headers =
+            self.view.run_headers(run, &self.spec, self.scan_conditions.iter().map(|condition| condition.column))?;
         let may_match = |block: &&Arc<Block>| {
-            self.scan_conditions.iter().all(|own| match_header(&block.header, own) != BlockMatch::None)
+            self.scan_conditions.iter().all(|condition| match_header(&block.header, condition) != BlockMatch::None)
         };
         if headers.iter().filter(may_match).count() <= SEARCHED_BLOCKS_MAX {
             return Ok(true);

@@ -87,18 +87,18 @@ struct CachedColumn {
 }
 
 impl CachedColumn {
-    fn new(of: Aggregate) -> Self {
-        Self { aggregate: of, keys: Vec::new(), locations: Vec::new(), arrays: Vec::new() }
+    fn new(aggregate: Aggregate) -> Self {
+        Self { aggregate, keys: Vec::new(), locations: Vec::new(), arrays: Vec::new() }
     }
 
     /// Returns whether the relation still has this column, with the same type.
     fn is_current(&self, rows: &RowsRequest) -> bool {
         let column = rows.relation.columns.iter().find(|column| column.id == self.aggregate.column);
-        let same = |column: &model::schema::Column| {
-            let wanted = column.data_type.arrow(rows.precision);
-            self.arrays.first().is_none_or(|array| *array.data_type() == wanted)
+        let has_same_type = |column: &model::schema::Column| {
+            let arrow_type = column.data_type.arrow(rows.precision);
+            self.arrays.first().is_none_or(|array| *array.data_type() == arrow_type)
         };
-        column.map_or(self.aggregate.column == ColumnId::KEY, same)
+        column.map_or(self.aggregate.column == ColumnId::KEY, has_same_type)
     }
 
     /// Returns the key of a table's cached row, if it has one.
@@ -126,8 +126,8 @@ impl CachedColumn {
         self.arrays.push(Arc::clone(cells));
         let held: usize = self.arrays.iter().map(|array| array.len()).sum();
         if self.arrays.len() > ARRAYS_MAX || held > 2 * self.locations.len() + EXCESS_CELLS_MAX {
-            let all: Vec<u32> = (0..self.locations.len() as u32).collect();
-            self.arrays = vec![self.cells(&all, i64::MIN)];
+            let all_sids: Vec<u32> = (0..self.locations.len() as u32).collect();
+            self.arrays = vec![self.cells(&all_sids, i64::MIN)];
             for (at, place) in self.locations.iter_mut().enumerate().filter(|(_, place)| place.0 != NO_CELL) {
                 *place = (0, at as u32);
             }
@@ -157,14 +157,14 @@ impl CachedColumn {
         let mut arrays: Vec<&dyn Array> = self.arrays.iter().map(|array| &**array).collect();
         arrays.push(&*null);
         let nowhere = (self.arrays.len(), 0);
-        let of = |sid: &u32| match self.key(*sid) {
+        let locate = |sid: &u32| match self.key(*sid) {
             Some(key) if key >= min => {
                 let (array, row) = self.locations[*sid as usize];
                 (array as usize, row as usize)
             }
             _ => nowhere,
         };
-        interleave(&arrays, &sids.iter().map(of).collect::<Vec<_>>()).expect("arrays of one column have one type")
+        interleave(&arrays, &sids.iter().map(locate).collect::<Vec<_>>()).expect("arrays of one column have one type")
     }
 }
 
@@ -172,7 +172,7 @@ impl CachedColumn {
 /// CACHEMODEL covers.
 fn is_cacheable(request: &AggregateRequest) -> bool {
     let rows = &request.rows;
-    let known = |one: &Aggregate| match (one.function, rows.cachemodel) {
+    let is_covered = |aggregate: &Aggregate| match (aggregate.function, rows.cachemodel) {
         (Function::LastRow, model) => matches!(model, CacheModel::LastRow | CacheModel::Both),
         (Function::Last, model) => matches!(model, CacheModel::LastValue | CacheModel::Both),
         _ => false,
@@ -183,7 +183,7 @@ fn is_cacheable(request: &AggregateRequest) -> bool {
         && rows.overlay.is_empty()
         && rows.relation.second_key().is_none()
         && !request.aggregates.is_empty()
-        && request.aggregates.iter().all(known)
+        && request.aggregates.iter().all(is_covered)
 }
 
 impl Vnode {
@@ -199,18 +199,19 @@ impl Vnode {
             self.last_cache.remove(view.suid);
         }
         // For a few tables, reading their rows is faster than updating the cache for all tables.
-        let few = prepared.series.few().is_some() && !cfg!(test);
-        if few || !is_cacheable(request) {
+        let has_few_series = prepared.series.few().is_some() && !cfg!(test);
+        if has_few_series || !is_cacheable(request) {
             return Ok(None);
         }
+
         let slot = self.last_cache.entry(view.suid);
         let mut slot = slot.lock();
-        let mut kept = match slot.take() {
-            Some(mut kept) if kept.deletes == view.deletes && kept.covers(request) => {
-                if kept.clock < view.clock {
-                    kept.catch_up(view, request)?;
+        let mut entry = match slot.take() {
+            Some(mut entry) if entry.deletes == view.deletes && entry.covers(request) => {
+                if entry.clock < view.clock {
+                    entry.catch_up(view, request)?;
                 }
-                kept
+                entry
             }
             outdated => {
                 let live = self.inner.read().state.relations();
@@ -218,9 +219,11 @@ impl Vnode {
                 CacheEntry::build(view, request, outdated, CacheReservation::new(self.env.headers()))?
             }
         };
-        let answer = kept.build_result(prepared, request);
-        let bytes = kept.columns.iter().map(CachedColumn::bytes).sum();
-        *slot = kept.memory.resize(bytes).then_some(kept);
+
+        // The result is built even if the entry is then too large to keep.
+        let answer = entry.build_result(prepared, request);
+        let bytes = entry.columns.iter().map(CachedColumn::bytes).sum();
+        *slot = entry.memory.resize(bytes).then_some(entry);
         answer.transpose()
     }
 }
@@ -228,8 +231,8 @@ impl Vnode {
 impl CacheEntry {
     /// Returns whether all requested aggregates are cached, and every cached column still exists with the same type.
     fn covers(&self, request: &AggregateRequest) -> bool {
-        let has = |one: &Aggregate| self.columns.iter().any(|column| column.aggregate == *one);
-        self.columns.iter().all(|column| column.is_current(&request.rows)) && request.aggregates.iter().all(has)
+        let is_cached = |aggregate: &Aggregate| self.columns.iter().any(|column| column.aggregate == *aggregate);
+        self.columns.iter().all(|column| column.is_current(&request.rows)) && request.aggregates.iter().all(is_cached)
     }
 
     /// Builds a relation's cache entry by reading all its tables. It covers the aggregates of `request`, and those of
@@ -240,17 +243,18 @@ impl CacheEntry {
         outdated: Option<Self>,
         memory: CacheReservation,
     ) -> Result<Self, Halt> {
-        let before = outdated.into_iter().flat_map(|kept| kept.columns);
-        let before = before.filter(|column| column.is_current(&request.rows)).map(|column| column.aggregate);
+        let earlier_aggregates = outdated.into_iter().flat_map(|entry| entry.columns);
+        let earlier_aggregates =
+            earlier_aggregates.filter(|column| column.is_current(&request.rows)).map(|column| column.aggregate);
         let mut columns = vec![CachedColumn::new(NEWEST)];
-        for one in before.chain(request.aggregates.iter().copied()) {
-            if columns.iter().all(|column| column.aggregate != one) {
-                columns.push(CachedColumn::new(one));
+        for aggregate in earlier_aggregates.chain(request.aggregates.iter().copied()) {
+            if columns.iter().all(|column| column.aggregate != aggregate) {
+                columns.push(CachedColumn::new(aggregate));
             }
         }
-        let mut kept = Self { clock: view.clock, horizon: view.horizon, deletes: view.deletes, columns, memory };
-        kept.read(view, request, view.all_series(), TimeRange::ALL)?;
-        Ok(kept)
+        let mut entry = Self { clock: view.clock, horizon: view.horizon, deletes: view.deletes, columns, memory };
+        entry.read(view, request, view.all_series(), TimeRange::ALL)?;
+        Ok(entry)
     }
 
     /// Reads the newest rows of `series` within `range` into the cache.
@@ -281,6 +285,7 @@ impl CacheEntry {
     /// Brings the cache up to date with the snapshot `view`, by reading the tables written since the last refresh. The
     /// caller must rebuild the entry instead if rows were deleted since then.
     fn catch_up(&mut self, view: &View, request: &AggregateRequest) -> Result<(), Halt> {
+        // Rows above the horizon are new. They may be in the memtable, or may have been flushed since.
         let mut changed = ChangedTables::default();
         for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > self.horizon) {
             for row in (0..chunk.rows()).filter(|row| chunk.versions.get(*row) > self.horizon) {
@@ -294,28 +299,35 @@ impl CacheEntry {
                 if header.version_max <= self.horizon {
                     return;
                 }
-                let first = if header.is_single_series() { header.key_min } else { i64::MIN };
+                // The header of a shared block does not tell where each table starts, so its tables are read again.
+                let oldest_key = if header.is_single_series() { header.key_min } else { i64::MIN };
                 for series in &header.directory {
-                    changed.record(series.sid.0, self.columns[0].key(series.sid.0), first);
+                    changed.record(series.sid.0, self.columns[0].key(series.sid.0), oldest_key);
                 }
             })?;
         }
-        let mut whole = Vec::new();
-        let mut behind = Vec::new();
-        let mut from = i64::MAX;
-        for (sid, append) in changed.tables {
-            match append {
+
+        // A table that was only appended to is read after its newest cached row. Any other loses its cached values and
+        // is read in full.
+        let mut reread_sids = Vec::new();
+        let mut appended_sids = Vec::new();
+        let mut appended_from = i64::MAX;
+        for (sid, newest_cached) in changed.tables {
+            match newest_cached {
                 Some(newest) => {
-                    behind.push(sid);
-                    from = from.min(newest.saturating_add(1));
+                    appended_sids.push(sid);
+                    appended_from = appended_from.min(newest.saturating_add(1));
                 }
                 None => {
                     self.columns.iter_mut().for_each(|column| column.remove(sid));
-                    whole.push(sid);
+                    reread_sids.push(sid);
                 }
             }
         }
-        for (sids, range) in [(whole, TimeRange::ALL), (behind, TimeRange { min: from, max: i64::MAX })] {
+
+        for (sids, range) in
+            [(reread_sids, TimeRange::ALL), (appended_sids, TimeRange { min: appended_from, max: i64::MAX })]
+        {
             if !sids.is_empty() {
                 self.read(view, request, SeriesFilter::Set(sids.into()), range)?;
             }
@@ -334,10 +346,12 @@ impl CacheEntry {
         if sids.iter().any(|sid| newest.key(*sid) > Some(max)) {
             return None;
         }
+
         let schema = request.schema();
         if sids.is_empty() {
             return Some(Ok(RecordBatch::new_empty(schema)));
         }
+
         let relation = &request.rows.relation;
         let tables = prepared.tables();
         let mut columns = Vec::with_capacity(schema.fields().len());
@@ -348,9 +362,11 @@ impl CacheEntry {
                 SeriesKey::Column(_) => return None,
             });
         }
+
+        // Each aggregate has two state columns: the key of the chosen row, and its value.
         let mut rows = sids.len();
-        for one in &request.aggregates {
-            let column = self.columns.iter().find(|column| column.aggregate == *one)?;
+        for aggregate in &request.aggregates {
+            let column = self.columns.iter().find(|column| column.aggregate == *aggregate)?;
             let mut sids = &sids[..];
             let newest;
             if request.series.is_empty() {
@@ -360,9 +376,9 @@ impl CacheEntry {
             }
             let key = |sid: &u32| column.key(*sid).filter(|key| *key >= min);
             columns.push(Ok(Arc::new(sids.iter().map(key).collect::<Int64Array>())));
-            let wanted = schema.field(columns.len()).data_type();
+            let arrow_type = schema.field(columns.len()).data_type();
             // The column may have been altered to a wider type since it was cached.
-            columns.push(Ok(as_type(&column.cells(sids, min), wanted)));
+            columns.push(Ok(as_type(&column.cells(sids, min), arrow_type)));
         }
         Some(columns.into_iter().collect::<Result<_, _>>().map(|columns| batch(&schema, columns, rows)))
     }

@@ -276,15 +276,21 @@ impl SeriesMerge {
                 picks.paused = true;
                 break;
             }
+
             if !self.ties.is_empty() {
                 self.take_tied_rows(rows - picks.rows, &mut versions, &mut picks)?;
                 continue;
             }
+
+            // The head of an input that is not loaded is only a lower bound, so load it and look again.
             let Some(Reverse((place, at))) = self.heads.peek().copied() else { break };
             if self.cursors[at].segment.is_none() {
                 self.load_until(place)?;
                 continue;
             }
+
+            // If the smallest row has other versions, they are merged. Otherwise its input supplies rows up to the next
+            // input's first row.
             self.heads.pop();
             self.load_until(place)?;
             let next = self.heads.peek().map(|Reverse((place, _))| *place);

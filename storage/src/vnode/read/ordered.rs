@@ -61,15 +61,15 @@ pub(super) fn read_best_rows(
     let is_text = search.data_type().is_text();
     let limit = search.count_rows() / ROWS_PER_COMMON_KEY / 2;
     let limit = if is_text { limit.max(ROWS_PER_COMMON_KEY) } else { limit };
-    let mut wanted = ranking.rows + ranking.rows / 4 + 1;
-    if wanted > limit || !is_text && !search.has_scattered_run()? {
+    let mut row_target = ranking.rows + ranking.rows / 4 + 1;
+    if row_target > limit || !is_text && !search.has_scattered_run()? {
         return Ok(None);
     }
     let Some(probes) = search.open_probes()? else { return Ok(None) };
 
     // Entries may be stale, and rows may fail the conditions. So the attempts go on until enough rows remain.
-    while wanted <= limit && probes.iter().any(|probe| probe.list_entries().len() > wanted) {
-        let best: Vec<_> = probes.iter().map(|probe| probe.keep_best(wanted, ranking.descending)).collect();
+    while row_target <= limit && probes.iter().any(|probe| probe.list_entries().len() > row_target) {
+        let best: Vec<_> = probes.iter().map(|probe| probe.keep_best(row_target, ranking.descending)).collect();
         let Some(ranges) = search.propose_rows(&best, limit) else { break };
         let input = ScanInput { ranges: Some(ranges.into()), ..input.clone() };
         let batches = RowsScan::new(input, request.clone(), None, &[])
@@ -78,7 +78,7 @@ pub(super) fn read_best_rows(
         if batches.iter().map(RecordBatch::num_rows).sum::<usize>() >= ranking.rows {
             return Ok(Some(batches));
         }
-        wanted *= ATTEMPT_GROWTH;
+        row_target *= ATTEMPT_GROWTH;
     }
     Ok(None)
 }

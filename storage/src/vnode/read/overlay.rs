@@ -44,10 +44,10 @@ pub(crate) fn names(overlay: &Overlay, suid: model::Suid) -> Vec<&str> {
             Change::Rows(rows) if rows.suid == suid => {
                 names.extend(rows.tables.iter().map(|table| table.name.as_str()))
             }
-            Change::DeleteRange { suid: of, tables: Tables::Named(list), .. } if *of == suid => {
+            Change::DeleteRange { suid: target, tables: Tables::Named(list), .. } if *target == suid => {
                 names.extend(list.iter().map(String::as_str));
             }
-            Change::DeleteKeys { suid: of, names: list, .. } if *of == suid => {
+            Change::DeleteKeys { suid: target, names: list, .. } if *target == suid => {
                 names.extend(list.iter().map(String::as_str));
             }
             _ => {}
@@ -94,7 +94,7 @@ impl<'a> Builder<'a> {
         let suid = self.view.suid;
         match change {
             Change::Rows(rows) if rows.suid == suid => self.add_rows(rows, version),
-            Change::DeleteRange { suid: of, tables, range, .. } if *of == suid => {
+            Change::DeleteRange { suid: target, tables, range, .. } if *target == suid => {
                 let sids: Option<Vec<u32>> = match tables {
                     Tables::All => None,
                     Tables::Named(names) => {
@@ -103,7 +103,7 @@ impl<'a> Builder<'a> {
                 };
                 self.out.tombstones.delete_range(sids.as_deref(), *range, version, version);
             }
-            Change::DeleteKeys { suid: of, ordinals, names, keys, second_keys } if *of == suid => {
+            Change::DeleteKeys { suid: target, ordinals, names, keys, second_keys } if *target == suid => {
                 let delete_row = |(row, key): (usize, &i64)| {
                     let name = names.get(ordinals.get(row).map_or(0, |ordinal| *ordinal as usize))?;
                     let second_key = second_keys.get(row).cloned().unwrap_or_default();

@@ -52,13 +52,14 @@ impl Vnode {
             ScanRequest::Rows(rows) | ScanRequest::AnyOf(rows, _)
                 if rows.limit.is_none()
                     && rows.order != Order::TimeDescending
-                    && !rows.filters.iter().any(|own| matches!(own.test, ValueTest::Extreme { .. })) =>
+                    && !rows.filters.iter().any(|filter| matches!(filter.test, ValueTest::Extreme { .. })) =>
             {
                 (rows, None)
             }
             ScanRequest::Aggregate(aggregate) if decodes_many_rows(aggregate) => (&aggregate.rows, Some(aggregate)),
             _ => return None,
         };
+
         // The other vgroups of a super table are read at the same time, and need cores too.
         let hashes = self.options.hashes();
         let has_spare_cores = cores as f64 * f64::from(hashes.last - hashes.first) / f64::from(u32::MAX) >= 1.5;
@@ -66,16 +67,20 @@ impl Vnode {
         if !is_divisible || !rows.overlay.is_empty() || self.check_running().is_err() {
             return None;
         }
+
         let mut input = self.prepare_indexed_scan(rows, point).ok()?;
         let vnode = self.weak_self.upgrade()?;
         // Parts would fetch the same pages.
         if input.view.runs.cold_keys.overlaps(rows.range) {
             return None;
         }
+
+        // The size is checked twice, because the cache of windows may leave too few rows to divide.
         estimate_series_rows(&input, rows.range)?;
         let refresh =
             aggregate.map(|request| Refresh::plan(&self.windows, &mut input, request)).transpose().ok()?.flatten();
         let series_rows = estimate_series_rows(&input, rows.range)?;
+
         Some(ScanParts {
             cached: refresh.as_ref().map(|refresh| refresh.read_cached(&input)),
             refresh,
@@ -94,8 +99,9 @@ impl Vnode {
 
 /// Estimates the number of rows to read from each series. Returns `None` if all together are too few to divide.
 fn estimate_series_rows(input: &ScanInput, range: TimeRange) -> Option<u64> {
-    let ranges = input.ranges.as_deref().unwrap_or(&[TimeRange::ALL]).iter().filter(|own| own.overlaps(range));
-    let rows: u64 = ranges.map(|own| input.view.estimate_stored_rows(own.intersect(range))).sum();
+    let ranges =
+        input.ranges.as_deref().unwrap_or(&[TimeRange::ALL]).iter().filter(|candidate| candidate.overlaps(range));
+    let rows: u64 = ranges.map(|overlapping| input.view.estimate_stored_rows(overlapping.intersect(range))).sum();
     rows.checked_div(input.view.list.len() as u64)
         .filter(|rows| rows * input.count_series(&input.series) as u64 >= DIVIDED_ROWS_MIN)
 }
@@ -127,6 +133,8 @@ impl ScanParts {
         if let Some(cached) = self.cached.take() {
             return Ok(Some(cached));
         }
+
+        // When the current series have been read, take as many further ones as make up a part.
         if self.unread.is_empty() {
             let sids: Arc<[u32]> = self.later_series.by_ref().take((rows / self.series_rows as usize).max(1)).collect();
             if sids.is_empty() {
@@ -138,18 +146,23 @@ impl ScanParts {
             }
             (self.input.series, self.unread) = (SeriesFilter::Set(sids), self.rows.range);
         }
+
+        // A single large series is divided by key ranges. Other series are read in one part.
         let unread = self.unread;
         let is_large = self.series_rows >= DIVIDED_ROWS_MIN && self.input.series.single().is_some();
         let range = if is_large { TimeRange { max: self.find_part_end(rows), ..unread } } else { unread };
         self.unread = range.max.checked_add(1).map_or(TimeRange::NONE, |min| TimeRange { min, ..unread });
+
         let mut input = self.input.clone();
         let rows = RowsRequest { range, ..self.rows.clone() };
         input.view.restrict_to(range);
+
         // Releasing the runs that were read takes time for each remaining run, so it happens at doubling intervals.
         self.started_parts += 1;
         if self.started_parts.is_power_of_two() && self.later_series.len() == 0 {
             self.input.view.restrict_to(self.unread);
         }
+
         let batches: Batches = match self.aggregate.clone() {
             _ if let Some(refresh) = &self.refresh => refresh.split().scan(input, rows)?,
             Some(aggregate) => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),

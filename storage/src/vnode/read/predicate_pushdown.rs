@@ -75,11 +75,11 @@ impl Conditions {
             })
         };
         // A limit counts the rows before the inexact filters.
-        let is_usable = |own: &&ColumnFilter| {
+        let is_usable = |filter: &&ColumnFilter| {
             request.limit.is_none()
                 && request
                     .relation
-                    .column_by_id(own.column)
+                    .column_by_id(filter.column)
                     .is_some_and(|column| filter::is_filtered_by_row(column.data_type))
         };
         let all = request.conditions.iter().chain(request.filters.iter().filter(is_usable));
@@ -94,8 +94,9 @@ impl Conditions {
 
     /// Returns those of `conditions` that test one of `columns`. The caller tests them again.
     pub(crate) fn for_columns(conditions: &[ColumnFilter], columns: &[ScanColumn]) -> Self {
-        let place =
-            |filter: &ColumnFilter| Some((columns.iter().position(|own| own.id == filter.column)?, filter.clone()));
+        let place = |filter: &ColumnFilter| {
+            Some((columns.iter().position(|column| column.id == filter.column)?, filter.clone()))
+        };
         Self { list: conditions.iter().filter_map(place).collect(), ..Self::default() }
     }
 
@@ -126,11 +127,11 @@ impl Conditions {
     }
 
     /// Evaluates the conditions on a batch of `rows` rows, and returns a bitmap of those that satisfy all. `cells(i)`
-    /// must return the batch's values of `wanted.columns[i]`.
-    pub(crate) fn mask(&self, wanted: &ScanSpec, rows: usize, cells: impl Fn(usize) -> ArrayRef) -> BooleanBuffer {
+    /// must return the batch's values of `spec.columns[i]`.
+    pub(crate) fn mask(&self, spec: &ScanSpec, rows: usize, cells: impl Fn(usize) -> ArrayRef) -> BooleanBuffer {
         let mut mask = BooleanBuffer::new_set(rows);
         for (at, filter) in &self.list {
-            mask = &mask & &filter::mask(filter, &cells(*at), wanted.columns[*at].data_type);
+            mask = &mask & &filter::mask(filter, &cells(*at), spec.columns[*at].data_type);
         }
         mask
     }
@@ -149,17 +150,17 @@ impl FilteringSource {
     pub(crate) fn new(
         run: Arc<Run>,
         blocks: Vec<(Arc<Block>, Overlap)>,
-        wanted: &Arc<ScanSpec>,
+        spec: &Arc<ScanSpec>,
         conditions: &Arc<Conditions>,
     ) -> Self {
-        Self { run, blocks: blocks.into_iter(), collector: MatchCollector::new(wanted, conditions) }
+        Self { run, blocks: blocks.into_iter(), collector: MatchCollector::new(spec, conditions) }
     }
 }
 
 impl Source for FilteringSource {
     fn bound(&self) -> Option<(u32, i64)> {
         let (sid, key) = self.blocks.as_slice().first()?.0.first();
-        Some((sid, key.max(self.collector.wanted.range.min)))
+        Some((sid, key.max(self.collector.spec.range.min)))
     }
 
     /// Returns the next batch of rows. The matches of filtered blocks share a batch. Any other block is
@@ -176,7 +177,7 @@ impl Source for FilteringSource {
                 }
             } else if self.collector.keys.is_empty() {
                 self.blocks.next();
-                if let Some(segment) = self.run.read(&block, &self.collector.wanted)? {
+                if let Some(segment) = self.run.read(&block, &self.collector.spec)? {
                     return Ok(Some(segment));
                 }
             } else {
@@ -187,26 +188,26 @@ impl Source for FilteringSource {
     }
 }
 
-/// Reads the rows of a block that are in the series and time range of `wanted`, or returns `None` if there are none.
+/// Reads the rows of a block that are in the series and time range of `spec`, or returns `None` if there are none.
 /// The rows that are known to have no other version are also filtered by `conditions`.
 pub(crate) fn read_block(
     run: &Run,
     block: &Block,
     overlap: &Overlap,
-    wanted: &Arc<ScanSpec>,
+    spec: &Arc<ScanSpec>,
     conditions: &Arc<Conditions>,
 ) -> Result<Option<Arc<Segment>>, Halt> {
     if overlap.list_updates().is_none() {
-        return run.read(block, wanted);
+        return run.read(block, spec);
     }
-    let mut collector = MatchCollector::new(wanted, conditions);
+    let mut collector = MatchCollector::new(spec, conditions);
     collector.add_block(run, block, overlap, std::iter::empty())?;
     Ok(collector.finish())
 }
 
 /// Accumulates the rows that satisfy a scan's conditions or have newer versions, from blocks with a known overlap.
 struct MatchCollector {
-    wanted: Arc<ScanSpec>,
+    spec: Arc<ScanSpec>,
     conditions: Arc<Conditions>,
     ahead: ReadaheadBuffer,
     /// The decoded columns of the current block, in buffers that the next block reuses.
@@ -222,17 +223,17 @@ struct MatchCollector {
 }
 
 impl MatchCollector {
-    fn new(wanted: &Arc<ScanSpec>, conditions: &Arc<Conditions>) -> Self {
+    fn new(spec: &Arc<ScanSpec>, conditions: &Arc<Conditions>) -> Self {
         Self {
-            wanted: Arc::clone(wanted),
+            spec: Arc::clone(spec),
             conditions: Arc::clone(conditions),
             ahead: ReadaheadBuffer::default(),
-            cells: wanted.columns.iter().map(|_| CellBuffer::default()).collect(),
+            cells: spec.columns.iter().map(|_| CellBuffer::default()).collect(),
             sids: Vec::new(),
             keys: Vec::new(),
             version: u64::MAX,
             has_updates: false,
-            columns: wanted.columns.iter().map(|want| SelectionBuilder::new(want.arrow.clone())).collect(),
+            columns: spec.columns.iter().map(|scan_column| SelectionBuilder::new(scan_column.arrow.clone())).collect(),
         }
     }
 
@@ -253,30 +254,30 @@ impl MatchCollector {
 
         self.ahead.prefetch(run, block, next)?;
         let mut reading = BlockReader { run, block, ahead: &self.ahead, chunks: ChunkCache::default() };
-        let wanted = &self.wanted;
-        let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
-        let keys = if whole && overlap.is_disjoint() { None } else { Some(reading.keys(wanted.range)?) };
-        let ranges = wanted_ranges(header, keys.as_ref(), wanted);
+        let spec = &self.spec;
+        let whole = spec.range.min <= header.key_min && header.key_max <= spec.range.max;
+        let keys = if whole && overlap.is_disjoint() { None } else { Some(reading.keys(spec.range)?) };
+        let ranges = wanted_ranges(header, keys.as_ref(), spec);
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(()) };
         let span = first.start..last.end;
 
         // Only the rows that have one version can be judged here.
         let updated = keys.as_ref().filter(|_| !updates.is_empty());
         let mut updated =
-            updated.map(|keys| mask_places(updates, wanted_series(header, Some(keys), wanted), keys, &span));
+            updated.map(|keys| mask_places(updates, wanted_series(header, Some(keys), spec), keys, &span));
         let settled = updated.iter().fold(ranges_to_mask(&ranges, &span), |mask, updated| &mask & &!updated);
-        let mut decoded = vec![false; wanted.columns.len()];
+        let mut decoded = vec![false; spec.columns.len()];
         let mut decoder = ColumnDecoder {
             reading: &mut reading,
-            columns: &wanted.columns,
+            columns: &spec.columns,
             cells: &mut self.cells,
             decoded: &mut decoded,
             span: span.clone(),
         };
         let mut mask = decoder.select_rows(&self.conditions, settled)?;
-        if let Some(keys) = keys.as_ref().filter(|_| !overlap.is_disjoint() && wanted.may_hide_in_block(run, block)) {
+        if let Some(keys) = keys.as_ref().filter(|_| !overlap.is_disjoint() && spec.may_hide_in_block(run, block)) {
             let needed = updated.iter().fold(mask.clone(), |mask, updated| &mask | updated);
-            let live = decoder.reading.select_live_rows(wanted, keys, &needed, &span)?;
+            let live = decoder.reading.select_live_rows(spec, keys, &needed, &span)?;
             mask = &mask & &live;
             updated = updated.map(|updated| &updated & &live);
         }
@@ -301,7 +302,7 @@ impl MatchCollector {
             None if self.conditions.ignores_keys && header.is_single_series() && !is_interleaved => {
                 Keys::Even { first: header.key_min, step: i64::from(!block.has_second_key()), rows: header.rows }
             }
-            None => reading.keys(wanted.range)?,
+            None => reading.keys(spec.range)?,
         };
         drop(reading);
         self.append_row_keys(header, &parts, &keys);
@@ -455,7 +456,7 @@ impl BlockReader<'_> {
     /// Returns those of the `candidates` among the rows `span` that no tombstone hides.
     fn select_live_rows(
         &mut self,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         keys: &Keys,
         candidates: &BooleanBuffer,
         span: &Range<usize>,
@@ -471,7 +472,7 @@ impl BlockReader<'_> {
 
         let describe_row = |at: usize| StoredRow::new(at, (sids[at], keys.at(span.start + at)), versions[at]);
         let mut rows = candidates.set_indices().map(describe_row).collect();
-        wanted.remove_hidden_rows(&mut rows, &SecondKeys::Absent, run.header.deletes_applied)?;
+        spec.remove_hidden_rows(&mut rows, &SecondKeys::Absent, run.header.deletes_applied)?;
 
         let mut live = BooleanBufferBuilder::new(span.len());
         live.append_n(span.len(), false);
@@ -486,9 +487,11 @@ impl BlockReader<'_> {
     }
 
     /// Decodes only the selected rows of a column. Returns `None` unless it has text and only some rows are selected.
-    fn select_texts(&mut self, want: &ScanColumn, part: &RowSelection) -> Result<Option<ArrayRef>, Halt> {
-        let Some(selected) = part.selected.as_ref().filter(|_| want.data_type.is_text()) else { return Ok(None) };
-        let Some(texts) = self.read_texts(want.id, part.rows.clone())? else { return Ok(None) };
+    fn select_texts(&mut self, scan_column: &ScanColumn, part: &RowSelection) -> Result<Option<ArrayRef>, Halt> {
+        let Some(selected) = part.selected.as_ref().filter(|_| scan_column.data_type.is_text()) else {
+            return Ok(None);
+        };
+        let Some(texts) = self.read_texts(scan_column.id, part.rows.clone())? else { return Ok(None) };
         let array = texts.select(selected.iter().map(|row| *row as usize - part.rows.start));
         array.map(Some).map_err(|corrupt| self.run.corrupt(self.block.id, &corrupt))
     }
@@ -502,15 +505,15 @@ impl BlockReader<'_> {
     }
 
     /// Decodes `rows` of a column into `cells`.
-    fn cells(&mut self, want: &ScanColumn, rows: Range<usize>, cells: &mut CellBuffer) -> Result<(), Halt> {
+    fn cells(&mut self, scan_column: &ScanColumn, rows: Range<usize>, cells: &mut CellBuffer) -> Result<(), Halt> {
         let run = self.run;
         let block = self.block;
-        let Some(column) = block.header.column(want.id) else {
+        let Some(column) = block.header.column(scan_column.id) else {
             // A disjoint block has no older rows beneath it, so an absent cell is NULL.
             cells.clear();
             return Ok(());
         };
-        let read = cells.read(&block.header, column, want, self.chunk(column.chunk())?, rows);
+        let read = cells.read(&block.header, column, scan_column, self.chunk(column.chunk())?, rows);
         read.map_err(|corrupt| run.corrupt(block.id, &corrupt))
     }
 }

@@ -23,7 +23,8 @@ impl ScanInput {
         if request.relation.is_time_series() {
             return;
         }
-        self.view.conditions = request.conditions.iter().filter(|own| !own.accepts_null()).cloned().collect();
+        self.view.conditions =
+            request.conditions.iter().filter(|condition| !condition.accepts_null()).cloned().collect();
         self.skip_excluded(&request.relation, &request.conditions, true);
         if request.limit.is_none() {
             self.skip_excluded(&request.relation, &request.filters, false);

@@ -44,37 +44,40 @@ impl ReadaheadBuffer {
         if self.disabled || run.cold().is_some() || !is_small(block) || self.find(run, block).is_some() {
             return Ok(());
         }
-        let mut wanted = vec![block.id];
+
+        let mut block_ids = vec![block.id];
         for block in next.take(BLOCKS_MAX - 1) {
-            if !is_small(block) || wanted.last().is_some_and(|last| block.id <= *last) {
+            if !is_small(block) || block_ids.last().is_some_and(|last| block.id <= *last) {
                 break;
             }
-            wanted.push(block.id);
+            block_ids.push(block.id);
         }
-        if wanted.len() < BLOCKS_MIN {
+        if block_ids.len() < BLOCKS_MIN {
             return Ok(());
         }
+
         self.run = (run.bucket, run.number);
         self.blocks.clear();
         self.bytes.clear();
-        let mut others = 0;
-        let mut left = &wanted[..];
+        let mut skipped_chunks = 0;
+        let mut remaining = &block_ids[..];
         run.visit_chunks(block.id, &mut |id, chunk| {
-            while left.first().is_some_and(|first| *first < id) {
+            while remaining.first().is_some_and(|first| *first < id) {
                 // The chunk is missing. The later lookup reports the error.
-                left = &left[1..];
+                remaining = &remaining[1..];
             }
-            if left.first() == Some(&id) {
-                left = &left[1..];
+            if remaining.first() == Some(&id) {
+                remaining = &remaining[1..];
                 let start = self.bytes.len();
                 self.bytes.extend_from_slice(chunk);
                 self.blocks.push((id, start..self.bytes.len()));
             } else {
-                others += 1;
+                skipped_chunks += 1;
             }
-            !left.is_empty() && self.bytes.len() < BYTES_MAX && others <= SKIPPED_CHUNKS_MAX
+            !remaining.is_empty() && self.bytes.len() < BYTES_MAX && skipped_chunks <= SKIPPED_CHUNKS_MAX
         })?;
-        self.disabled = others > SKIPPED_CHUNKS_MAX;
+
+        self.disabled = skipped_chunks > SKIPPED_CHUNKS_MAX;
         Ok(())
     }
 

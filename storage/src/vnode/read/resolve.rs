@@ -164,7 +164,7 @@ impl Vnode {
             return Ok(torn);
         }
         view.for_each_batch(lacking, view.all_series(), range, |picks, columns| {
-            let cells = columns.iter().enumerate().map(|(at, want)| picks.column(at, want).values);
+            let cells = columns.iter().enumerate().map(|(at, scan_column)| picks.column(at, scan_column).values);
             let nulls: Vec<_> = cells.filter_map(|cells| cells.logical_nulls()).collect();
             let is_torn = |row: usize| nulls.iter().any(|nulls| nulls.is_null(row));
             torn.extend(picks.keys().into_iter().enumerate().filter(|(row, _)| is_torn(*row)).map(|(_, key)| key));
@@ -232,11 +232,11 @@ impl View {
         range: TimeRange,
         mut see: impl FnMut(&MergedRows, &[ScanColumn]),
     ) -> Result<(), Halt> {
-        let wanted = ScanSpec { columns, series, range, tombstones: self.tombstones.clone() };
-        self.visit_steps(&wanted, |step| {
+        let spec = ScanSpec { columns, series, range, tombstones: self.tombstones.clone() };
+        self.visit_steps(&spec, |step| {
             let mut merge = SeriesMerge::new(self.sources(step)?);
             while let picks @ MergedRows { rows: 1.., .. } = merge.next(BATCH_ROWS_MAX)? {
-                see(&picks, &wanted.columns);
+                see(&picks, &spec.columns);
             }
             Ok(())
         })
@@ -244,18 +244,18 @@ impl View {
 
     fn visit_steps(
         &self,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         mut visit: impl FnMut(&Arc<ScanSpec>) -> Result<(), Halt>,
     ) -> Result<(), Halt> {
         let prepared = ScanInput {
             view: self.clone(),
             overlay: OverlayData::default(),
-            series: wanted.series.clone(),
+            series: spec.series.clone(),
             ranges: None,
         };
-        let mut steps = ScanSteps::new(wanted.series.clone(), wanted.range, Order::Any);
+        let mut steps = ScanSteps::new(spec.series.clone(), spec.range, Order::Any);
         Arc::<crate::vnode::ColdAccess>::default().run(|| {
-            while let Some(step) = steps.next(&prepared, wanted)? {
+            while let Some(step) = steps.next(&prepared, spec)? {
                 visit(&step)?;
             }
             Ok(())
@@ -270,38 +270,38 @@ impl View {
         let mut sids: Vec<u32> = places.iter().map(|(sid, _)| *sid).collect();
         sids.dedup();
         let range = TimeRange::covering(places.iter().map(|(_, key)| *key));
-        let wanted = ScanSpec {
+        let spec = ScanSpec {
             columns: Vec::new(),
             series: SeriesFilter::Set(sids.into()),
             range,
             tombstones: self.tombstones.clone(),
         };
         // A row exists if any version of it is newer than its deletes.
-        for chunk in self.chunks.iter().filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
+        for chunk in self.chunks.iter().filter(|chunk| spec.overlaps(chunk.sid_range, chunk.key_range)) {
             let sids = chunk.sid_range;
             let keys = chunk.key_range;
             let inside = index_range(places, (sids.0, keys.min), (sids.1, keys.max));
-            for row in wanted.select_live_rows(chunk, places[inside].iter().flat_map(|place| chunk.rows_at(*place)))? {
+            for row in spec.select_live_rows(chunk, places[inside].iter().flat_map(|place| chunk.rows_at(*place)))? {
                 found[places.partition_point(|place| *place < row.place())] = true;
             }
         }
-        self.visit_steps(&wanted, |step| self.find_in_runs(places, step, &mut found))?;
+        self.visit_steps(&spec, |step| self.find_in_runs(places, step, &mut found))?;
         Ok(found)
     }
 
     /// Sets `found[i]` if a run file holds the row `places[i]` and that row is not deleted.
-    fn find_in_runs(&self, places: &[RowKey], wanted: &ScanSpec, found: &mut [bool]) -> Result<(), Halt> {
-        for (run, blocks) in self.blocks(wanted)? {
+    fn find_in_runs(&self, places: &[RowKey], spec: &ScanSpec, found: &mut [bool]) -> Result<(), Halt> {
+        for (run, blocks) in self.blocks(spec)? {
             for block in blocks {
                 let inside = index_range(places, block.first(), block.last());
                 if found[inside.clone()].iter().all(|found| *found) {
                     continue;
                 }
-                let wanted = ScanSpec {
+                let spec = ScanSpec {
                     range: TimeRange::covering(places[inside.clone()].iter().map(|(_, key)| *key)),
-                    ..wanted.clone()
+                    ..spec.clone()
                 };
-                let Some(segment) = run.read(&block, &wanted)? else { continue };
+                let Some(segment) = run.read(&block, &spec)? else { continue };
                 let mut row = 0;
                 for at in inside {
                     while row < segment.rows() && segment.row_key(row) < places[at] {

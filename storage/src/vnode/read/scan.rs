@@ -84,28 +84,31 @@ impl Vnode {
     pub(crate) fn prepare_scan(&self, request: &RowsRequest, point: &ReadPoint) -> ScanInput {
         let suid = request.relation.suid;
         let changes = overlay::divide_by_shard(request);
+
+        // Resolve the tables of the uncommitted changes and the requested ones together, under the lock of the view.
         let mut names = overlay::names(&changes, suid);
-        let of_overlay = names.len();
+        let overlay_name_count = names.len();
         if let Series::Named(list) = &request.series {
             names.extend(list.iter().map(String::as_str));
         }
-        let (view, named) = self.view_with_tables(suid, &names, point);
+        let (view, named_tables) = self.view_with_tables(suid, &names, point);
         let is_ours = |name: &str| self.options.owns(name);
-        let overlaid = overlay::build(&view, &changes, &named[..of_overlay], &is_ours);
+        let overlay_data = overlay::build(&view, &changes, &named_tables[..overlay_name_count], &is_ours);
+
         let series = match &request.series {
             Series::All => match view.all_series() {
-                SeriesFilter::Set(sids) if !overlaid.tables.is_empty() => {
-                    let more = overlaid.tables.iter().map(|table| table.sid);
-                    SeriesFilter::Set(sids.iter().copied().chain(more).collect())
+                SeriesFilter::Set(sids) if !overlay_data.tables.is_empty() => {
+                    let new_sids = overlay_data.tables.iter().map(|table| table.sid);
+                    SeriesFilter::Set(sids.iter().copied().chain(new_sids).collect())
                 }
-                all => all,
+                filter => filter,
             },
             Series::Sids(sids) => {
                 let places = view.list.locate(sids);
                 let known = places.flat_map(|(part, places)| places.into_iter().map(|at| part.sids()[at as usize]));
                 let known: Vec<u32> = known.collect();
-                let all = known.len() == view.list.len() && overlaid.tables.is_empty();
-                if all { view.all_series() } else { SeriesFilter::Set(known.into()) }
+                let is_every_series = known.len() == view.list.len() && overlay_data.tables.is_empty();
+                if is_every_series { view.all_series() } else { SeriesFilter::Set(known.into()) }
             }
             // The shards of a table that was dropped after the snapshot are only in the view. Conditions choose the
             // same rows.
@@ -120,15 +123,17 @@ impl Vnode {
                 SeriesFilter::Set(view.list.sids())
             }
             Series::Named(list) => {
-                let stored = named[of_overlay..].iter().flatten().filter(|series| series.suid == suid);
-                let held = overlaid.tables.iter().filter(|table| list.iter().any(|name| **name == *table.name));
-                let mut sids: Vec<u32> = stored.map(|id| id.sid).chain(held.map(|series| series.sid)).collect();
+                let stored = named_tables[overlay_name_count..].iter().flatten().filter(|series| series.suid == suid);
+                let uncommitted =
+                    overlay_data.tables.iter().filter(|table| list.iter().any(|name| **name == *table.name));
+                let mut sids: Vec<u32> = stored.map(|id| id.sid).chain(uncommitted.map(|series| series.sid)).collect();
                 sids.sort_unstable();
                 sids.dedup();
                 SeriesFilter::Set(sids.into())
             }
         };
-        let mut input = ScanInput { view, overlay: overlaid, series, ranges: None };
+
+        let mut input = ScanInput { view, overlay: overlay_data, series, ranges: None };
         input.prune(request);
         input
     }
@@ -175,8 +180,12 @@ impl Vnode {
         let view = self.view(request.relation.suid);
         let rows =
             view.estimate_stored_rows(request.range) + view.chunks.iter().map(|chunk| chunk.rows() as u64).sum::<u64>();
-        let one = |number: u64| Arc::new(Int64Array::from(vec![number as i64])) as ArrayRef;
-        batch(&statistics_schema(), vec![one(view.list.len() as u64), one(rows), one(view.runs.bytes)], 1)
+        let to_array = |number: u64| Arc::new(Int64Array::from(vec![number as i64])) as ArrayRef;
+        batch(
+            &statistics_schema(),
+            vec![to_array(view.list.len() as u64), to_array(rows), to_array(view.runs.bytes)],
+            1,
+        )
     }
 }
 
@@ -258,9 +267,9 @@ pub(super) struct RowsScan {
     /// `None` before the first part.
     merge: Option<Merge>,
     output: Vec<Output>,
-    wanted: Arc<ScanSpec>,
+    spec: Arc<ScanSpec>,
     conditions: Arc<Conditions>,
-    /// In a lookup, the keys of the rows to return. Their columns come first in `wanted`.
+    /// In a lookup, the keys of the rows to return. Their columns come first in `spec`.
     keys: Option<KeySet>,
     /// The changes whose rows a consumer group reads.
     taken: Option<Arc<ChangeSet>>,
@@ -327,11 +336,13 @@ impl RowsScan {
             if let Output::Column(id) = output
                 && *id != ColumnId::KEY
                 && let Some(column) = request.relation.columns.iter().find(|column| column.id == *id)
-                && !columns.iter().any(|want| want.id == *id)
+                && !columns.iter().any(|scan_column| scan_column.id == *id)
             {
                 columns.push(ScanColumn::new(*id, column.data_type, request.precision));
             }
         }
+
+        // Conditions add the columns that they test after those of the lookup keys and the output.
         let end_rows = EndRowFilter::take(&mut request, &mut columns);
         let mut conditions = Conditions::new(&request, alternatives, &mut columns);
         conditions.end_rows = end_rows;
@@ -339,11 +350,13 @@ impl RowsScan {
             && (request.order == Order::Any
                 || request.order == Order::SeriesTime && !request.relation.is_time_series())
             && !request.output.contains(&Output::Column(ColumnId::KEY));
+
         let series = prepared.series.clone();
         let tombstones = prepared.tombstones();
-        let wanted = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
+        let spec = Arc::new(ScanSpec { columns, series, range: request.range, tombstones });
         // A limit counts rows before the filters are applied, so filters must not skip blocks.
         let filters = if request.limit.is_some() { Vec::new() } else { request.filters.clone() };
+
         Self {
             steps: ScanSteps::new(prepared.series.clone(), request.range, request.order),
             order: request.order,
@@ -352,7 +365,7 @@ impl RowsScan {
             taken: None,
             schema: request.schema(),
             output: request.output,
-            wanted,
+            spec,
             conditions: Arc::new(conditions),
             keys,
             tables: prepared.tables(),
@@ -368,53 +381,63 @@ impl RowsScan {
 
     /// Returns the next batch. It is empty if many rows were examined and none matched.
     fn next_rows(&mut self) -> Result<Option<RecordBatch>, Halt> {
-        let most = self.left.min(self.step);
-        if most == 0 {
+        let rows_max = self.left.min(self.step);
+        if rows_max == 0 {
             return Ok(None);
         }
+
         if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| self.batches == 0 && self.keys.is_none()) {
-            end_rows.read_headers(&self.prepared, &self.wanted, &self.conditions)?;
+            end_rows.read_headers(&self.prepared, &self.spec, &self.conditions)?;
         }
-        let mut looked = 0;
+
+        // Merge and filter until some rows match, or until it is time to let the caller cancel the scan.
+        let mut examined_rows = 0;
         let picks = loop {
             let mut picks = match &mut self.merge {
-                Some(Merge::Series(merge)) => merge.next(most)?,
-                Some(Merge::Time(merge)) => merge.next(most)?,
+                Some(Merge::Series(merge)) => merge.next(rows_max)?,
+                Some(Merge::Time(merge)) => merge.next(rows_max)?,
                 None => MergedRows::default(),
             };
+
+            // The current step is exhausted, or none has begun, so start the merge of the next one.
             if picks.rows == 0 && !picks.paused {
                 let is_first = self.merge.take().is_none();
-                let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? else { return Ok(None) };
+                let Some(spec) = self.steps.next(&self.prepared, &self.spec)? else { return Ok(None) };
                 self.merge = Some(match (&self.taken, self.order) {
-                    (None, order) => start_merge(&self.prepared, &wanted, &self.filters, &self.conditions, order)?,
+                    (None, order) => start_merge(&self.prepared, &spec, &self.filters, &self.conditions, order)?,
                     // Taken rows are told by their versions, which a source that filters does not decode.
                     (Some(_), Order::Any | Order::SeriesTime) => {
-                        Merge::Series(SeriesMerge::new(self.prepared.view.sources(&wanted)?))
+                        Merge::Series(SeriesMerge::new(self.prepared.view.sources(&spec)?))
                     }
                     (Some(_), order) => {
-                        Merge::Time(start_time_merge(&self.prepared, &wanted, &[], &Arc::default(), order)?)
+                        Merge::Time(start_time_merge(&self.prepared, &spec, &[], &Arc::default(), order)?)
                     }
                 });
                 // Conditions can exclude step after step, and the scan must stay cancellable.
                 picks.paused = !is_first && !self.conditions.is_empty();
             }
-            looked += picks.rows;
+
+            examined_rows += picks.rows;
             self.apply_conditions(&mut picks);
             self.apply_keys(&mut picks);
             if let Some(taken) = &self.taken {
                 picks.retain(&taken.mask(&picks.sids(), &picks.keys(), &picks.versions()));
             }
-            if picks.rows > 0 || picks.paused || looked >= YIELD_AFTER_ROWS {
+            if picks.rows > 0 || picks.paused || examined_rows >= YIELD_AFTER_ROWS {
                 break picks;
             }
         };
+
         self.left -= picks.rows;
         self.batches += 1;
+
         // A cursor may now stay open for hours, so release the runs that were already read. That takes time for each
         // remaining run, so do it at doubling intervals.
         if self.left > 0 && self.batches.is_power_of_two() {
             self.prepared.view.restrict_to(self.steps.pending_range());
         }
+
+        // The width of these rows decides how many fit into the next batch.
         let rows = self.assemble(&picks)?;
         let bytes: usize = rows.columns().iter().map(column_bytes).sum();
         if let Some(width) = bytes.checked_div(picks.rows) {
@@ -428,10 +451,10 @@ impl RowsScan {
         if self.conditions.is_empty() || picks.segments.iter().all(|segment| segment.filtered) {
             return;
         }
-        let cells = |at: usize| picks.column(at, &self.wanted.columns[at]).values;
-        let mut mask = self.conditions.mask(&self.wanted, picks.rows, cells);
+        let cells = |at: usize| picks.column(at, &self.spec.columns[at]).values;
+        let mut mask = self.conditions.mask(&self.spec, picks.rows, cells);
         if let Some(end_rows) = &self.conditions.end_rows {
-            let read = |at: usize| widen_to_i64(&cells(at), self.wanted.columns[at].data_type);
+            let read = |at: usize| widen_to_i64(&cells(at), self.spec.columns[at].data_type);
             let keys: Vec<_> =
                 end_rows.keys.iter().map(|(at, _)| ColumnView::from_array(&read(*at)).encode(picks.rows)).collect();
             mask = end_rows.select(&mask, ColumnView::from_array(&read(end_rows.time.0)), &RowKeys::Each(&keys));
@@ -457,8 +480,8 @@ impl RowsScan {
     fn column(&self, output: Output, picks: &MergedRows, sids: &[u32]) -> Result<ArrayRef, Halt> {
         Ok(match output {
             Output::Column(ColumnId::KEY) => key_array(picks.keys(), &self.relation, self.precision),
-            Output::Column(id) => match self.wanted.columns.iter().position(|want| want.id == id) {
-                Some(at) => picks.column(at, &self.wanted.columns[at]).values,
+            Output::Column(id) => match self.spec.columns.iter().position(|scan_column| scan_column.id == id) {
+                Some(at) => picks.column(at, &self.spec.columns[at]).values,
                 None => panic!("{} has no column {id}", self.relation.name),
             },
             Output::Tag(id) => self.tables.tags(sids, id, &self.relation, self.precision)?,
@@ -483,37 +506,37 @@ impl Iterator for RowsScan {
 
 fn start_merge(
     prepared: &ScanInput,
-    wanted: &Arc<ScanSpec>,
+    spec: &Arc<ScanSpec>,
     filters: &[ColumnFilter],
     conditions: &Arc<Conditions>,
     order: Order,
 ) -> Result<Merge, Halt> {
-    let more = &prepared.overlay.chunks;
-    let by_series = match order {
+    let uncommitted = &prepared.overlay.chunks;
+    let is_by_series = match order {
         Order::Any | Order::SeriesTime => true,
         // For a single series, ordering by series and ordering by time are the same.
-        Order::TimeAscending => wanted.series.single().is_some(),
+        Order::TimeAscending => spec.series.single().is_some(),
         Order::TimeDescending => false,
     };
-    if by_series {
-        let sources = prepared.view.filtering_sources(wanted, filters, conditions, more)?;
+    if is_by_series {
+        let sources = prepared.view.filtering_sources(spec, filters, conditions, uncommitted)?;
         return Ok(Merge::Series(SeriesMerge::new(sources)));
     }
-    start_time_merge(prepared, wanted, filters, conditions, order).map(Merge::Time)
+    start_time_merge(prepared, spec, filters, conditions, order).map(Merge::Time)
 }
 
 fn start_time_merge(
     prepared: &ScanInput,
-    wanted: &Arc<ScanSpec>,
+    spec: &Arc<ScanSpec>,
     filters: &[ColumnFilter],
     conditions: &Arc<Conditions>,
     order: Order,
 ) -> Result<TimeMerge, Halt> {
-    let more = &prepared.overlay.chunks;
+    let uncommitted = &prepared.overlay.chunks;
     let descending = order == Order::TimeDescending;
-    let pieces = prepared.view.lazy_segments(wanted, filters, conditions, more, descending)?;
+    let segments = prepared.view.lazy_segments(spec, filters, conditions, uncommitted, descending)?;
     let pause = if conditions.is_empty() { 0 } else { YIELD_AFTER_BLOCKS };
-    Ok(TimeMerge::new(pieces, descending).with_pause_after(pause))
+    Ok(TimeMerge::new(segments, descending).with_pause_after(pause))
 }
 
 /// Converts keys to an array: timestamps if the relation has a key column, and row ids otherwise.

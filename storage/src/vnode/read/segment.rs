@@ -119,9 +119,9 @@ impl SeriesFilter {
 impl ScanSpec {
     /// Fails if values are stored in a wider type than the scan asks for, because converting them would change them.
     pub(crate) fn check_types(&self, find_stored: impl Fn(ColumnId) -> Option<DataType>) -> Result<(), Halt> {
-        let is_outdated = |wanted: &ScanColumn| {
-            wanted.data_type != DataType::Double
-                && find_stored(wanted.id).is_some_and(|stored| wanted.data_type.widens_to(stored))
+        let is_outdated = |column: &ScanColumn| {
+            column.data_type != DataType::Double
+                && find_stored(column.id).is_some_and(|stored| column.data_type.widens_to(stored))
         };
         if self.columns.iter().any(is_outdated) { Err(Halt::OutdatedType) } else { Ok(()) }
     }
@@ -235,8 +235,8 @@ impl Segment {
     }
 
     /// Returns whether two rows are versions of the same row.
-    pub(crate) fn is_same_row(&self, one: usize, other: usize) -> bool {
-        self.row_key(one) == self.row_key(other) && self.second_keys.get(one) == self.second_keys.get(other)
+    pub(crate) fn is_same_row(&self, row: usize, other: usize) -> bool {
+        self.row_key(row) == self.row_key(other) && self.second_keys.get(row) == self.second_keys.get(other)
     }
 
     /// Returns the index at which the column arrays hold the values of `row`.
@@ -250,61 +250,72 @@ impl Segment {
     }
 
     /// Builds a segment from the requested rows of a memtable chunk. Returns `None` if there are none.
-    pub(crate) fn from_chunk(chunk: &MemChunk, wanted: &ScanSpec) -> Result<Option<Self>, Halt> {
-        let mut rows = chunk_rows(chunk, wanted);
-        if !rows.is_empty() && wanted.may_hide_any(chunk.sid_range, chunk.key_range, 0) {
-            let live = wanted.select_live_rows(chunk, rows.iter().map(|row| *row as usize))?;
+    pub(crate) fn from_chunk(chunk: &MemChunk, spec: &ScanSpec) -> Result<Option<Self>, Halt> {
+        let mut rows = chunk_rows(chunk, spec);
+        if !rows.is_empty() && spec.may_hide_any(chunk.sid_range, chunk.key_range, 0) {
+            let live = spec.select_live_rows(chunk, rows.iter().map(|row| *row as usize))?;
             rows = live.iter().map(|row| row.index).collect();
         }
-        Ok(Self::from_chunk_rows(chunk, rows, wanted))
+        Ok(Self::from_chunk_rows(chunk, rows, spec))
     }
 
     /// Does the same, but ignores tombstones.
-    pub(crate) fn from_chunk_with_deleted(chunk: &MemChunk, wanted: &ScanSpec) -> Option<Self> {
-        Self::from_chunk_rows(chunk, chunk_rows(chunk, wanted), wanted)
+    pub(crate) fn from_chunk_with_deleted(chunk: &MemChunk, spec: &ScanSpec) -> Option<Self> {
+        Self::from_chunk_rows(chunk, chunk_rows(chunk, spec), spec)
     }
 
-    fn from_chunk_rows(chunk: &MemChunk, rows: Vec<u32>, wanted: &ScanSpec) -> Option<Self> {
+    fn from_chunk_rows(chunk: &MemChunk, rows: Vec<u32>, spec: &ScanSpec) -> Option<Self> {
         if rows.is_empty() {
             return None;
         }
+
         let order = chunk.order();
         // If only a few rows are requested, copy just those rows of each column.
-        let few = rows.len() * FEW_ROWS_DIVISOR < chunk.rows();
-        let direct = few || (rows.len() == chunk.rows() && order.is_none());
-        let cells = |column: &WriteColumn, want: &ScanColumn| {
+        let has_few_rows = rows.len() * FEW_ROWS_DIVISOR < chunk.rows();
+        let is_in_row_order = has_few_rows || (rows.len() == chunk.rows() && order.is_none());
+
+        let read_cells = |column: &WriteColumn, scan_column: &ScanColumn| {
             let values = &column.values;
             let absent = &column.absent;
-            if !few {
-                let values =
-                    if values.data_type().is_integer() { Arc::clone(values) } else { as_type(values, &want.arrow) };
+            if !has_few_rows {
+                let values = if values.data_type().is_integer() {
+                    Arc::clone(values)
+                } else {
+                    as_type(values, &scan_column.arrow)
+                };
                 return Cells { values, absent: absent.clone() };
             }
             let picked = arrow::compute::take(values, &UInt32Array::from(rows.clone()), None);
             let picked = picked.expect("rows are inside the chunk");
             let absent = absent.as_ref();
             let absent = absent.map(|absent| rows.iter().map(|row| absent.value(*row as usize)).collect());
-            Cells { values: as_type(&picked, &want.arrow), absent: absent.and_then(if_any_set) }
+            Cells { values: as_type(&picked, &scan_column.arrow), absent: absent.and_then(if_any_set) }
         };
-        let column = |want: &ScanColumn| {
-            let column = chunk.columns.iter().find(|column| column.id == want.id)?;
-            Some(cells(column, want))
+        let read_column = |scan_column: &ScanColumn| {
+            let column = chunk.columns.iter().find(|column| column.id == scan_column.id)?;
+            Some(read_cells(column, scan_column))
         };
-        let columns: Vec<Option<Cells>> = wanted.columns.iter().map(column).collect();
+        let columns: Vec<Option<Cells>> = spec.columns.iter().map(read_column).collect();
+
         let sids: Vec<u32> = rows.iter().map(|row| chunk.sids[*row as usize]).collect();
         let keys: Vec<i64> = rows.iter().map(|row| chunk.keys[*row as usize]).collect();
         let versions = match &chunk.versions {
             Versions::One(version) => Versions::One(*version),
-            Versions::Each(each) => Versions::Each(rows.iter().map(|row| each[*row as usize]).collect()),
+            Versions::Each(versions) => Versions::Each(rows.iter().map(|row| versions[*row as usize]).collect()),
         };
-        let width_of = |(cells, want): (&Option<Cells>, &ScanColumn)| {
-            cells
-                .as_ref()
-                .map_or(0, |cells| want.arrow.primitive_width().unwrap_or_else(|| average_cell_bytes(&cells.values)))
+
+        let width_of = |(cells, scan_column): (&Option<Cells>, &ScanColumn)| {
+            cells.as_ref().map_or(0, |cells| {
+                scan_column.arrow.primitive_width().unwrap_or_else(|| average_cell_bytes(&cells.values))
+            })
         };
-        let width = columns.iter().zip(&wanted.columns).map(width_of).sum();
-        let second_keys = if direct && !few { chunk.second_keys.clone() } else { chunk.second_keys.select(&rows) };
-        Some(Self { width, ..Self::from_rows(sids, keys, second_keys, versions, (!direct).then_some(rows), columns)? })
+        let width = columns.iter().zip(&spec.columns).map(width_of).sum();
+        let second_keys =
+            if is_in_row_order && !has_few_rows { chunk.second_keys.clone() } else { chunk.second_keys.select(&rows) };
+        Some(Self {
+            width,
+            ..Self::from_rows(sids, keys, second_keys, versions, (!is_in_row_order).then_some(rows), columns)?
+        })
     }
 
     /// Builds a segment from sorted rows. Returns `None` if there are no rows.
@@ -341,16 +352,19 @@ impl Segment {
     }
 
     /// Decodes the requested rows of a block. Returns `None` if there are none.
-    pub(crate) fn from_block(run: &Run, block: &Block, wanted: &ScanSpec) -> Result<Option<Self>, Halt> {
+    pub(crate) fn from_block(run: &Run, block: &Block, spec: &ScanSpec) -> Result<Option<Self>, Halt> {
         let header = &block.header;
         let mut read = |chunk: u16| run.chunk(block, chunk);
         let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
         let mut chunks = ChunkCache::default();
+
+        // The keys tell which rows are requested. Everything else is decoded only from the first of them to the last.
         let keys_chunk = chunks.get(KEYS_CHUNK, &mut read)?;
-        let keys = header.keys(keys_chunk, wanted.range).map_err(corrupt)?;
-        let mut ranges = wanted_ranges(header, Some(&keys), wanted);
+        let keys = header.keys(keys_chunk, spec.range).map_err(corrupt)?;
+        let mut ranges = wanted_ranges(header, Some(&keys), spec);
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
         let mut span = first.start..last.end;
+
         let versions_chunk = chunks.get(header.versions_chunk().unwrap_or(KEYS_CHUNK), &mut read)?;
         let mut versions = version_dictionary::decode_versions(run, block, versions_chunk, span.clone())?;
         let mut second_keys = SecondKeys::Absent;
@@ -358,48 +372,54 @@ impl Segment {
             let chunk = chunks.get(column.chunk(), &mut read)?;
             second_keys = SecondKeys::new(&header.decode_column(column, chunk, span.clone()).map_err(corrupt)?.0);
         }
-        let decoded = span.clone();
-        let applied = run.header.deletes_applied;
-        if wanted.may_hide_in_block(run, block) {
+
+        // Apply the tombstones before decoding the columns, because they may shorten the span or leave no rows.
+        let decoded_span = span.clone();
+        let deletes_applied = run.header.deletes_applied;
+        if spec.may_hide_in_block(run, block) {
             let sids = header.sids(span.clone());
             let describe_row = |row: usize| {
                 let at = row - span.start;
                 StoredRow::new(at, (sids[at], keys.at(row)), versions[at])
             };
             let mut rows = ranges.into_iter().flatten().map(describe_row).collect();
-            wanted.remove_hidden_rows(&mut rows, &second_keys, applied)?;
+            spec.remove_hidden_rows(&mut rows, &second_keys, deletes_applied)?;
             ranges = consecutive_ranges(rows.iter().map(|row| span.start + row.index as usize));
             let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
-            let narrow = first.start..last.end;
-            versions = versions[narrow.start - span.start..narrow.end - span.start].to_vec();
-            span = narrow;
+            let live_span = first.start..last.end;
+            versions = versions[live_span.start - span.start..live_span.end - span.start].to_vec();
+            span = live_span;
         }
-        let mut columns = Vec::with_capacity(wanted.columns.len());
-        for want in &wanted.columns {
-            let Some(column) = header.column(want.id) else {
+
+        let mut columns = Vec::with_capacity(spec.columns.len());
+        for scan_column in &spec.columns {
+            let Some(column) = header.column(scan_column.id) else {
                 columns.push(None);
                 continue;
             };
             let chunk = chunks.get(column.chunk(), &mut read)?;
             let (values, absent) = header.decode_column(column, chunk, span.clone()).map_err(corrupt)?;
-            columns.push(Some(Cells { values: as_type(&values, &want.arrow), absent }));
+            columns.push(Some(Cells { values: as_type(&values, &scan_column.arrow), absent }));
         }
+
         let sids = header.sids(span.clone());
         let keys = keys.slice(span.clone()).into_owned();
-        if second_keys.is_present() && ranges[0] != decoded {
-            let rows = ranges.iter().cloned().flatten().map(|row| (row - decoded.start) as u32);
+        if second_keys.is_present() && ranges[0] != decoded_span {
+            let rows = ranges.iter().cloned().flatten().map(|row| (row - decoded_span.start) as u32);
             second_keys = second_keys.select(&rows.collect::<Vec<_>>());
         }
+
+        // If the rows have gaps, an index points into the decoded columns, so that these need not be copied.
         if ranges.len() == 1 {
             return Ok(Self::from_rows(sids, keys, second_keys, Versions::Each(versions), None, columns));
         }
         let index: Vec<u32> = ranges.into_iter().flatten().map(|row| (row - span.start) as u32).collect();
-        let pick = |row: &u32| *row as usize;
+        let to_index = |row: &u32| *row as usize;
         Ok(Self::from_rows(
-            index.iter().map(|row| sids[pick(row)]).collect(),
-            index.iter().map(|row| keys[pick(row)]).collect(),
+            index.iter().map(|row| sids[to_index(row)]).collect(),
+            index.iter().map(|row| keys[to_index(row)]).collect(),
             second_keys,
-            Versions::Each(index.iter().map(|row| versions[pick(row)]).collect()),
+            Versions::Each(index.iter().map(|row| versions[to_index(row)]).collect()),
             Some(index),
             columns,
         ))
@@ -436,22 +456,24 @@ impl<'a> ChunkCache<'a> {
 }
 
 /// Returns the indices of the requested rows of a memtable chunk, sorted by (sid, key).
-fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
-    if !wanted.overlaps(chunk.sid_range, chunk.key_range) {
+fn chunk_rows(chunk: &MemChunk, spec: &ScanSpec) -> Vec<u32> {
+    if !spec.overlaps(chunk.sid_range, chunk.key_range) {
         return Vec::new();
     }
+
     let order = chunk.order();
     let row_at = |at: usize| order.map_or(at as u32, |order| order[at]);
     let place = |at: usize| {
         let row = row_at(at) as usize;
         (chunk.sids[row], chunk.keys[row])
     };
+
     // Each search starts where the last one ended, with doubling steps.
     let mut position = 0;
-    let mut find = |wanted: (u32, i64), after: bool| {
+    let mut find = |target: (u32, i64), is_after: bool| {
         let is_before = |offset: usize| {
             position + offset < chunk.rows()
-                && if after { place(position + offset) <= wanted } else { place(position + offset) < wanted }
+                && if is_after { place(position + offset) <= target } else { place(position + offset) < target }
         };
         let mut step = 1;
         while is_before(step) {
@@ -460,29 +482,35 @@ fn chunk_rows(chunk: &MemChunk, wanted: &ScanSpec) -> Vec<u32> {
         position += step / 2 + partition_point(step - step / 2, |offset| is_before(step / 2 + offset));
         position
     };
+
     let examined = metrics::counter!("storage_memtable_examined_rows_total");
     let is_wanted = |row: &u32| {
         let at = *row as usize;
-        wanted.range.contains(chunk.keys[at]) && wanted.series.contains(chunk.sids[at])
+        spec.range.contains(chunk.keys[at]) && spec.series.contains(chunk.sids[at])
     };
-    if wanted.series.few().is_none()
-        && let Some(ranks) = chunk.ranks_in_narrow_range(wanted.range)
+
+    // For many series and a narrow time range, the chunk's order by key finds the rows.
+    if spec.series.few().is_none()
+        && let Some(ranks) = chunk.ranks_in_narrow_range(spec.range)
     {
         examined.increment(ranks.len() as u64);
         return ranks.into_iter().map(|rank| row_at(rank as usize)).filter(is_wanted).collect();
     }
-    if let SeriesFilter::Set(sids) = &wanted.series {
+
+    // Search for the rows of each listed series, unless there are more series than rows.
+    if let SeriesFilter::Set(sids) = &spec.series {
         let sids = &sids[sids.partition_point(|sid| *sid < chunk.sid_range.0)
             ..sids.partition_point(|sid| *sid <= chunk.sid_range.1)];
         if sids.len() <= chunk.rows() {
-            let ranges =
-                sids.iter().map(|sid| find((*sid, wanted.range.min), false)..find((*sid, wanted.range.max), true));
+            let ranges = sids.iter().map(|sid| find((*sid, spec.range.min), false)..find((*sid, spec.range.max), true));
             let rows: Vec<u32> = ranges.flatten().map(row_at).collect();
             examined.increment(rows.len() as u64);
             return rows;
         }
     }
-    let (first, last) = wanted.series.bounds();
+
+    // Otherwise test every row from the first requested series to the last.
+    let (first, last) = spec.series.bounds();
     let range = find((first, i64::MIN), false)..find((last, i64::MAX), true);
     examined.increment(range.len() as u64);
     range.map(row_at).filter(is_wanted).collect()
@@ -499,30 +527,30 @@ fn partition_point(len: usize, before: impl Fn(usize) -> bool) -> usize {
     low
 }
 
-/// Returns the rows of a block that the scan `wanted` selects, as one (series id, row range) pair per series. `keys`
+/// Returns the rows of a block that the scan `spec` selects, as one (series id, row range) pair per series. `keys`
 /// are the block's timestamps, and may be `None` if the whole block is inside the scan's time range.
 pub(crate) fn wanted_series<'a>(
     header: &'a Header,
     keys: Option<&'a Keys>,
-    wanted: &'a ScanSpec,
+    spec: &'a ScanSpec,
 ) -> impl Iterator<Item = (u32, Range<usize>)> + 'a {
-    let whole = wanted.range.min <= header.key_min && header.key_max <= wanted.range.max;
+    let whole = spec.range.min <= header.key_min && header.key_max <= spec.range.max;
     let keys = keys.filter(|_| !whole);
-    header.directory.iter().filter(|run| wanted.series.contains(run.sid.0)).filter_map(move |run| {
+    header.directory.iter().filter(|run| spec.series.contains(run.sid.0)).filter_map(move |run| {
         let mut rows = run.start as usize..run.end as usize;
         if let Some(keys) = keys {
-            rows.start = keys.partition_point(rows.clone(), |key| key < wanted.range.min);
-            rows.end = keys.partition_point(rows.clone(), |key| key <= wanted.range.max);
+            rows.start = keys.partition_point(rows.clone(), |key| key < spec.range.min);
+            rows.end = keys.partition_point(rows.clone(), |key| key <= spec.range.max);
         }
         (!rows.is_empty()).then_some((run.sid.0, rows))
     })
 }
 
-/// Returns the row ranges of a block that are in the series and time range of `wanted`, with adjacent ranges joined.
+/// Returns the row ranges of a block that are in the series and time range of `spec`, with adjacent ranges joined.
 /// `keys` may be `None` if the whole block is inside that time range.
-pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, wanted: &ScanSpec) -> Vec<Range<usize>> {
+pub(crate) fn wanted_ranges(header: &Header, keys: Option<&Keys>, spec: &ScanSpec) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
-    for (_, range) in wanted_series(header, keys, wanted) {
+    for (_, range) in wanted_series(header, keys, spec) {
         match ranges.last_mut() {
             Some(last) if last.end == range.start => last.end = range.end,
             _ => ranges.push(range),

@@ -40,7 +40,7 @@ impl RowSelection {
 
 /// Builds the output array of one column from the cells selected so far.
 pub(crate) struct SelectionBuilder {
-    wanted: Arrow,
+    arrow_type: Arrow,
     /// The values collected so far that are already Arrow arrays. In the output, they come before the numbers still
     /// buffered in `longs`, `singles` or `doubles`.
     finished: Vec<ArrayRef>,
@@ -52,12 +52,12 @@ pub(crate) struct SelectionBuilder {
 }
 
 impl SelectionBuilder {
-    /// Creates a builder for a column with the output type `wanted`.
-    pub(crate) fn new(wanted: Arrow) -> Self {
+    /// Creates a builder for a column with the output type `arrow_type`.
+    pub(crate) fn new(arrow_type: Arrow) -> Self {
         let longs = Vec::new();
         let singles = Vec::new();
         let doubles = Vec::new();
-        Self { wanted, finished: Vec::new(), longs, singles, doubles, nulls: NullBufferBuilder::new(0) }
+        Self { arrow_type, finished: Vec::new(), longs, singles, doubles, nulls: NullBufferBuilder::new(0) }
     }
 
     /// Appends the values of the block rows that `part` selects. `cells` holds the decoded column, whose first element
@@ -78,7 +78,7 @@ impl SelectionBuilder {
                 return;
             }
             ColumnView::AllNull => {
-                self.append_array(new_null_array(&self.wanted, part.count()));
+                self.append_array(new_null_array(&self.arrow_type, part.count()));
                 return;
             }
         }
@@ -107,11 +107,11 @@ impl SelectionBuilder {
             return;
         }
         self.finished.push(if !self.longs.is_empty() {
-            integer_array(std::mem::take(&mut self.longs), nulls, self.wanted.clone())
+            integer_array(std::mem::take(&mut self.longs), nulls, self.arrow_type.clone())
         } else if !self.singles.is_empty() {
-            array(self.wanted.clone(), rows, Buffer::from_vec(std::mem::take(&mut self.singles)), nulls)
+            array(self.arrow_type.clone(), rows, Buffer::from_vec(std::mem::take(&mut self.singles)), nulls)
         } else {
-            array(self.wanted.clone(), rows, Buffer::from_vec(std::mem::take(&mut self.doubles)), nulls)
+            array(self.arrow_type.clone(), rows, Buffer::from_vec(std::mem::take(&mut self.doubles)), nulls)
         });
     }
 
@@ -120,7 +120,7 @@ impl SelectionBuilder {
         self.flush_numbers();
         let parts = std::mem::take(&mut self.finished);
         match &parts[..] {
-            [] => new_null_array(&self.wanted, 0),
+            [] => new_null_array(&self.arrow_type, 0),
             [one] => Arc::clone(one),
             _ => {
                 let parts: Vec<&dyn Array> = parts.iter().map(|part| &**part).collect();
@@ -137,27 +137,27 @@ fn append_validity(nulls: &mut NullBufferBuilder, valid: &BooleanBuffer, offset:
     }
 }
 
-/// Builds an integer, timestamp or date array of type `wanted`. The values must fit, which holds if they were stored
-/// with this type or a narrower one.
-pub(crate) fn integer_array(longs: Vec<i64>, nulls: Option<NullBuffer>, wanted: Arrow) -> ArrayRef {
+/// Builds an integer, timestamp or date array of type `arrow_type`. The values must fit, which holds if they were
+/// stored with this type or a narrower one.
+pub(crate) fn integer_array(longs: Vec<i64>, nulls: Option<NullBuffer>, arrow_type: Arrow) -> ArrayRef {
     let rows = longs.len();
-    let buffer = match wanted.primitive_width() {
+    let buffer = match arrow_type.primitive_width() {
         Some(1) => Buffer::from_vec(longs.iter().map(|long| *long as i8).collect::<Vec<_>>()),
         Some(2) => Buffer::from_vec(longs.iter().map(|long| *long as i16).collect::<Vec<_>>()),
         Some(4) => Buffer::from_vec(longs.iter().map(|long| *long as i32).collect::<Vec<_>>()),
         _ => Buffer::from_vec(longs),
     };
-    array(wanted, rows, buffer, nulls)
+    array(arrow_type, rows, buffer, nulls)
 }
 
-/// Builds a FLOAT or DOUBLE array, according to `wanted`. For FLOAT, the values must have come from a FLOAT column.
-pub(crate) fn float_array(doubles: Vec<f64>, nulls: Option<NullBuffer>, wanted: Arrow) -> ArrayRef {
+/// Builds a FLOAT or DOUBLE array, according to `arrow_type`. For FLOAT, the values must have come from a FLOAT column.
+pub(crate) fn float_array(doubles: Vec<f64>, nulls: Option<NullBuffer>, arrow_type: Arrow) -> ArrayRef {
     let rows = doubles.len();
-    let buffer = match wanted {
+    let buffer = match arrow_type {
         Arrow::Float32 => Buffer::from_vec(doubles.into_iter().map(|double| double as f32).collect::<Vec<_>>()),
         _ => Buffer::from_vec(doubles),
     };
-    array(wanted, rows, buffer, nulls)
+    array(arrow_type, rows, buffer, nulls)
 }
 
 fn array(data_type: Arrow, rows: usize, buffer: Buffer, nulls: Option<NullBuffer>) -> ArrayRef {

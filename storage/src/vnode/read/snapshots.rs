@@ -96,12 +96,12 @@ impl Vnode {
         for (_, id) in newest_first {
             let flushed =
                 open[&id].views.values().flat_map(|view| &view.chunks).filter(|chunk| chunk.version_max <= durable);
-            let own: Vec<_> = flushed.filter(|chunk| !counted.contains(&Arc::as_ptr(chunk))).collect();
-            let total = bytes + own.iter().map(|chunk| chunk.bytes() as u64).sum::<u64>();
+            let uncounted: Vec<_> = flushed.filter(|chunk| !counted.contains(&Arc::as_ptr(chunk))).collect();
+            let total = bytes + uncounted.iter().map(|chunk| chunk.bytes() as u64).sum::<u64>();
             if total > allowed {
                 open.remove(&id);
             } else {
-                counted.extend(own.into_iter().map(Arc::as_ptr));
+                counted.extend(uncounted.into_iter().map(Arc::as_ptr));
                 bytes = total;
             }
         }

@@ -31,16 +31,16 @@ impl ScanSteps {
         Self { order, pending: if is_empty { Vec::new() } else { vec![(series, range)] } }
     }
 
-    /// Returns the next part of the scan, as a copy of `wanted` narrowed to that part's series and time range. Returns
+    /// Returns the next part of the scan, as a copy of `spec` narrowed to that part's series and time range. Returns
     /// `None` when the scan is complete.
-    pub(crate) fn next(&mut self, prepared: &ScanInput, wanted: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {
+    pub(crate) fn next(&mut self, prepared: &ScanInput, spec: &ScanSpec) -> Result<Option<Arc<ScanSpec>>, Halt> {
         let Some((mut series, mut range)) = self.pop_within(prepared.ranges.as_deref()) else { return Ok(None) };
         if self.order == Order::SeriesTime {
             series = self.split_series(prepared, series, range);
         }
         let is_cold = prepared.view.runs.cold_keys.overlaps(range);
         if is_cold {
-            self.announce_cold_reads(prepared, wanted, &series, range);
+            self.announce_cold_reads(prepared, spec, &series, range);
         }
         if self.order != Order::SeriesTime || prepared.count_series(&series) == 1 {
             // Cold runs are read one after the other, so that large requests serve consecutive steps.
@@ -52,8 +52,8 @@ impl ScanSteps {
         if self.order == Order::Any {
             series = self.split_series(prepared, series, range);
         }
-        let columns = wanted.columns.clone();
-        let tombstones = wanted.tombstones.clone();
+        let columns = spec.columns.clone();
+        let tombstones = spec.tombstones.clone();
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
     }
 
@@ -78,10 +78,10 @@ impl ScanSteps {
     }
 
     /// Tells the prefetching which rows follow, starting with those of `series` in `range`.
-    fn announce_cold_reads(&self, prepared: &ScanInput, wanted: &ScanSpec, series: &SeriesFilter, range: TimeRange) {
+    fn announce_cold_reads(&self, prepared: &ScanInput, spec: &ScanSpec, series: &SeriesFilter, range: TimeRange) {
         let view = &prepared.view;
         let unread = self.pending.first().map_or(range, |(_, last)| range.hull(*last));
-        let rows = (view.suid, if self.order == Order::Any { &wanted.series } else { series }.clone(), unread);
+        let rows = (view.suid, if self.order == Order::Any { &spec.series } else { series }.clone(), unread);
         let runs = view.runs.slices(unread).iter().flat_map(|slice| view.runs.runs_of(slice));
         match self.order {
             Order::TimeDescending => crate::vnode::ColdAccess::expect(runs.rev(), rows, true),

@@ -30,19 +30,21 @@ impl Vnode {
             Series::Named(names) => names.iter().map(String::as_str).collect(),
             _ => Vec::new(),
         };
-        let (view, named) = self.view_with_tables(suid, &names, point);
+        let (view, named_tables) = self.view_with_tables(suid, &names, point);
+
         let select =
             |sids: &[Sid]| view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect();
-        let pieces: Vec<TagsBatch> = match &request.series {
+        let batches: Vec<TagsBatch> = match &request.series {
             Series::All => view.list.parts().iter().map(TagsBatch::whole).collect(),
             Series::Sids(sids) => select(sids),
             Series::Named(_) => {
-                let mut sids: Vec<Sid> = named.into_iter().flatten().map(|id| Sid(id.sid)).collect();
+                let mut sids: Vec<Sid> = named_tables.into_iter().flatten().map(|id| Sid(id.sid)).collect();
                 sids.sort_unstable();
                 sids.dedup();
                 select(&sids)
             }
         };
+
         let lookups: Vec<_> = filters.iter().filter_map(|filter| TagLookup::new(&request, filter)).collect();
         let schema = request.schema();
         let mut columns = vec![TableAttribute::Sid];
@@ -51,14 +53,16 @@ impl Vnode {
         }
         let tags = request.tags.iter().filter_map(|id| request.relation.tags.iter().find(|tag| tag.id == *id));
         columns.extend(tags.map(|tag| TableAttribute::Tag(tag.id, tag.data_type, request.precision)));
+
+        // The snapshot is taken now, but the columns of a batch are not read until the caller asks for it.
         let memory = Arc::clone(self.env.series());
-        let read = move |piece: TagsBatch| {
-            let Some(piece) = piece.look_up(&lookups, &memory)? else { return Ok(None) };
+        let read = move |tables: TagsBatch| {
+            let Some(tables) = tables.look_up(&lookups, &memory)? else { return Ok(None) };
             let arrays =
-                columns.iter().map(|attribute| piece.column(attribute, &memory)).collect::<Result<_, Halt>>()?;
-            Ok(Some(batch(&schema, arrays, piece.len())))
+                columns.iter().map(|attribute| tables.column(attribute, &memory)).collect::<Result<_, Halt>>()?;
+            Ok(Some(batch(&schema, arrays, tables.len())))
         };
-        pieces.into_iter().map(read).filter_map(Result::transpose)
+        batches.into_iter().map(read).filter_map(Result::transpose)
     }
 }
 

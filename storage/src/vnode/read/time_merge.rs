@@ -229,13 +229,13 @@ mod tests {
         for (descending, due) in [(false, 10), (true, 20)] {
             let piece = |sid| {
                 let chunk = Arc::new(MemChunk::with_versions(vec![sid; 2], vec![10, 20], vec![1; 2], Vec::new()));
-                let wanted = ScanSpec {
+                let spec = ScanSpec {
                     columns: Vec::new(),
                     series: SeriesFilter::All,
                     range: TimeRange::ALL,
                     tombstones: Vec::new(),
                 };
-                let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted)?.map(Arc::new)));
+                let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &spec)?.map(Arc::new)));
                 LazySegment { key_bound: due, first_sid: sid, source: 0, load }
             };
             let mut merge = TimeMerge::new((1..=100).map(piece).collect(), descending);

@@ -191,9 +191,11 @@ impl ThresholdSearch {
         let mut overlapping = Vec::new();
         self.updates.clear();
         // No row may be left out if it could have a NULL that ranks first.
-        let ranked = self.request.relation.column_by_id(self.ranking.column).filter(|own| own.id != ColumnId::KEY);
+        let ranked =
+            self.request.relation.column_by_id(self.ranking.column).filter(|column| column.id != ColumnId::KEY);
         let needs_updates = self.ranking.nulls_first && ranked.is_some_and(|column| column.nullable);
-        let needs_merge = |overlap: &Overlap| overlap.list_updates().is_none_or(|own| needs_updates && !own.is_empty());
+        let needs_merge =
+            |overlap: &Overlap| overlap.list_updates().is_none_or(|updates| needs_updates && !updates.is_empty());
         for (run, mut blocks) in self.input.view.marked_blocks(step, &[], &self.input.overlay.chunks)? {
             self.examined_rows += blocks.len();
             for (block, overlap) in blocks.extract_if(.., |(_, overlap)| !needs_merge(overlap)) {
@@ -239,7 +241,8 @@ impl ThresholdSearch {
         if column == ColumnId::KEY {
             return if descending { block.keys().max } else { !block.keys().min };
         }
-        let statistics = block.header.column(column).map(|stored| &stored.statistics).filter(|own| own.count > 0);
+        let statistics =
+            block.header.column(column).map(|stored| &stored.statistics).filter(|statistics| statistics.count > 0);
         let Some(statistics) = statistics else { return if nulls_first { i64::MAX } else { i64::MIN } };
         let is_float = self.spec.columns[0].data_type.is_float();
         match if descending { &statistics.max } else { &statistics.min } {
@@ -273,12 +276,12 @@ impl ThresholdSearch {
     fn add_ordinals(&mut self, ordinals: impl Iterator<Item = i64>) {
         let mask = self.direction_mask();
         let threshold = self.threshold;
-        let wanted = self.ranking.rows.max(1);
+        let row_target = self.ranking.rows.max(1);
         self.scores.extend(ordinals.map(|ordinal| ordinal ^ mask).filter(|score| Some(*score) > threshold));
         // Selecting only after the list has grown by a part of its length keeps the total time linear.
-        if self.scores.len() >= wanted + threshold.map_or(0, |_| wanted / 4) {
-            self.threshold = Some(*self.scores.select_nth_unstable_by_key(wanted - 1, |score| Reverse(*score)).1);
-            self.scores.truncate(wanted);
+        if self.scores.len() >= row_target + threshold.map_or(0, |_| row_target / 4) {
+            self.threshold = Some(*self.scores.select_nth_unstable_by_key(row_target - 1, |score| Reverse(*score)).1);
+            self.scores.truncate(row_target);
         }
     }
 

@@ -148,52 +148,52 @@ impl View {
     }
 
     /// Removes from this snapshot the run files that `count(*)` need not read, and returns their total row count. Such
-    /// a file lies wholly in the time range of `wanted`, and overlaps no other rows or tombstones. `more` holds the
-    /// transaction's uncommitted rows.
-    pub(crate) fn remove_whole_runs(&mut self, wanted: &ScanSpec, more: &[Arc<MemChunk>]) -> u64 {
+    /// a file lies wholly in the time range of `spec`, and overlaps no other rows or tombstones. `uncommitted` holds
+    /// the transaction's rows.
+    pub(crate) fn remove_whole_runs(&mut self, spec: &ScanSpec, uncommitted: &[Arc<MemChunk>]) -> u64 {
         let is_whole = |slice: &&TimeSlice| {
             let [run] = self.runs.runs_of(slice) else { return false };
             !run.header.layered
-                && slice.keys.intersect(wanted.range) == slice.keys
-                && !wanted.may_hide_any((0, u32::MAX), slice.keys, run.unaffected_up_to())
+                && slice.keys.intersect(spec.range) == slice.keys
+                && !spec.may_hide_any((0, u32::MAX), slice.keys, run.unaffected_up_to())
                 && !self
                     .chunks
                     .iter()
-                    .chain(more)
+                    .chain(uncommitted)
                     .any(|chunk| !chunk.has_only_inserts && chunk.key_range.overlaps(slice.keys))
         };
-        let (whole, rest): (Vec<_>, Vec<_>) = self.runs.slices(wanted.range).iter().partition(is_whole);
+        let (whole, rest): (Vec<_>, Vec<_>) = self.runs.slices(spec.range).iter().partition(is_whole);
         let rows = whole.iter().map(|slice| slice.rows).sum();
         self.runs = Arc::new(RunIndex::new(self.suid, rest.into_iter().flat_map(|slice| self.runs.runs_of(slice))));
         rows
     }
 
-    /// Returns the merge inputs for the scan `wanted`: one per run file and memtable chunk, each sorted by series id
+    /// Returns the merge inputs for the scan `spec`: one per run file and memtable chunk, each sorted by series id
     /// and key. Of two inputs that overlap, the older comes first.
-    pub(crate) fn sources(&self, wanted: &Arc<ScanSpec>) -> Result<Vec<Box<dyn Source>>, Halt> {
+    pub(crate) fn sources(&self, spec: &Arc<ScanSpec>) -> Result<Vec<Box<dyn Source>>, Halt> {
         let mut sources: Vec<Box<dyn Source>> = Vec::new();
-        for (run, blocks) in self.blocks(wanted)? {
-            sources.push(Box::new(RunSource { run, blocks: blocks.into_iter(), wanted: Arc::clone(wanted) }));
+        for (run, blocks) in self.blocks(spec)? {
+            sources.push(Box::new(RunSource { run, blocks: blocks.into_iter(), spec: Arc::clone(spec) }));
         }
-        sources.extend(chunk_sources(&self.chunks, wanted));
+        sources.extend(chunk_sources(&self.chunks, spec));
         Ok(sources)
     }
 
-    /// Returns merge inputs that read `blocks`, the memtable, and the transaction's uncommitted rows `more`, in that
+    /// Returns merge inputs that read `blocks`, the memtable, and the transaction's `uncommitted` rows, in that
     /// order. They may omit rows that have only one version and fail `conditions`.
     pub(crate) fn sources_of(
         &self,
         blocks: Vec<MarkedBlocks>,
-        wanted: &Arc<ScanSpec>,
+        spec: &Arc<ScanSpec>,
         conditions: &Arc<Conditions>,
-        more: &[Arc<MemChunk>],
+        uncommitted: &[Arc<MemChunk>],
     ) -> Vec<Box<dyn Source>> {
         let mut sources: Vec<Box<dyn Source>> = Vec::new();
         for (run, blocks) in blocks {
-            sources.push(Box::new(FilteringSource::new(run, blocks, wanted, conditions)));
+            sources.push(Box::new(FilteringSource::new(run, blocks, spec, conditions)));
         }
-        sources.extend(chunk_sources(&self.chunks, wanted));
-        sources.extend(chunk_sources(more, wanted));
+        sources.extend(chunk_sources(&self.chunks, spec));
+        sources.extend(chunk_sources(uncommitted, spec));
         sources
     }
 
@@ -201,92 +201,97 @@ impl View {
     /// or filtered by `conditions` as they are read. The caller must filter the other rows after the merge.
     pub(crate) fn filtering_sources(
         &self,
-        wanted: &Arc<ScanSpec>,
+        spec: &Arc<ScanSpec>,
         filters: &[ColumnFilter],
         conditions: &Arc<Conditions>,
-        more: &[Arc<MemChunk>],
+        uncommitted: &[Arc<MemChunk>],
     ) -> Result<Vec<Box<dyn Source>>, Halt> {
-        Ok(self.sources_of(self.prune_blocks(wanted, filters, conditions, more)?, wanted, conditions, more))
+        Ok(self.sources_of(self.prune_blocks(spec, filters, conditions, uncommitted)?, spec, conditions, uncommitted))
     }
 
-    /// Returns the blocks that the scan `wanted` must read. A block is left out if it overlaps no other data and its
+    /// Returns the blocks that the scan `spec` must read. A block is left out if it overlaps no other data and its
     /// statistics prove that no row satisfies `filters` and `conditions`.
     fn prune_blocks(
         &self,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         filters: &[ColumnFilter],
         conditions: &Conditions,
-        more: &[Arc<MemChunk>],
+        uncommitted: &[Arc<MemChunk>],
     ) -> Result<Vec<MarkedBlocks>, Halt> {
-        let mut all = self.marked_blocks(wanted, filters, more)?;
+        let mut marked = self.marked_blocks(spec, filters, uncommitted)?;
         let is_excluded = |block: &Block| {
-            conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, wanted, filter))
+            conditions.exclude(&block.header) || filters.iter().any(|filter| statistics_exclude(block, spec, filter))
         };
-        for (_, blocks) in &mut all {
+        for (_, blocks) in &mut marked {
             blocks.retain(|(block, overlap)| !(overlap.list_updates() == Some(&[]) && is_excluded(block)));
         }
-        Ok(all)
+        Ok(marked)
     }
 
     /// Returns the inputs of a time-ordered merge, each loaded on demand: the snapshot's blocks and memtable chunks,
-    /// and the uncommitted rows `more`. Blocks that overlap no other data are filtered by `conditions` when loaded.
+    /// and the `uncommitted` rows. Blocks that overlap no other data are filtered by `conditions` when loaded.
     pub(crate) fn lazy_segments(
         &self,
-        wanted: &Arc<ScanSpec>,
+        spec: &Arc<ScanSpec>,
         filters: &[ColumnFilter],
         conditions: &Arc<Conditions>,
-        more: &[Arc<MemChunk>],
+        uncommitted: &[Arc<MemChunk>],
         descending: bool,
     ) -> Result<Vec<LazySegment>, Halt> {
-        let due = |keys: TimeRange| {
-            let keys = keys.intersect(wanted.range);
+        // The merge loads an input when it reaches this key.
+        let find_key_bound = |keys: TimeRange| {
+            let keys = keys.intersect(spec.range);
             if descending { keys.max } else { keys.min }
         };
-        let mut pieces = Vec::new();
+        let mut segments = Vec::new();
         let mut source = 0;
+
         // A merge by time often reads few of its blocks, so finding the disjoint ones pays only if they can be
         // filtered.
-        let unmarked =
+        let leave_unmarked =
             |(run, blocks): RunBlocks| (run, blocks.into_iter().map(|block| (block, Overlap::Unknown)).collect());
         let marked = match filters.is_empty() && conditions.is_empty() {
-            true => self.blocks(wanted)?.into_iter().map(unmarked).collect(),
-            false => self.prune_blocks(wanted, filters, conditions, more)?,
+            true => self.blocks(spec)?.into_iter().map(leave_unmarked).collect(),
+            false => self.prune_blocks(spec, filters, conditions, uncommitted)?,
         };
+
         for (run, blocks) in marked {
             source += 1;
             for (block, overlap) in blocks {
                 let run = Arc::clone(&run);
-                let wanted = Arc::clone(wanted);
+                let spec = Arc::clone(spec);
                 let conditions = Arc::clone(conditions);
-                let due = due(block.keys());
+                let key_bound = find_key_bound(block.keys());
                 let first_sid = block.sids().0;
                 // Here the blocks of one run meet each other, and with a composite key they can share a timestamp.
                 let overlap = if block.has_second_key() { Overlap::Unknown } else { overlap };
-                let load =
-                    Box::new(move || predicate_pushdown::read_block(&run, &block, &overlap, &wanted, &conditions));
-                pieces.push(LazySegment { key_bound: due, first_sid, source, load });
+                let load = Box::new(move || predicate_pushdown::read_block(&run, &block, &overlap, &spec, &conditions));
+                segments.push(LazySegment { key_bound, first_sid, source, load });
             }
         }
-        for chunk in self.chunks.iter().chain(more).filter(|chunk| wanted.overlaps(chunk.sid_range, chunk.key_range)) {
+
+        for chunk in
+            self.chunks.iter().chain(uncommitted).filter(|chunk| spec.overlaps(chunk.sid_range, chunk.key_range))
+        {
             source += 1;
-            wanted.check_chunk_types(chunk)?;
+            spec.check_chunk_types(chunk)?;
             let chunk = Arc::clone(chunk);
-            let wanted = Arc::clone(wanted);
-            let due = due(chunk.key_range);
+            let spec = Arc::clone(spec);
+            let key_bound = find_key_bound(chunk.key_range);
             let first_sid = chunk.sid_range.0;
-            let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &wanted)?.map(Arc::new)));
-            pieces.push(LazySegment { key_bound: due, first_sid, source, load });
+            let load = Box::new(move || Ok(Segment::from_chunk(&chunk, &spec)?.map(Arc::new)));
+            segments.push(LazySegment { key_bound, first_sid, source, load });
         }
-        Ok(pieces)
+        Ok(segments)
     }
 
-    /// Returns the blocks that may have rows in the series and time range of `wanted`, grouped by run file.
-    pub(crate) fn blocks(&self, wanted: &ScanSpec) -> Result<Vec<RunBlocks>, Halt> {
-        let mut all = Vec::new();
-        for slice in self.runs.slices(wanted.range) {
-            all.extend(self.slice_blocks(slice, wanted, &[])?);
+    /// Returns the blocks that may have rows in the series and time range of `spec`, grouped by run file.
+    pub(crate) fn blocks(&self, spec: &ScanSpec) -> Result<Vec<RunBlocks>, Halt> {
+        let mut run_blocks = Vec::new();
+        for slice in self.runs.slices(spec.range) {
+            run_blocks.extend(self.slice_blocks(slice, spec, &[])?);
         }
-        Ok(all)
+        Ok(run_blocks)
     }
 
     /// Returns the blocks of one run that may have rows for the scan `spec`.
@@ -307,29 +312,31 @@ impl View {
         self.headers.find_blocks(run, self.suid, spec, &columns)
     }
 
-    /// Returns the blocks that may have rows for the scan `wanted`. Each comes with what overlaps it.
+    /// Returns the blocks that may have rows for the scan `spec`. Each comes with what overlaps it.
     pub(crate) fn marked_blocks(
         &self,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         filters: &[ColumnFilter],
-        more: &[Arc<MemChunk>],
+        uncommitted: &[Arc<MemChunk>],
     ) -> Result<Vec<MarkedBlocks>, Halt> {
         let mut marked = Vec::new();
-        for slice in self.runs.slices(wanted.range) {
-            let all = self.slice_blocks(slice, wanted, filters)?;
-            if all.is_empty() {
+        for slice in self.runs.slices(spec.range) {
+            let run_blocks = self.slice_blocks(slice, spec, filters)?;
+            if run_blocks.is_empty() {
                 continue;
             }
+
+            // Only the runs of the same slice can overlap a block, and only chunks that do more than insert new rows.
             let chunks = self
                 .chunks
                 .iter()
-                .chain(more)
+                .chain(uncommitted)
                 .filter(|chunk| !chunk.has_only_inserts && chunk.key_range.overlaps(slice.keys));
-            let mut neighbours = OverlapChecker::new(self.suid, &all, chunks, wanted.range);
-            for (at, (run, blocks)) in all.iter().enumerate() {
+            let mut neighbours = OverlapChecker::new(self.suid, &run_blocks, chunks, spec.range);
+            for (at, (run, blocks)) in run_blocks.iter().enumerate() {
                 let mut kept = Vec::with_capacity(blocks.len());
                 for block in blocks {
-                    let overlap = match wanted.may_hide_in_block(run, block) {
+                    let overlap = match spec.may_hide_in_block(run, block) {
                         // Only the merge compares tombstones with second keys.
                         true if block.has_second_key() => Overlap::Unknown,
                         true => neighbours.find_overlap(at, block)?.with_deletes(),
@@ -347,54 +354,59 @@ impl View {
         Ok(marked)
     }
 
-    /// Returns the blocks of `slice` that may have rows for the scan `wanted`. A slice is a group of run files that
-    /// overlap in time. The blocks' headers may omit columns that neither `wanted` nor `filters` uses.
+    /// Returns the blocks of `slice` that may have rows for the scan `spec`. A slice is a group of run files that
+    /// overlap in time. The blocks' headers may omit columns that neither `spec` nor `filters` uses.
     fn slice_blocks(
         &self,
         slice: &TimeSlice,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         filters: &[ColumnFilter],
     ) -> Result<Vec<RunBlocks>, Halt> {
-        let mut all = Vec::new();
-        if !self.runs.may_have_series(slice, &wanted.series)? {
-            return Ok(all);
+        let mut run_blocks = Vec::new();
+        if !self.runs.may_have_series(slice, &spec.series)? {
+            return Ok(run_blocks);
         }
+
         let filtered = filters.iter().chain(&self.conditions).map(|filter| filter.column);
-        let mut columns: Vec<ColumnId> = wanted.columns.iter().map(|column| column.id).chain(filtered).collect();
+        let mut columns: Vec<ColumnId> = spec.columns.iter().map(|column| column.id).chain(filtered).collect();
         columns.sort_unstable();
         columns.dedup();
-        for run in self.runs.runs_of(slice).iter().filter(|run| run.header.key_range.overlaps(wanted.range)) {
-            let blocks = self.headers.find_blocks(run, self.suid, wanted, &columns)?;
+
+        for run in self.runs.runs_of(slice).iter().filter(|run| run.header.key_range.overlaps(spec.range)) {
+            let blocks = self.headers.find_blocks(run, self.suid, spec, &columns)?;
             if !blocks.is_empty() {
-                all.push((Arc::clone(run), blocks));
+                run_blocks.push((Arc::clone(run), blocks));
             }
         }
-        Ok(all)
+        Ok(run_blocks)
     }
 }
 
 /// Returns whether the block's statistics prove that none of its values satisfies the filter.
-pub(crate) fn statistics_exclude(block: &Block, wanted: &ScanSpec, filter: &ColumnFilter) -> bool {
+pub(crate) fn statistics_exclude(block: &Block, spec: &ScanSpec, filter: &ColumnFilter) -> bool {
     let Some(column) = block.header.column(filter.column) else {
         // The column is absent in all rows, and NULL satisfies no filter. The key is not a stored column; the time
         // range covers it.
         return filter.column != model::ColumnId::KEY;
     };
-    let now = wanted.columns.iter().find(|want| want.id == filter.column);
-    let same = now
-        .is_none_or(|now| now.data_type == column.data_type || (now.data_type.is_text() && column.data_type.is_text()));
+
+    let scan_column = spec.columns.iter().find(|candidate| candidate.id == filter.column);
+    let has_same_type = scan_column.is_none_or(|scan_column| {
+        scan_column.data_type == column.data_type || (scan_column.data_type.is_text() && column.data_type.is_text())
+    });
     let statistics = &column.statistics;
-    if !same || !statistics.is_complete() || statistics.nan || filter.test == ValueTest::FoldedRange {
+    if !has_same_type || !statistics.is_complete() || statistics.nan || filter.test == ValueTest::FoldedRange {
         return false;
     }
     if statistics.count == 0 {
         return true;
     }
-    let below = |least: &Option<Value>, most: &Option<Value>| match (least, most) {
-        (Some(least), Some(most)) => is_less(most, least),
+
+    let is_below = |low: &Option<Value>, high: &Option<Value>| match (low, high) {
+        (Some(low), Some(high)) => is_less(high, low),
         _ => false,
     };
-    below(&filter.min, &statistics.max) || below(&statistics.min, &filter.max)
+    is_below(&filter.min, &statistics.max) || is_below(&statistics.min, &filter.max)
 }
 
 /// Returns whether `a < b`. Values of different kinds give false.

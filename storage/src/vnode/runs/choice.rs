@@ -156,8 +156,9 @@ impl Inner {
         let versions = self.find_settled_versions(run);
         let mut relations = run.header.relations.iter().filter_map(|(suid, ..)| self.state.tombstones.get(*suid));
         !versions.is_empty()
-            && relations
-                .any(|all| all.count_resident() > TOMBSTONES_MAX && all.has_resident(run.header.key_range, &versions))
+            && relations.any(|tombstones| {
+                tombstones.count_resident() > TOMBSTONES_MAX && tombstones.has_resident(run.header.key_range, &versions)
+            })
     }
 
     /// Estimates how many bytes of `run` would survive a compaction. It leaves out each relation that was dropped, or
@@ -177,6 +178,7 @@ impl Inner {
     pub(in crate::vnode) fn is_fully_deleted(&self, run: &Run, suid: Suid, until: u64) -> bool {
         let header = &run.header;
         let tombstones = self.state.tombstones.get(suid);
-        tombstones.is_some_and(|all| all.hides_all((0, u32::MAX), header.key_range, header.version_max, until))
+        tombstones
+            .is_some_and(|tombstones| tombstones.hides_all((0, u32::MAX), header.key_range, header.version_max, until))
     }
 }

@@ -70,12 +70,12 @@ impl Compaction {
     /// Returns the current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
         Progress {
-            buckets: of(&self.buckets),
-            finished: of(&self.finished),
-            bytes: of(&self.bytes),
-            done: of(&self.done),
+            buckets: load(&self.buckets),
+            finished: load(&self.finished),
+            bytes: load(&self.bytes),
+            done: load(&self.done),
         }
     }
 

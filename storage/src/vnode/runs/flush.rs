@@ -70,8 +70,8 @@ impl Vnode {
 
     fn flush_locked(&self, stalled: &mut Option<FrozenMemtable>) -> Result<Option<Position>, Halt> {
         let _flushing = self.env.scheduler().track_flush();
-        if let Some(late) = stalled.take() {
-            self.write_frozen(late, stalled)?;
+        if let Some(earlier) = stalled.take() {
+            self.write_frozen(earlier, stalled)?;
         }
         match self.freeze() {
             Some(frozen) => self.write_frozen(frozen, stalled),
@@ -87,6 +87,7 @@ impl Vnode {
     ) -> Result<Option<Position>, Halt> {
         let started = Instant::now();
         fail::fail_point!("flush.start", |_| std::process::abort());
+
         let mut files = Vec::new();
         let mut runs = Vec::new();
         if let Err(halt) = self.write_buckets(&frozen, &mut files, &mut runs) {
@@ -95,21 +96,32 @@ impl Vnode {
             return Err(halt);
         }
         fail::fail_point!("flush.sst_written", |_| std::process::abort());
+
         // From here on, any failure leaves the store in an unknown state.
         self.halt_on_error(self.store.ingest(&files))?;
         fail::fail_point!("flush.ingested", |_| std::process::abort());
         self.halt_on_error(runs.iter().try_for_each(|run| preload_headers(run)))?;
-        let written: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
+
+        // The metadata comes last, because its watermark allows the log to be purged.
+        let run_ids: Vec<(i32, u32)> = runs.iter().map(|run| (run.bucket, run.number)).collect();
         let (batch, pages, tombstones) = self.halt_on_error(frozen.changes.encode(
             &self.options,
             &PageStore::new(&self.store, self.env.headers()),
-            &written,
+            &run_ids,
         ))?;
         self.halt_on_error(self.store.write_meta(batch))?;
         fail::fail_point!("flush.meta_written", |_| std::process::abort());
-        let bytes: u64 = files.iter().map(|file| file.bytes).sum();
-        let memory = (frozen.memtable.bytes - frozen.memtable.tombstone_bytes) as u64;
-        self.metrics.record_flush(memory, frozen.memtable.rows as u64, bytes, started.elapsed().as_secs_f64());
+
+        let file_bytes: u64 = files.iter().map(|file| file.bytes).sum();
+        let memory_bytes = (frozen.memtable.bytes - frozen.memtable.tombstone_bytes) as u64;
+        self.metrics.record_flush(
+            memory_bytes,
+            frozen.memtable.rows as u64,
+            file_bytes,
+            started.elapsed().as_secs_f64(),
+        );
+
+        // Replace the frozen memtable with its runs under one lock, so that a scan sees each row exactly once.
         {
             let mut inner = self.inner.write();
             inner.frozen = None;
@@ -120,6 +132,7 @@ impl Vnode {
             self.series_usage.update(&inner.state.series);
             (inner.durable_clock, inner.durable_horizon) = (frozen.clock, frozen.horizon);
             inner.durable_membership = frozen.membership;
+
             let inner = &mut *inner;
             for run in runs {
                 inner.touched.insert(run.bucket, inner.rounds);
@@ -131,6 +144,7 @@ impl Vnode {
             // Publish this under the lock, so that readers see the position and the membership of the same flush.
             self.durable.send_replace(frozen.position);
         }
+
         self.env.scheduler().request_compaction(self.work_handle());
         Ok(frozen.position)
     }
@@ -141,14 +155,17 @@ impl Vnode {
         if inner.state.applied == self.durable() && !inner.state.cold.is_dirty() {
             return None;
         }
+
         let memtable = Arc::new(std::mem::take(&mut inner.active));
         inner.frozen = Some(Arc::clone(&memtable));
         inner.frozen_drops = std::mem::take(&mut inner.state.dirty.dropped_tables);
         let number = inner.next_run;
         inner.next_run += 1;
+
+        // Capture the rest under the same lock, so that the rows and the metadata belong to one log position.
         let tombstones = inner.take_tombstone_changes(&self.options);
         let state = &mut inner.state;
-        let relation = |suid: &Suid| {
+        let freeze_relation = |suid: &Suid| {
             let sids = || state.relation(*suid).sids();
             let relation = FrozenRelation {
                 buckets: state.bucket_map(*suid, self.options.duration_ticks),
@@ -157,7 +174,8 @@ impl Vnode {
             };
             (*suid, relation)
         };
-        let relations = memtable.relations.keys().map(relation).collect();
+        let relations = memtable.relations.keys().map(freeze_relation).collect();
+
         let paging_threshold = self.env.series().paging_threshold(&state.series, &self.options);
         let changes = meta::take_changes(state, paging_threshold, tombstones);
         let position = state.applied;
@@ -183,12 +201,14 @@ impl Vnode {
     ) -> Result<(), Halt> {
         // Deletes free space, so their small tombstones may use the reserve of a full disk.
         self.env.check_flush_space((frozen.memtable.bytes - frozen.memtable.tombstone_bytes) as u64)?;
+
         let mut buckets: BTreeMap<i32, (TimeRange, Vec<Suid>)> = BTreeMap::new();
         for (suid, relation) in &frozen.relations {
             for (bucket, keys) in relation.buckets.list(frozen.memtable.chunks(*suid)) {
                 buckets.entry(bucket).or_insert_with(|| (keys, Vec::new())).1.push(*suid);
             }
         }
+
         for (bucket, (keys, suids)) in buckets {
             if let Some((file, run)) = self.write_bucket(frozen, bucket, keys, &suids)? {
                 files.push(file);
@@ -210,29 +230,32 @@ impl Vnode {
         let gaps = self.inner.read().version_gaps(bucket, &[], frozen.horizon);
 
         // Backfilled chunks span many buckets, and would be listed for each.
-        let own = || {
+        let list_chunks = || {
             suids
                 .iter()
                 .flat_map(|suid| frozen.memtable.chunks(*suid))
                 .filter(|chunk| range.contains(chunk.key_range.min) || range.contains(chunk.key_range.max))
         };
         let source: VersionSource<'_> =
-            Box::new(|add| _ = own().flat_map(|chunk| chunk.versions.iter()).copied().all(add));
-        let versions = VersionEncoder::new(source, own().map(|chunk| chunk.rows() as u64).sum(), self.env.headers());
+            Box::new(|add| _ = list_chunks().flat_map(|chunk| chunk.versions.iter()).copied().all(add));
+        let versions =
+            VersionEncoder::new(source, list_chunks().map(|chunk| chunk.rows() as u64).sum(), self.env.headers());
         let mut writer = RunWriter::new(&*self.store, place, &self.options, header, gaps).with_versions(versions);
         writer.limit_memory(self.budget_usage.budget());
+
         for suid in suids {
             let relation = &frozen.relations[suid];
             let chunks = frozen.memtable.chunks(*suid);
-            let wanted = ScanSpec {
+            let spec = ScanSpec {
                 columns: columns_of(chunks, self.options.precision),
                 series: relation.series.clone(),
                 range,
                 tombstones: relation.tombstones.clone(),
             };
-            let sources = chunk_sources(chunks, &wanted);
-            writer.write_relation(*suid, &wanted.columns, SeriesMerge::new(sources))?;
+            let sources = chunk_sources(chunks, &spec);
+            writer.write_relation(*suid, &spec.columns, SeriesMerge::new(sources))?;
         }
+
         let Some((file, header)) = writer.finish()? else { return Ok(None) };
         Ok(Some((file, Run::new(place, header, &self.store, self.env.headers(), &self.display_name()))))
     }
@@ -282,10 +305,9 @@ fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<Scan
 }
 
 /// Returns a merge source for each chunk that has requested rows, oldest first.
-pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], wanted: &ScanSpec) -> Vec<Box<dyn Source>> {
+pub(crate) fn chunk_sources(chunks: &[Arc<MemChunk>], spec: &ScanSpec) -> Vec<Box<dyn Source>> {
     let source =
-        |chunk: &Arc<MemChunk>| match wanted.check_chunk_types(chunk).and_then(|()| Segment::from_chunk(chunk, wanted))
-        {
+        |chunk: &Arc<MemChunk>| match spec.check_chunk_types(chunk).and_then(|()| Segment::from_chunk(chunk, spec)) {
             Ok(segment) => Some(Box::new(SingleSegment(Some(Arc::new(segment?)))) as Box<dyn Source>),
             Err(halt) => Some(Box::new(FailingSource(halt)) as Box<dyn Source>),
         };

@@ -33,29 +33,29 @@ pub(crate) struct HeaderReader {
 }
 
 impl HeaderReader {
-    /// Returns the blocks of relation `suid` in `run` that may have rows for the scan `wanted`, in ascending order. The
+    /// Returns the blocks of relation `suid` in `run` that may have rows for the scan `spec`, in ascending order. The
     /// returned headers may omit the metadata of columns that are not in `columns`.
     pub(crate) fn find_blocks(
         &self,
         run: &Run,
         suid: Suid,
-        wanted: &ScanSpec,
+        spec: &ScanSpec,
         columns: &[ColumnId],
     ) -> Result<Vec<Arc<Block>>, Halt> {
         let mut found: Vec<Arc<Block>> = Vec::new();
         let Some(suid) = run.stored_suid(suid) else { return Ok(found) };
         // Neighbouring series may share a block, so each range continues where the one before it ended.
         let mut next = Some(BlockId::first_of(suid));
-        for (first, last) in sid_ranges(run, &wanted.series)? {
-            let start = BlockId { suid, sid: first, key: wanted.range.min, part: 0 };
+        for (first, last) in sid_ranges(run, &spec.series)? {
+            let start = BlockId { suid, sid: first, key: spec.range.min, part: 0 };
             let part = if run.header.has_second_keys { u32::MAX } else { 0 };
-            let end = BlockId { suid, sid: last, key: wanted.range.max, part };
+            let end = BlockId { suid, sid: last, key: spec.range.max, part };
             while let Some(from) = next.map(|next| next.max(start)).filter(|from| *from <= end) {
                 let page = self.load_page(run, from..=end, columns)?;
                 next = page.last.successor();
                 for block in &page.blocks[page.blocks.partition_point(|block| block.id < from)..] {
-                    if block.may_have(wanted) {
-                        wanted.check_types(|id| Some(block.header.column(id)?.data_type))?;
+                    if block.may_have(spec) {
+                        spec.check_types(|id| Some(block.header.column(id)?.data_type))?;
                         found.push(Arc::clone(block));
                     }
                     if block.id >= end {
@@ -153,7 +153,7 @@ pub(crate) type BlockFilter = Box<dyn Fn(&Run, &Block) -> Result<bool, Halt> + S
 /// the cache.
 pub(crate) struct BlockStream {
     run: Arc<Run>,
-    wanted: Arc<ScanSpec>,
+    spec: Arc<ScanSpec>,
     filter: BlockFilter,
     blocks: VecDeque<Arc<Block>>,
     /// The block id from which to read more headers, or `None` if all have been read.
@@ -165,10 +165,10 @@ pub(crate) struct BlockStream {
 
 impl BlockStream {
     /// Creates a stream over the rows of relation `suid` in `run`. It reads only the blocks that `filter` accepts. It
-    /// starts at the block that would hold the row (lowest series id in `wanted`, `key`).
-    pub(crate) fn new(run: &Arc<Run>, suid: Suid, wanted: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
-        let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: wanted.series.bounds().0, key, part: 0 });
-        Self { run: Arc::clone(run), wanted: Arc::clone(wanted), filter, blocks: VecDeque::new(), next, page_blocks: 2 }
+    /// starts at the block that would hold the row (lowest series id in `spec`, `key`).
+    pub(crate) fn new(run: &Arc<Run>, suid: Suid, spec: &Arc<ScanSpec>, key: i64, filter: BlockFilter) -> Self {
+        let next = run.stored_suid(suid).map(|suid| BlockId { suid, sid: spec.series.bounds().0, key, part: 0 });
+        Self { run: Arc::clone(run), spec: Arc::clone(spec), filter, blocks: VecDeque::new(), next, page_blocks: 2 }
     }
 
     fn refill(&mut self) -> Result<(), Halt> {
@@ -193,9 +193,9 @@ impl Source for BlockStream {
         self.refill()?;
         while let Some(block) = self.blocks.pop_front() {
             self.refill()?;
-            if block.may_have(&self.wanted)
+            if block.may_have(&self.spec)
                 && (self.filter)(&self.run, &block)?
-                && let Some(segment) = self.run.read(&block, &self.wanted)?
+                && let Some(segment) = self.run.read(&block, &self.spec)?
             {
                 return Ok(Some(segment));
             }

@@ -95,14 +95,14 @@ mod tests {
 
     #[test]
     fn rate_drops_during_flushes_and_rises_when_idle() {
-        let of = |load: Load| seconds(&RateLimiter::new(10 * MIB), load);
-        let near = |seconds: f64, wanted: f64| (seconds - wanted).abs() < 0.2;
-        assert!(near(of(Load::default()), 10.0), "{}", of(Load::default()));
-        assert!(near(of(Load { flushing: true, ..Load::default() }), 40.0));
-        assert!(near(of(Load { idle: true, ..Load::default() }), 2.5));
-        assert!(near(of(Load { flushing: true, run_limit_percent: 50, ..Load::default() }), 10.0));
-        assert!(near(of(Load { flushing: true, run_limit_percent: 75, ..Load::default() }), 0.0));
-        assert!(near(of(Load { flushing: true, is_urgent: true, ..Load::default() }), 0.0));
+        let seconds_under = |load: Load| seconds(&RateLimiter::new(10 * MIB), load);
+        let near = |seconds: f64, expected: f64| (seconds - expected).abs() < 0.2;
+        assert!(near(seconds_under(Load::default()), 10.0), "{}", seconds_under(Load::default()));
+        assert!(near(seconds_under(Load { flushing: true, ..Load::default() }), 40.0));
+        assert!(near(seconds_under(Load { idle: true, ..Load::default() }), 2.5));
+        assert!(near(seconds_under(Load { flushing: true, run_limit_percent: 50, ..Load::default() }), 10.0));
+        assert!(near(seconds_under(Load { flushing: true, run_limit_percent: 75, ..Load::default() }), 0.0));
+        assert!(near(seconds_under(Load { flushing: true, is_urgent: true, ..Load::default() }), 0.0));
         assert!(near(seconds(&RateLimiter::new(0), Load::default()), 0.0));
     }
 

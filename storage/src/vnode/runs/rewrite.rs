@@ -47,8 +47,11 @@ impl Inner {
             } else {
                 SeriesFilter::All
             };
-            let tombstones =
-                self.state.tombstones.get(suid).map(|all| Arc::new(all.select_flushed(self.durable_clock)));
+            let tombstones = self
+                .state
+                .tombstones
+                .get(suid)
+                .map(|tombstones| Arc::new(tombstones.select_flushed(self.durable_clock)));
             (suid, LiveRows { series, tombstones: tombstones.into_iter().collect(), chunks: Vec::new() })
         };
         MergeInput { runs, range: TimeRange::ALL, relations: suids.into_iter().map(relation).collect() }
@@ -71,6 +74,7 @@ impl Vnode {
                 range: input.range,
                 tombstones: tombstones.clone(),
             };
+
             // Skip rows that are all deleted, for example by retention, without even reading their headers.
             let is_erased = |run: &Run| spec.hides_all((0, u32::MAX), run.header.key_range, run.header.version_max);
             let runs: Vec<&Arc<Run>> =
@@ -79,6 +83,8 @@ impl Vnode {
                 continue;
             }
             ColdAccess::expect(runs.iter().copied(), (*suid, series.clone(), input.range), false);
+
+            // The new run needs every column of its inputs, each in a type that holds all their values.
             let mut columns = Vec::new();
             for run in &runs {
                 columns.extend(run.columns(*suid)?);
@@ -86,6 +92,7 @@ impl Vnode {
             columns.extend(chunks.iter().flat_map(|chunk| &chunk.columns).map(|column| (column.id, column.data_type)));
             spec.columns = ScanColumn::distinct(columns, self.options.precision);
             let spec = Arc::new(spec);
+
             let mut sources = Vec::<Box<dyn Source>>::new();
             for run in runs {
                 let before_read = before_read.clone();

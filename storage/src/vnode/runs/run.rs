@@ -145,9 +145,8 @@ impl Block {
     }
 
     /// Returns whether the block can hold a requested row that is not deleted.
-    pub(crate) fn may_have(&self, wanted: &ScanSpec) -> bool {
-        wanted.overlaps(self.sids(), self.keys())
-            && !wanted.hides_all(self.sids(), self.keys(), self.header.version_max)
+    pub(crate) fn may_have(&self, spec: &ScanSpec) -> bool {
+        spec.overlaps(self.sids(), self.keys()) && !spec.hides_all(self.sids(), self.keys(), self.header.version_max)
     }
 
     /// Returns a lower bound for the sid and key of the first row.
@@ -325,7 +324,7 @@ impl Run {
             .bounds
             .get(&suid)
             .zip(other.header.bounds.get(&suid))
-            .is_none_or(|(own, other)| own.numbers.overlaps(other.numbers))
+            .is_none_or(|(ours, other)| ours.numbers.overlaps(other.numbers))
     }
 
     /// Returns the total size of the run's blocks in bytes.
@@ -396,12 +395,12 @@ impl Run {
     /// Returns the columns that the run stores for a relation, with their types.
     pub(crate) fn columns(&self, suid: Suid) -> Result<BTreeMap<ColumnId, DataType>, Halt> {
         let mut last = self.columns.lock();
-        if let Some((_, columns)) = last.as_ref().filter(|(of, _)| *of == suid) {
+        if let Some((_, columns)) = last.as_ref().filter(|(cached_suid, _)| *cached_suid == suid) {
             return Ok(columns.clone());
         }
         let mut columns = BTreeMap::new();
         self.visit_blocks(suid, None, |block| {
-            columns.extend(block.header.columns.iter().map(|of| (of.id, of.data_type)))
+            columns.extend(block.header.columns.iter().map(|column| (column.id, column.data_type)))
         })?;
         *last = Some((suid, columns.clone()));
         Ok(columns)
@@ -496,8 +495,8 @@ impl Run {
     }
 
     /// Reads the requested rows of a block. Returns `None` if it has none.
-    pub(crate) fn read(&self, block: &Block, wanted: &ScanSpec) -> Result<Option<Arc<Segment>>, Halt> {
-        Ok(Segment::from_block(self, block, wanted)?.map(Arc::new))
+    pub(crate) fn read(&self, block: &Block, spec: &ScanSpec) -> Result<Option<Arc<Segment>>, Halt> {
+        Ok(Segment::from_block(self, block, spec)?.map(Arc::new))
     }
 }
 
@@ -505,18 +504,18 @@ impl Run {
 pub(crate) struct RunSource {
     pub(crate) run: Arc<Run>,
     pub(crate) blocks: std::vec::IntoIter<Arc<Block>>,
-    pub(crate) wanted: Arc<ScanSpec>,
+    pub(crate) spec: Arc<ScanSpec>,
 }
 
 impl crate::vnode::read::merge::Source for RunSource {
     fn bound(&self) -> Option<(u32, i64)> {
         let (sid, key) = self.blocks.as_slice().first()?.first();
-        Some((sid, key.max(self.wanted.range.min)))
+        Some((sid, key.max(self.spec.range.min)))
     }
 
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         for block in self.blocks.by_ref() {
-            if let Some(segment) = self.run.read(&block, &self.wanted)? {
+            if let Some(segment) = self.run.read(&block, &self.spec)? {
                 return Ok(Some(segment));
             }
         }

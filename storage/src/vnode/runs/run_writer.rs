@@ -88,7 +88,7 @@ impl<'a> RunWriter<'a> {
             ..header
         };
         let maxrows = options.maxrows.clamp(OWN_BLOCK_ROWS_MIN, block::ROWS_MAX);
-        let wishes = options.columns.current();
+        let column_options = options.columns.current();
         let file = None;
         let headers = Vec::new();
         let step_bytes = STEP_BYTES_MAX;
@@ -98,7 +98,7 @@ impl<'a> RunWriter<'a> {
             bucket,
             number,
             options,
-            column_options: wishes,
+            column_options,
             maxrows,
             headers,
             sids: Vec::new(),
@@ -128,41 +128,57 @@ impl<'a> RunWriter<'a> {
     }
 
     /// Writes the rows of a relation. Relations must be added in ascending order.
-    pub(crate) fn write_relation(&mut self, suid: Suid, columns: &[ScanColumn], rows: SeriesMerge) -> Result<(), Halt> {
-        let mut rows = rows.with_batch_bytes(self.step_bytes).with_layers(self.gaps.clone());
+    pub(crate) fn write_relation(
+        &mut self,
+        suid: Suid,
+        columns: &[ScanColumn],
+        merge: SeriesMerge,
+    ) -> Result<(), Halt> {
+        let mut merge = merge.with_batch_bytes(self.step_bytes).with_layers(self.gaps.clone());
         let mut pending: Option<PendingRows> = None;
-        let mut step = FIRST_STEP_ROWS;
+        let mut step_rows = FIRST_STEP_ROWS;
         loop {
-            let picks = rows.next(step)?;
-            let last = picks.rows == 0;
-            if !last {
-                let more = PendingRows {
+            // Append the next rows to those that the previous round left over.
+            let picks = merge.next(step_rows)?;
+            let is_last = picks.rows == 0;
+            if !is_last {
+                let fetched = PendingRows {
                     sids: picks.sids(),
                     keys: picks.keys(),
                     versions: picks.versions(),
-                    columns: columns.iter().enumerate().map(|(at, want)| picks.column(at, want)).collect(),
+                    columns: columns
+                        .iter()
+                        .enumerate()
+                        .map(|(at, scan_column)| picks.column(at, scan_column))
+                        .collect(),
                     second_keys: SecondKeys::Absent,
                 };
-                step = (self.step_bytes / (more.bytes() / picks.rows).max(1)).clamp(OWN_BLOCK_ROWS_MIN, STEP_ROWS);
+                step_rows =
+                    (self.step_bytes / (fetched.bytes() / picks.rows).max(1)).clamp(OWN_BLOCK_ROWS_MIN, STEP_ROWS);
                 pending = Some(match pending.take() {
-                    Some(before) => before.append(more),
-                    None => more,
+                    Some(before) => before.append(fetched),
+                    None => fetched,
                 });
             }
+
             let Some(mut rows) = pending.take() else { return Ok(()) };
             if let Some(at) = columns.iter().position(|column| column.id == ColumnId::SECOND_KEY) {
                 rows.second_keys = SecondKeys::new(&rows.columns[at].values);
                 self.header.has_second_keys = true;
             }
+
             // Do not wait for a full block if the rows are so wide that it would far exceed a step.
-            let closed = last || rows.bytes() >= 2 * self.step_bytes;
+            let is_closed = is_last || rows.bytes() >= 2 * self.step_bytes;
+            // In a hypertable's chunk, blocks are divided by device, as they are by series elsewhere.
             let devices = keys::CHUNK_BUCKETS.contains(&self.bucket).then(|| rows.number_devices());
-            let (cuts, end) = split_into_blocks(devices.as_ref().unwrap_or(&rows.sids), self.maxrows, closed);
-            for (low, high) in cuts {
+            let (blocks, end) = split_into_blocks(devices.as_ref().unwrap_or(&rows.sids), self.maxrows, is_closed);
+            for (low, high) in blocks {
                 self.write_blocks(suid, columns, &rows, rows.next_boundary(low), rows.next_boundary(high))?;
             }
+
+            // Keep the rows whose block can still grow for the next round.
             let end = rows.next_boundary(end);
-            if last {
+            if is_last {
                 return Ok(());
             }
             pending = (end < rows.sids.len()).then(|| rows.slice(end, rows.sids.len()));
@@ -199,18 +215,21 @@ impl<'a> RunWriter<'a> {
         high: usize,
     ) -> Result<(), Halt> {
         // If the bucket has no older versions and none can arrive, absent cells are stored as NULL.
-        let settle = !self.gaps.has_gap_up_to(rows.versions[low..high].iter().copied().max().unwrap_or(0));
-        self.header.layered |= !settle && (low + 1..high).any(|row| rows.is_extra_layer(row));
-        let present = columns.iter().zip(&rows.columns).filter_map(|(want, cells)| {
+        let is_settled = !self.gaps.has_gap_up_to(rows.versions[low..high].iter().copied().max().unwrap_or(0));
+        self.header.layered |= !is_settled && (low + 1..high).any(|row| rows.is_extra_layer(row));
+
+        // A column that none of the rows wrote is left out of the block.
+        let written_columns = columns.iter().zip(&rows.columns).filter_map(|(scan_column, cells)| {
             let absent = cells.absent.as_ref().and_then(|absent| if_any_set(absent.slice(low, high - low)));
             if absent.as_ref().is_some_and(|absent| absent.count_set_bits() == high - low) {
                 return None;
             }
             let values = cells.values.slice(low, high - low);
-            let absent = absent.filter(|_| !settle);
-            let coding = self.coding(suid, want.id, want.data_type);
-            Some(BlockColumn { id: want.id, data_type: want.data_type, values, absent, coding })
+            let absent = absent.filter(|_| !is_settled);
+            let coding = self.coding(suid, scan_column.id, scan_column.data_type);
+            Some(BlockColumn { id: scan_column.id, data_type: scan_column.data_type, values, absent, coding })
         });
+
         let input = BlockInput {
             suid,
             precision: self.options.precision,
@@ -218,17 +237,20 @@ impl<'a> RunWriter<'a> {
             sids: &rows.sids[low..high],
             keys: &rows.keys[low..high],
             versions: &rows.versions[low..high],
-            columns: present.collect(),
+            columns: written_columns.collect(),
         };
         let encoded = block::encode_with(&input, |versions, out| self.versions.encode(versions, out));
+
+        // With a composite key, several blocks can end at the same series and key, but their ids must still ascend.
         let id = BlockId { suid, sid: rows.sids[high - 1], key: rows.keys[high - 1], part: 0 };
-        let id = self.headers.last().and_then(|(last, _)| last.successor()).map_or(id, |free| id.max(free));
+        let id = self.headers.last().and_then(|(last, _)| last.successor()).map_or(id, |next_free| id.max(next_free));
         let mut bytes = encoded.header.len();
         for (chunk, value) in encoded.chunks.iter().enumerate() {
             bytes += value.len();
             let key = keys::chunk_key(self.bucket, self.number, id, chunk as u16);
             self.put(&key, value)?;
         }
+
         if self.has_bounds {
             let header = block::Header::decode(&encoded.header).expect("the header was just encoded");
             self.header.bounds.entry(suid).or_default().add_block(input.keys, &header);
@@ -265,9 +287,9 @@ impl<'a> RunWriter<'a> {
             header.version_max = header.version_max.max(*version);
         }
         match header.relations.last_mut() {
-            Some((last, all, size)) if *last == suid => {
-                *all += rows;
-                *size += bytes;
+            Some((last, total_rows, total_bytes)) if *last == suid => {
+                *total_rows += rows;
+                *total_bytes += bytes;
             }
             _ => header.relations.push((suid, rows, bytes)),
         }
@@ -289,10 +311,13 @@ impl<'a> RunWriter<'a> {
         if self.headers.is_empty() {
             return Ok(None);
         }
+
         for (id, header) in std::mem::take(&mut self.headers) {
             let key = keys::header_key(self.bucket, self.number, id);
             self.put(&key, &header)?;
         }
+
+        // A run that replaces no others, such as that of a flush, gets its level from its size.
         if self.header.replaces.is_empty() {
             let bytes = self.header.relations.iter().map(|(.., bytes)| bytes).sum();
             self.header.level = policy::tier_of(bytes, self.options.merge_trigger);
@@ -301,11 +326,13 @@ impl<'a> RunWriter<'a> {
         self.header.has_version_ranks = !versions.is_empty();
         let bytes = self.header.encode();
         self.put(&keys::run_key(self.bucket, self.number), &bytes)?;
+
         let series = SeriesSet::new(std::mem::take(&mut self.sids));
         self.put(&keys::kind_prefix(self.bucket, self.number, keys::KIND_SERIES), &series.encode())?;
         for (number, page) in (0..).zip(versions) {
             self.put(&keys::versions_key(self.bucket, self.number, number), &page)?;
         }
+
         match self.file.take() {
             Some(file) => Ok(Some((file.finish()?, self.header))),
             None => Ok(None),
@@ -393,51 +420,55 @@ fn append_absent(bits: &mut BooleanBufferBuilder, absent: Option<&BooleanBuffer>
 /// rows gets its own blocks, and smaller series share one.
 ///
 /// Returns the blocks' row ranges and the index of the first leftover row. Rows are left for the next call if their
-/// block could still grow. Set `last` if no more rows follow, so that none are left.
-fn split_into_blocks(sids: &[u32], maxrows: usize, last: bool) -> (Vec<(usize, usize)>, usize) {
-    let mut cuts = Vec::new();
+/// block could still grow. Set `is_last` if no more rows follow, so that none are left.
+fn split_into_blocks(sids: &[u32], maxrows: usize, is_last: bool) -> (Vec<(usize, usize)>, usize) {
+    let mut blocks = Vec::new();
     // Leave at least this many rows of a series for its last block, because a tiny block costs nearly as much.
-    let least = maxrows / 4;
-    // The rows of small series in `shared..row` are waiting for a block.
-    let mut shared = 0;
+    let tail_rows_min = maxrows / 4;
+    // The rows of small series in `shared_start..row` are waiting for a block.
+    let mut shared_start = 0;
     let mut row = 0;
+
     while row < sids.len() {
         let end = row + sids[row..].partition_point(|sid| *sid == sids[row]);
-        let open = end == sids.len() && !last;
+        let may_grow = end == sids.len() && !is_last;
         if end - row >= OWN_BLOCK_ROWS_MIN {
-            if shared < row {
-                cuts.push((shared, row));
+            // A large series ends the shared block before it, and then fills blocks of its own.
+            if shared_start < row {
+                blocks.push((shared_start, row));
             }
             while row < end {
-                let left = end - row;
-                if open && left < maxrows + least {
-                    return (cuts, row);
+                let remaining = end - row;
+                if may_grow && remaining < maxrows + tail_rows_min {
+                    return (blocks, row);
                 }
-                let next = match left {
-                    _ if left <= maxrows => end,
-                    _ if left < maxrows + least => row + maxrows - least,
+                let next = match remaining {
+                    _ if remaining <= maxrows => end,
+                    _ if remaining < maxrows + tail_rows_min => row + maxrows - tail_rows_min,
                     _ => row + maxrows,
                 };
-                cuts.push((row, next));
+                blocks.push((row, next));
                 row = next;
             }
-            shared = end;
+            shared_start = end;
         } else {
-            if open {
-                return (cuts, shared);
+            // A small series joins the shared block, or starts the next one if it does not fit.
+            if may_grow {
+                return (blocks, shared_start);
             }
-            if end - shared > maxrows {
-                cuts.push((shared, row));
-                shared = row;
+            if end - shared_start > maxrows {
+                blocks.push((shared_start, row));
+                shared_start = row;
             }
             row = end;
         }
     }
-    if shared < row && last {
-        cuts.push((shared, row));
-        shared = row;
+
+    if shared_start < row && is_last {
+        blocks.push((shared_start, row));
+        shared_start = row;
     }
-    (cuts, shared)
+    (blocks, shared_start)
 }
 
 #[cfg(test)]

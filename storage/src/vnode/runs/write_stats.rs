@@ -68,18 +68,18 @@ impl WriteMetrics {
     /// Registers the metrics of a vgroup, and starts all counters at zero.
     pub(crate) fn new(vgroup: VgroupId) -> Self {
         let vgroup = vgroup.0.to_string();
-        let of = |name: &'static str| counter!(name, "vgroup" => vgroup.clone());
+        let total = |name: &'static str| counter!(name, "vgroup" => vgroup.clone());
         let level = |name: &'static str| gauge!(name, "vgroup" => vgroup.clone());
         Self {
             numbers: std::array::from_fn(|_| AtomicU64::new(0)),
-            ingested_bytes: of("storage_ingested_bytes_total"),
-            flushes: of("storage_flushes_total"),
-            flushed_rows: of("storage_flushed_rows_total"),
-            flushed_bytes: of("storage_flushed_bytes_total"),
+            ingested_bytes: total("storage_ingested_bytes_total"),
+            flushes: total("storage_flushes_total"),
+            flushed_rows: total("storage_flushed_rows_total"),
+            flushed_bytes: total("storage_flushed_bytes_total"),
             flush_seconds: histogram!("storage_flush_seconds"),
-            merges: of("storage_merges_total"),
-            merged_rows: of("storage_merged_rows_total"),
-            merged_bytes: of("storage_merged_bytes_total"),
+            merges: total("storage_merges_total"),
+            merged_rows: total("storage_merged_rows_total"),
+            merged_bytes: total("storage_merged_bytes_total"),
             merge_seconds: histogram!("storage_merge_seconds"),
             merging: level("storage_merges_running"),
             amplification: level("storage_write_amplification"),
@@ -95,15 +95,15 @@ impl WriteMetrics {
 
     /// Returns the current totals.
     pub(crate) fn totals(&self) -> WriteStats {
-        let of = |at: usize| self.numbers[at].load(Ordering::Relaxed);
+        let load = |at: usize| self.numbers[at].load(Ordering::Relaxed);
         WriteStats {
-            ingested_bytes: of(0),
-            ingested_rows: of(1),
-            flushed_bytes: of(2),
-            merged_bytes: of(3),
-            merged_rows: of(4),
-            merges: of(5),
-            merging: of(6),
+            ingested_bytes: load(0),
+            ingested_rows: load(1),
+            flushed_bytes: load(2),
+            merged_bytes: load(3),
+            merged_rows: load(4),
+            merges: load(5),
+            merging: load(6),
         }
     }
 

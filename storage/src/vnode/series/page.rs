@@ -107,11 +107,14 @@ impl Page {
         let page =
             Self { id, info, sids: Arc::new(tables.iter().map(|table| table.sid).collect()), store: Arc::clone(store) };
         batch.put(page.key(b'I'), encode(&page.info));
+
         let words = tables.iter().flat_map(|table| {
             let SeriesId { sid, uid, routing_hash, name_hash: [a, b, c], .. } = key.identify(table);
             [sid, uid as u32, (uid >> 32) as u32, routing_hash, a, b, c]
         });
         batch.put(page.key(b'J'), words.flat_map(u32::to_le_bytes).collect());
+
+        // Names and tags are stored twice: as whole tables for lookups, and as columns for scans.
         for (tables, number) in tables.chunks(RECORD_TABLES).zip(0..) {
             batch.put(page.content_key(b'R', number), encode(&tables.iter().map(encode).collect::<Vec<_>>()));
         }

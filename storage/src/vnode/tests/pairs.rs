@@ -141,7 +141,8 @@ impl TestPair {
             let site = [Site::Lower, Site::Higher][at];
             self.apply(at, 0, Operation::Replication(ReplicationOp::Begin { direction, link: link(sink), site }));
         }
-        let floor = self.sides[1 - sink].bench.vnode().pairing().and_then(|of| of.outbound).expect("linked").floor;
+        let floor =
+            self.sides[1 - sink].bench.vnode().pairing().and_then(|pairing| pairing.outbound).expect("linked").floor;
         self.apply(sink, 0, Operation::Replication(ReplicationOp::RaiseFloor { link: link(sink), floor }));
     }
 
@@ -229,15 +230,15 @@ impl TestPair {
     fn request(&mut self, sink: usize, part: usize) {
         let link = link(sink);
         let hashes = PARTS[part];
-        let own = self.sides[sink].bench.vnode().pairing().expect("paired");
-        let Some(flow) = own.inbound.filter(|_| self.sides[sink].delayed[part].is_none()) else { return };
+        let pairing = self.sides[sink].bench.vnode().pairing().expect("paired");
+        let Some(flow) = pairing.inbound.filter(|_| self.sides[sink].delayed[part].is_none()) else { return };
         let after = flow.position(hashes);
         let cursor = self.sides[sink].rounds[part].take();
         if cursor.is_none() {
             self.apply(
                 1 - sink,
                 0,
-                Operation::Replication(ReplicationOp::Confirm { link, hashes, mark: after, above: own.latest }),
+                Operation::Replication(ReplicationOp::Confirm { link, hashes, mark: after, above: pairing.latest }),
             );
         }
         let described = self.random.random_bool(0.1);
@@ -342,13 +343,19 @@ impl TestPair {
 
     /// Pulls pages until both sides have converged, which must happen, and returns their rows.
     fn converge(&mut self) -> Vec<Vec<String>> {
-        let mut round = || (0..4).map(|of| self.pull(of / 2, of % 2)).fold(false, |any, one| any | one);
+        let mut round = || (0..4).map(|index| self.pull(index / 2, index % 2)).fold(false, |any, one| any | one);
         assert!((0..5_000).any(|_| !round() && !round()), "changes go back and forth for ever");
         let [one, other] = self.sides.each_ref().map(|side| check_replica(&side.bench));
         assert_eq!(one, other, "the two sides");
         let tables = |side: &Side| {
             let names: Vec<String> = (0..5).map(|table| format!("t{table}")).collect();
-            side.bench.vnode().lookup(&names).unwrap().into_iter().map(|of| of.map(|of| of.tags)).collect::<Vec<_>>()
+            side.bench
+                .vnode()
+                .lookup(&names)
+                .unwrap()
+                .into_iter()
+                .map(|found| found.map(|table| table.tags))
+                .collect::<Vec<_>>()
         };
         assert_eq!(tables(&self.sides[0]), tables(&self.sides[1]), "their tables");
         for side in &mut self.sides {
@@ -409,8 +416,10 @@ fn rows_are_sent_once_and_internal_changes_stay_local() {
     let rows = vec![[Cell::Int(1), Cell::Null, Cell::Absent]; 50];
     two.apply(0, 7, chunk(SUID, vec![Target::Create(creation("t0", 0).into())], Vec::new(), (0..50).collect(), &rows));
     assert_eq!(two.converge().len(), 50);
-    let taken =
-        two.sides.each_ref().map(|side| side.bench.vnode().pairing().and_then(|of| of.inbound).map(|of| of.rows));
+    let taken = two
+        .sides
+        .each_ref()
+        .map(|side| side.bench.vnode().pairing().and_then(|pairing| pairing.inbound).map(|flow| flow.rows));
     assert_eq!(taken, [Some(0), Some(50)]);
 
     // Retention deletes more rows than a client has just deleted.
@@ -549,7 +558,7 @@ fn reverse_link_does_not_echo_replicated_rows() {
             include_tables: false,
             eager: false,
         };
-        let floor = two.sides[0].bench.vnode().pairing().and_then(|of| of.inbound).expect("linked").floor;
+        let floor = two.sides[0].bench.vnode().pairing().and_then(|pairing| pairing.inbound).expect("linked").floor;
         let pages = PARTS.map(|hashes| two.read(0, &PullRequest { hashes, floor, ..first.clone() }));
         let returned: usize = pages.iter().flat_map(|page| &page.rows).map(|chunk| chunk.keys.len()).sum();
         assert_eq!(returned, usize::from(sink_writes));

@@ -89,17 +89,17 @@ impl Model {
 
     fn delete(&mut self, table: Option<usize>, range: TimeRange) -> u64 {
         let before = self.rows.len();
-        let of = table.map(name);
-        self.rows.retain(|(name, key), _| of.as_ref().is_some_and(|of| of != name) || !range.contains(*key));
+        let only = table.map(name);
+        self.rows.retain(|(name, key), _| only.as_ref().is_some_and(|only| only != name) || !range.contains(*key));
         (before - self.rows.len()) as u64
     }
 
     fn drop_table(&mut self, table: usize) -> bool {
         let name = name(table);
-        self.rows.retain(|(of, _), _| *of != name);
+        self.rows.retain(|(stored, _), _| *stored != name);
         self.tags.remove(&name);
         let before = self.tables.len();
-        self.tables.retain(|of| *of != name);
+        self.tables.retain(|stored| *stored != name);
         self.tables.len() < before
     }
 
@@ -502,9 +502,9 @@ fn check_groups(
 /// Checks that the last-value cache returns the same results as reading the rows.
 pub(super) fn check_last_cache(bench: &TestVnode, range: TimeRange) {
     let relation = relation(SUID, RelationKind::Super);
-    let of = |function: Function, column: u16| Aggregate { function, column: ColumnId(column) };
-    let rows = [of(Function::LastRow, 0), of(Function::LastRow, 1), of(Function::LastRow, 2)];
-    let values = [of(Function::Last, 3), of(Function::Last, 1), of(Function::LastRow, 3)];
+    let aggregate = |function: Function, column: u16| Aggregate { function, column: ColumnId(column) };
+    let rows = [aggregate(Function::LastRow, 0), aggregate(Function::LastRow, 1), aggregate(Function::LastRow, 2)];
+    let values = [aggregate(Function::Last, 3), aggregate(Function::Last, 1), aggregate(Function::LastRow, 3)];
     let names = vec![SeriesKey::TableName, SeriesKey::Tag(ColumnId(9))];
     let ranges = [TimeRange::ALL, TimeRange { max: i64::MAX, ..range }, range];
     for (range, aggregates, series) in ranges.into_iter().flat_map(|range| {

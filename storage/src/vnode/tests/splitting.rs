@@ -70,20 +70,22 @@ fn split(env: &Arc<StorageEnv>, root: &Path) {
         let open = || Vnode::open(&dir, part.clone(), Arc::clone(env)).expect("open");
         let vnode = open();
         assert_eq!((vnode.applied(), vnode.durable(), vnode.membership()), (Some(BEGIN), Some(BEGIN), Some(begin)));
-        let own = |line: &&Vec<String>| part.owns(&line[0]);
-        let expected: Vec<Vec<String>> = expected.iter().filter(own).cloned().collect();
+        let is_owned = |line: &&Vec<String>| part.owns(&line[0]);
+        let expected: Vec<Vec<String>> = expected.iter().filter(is_owned).cloned().collect();
         assert!(!expected.is_empty());
         assert_eq!(all(&vnode), expected);
         (0..3).for_each(|seed| check_panels(&vnode, seed));
         // The new vnode remembers the original's requests, and its flushed and compacted data survives a crash.
         let next = |index| Position { term: 1, node: 9, index };
         let known = vnode.apply(next(2), &Entry { epoch: 1, ..entry(5, Vec::new()) }).expect("apply");
-        assert!(matches!(known, ApplyOutcome::Done(of) if of.written == u64::from(TABLES)));
+        assert!(matches!(known, ApplyOutcome::Done(outcome) if outcome.written == u64::from(TABLES)));
         let name = expected[0][0].clone();
         let target = vec![Target::Create(creation(&name, 0).into())];
         let cells = [[Cell::Int(5), Cell::Absent, Cell::Absent]];
         let later = Entry { epoch: 1, ..entry(99, vec![chunk(SUID, target, Vec::new(), vec![1000], &cells)]) };
-        assert!(matches!(vnode.apply(next(3), &later).expect("apply"), ApplyOutcome::Done(of) if of.written == 1));
+        assert!(
+            matches!(vnode.apply(next(3), &later).expect("apply"), ApplyOutcome::Done(outcome) if outcome.written == 1)
+        );
         (0..3).for_each(|seed| check_panels(&vnode, seed));
         let after = all(&vnode);
         assert_eq!(after.len(), expected.len() + 1);

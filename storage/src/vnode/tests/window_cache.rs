@@ -24,7 +24,7 @@ fn list_panels() -> [AggregateRequest; 8] {
         rows: rows.clone(),
         series: Vec::new(),
         windows: Some(Windows::Fixed { step: 30, offset: 0 }),
-        aggregates: aggregates::ALL.into_iter().filter(|own| !own.function.selects_row()).collect(),
+        aggregates: aggregates::ALL.into_iter().filter(|aggregate| !aggregate.function.selects_row()).collect(),
         newest: None,
         statistics: true,
         options: AggregateOptions { window_cache: true, ..AggregateOptions::default() },
@@ -84,7 +84,7 @@ fn compare_with_rows(vnode: &Vnode, request: &AggregateRequest, cores: usize) ->
         groups.entry(keys.cloned().chain(start).collect()).or_default().push(row);
     }
     let compute = |at: usize, mut rows: Vec<&Vec<String>>| {
-        for (_, filter) in request.options.filters.iter().filter(|(own, _)| *own == at) {
+        for (_, filter) in request.options.filters.iter().filter(|(aggregate, _)| *aggregate == at) {
             rows.retain(|row| satisfies(std::slice::from_ref(filter), row));
         }
         aggregates::expected(&request.aggregates[at..=at], &rows)

@@ -245,9 +245,12 @@ fn mark_by_page(mut rows: &mut [StoredRow], second_keys: &SecondKeys, mut tombst
         let Some(next_place) = tombstones.first().map(DeletedRow::place) else { return };
         if next_place == place {
             let find_version = |second_key: SecondKey<&str>| {
-                let wanted = (place, second_key);
-                let index = count_leading(tombstones, |own| (own.place(), own.second_key()) < wanted);
-                tombstones.get(index).filter(|own| (own.place(), own.second_key()) == wanted).map(|own| own.version)
+                let target = (place, second_key);
+                let index = count_leading(tombstones, |tombstone| (tombstone.place(), tombstone.second_key()) < target);
+                tombstones
+                    .get(index)
+                    .filter(|tombstone| (tombstone.place(), tombstone.second_key()) == target)
+                    .map(|tombstone| tombstone.version)
             };
             let second_key = second_keys.get(rows[0].index as usize);
             let version = find_version(SecondKey::Absent)

@@ -181,7 +181,7 @@ impl Tombstones {
     /// Returns whether any tombstone with these versions that stays in memory after a flush lies in `range`.
     pub(crate) fn has_resident(&self, range: TimeRange, versions: &RangeInclusive<u64>) -> bool {
         self.resident_flushed_lists().any(|list| list.estimate_rows(range, versions) > 0.0)
-            || self.ranges.list().any(|(own, at)| own.overlaps(range) && versions.contains(&at))
+            || self.ranges.list().any(|(deleted, at)| deleted.overlaps(range) && versions.contains(&at))
     }
 
     /// Returns the number of keys in `range` that deletes of all series with these versions cover.
@@ -243,7 +243,8 @@ impl Tombstones {
             })?;
         }
         tombstones.sort_by(|one, other| {
-            let order = |own: &Tombstone| (own.sid, own.range.min, own.range.max, own.version);
+            let order =
+                |tombstone: &Tombstone| (tombstone.sid, tombstone.range.min, tombstone.range.max, tombstone.version);
             order(one).cmp(&order(other)).then_with(|| one.second_key.cmp(&other.second_key))
         });
 

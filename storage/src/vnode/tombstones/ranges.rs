@@ -40,11 +40,11 @@ impl DeletedRanges {
         let mut rest = &self.0[..];
         let candidates = std::iter::from_fn(move || {
             let length = round_length(rest.first()?.0);
-            let similar = rest.split_off(..rest.partition_point(|(own, _)| round_length(*own) == length))?;
-            let first = similar.partition_point(|(own, _)| own.min < range.min.saturating_sub_unsigned(length));
-            Some(similar[first..].iter().take_while(move |(own, _)| own.min <= range.max))
+            let similar = rest.split_off(..rest.partition_point(|(deleted, _)| round_length(*deleted) == length))?;
+            let first = similar.partition_point(|(deleted, _)| deleted.min < range.min.saturating_sub_unsigned(length));
+            Some(similar[first..].iter().take_while(move |(deleted, _)| deleted.min <= range.max))
         });
-        candidates.flatten().filter(move |(own, _)| own.overlaps(range))
+        candidates.flatten().filter(move |(deleted, _)| deleted.overlaps(range))
     }
 
     fn hides_any(&self, range: TimeRange, version: u64) -> bool {
@@ -99,7 +99,7 @@ impl RangeDeletes {
     /// Does the work of [`Tombstones::may_hide_any`](super::Tombstones::may_hide_any).
     pub(super) fn hides_any(&self, (first, last): (u32, u32), keys: TimeRange, version: u64) -> bool {
         self.all.hides_any(keys, version)
-            || self.series.range(first..=last).any(|(_, own)| own.hides_any(keys, version))
+            || self.series.range(first..=last).any(|(_, ranges)| ranges.hides_any(keys, version))
     }
 
     /// Does the work of [`Tombstones::hides_all`](super::Tombstones::hides_all).

@@ -34,7 +34,6 @@ pub(crate) struct Plan {
 enum Step {
     Create(Series),
     Rows { suid: Suid, chunk: Box<MemChunk> },
-
     DropTable(u32),
     DropRelation(Suid),
     SetTags { sid: u32, values: Vec<(ColumnId, Value)> },
@@ -102,15 +101,18 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Entr
     // Writer 0 marks an internal entry, which is never retried.
     if entry.stamp.writer != 0 {
         match state.retries.find((entry.stamp.writer, entry.stamp.seq)) {
-            RetryLookup::Outcome(applied) => return EntryDecision::Duplicate(applied),
+            RetryLookup::Outcome(outcome) => return EntryDecision::Duplicate(outcome),
             RetryLookup::Evicted => return EntryDecision::Duplicate(ApplyOutcome::Rejected(Rejection::Forgotten)),
             RetryLookup::New => {}
         }
     }
+
     let version = next_version(state, entry);
     if entry.database != options.database || entry.epoch < state.epoch {
         return EntryDecision::Misrouted;
     }
+
+    // A page from the partner cluster is followed by its rows, and is accepted or rejected as a whole.
     if let [Operation::Replication(change), rows @ ..] = &entry.operations[..]
         && let Some(incoming) = IncomingPage::from_op(change)
     {
@@ -124,6 +126,7 @@ pub(crate) fn plan(state: &State, options: &VnodeOptions, entry: &Entry) -> Entr
             Err(rejection) => EntryDecision::Rejected(ApplyOutcome::Rejected(rejection)),
         };
     }
+
     let mut planner = Planner {
         state,
         options,
@@ -157,6 +160,7 @@ impl Planner<'_> {
             Operation::Write(chunk) => self.write(chunk),
             // Bookmarks are applied separately, even if the rest of the entry is rejected.
             Operation::ReaderAck(_) | Operation::SourcePosition(_) => Ok(()),
+            // A cold operation is valid only as the sole operation of its entry, which is applied without a plan.
             Operation::Cold(_) => Err(Rejection::Stale),
             Operation::Layout(layout) => {
                 self.check_not_dropped(layout.suid)?;
@@ -192,9 +196,11 @@ impl Planner<'_> {
                     Some(sids) => Some(self.live_sids(*suid, sids)?),
                     None => None,
                 };
+
                 self.remove_planned_rows(*suid, |sid, key, _| {
                     range.contains(key) && sids.as_ref().is_none_or(|sids| sids.contains(&sid))
                 });
+
                 self.effect.deleted += counted;
                 self.steps.push(Step::DeleteRange { suid: *suid, sids, range: *range });
                 Ok(())
@@ -202,11 +208,16 @@ impl Planner<'_> {
             Operation::DeleteKeys { suid, sids, keys, second_keys, counted } => {
                 self.check_not_dropped(*suid)?;
                 let sids = self.live_sids(*suid, sids)?;
+
+                // A delete without second keys removes every row that has one of its keys.
                 let second_key = |row: usize| second_keys.get(row).map_or(SecondKey::Absent, SecondKey::borrowed);
-                let gone: BTreeSet<_> = (0..keys.len()).map(|row| (sids[row], keys[row], second_key(row))).collect();
+                let deleted_rows: BTreeSet<_> =
+                    (0..keys.len()).map(|row| (sids[row], keys[row], second_key(row))).collect();
                 self.remove_planned_rows(*suid, |sid, key, second_key| {
-                    gone.contains(&(sid, key, if second_keys.is_empty() { SecondKey::Absent } else { second_key }))
+                    let second_key = if second_keys.is_empty() { SecondKey::Absent } else { second_key };
+                    deleted_rows.contains(&(sid, key, second_key))
                 });
+
                 self.effect.deleted += counted;
                 self.steps.push(Step::DeleteKeys {
                     suid: *suid,
@@ -300,24 +311,26 @@ impl Planner<'_> {
     }
 
     fn drop_relation(&mut self, suid: Suid) {
-        let created = self.created.values().filter(|(_, of, _)| *of == suid).count();
+        let created = self.created.values().filter(|(_, table_suid, _)| *table_suid == suid).count();
         let stored = self.state.relation(suid).sids().iter().filter(|sid| self.by_sid(**sid).is_some()).count();
         self.effect.dropped += (created + stored) as u64;
-        self.created.retain(|_, (_, of, _)| *of != suid);
+        self.created.retain(|_, (_, table_suid, _)| *table_suid != suid);
         self.dropped.insert(suid);
         self.steps.push(Step::DropRelation(suid));
     }
 
-    /// Applies a delete to the rows inserted earlier in the same log entry. It removes those for which `hit(sid, key)`
-    /// is true. A tombstone hides only older versions, and these rows have the same version as the delete.
-    fn remove_planned_rows(&mut self, suid: Suid, hit: impl Fn(u32, i64, SecondKey<&str>) -> bool) {
+    /// Applies a delete to the rows inserted earlier in the same log entry. It removes those whose sid, key and second
+    /// key satisfy `is_hit`. A tombstone hides only older versions, and these rows have the same version as the delete.
+    fn remove_planned_rows(&mut self, suid: Suid, is_hit: impl Fn(u32, i64, SecondKey<&str>) -> bool) {
         let is_deleted =
-            |chunk: &MemChunk, row: usize| hit(chunk.sids[row], chunk.keys[row], chunk.second_keys.get(row));
+            |chunk: &MemChunk, row: usize| is_hit(chunk.sids[row], chunk.keys[row], chunk.second_keys.get(row));
         if self.effect.written == 0 {
             return;
         }
         self.steps.retain_mut(|step| match step {
-            Step::Rows { suid: of, chunk } if *of == suid && (0..chunk.rows()).any(|row| is_deleted(chunk, row)) => {
+            Step::Rows { suid: target, chunk }
+                if *target == suid && (0..chunk.rows()).any(|row| is_deleted(chunk, row)) =>
+            {
                 chunk.retain(|row| !is_deleted(chunk, row)).map(|rest| **chunk = rest).is_some()
             }
             _ => true,
@@ -330,6 +343,7 @@ impl Planner<'_> {
         for target in &chunk.targets {
             sids.push(self.resolve_target(chunk.suid, target)?);
         }
+
         let rows = chunk.keys.len();
         if rows == 0 {
             return Ok(());
@@ -338,10 +352,12 @@ impl Planner<'_> {
             Keys::Given(keys) => keys.clone(),
             Keys::Assigned(_) => self.assigner(chunk.suid).assign(&chunk.columns, rows)?,
         };
+        // Without ordinals, all rows belong to the first target.
         let sids = match &chunk.ordinals[..] {
             [] => vec![sids[0]; rows],
             ordinals => ordinals.iter().map(|ordinal| sids[*ordinal as usize]).collect(),
         };
+
         self.effect.written += rows as u64;
         let mut batch = MemChunk::new(sids, keys, self.version, chunk.columns.clone());
         batch.has_only_inserts = matches!(chunk.keys, Keys::Assigned(_));
@@ -381,6 +397,7 @@ impl Inner {
         if !matches!(step, Step::Replication(_) | Step::ApplyPage(..) | Step::Watch(_)) {
             state.record_local_change(version, matches!(step, Step::DeleteRange { .. } | Step::DeleteKeys { .. }));
         }
+
         match step {
             Step::Replication(change) => state.apply_link_op(&change, options.hashes()),
             Step::ApplyPage(incoming, rows) => self.apply_page(&incoming, rows, options),
@@ -395,7 +412,6 @@ impl Inner {
                 let active: &mut Memtable = &mut self.active;
                 active.push(suid, *chunk, options.precision, state.pairing.is_some());
             }
-
             Step::DropTable(sid) => {
                 if let Some(series) = state.table_to_change(sid) {
                     state.record_table_event(&series.name, TableEvent::Dropped, version);
@@ -422,6 +438,8 @@ impl Inner {
                 if sids.is_none() {
                     state.forget_chunks(suid, range);
                 }
+
+                // The index of runs leaves out the cold runs that are deleted as a whole, so it must be rebuilt.
                 if !self.cold.buckets.is_empty() {
                     self.run_indexes.get_mut().remove(&suid);
                 }

@@ -346,21 +346,21 @@ fn concat_column(
     data_type: model::DataType,
     precision: Precision,
 ) -> WriteColumn {
-    let wanted = common_type(chunks, id).unwrap_or_else(|| data_type.arrow(precision));
+    let arrow_type = common_type(chunks, id).unwrap_or_else(|| data_type.arrow(precision));
     let mut parts: Vec<ArrayRef> = Vec::with_capacity(chunks.len());
     let mut absent = BooleanBufferBuilder::new(0);
     for chunk in chunks {
         let rows = chunk.rows();
         match chunk.columns.iter().find(|column| column.id == id) {
             Some(column) => {
-                parts.push(as_type(&column.values, &wanted));
+                parts.push(as_type(&column.values, &arrow_type));
                 match &column.absent {
                     Some(bits) => absent.append_buffer(bits),
                     None => absent.append_n(rows, false),
                 }
             }
             None => {
-                parts.push(new_null_array(&wanted, rows));
+                parts.push(new_null_array(&arrow_type, rows));
                 absent.append_n(rows, true);
             }
         }
@@ -404,22 +404,22 @@ pub(crate) fn if_any_set(bits: BooleanBuffer) -> Option<BooleanBuffer> {
 }
 
 /// Converts an array to the current type of its column. Types only ever become wider, so no value is lost.
-pub(crate) fn as_type(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> ArrayRef {
-    if values.data_type() == wanted {
+pub(crate) fn as_type(values: &ArrayRef, arrow_type: &arrow::datatypes::DataType) -> ArrayRef {
+    if values.data_type() == arrow_type {
         return Arc::clone(values);
     }
-    if let Some(widened) = widen_integers(values, wanted) {
+    if let Some(widened) = widen_integers(values, arrow_type) {
         return widened;
     }
     let options = arrow::compute::CastOptions { safe: false, ..Default::default() };
-    arrow::compute::cast_with_options(values, wanted, &options).expect("stored values fit the type of their column")
+    arrow::compute::cast_with_options(values, arrow_type, &options).expect("stored values fit the type of their column")
 }
 
 /// Converts integers to a wider integer type without range checks. Returns `None` for any other pair of types.
-fn widen_integers(values: &ArrayRef, wanted: &arrow::datatypes::DataType) -> Option<ArrayRef> {
+fn widen_integers(values: &ArrayRef, arrow_type: &arrow::datatypes::DataType) -> Option<ArrayRef> {
     macro_rules! from_to {
         ($($from:ident => $($to:ident),+;)+) => {
-            match (values.data_type(), wanted) {
+            match (values.data_type(), arrow_type) {
                 $($((&$from::DATA_TYPE, &$to::DATA_TYPE) => {
                     Arc::new(values.as_primitive::<$from>().unary::<_, $to>(Into::into)) as ArrayRef
                 })+)+

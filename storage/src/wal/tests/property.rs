@@ -120,7 +120,7 @@ impl World {
     /// Reads the current contents of all groups from the log.
     fn read_groups(&self) -> BTreeMap<u32, Model> {
         let wal = self.wal();
-        let of = |id: VgroupId| {
+        let read_group = |id: VgroupId| {
             let log = wal.group(id).expect("no group is damaged");
             let GroupState { vote, purged, last } = log.state();
             let entries = log.read(0..u64::MAX, usize::MAX).expect("everything can be read");
@@ -128,7 +128,7 @@ impl World {
             assert_eq!(model.last(), last);
             (id.0, model)
         };
-        wal.groups().into_iter().map(of).collect()
+        wal.groups().into_iter().map(read_group).collect()
     }
 
     /// Records a change in the model, and returns the callback for its acknowledgement.

@@ -28,20 +28,22 @@ impl Aggregation {
         &mut self,
         run: &Arc<Run>,
         block: &Block,
-        ahead: &mut ReadaheadBuffer,
+        readahead: &mut ReadaheadBuffer,
     ) -> Result<usize, Halt> {
         let statistics = self.request.statistics.then_some(&block.header);
         let verdict = statistics.map_or(BlockMatch::Some, |header| self.columns.match_header(None, header));
         if verdict == BlockMatch::None || self.newest_only && self.is_outdated(block) {
             return Ok(1);
         }
+
         let keys: Option<Vec<&Value>> = self.request.column_keys().map(|id| statistics?.find_constant(id)).collect();
         if verdict == BlockMatch::All && keys.as_ref().is_some_and(|keys| self.aggregate_header(block, keys)) {
             return Ok(1);
         }
-        let next = self.disjoint_blocks.as_slice().iter().take_while(|(of, _)| Arc::ptr_eq(of, run));
-        ahead.prefetch(run, block, next.map(|(_, block)| &**block))?;
-        self.aggregate_rows(run, block, ahead, keys.as_deref())
+
+        let next = self.disjoint_blocks.as_slice().iter().take_while(|(block_run, _)| Arc::ptr_eq(block_run, run));
+        readahead.prefetch(run, block, next.map(|(_, block)| &**block))?;
+        self.aggregate_rows(run, block, readahead, keys.as_deref())
     }
 
     /// Decodes and aggregates the requested rows of a block, and returns their number.
@@ -49,41 +51,49 @@ impl Aggregation {
         &mut self,
         run: &Run,
         block: &Block,
-        ahead: &ReadaheadBuffer,
+        readahead: &ReadaheadBuffer,
         constant_keys: Option<&[&Value]>,
     ) -> Result<usize, Halt> {
         let header = &block.header;
         let statistics = self.request.statistics.then_some(&block.header);
         let corrupt = |corrupt: crate::Corrupt| run.corrupt(block.id, &corrupt);
-        let mut read = |chunk: u16| ahead.chunk(run, block, chunk);
+        let mut read = |chunk: u16| readahead.chunk(run, block, chunk);
         let mut chunks = ChunkCache::default();
-        let whole = self.wanted.range.min <= header.key_min && header.key_max <= self.wanted.range.max;
-        let keys = if whole && !self.needs_keys && (!self.groups.has_windows() || self.columns.time.is_some()) {
+
+        // Keys are decoded only to cut the block to the time range, to divide it into windows, or for an aggregate.
+        let is_inside_range = self.spec.range.min <= header.key_min && header.key_max <= self.spec.range.max;
+        let keys = if is_inside_range && !self.needs_keys && (!self.groups.has_windows() || self.columns.time.is_some())
+        {
             Keys::default()
         } else {
             let chunk = chunks.get(crate::block::KEYS_CHUNK, &mut read)?;
-            header.keys(chunk, self.wanted.range).map_err(corrupt)?
+            header.keys(chunk, self.spec.range).map_err(corrupt)?
         };
-        let rows: Vec<(u32, Range<usize>)> = wanted_series(header, Some(&keys), &self.wanted).collect();
+        let rows: Vec<(u32, Range<usize>)> = wanted_series(header, Some(&keys), &self.spec).collect();
         let (Some((_, first)), Some((_, last))) = (rows.first(), rows.last()) else { return Ok(1) };
         let span = first.start..last.end;
+
+        // If the header shows that all times are in one window, a time column is needed only to choose a row.
         let window = self
             .find_times(block)
             .filter(|times| statistics.is_some() && times.max <= self.groups.find_window(times.min).max);
         let time = self.columns.time.filter(|_| window.is_none() || self.selects_rows);
         let is_needed = |at: usize| Some(at) == time || self.columns.is_needed(at, statistics, constant_keys.is_some());
+
         // The buffers are put back for the next block. After an error there is no next block.
         let mut cells = std::mem::take(&mut self.cells);
-        for (at, (want, cells)) in self.wanted.columns.iter().zip(&mut cells).enumerate() {
-            match header.column(want.id).filter(|_| is_needed(at)) {
+        for (at, (scan_column, cells)) in self.spec.columns.iter().zip(&mut cells).enumerate() {
+            match header.column(scan_column.id).filter(|_| is_needed(at)) {
                 Some(column) => cells
-                    .read(header, column, want, chunks.get(column.chunk(), &mut read)?, span.clone())
+                    .read(header, column, scan_column, chunks.get(column.chunk(), &mut read)?, span.clone())
                     .map_err(corrupt)?,
                 None => cells.clear(),
             }
         }
         let columns: Vec<ColumnView<'_>> = cells.iter().map(CellBuffer::column).collect();
-        let read_texts = |at: &usize| match header.column(self.wanted.columns[*at].id) {
+
+        // Key columns and the texts of conditions are read as dictionaries.
+        let read_texts = |at: &usize| match header.column(self.spec.columns[*at].id) {
             _ if !is_needed(*at) => Ok(ColumnView::AllNull.encode(0)),
             Some(column) if column.data_type.is_text() => {
                 header.decode_texts(column, chunks.get(column.chunk(), &mut read)?, span.clone()).map_err(corrupt)
@@ -91,6 +101,7 @@ impl Aggregation {
             _ => Ok(columns.get(*at).unwrap_or(&ColumnView::AllNull).encode(span.len())),
         };
         let texts: Vec<CodedTexts> = self.columns.texts.iter().map(read_texts).collect::<Result<_, _>>()?;
+
         let input = InputRows { count: span.len(), cells: &columns, texts: &texts, header: statistics, constant_keys };
         let (rows, mask) = self.columns.filter_rows(rows, &input, span.start, self.needs_keys || self.selects_rows);
         let spans = match self.columns.time.filter(|_| self.groups.has_windows()) {
@@ -168,48 +179,55 @@ impl Aggregation {
     /// Returns whether the block can be skipped, because all aggregates already have newer values for its group.
     fn is_outdated(&self, block: &Block) -> bool {
         let Some(group) = self.groups.last_group_of(block.header.sid_min().0) else { return false };
-        let of_one = self.request.series.is_empty() || block.header.is_single_series();
-        of_one && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
+        let has_one_group = self.request.series.is_empty() || block.header.is_single_series();
+        has_one_group && self.states.iter().all(|states| states.chosen_key(group) > Some(block.keys().max))
     }
 
     /// Aggregates a block from its header alone, if that is possible. Returns whether it did.
     fn aggregate_header(&mut self, block: &Block, constant_keys: &[&Value]) -> bool {
         let header = &block.header;
         let keys = block.keys();
-        let range = self.wanted.range;
-        let single = header.is_single_series();
-        let whole = (range.min <= keys.min || single && self.newest_only) && keys.max <= range.max;
+        let range = self.spec.range;
+        let is_single_series = header.is_single_series();
+        let is_inside_range = (range.min <= keys.min || is_single_series && self.newest_only) && keys.max <= range.max;
         let mut sids = header.directory.iter().map(|run| run.sid.0);
-        if !whole || (self.groups.by_series && !single) || !sids.all(|sid| self.wanted.series.contains(sid)) {
+        if !is_inside_range
+            || (self.groups.by_series && !is_single_series)
+            || !sids.all(|sid| self.spec.series.contains(sid))
+        {
             return false;
         }
+
         let Some((group, times)) = self.find_group(block, constant_keys) else { return false };
         let groups = self.count_groups();
         let has_time_column = self.columns.time.is_some();
-        let ends = (single && !has_time_column).then_some((keys.min, keys.max));
-        let key = single.then(|| key_statistics(header.rows, keys));
+        let ends = (is_single_series && !has_time_column).then_some((keys.min, keys.max));
+        let key = is_single_series.then(|| key_statistics(header.rows, keys));
+
         let aggregates = &self.request.aggregates;
         let columns = &self.columns.arguments;
-        let wanted = &self.wanted;
+        let spec = &self.spec;
         let summary = |at: usize| {
-            let of_key = aggregates[at].column == ColumnId::KEY;
+            let is_of_key = aggregates[at].column == ColumnId::KEY;
             let statistics = match columns[at] {
-                Some(column) => header.column(wanted.columns[column].id).map(|column| &column.statistics),
+                Some(column) => header.column(spec.columns[column].id).map(|column| &column.statistics),
                 None => key.as_ref(),
             };
             // For a block with several series, the header does not say which series has the first or last key.
-            (!of_key || single || aggregates[at].function == Function::Rows).then_some(BlockSummary {
+            (!is_of_key || is_single_series || aggregates[at].function == Function::Rows).then_some(BlockSummary {
                 rows: header.rows,
                 ends,
                 statistics,
             })
         };
+
+        // Check all aggregates before changing any, because otherwise the block's rows are added to all of them.
         let verdict = |at: usize| self.columns.match_header(Some(at), header);
-        let can = |(at, states): (usize, &AggregateStates)| {
+        let is_answered = |(at, states): (usize, &AggregateStates)| {
             has_time_column && states.has_better_row(group as usize, times)
                 || verdict(at) != BlockMatch::Some && summary(at).is_some_and(|summary| states.can_summarize(&summary))
         };
-        if !self.states.iter().enumerate().all(can) {
+        if !self.states.iter().enumerate().all(is_answered) {
             return false;
         }
 

@@ -57,29 +57,39 @@ impl InputColumns {
                 all.len() - 1
             })
         };
+
+        // The order of the calls of `add` matters: the columns whose cells are decoded must come first.
         let arguments: Vec<_> = request
             .aggregates
             .iter()
-            .map(|own| (own.column != ColumnId::KEY && own.function != Function::Rows).then(|| add(own.column)))
+            .map(|aggregate| {
+                (aggregate.column != ColumnId::KEY && aggregate.function != Function::Rows)
+                    .then(|| add(aggregate.column))
+            })
             .collect();
-        let filters = request.options.filters.iter().map(|(aggregate, own)| (Some(*aggregate), own.clone()));
-        let conditions: Vec<_> = request.rows.conditions.iter().map(|own| (None, own.clone())).chain(filters).collect();
-        let (mut texts, others): (Vec<_>, Vec<_>) =
-            conditions.iter().map(|(_, own)| own.column).partition(|id| type_of(*id).is_text());
+
+        let filters = request.options.filters.iter().map(|(aggregate, filter)| (Some(*aggregate), filter.clone()));
+        let conditions: Vec<_> =
+            request.rows.conditions.iter().map(|condition| (None, condition.clone())).chain(filters).collect();
+        let (mut texts, other_columns): (Vec<_>, Vec<_>) =
+            conditions.iter().map(|(_, condition)| condition.column).partition(|id| type_of(*id).is_text());
+
         let second_key = request
             .rows
             .relation
             .second_key()
-            .filter(|_| request.aggregates.iter().any(|own| own.function.selects_row()));
+            .filter(|_| request.aggregates.iter().any(|aggregate| aggregate.function.selects_row()));
         let time = request.options.time.map(|time| add(time.id));
-        let decoded = others
+        let decoded_columns = other_columns
             .into_iter()
             .chain(request.column_keys().filter(|id| !type_of(*id).is_text()))
             .chain(second_key.map(|key| key.id))
             .map(&mut add)
             .chain(arguments.iter().flatten().copied())
             .chain(time);
-        let decoded = decoded.max().map_or(0, |last| last + 1);
+        let decoded = decoded_columns.max().map_or(0, |last| last + 1);
+
+        // Columns that are needed only as dictionaries come last.
         texts.dedup();
         let texts = request.column_keys().chain(texts).map(add).collect();
         Self {
@@ -100,7 +110,7 @@ impl InputColumns {
         self.arguments.contains(&Some(at))
             || id == ColumnId::SECOND_KEY
             || !has_constant_keys && self.texts[..self.key_count].contains(&at)
-            || self.conditions.iter().any(|(_, own)| own.column == id && !always_holds(own, header))
+            || self.conditions.iter().any(|(_, condition)| condition.column == id && !always_holds(condition, header))
     }
 
     pub(super) fn has_conditions(&self) -> bool {
@@ -108,27 +118,35 @@ impl InputColumns {
     }
 
     fn list_conditions(&self, aggregate: Option<usize>) -> impl Iterator<Item = &ColumnFilter> {
-        self.conditions.iter().filter(move |(own, _)| *own == aggregate).map(|(_, condition)| condition)
+        self.conditions.iter().filter(move |(owner, _)| *owner == aggregate).map(|(_, condition)| condition)
     }
 
     /// Evaluates the filter of an aggregate, or for `None` the common conditions, on the statistics of a block.
     pub(super) fn match_header(&self, aggregate: Option<usize>, header: &Header) -> BlockMatch {
-        self.list_conditions(aggregate).map(|own| filter::match_header(header, own)).min().unwrap_or(BlockMatch::All)
+        self.list_conditions(aggregate)
+            .map(|condition| filter::match_header(header, condition))
+            .min()
+            .unwrap_or(BlockMatch::All)
     }
 
     /// Evaluates the same conditions on each row. Returns `None` if there are none.
     pub(super) fn mask(&self, aggregate: Option<usize>, rows: &InputRows<'_>) -> Option<BooleanBuffer> {
         let mask = |condition: &ColumnFilter| {
-            let column = self.all.iter().position(|own| own.id == condition.column).expect("tested columns are read");
-            match self.texts.iter().position(|own| *own == column && self.all[column].data_type.is_text()) {
+            let column =
+                self.all.iter().position(|column| column.id == condition.column).expect("tested columns are read");
+            match self
+                .texts
+                .iter()
+                .position(|text_column| *text_column == column && self.all[column].data_type.is_text())
+            {
                 Some(text) => filter::mask_texts(condition, &rows.texts[text]),
                 None => rows.cells[column].mask(condition, rows.count, self.all[column].data_type),
             }
         };
         self.list_conditions(aggregate)
-            .filter(|own| !always_holds(own, rows.header))
+            .filter(|condition| !always_holds(condition, rows.header))
             .map(mask)
-            .reduce(|all, next| &all & &next)
+            .reduce(|combined, next| &combined & &next)
     }
 
     /// Applies the common conditions to `rows`. The first value of `input` belongs to row `offset`. Returns ranges that

@@ -54,13 +54,14 @@ impl Devices {
 impl EndRowFilter {
     /// Removes the test from the filters of `request`, and adds its columns to those that the scan reads.
     pub(crate) fn take(request: &mut RowsRequest, columns: &mut Vec<ScanColumn>) -> Option<Self> {
-        let filter = request.filters.extract_if(.., |own| matches!(own.test, ValueTest::Extreme { .. })).last()?;
+        let filter =
+            request.filters.extract_if(.., |filter| matches!(filter.test, ValueTest::Extreme { .. })).last()?;
         let ValueTest::Extreme { is_greatest, keys } = filter.test else { return None };
         let mut place = |id: ColumnId| {
-            if columns.iter().all(|own| own.id != id) {
+            if columns.iter().all(|column| column.id != id) {
                 columns.push(ScanColumn::new(id, request.relation.column_by_id(id)?.data_type, request.precision));
             }
-            Some((columns.iter().position(|own| own.id == id)?, id))
+            Some((columns.iter().position(|column| column.id == id)?, id))
         };
         Some(Self {
             devices: Mutex::new(Devices { groups: ValueGroups::new(keys.len()), best_scores: Vec::new() }),

@@ -92,12 +92,12 @@ impl EndSearch {
 fn find_newest_rows(view: &View, range: TimeRange, rows: u64) -> Option<i64> {
     let needs_merge = view.chunks.iter().any(|chunk| chunk.key_range.overlaps(range))
         || view.runs.slices(range).iter().any(|slice| view.runs.runs_of(slice).len() > 1);
-    let wanted = rows * view.list.len() as u64;
+    let row_target = rows * view.list.len() as u64;
     let TimeRange { min: mut enough, max: mut too_late } =
-        view.find_stored_range(range).filter(|_| needs_merge && view.estimate_rows(range) > 2 * wanted)?;
+        view.find_stored_range(range).filter(|_| needs_merge && view.estimate_rows(range) > 2 * row_target)?;
     while too_late.abs_diff(enough) > 1 {
         let min = enough.midpoint(too_late);
-        if view.estimate_rows(TimeRange { min, ..range }) >= wanted { enough = min } else { too_late = min }
+        if view.estimate_rows(TimeRange { min, ..range }) >= row_target { enough = min } else { too_late = min }
     }
     (enough > range.min).then_some(enough)
 }

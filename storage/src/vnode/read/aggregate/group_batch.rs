@@ -99,8 +99,11 @@ impl GroupBatch {
         let mut known = FastMap::default();
         let mut first_rows = Vec::new();
         let assign = |row: usize| {
-            let texts: Vec<_> =
-                self.texts.iter().map(|own| own.is_valid(row).then(|| own.as_binary::<i32>().value(row))).collect();
+            let texts: Vec<_> = self
+                .texts
+                .iter()
+                .map(|texts| texts.is_valid(row).then(|| texts.as_binary::<i32>().value(row)))
+                .collect();
             let key = (by_series.then_some(self.sids[row]), request.windows.as_ref().map(|_| self.starts[row]), texts);
             *known.entry(key).or_insert_with(|| {
                 first_rows.push(row);

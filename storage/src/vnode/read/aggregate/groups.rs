@@ -125,7 +125,7 @@ impl Groups {
         while !rows.is_empty() {
             let window = times.integer(rows.start).map(|time| self.find_window(time));
             let length = match (window, times) {
-                (Some(window), ColumnView::Longs(all, None)) => Some(count_leading(&all[rows.clone()], window)),
+                (Some(window), ColumnView::Longs(values, None)) => Some(count_leading(&values[rows.clone()], window)),
                 (Some(window), _) => {
                     rows.clone().position(|row| !times.integer(row).is_some_and(|time| window.contains(time)))
                 }
@@ -160,7 +160,7 @@ impl Groups {
         same
     }
 
-    /// Divides `rows` of series `sid` by time window, and appends each part with its group number to `stretches`. The
+    /// Divides `rows` of series `sid` by time window, and appends each part with its group number to `spans`. The
     /// timestamps `keys` must ascend. Without windows, there is one part and `keys` is not read. A part for which
     /// `has_match` is false does not become a group.
     pub(super) fn split_rows(
@@ -169,41 +169,46 @@ impl Groups {
         rows: Range<usize>,
         keys: &Keys,
         has_match: impl Fn(Range<usize>) -> bool,
-        stretches: &mut Vec<GroupSpan>,
+        spans: &mut Vec<GroupSpan>,
     ) {
         let mut at = rows.start;
         // The number of rows in each complete window, if that is constant.
-        let usual = match (&self.windows, keys) {
+        let rows_per_window = match (&self.windows, keys) {
             (Some(Windows::Fixed { step: window, .. }), Keys::Even { step, .. }) => {
                 window.checked_rem(*step).filter(|rest| *rest == 0).and_then(|_| usize::try_from(window / step).ok())
             }
             _ => None,
         };
+
         // The last tick of the previous window.
-        let mut before: Option<i64> = None;
+        let mut previous_end: Option<i64> = None;
         while at < rows.end {
-            let (start, end) = match (&self.windows, before, usual) {
+            let (start, end) = match (&self.windows, previous_end, rows_per_window) {
                 (None, ..) => (0, rows.end),
-                (Some(Windows::Fixed { step, .. }), Some(last), Some(usual)) => {
-                    before = Some(last.saturating_add(*step));
-                    (last.saturating_add(1), at.saturating_add(usual).min(rows.end))
+                // With evenly spaced keys, the windows after the first are found without reading a key.
+                (Some(Windows::Fixed { step, .. }), Some(last), Some(rows_per_window)) => {
+                    previous_end = Some(last.saturating_add(*step));
+                    (last.saturating_add(1), at.saturating_add(rows_per_window).min(rows.end))
                 }
                 (Some(windows), ..) => {
                     let key = keys.at(at);
-                    let (start, last) = match (windows, before) {
+                    let (start, last) = match (windows, previous_end) {
                         // The next row is usually in the next window, which can be found without a division.
-                        (Windows::Fixed { step, .. }, Some(before)) if key <= before.saturating_add(*step) => {
-                            (before + 1, before.saturating_add(*step))
+                        (Windows::Fixed { step, .. }, Some(previous_end))
+                            if key <= previous_end.saturating_add(*step) =>
+                        {
+                            (previous_end + 1, previous_end.saturating_add(*step))
                         }
                         _ => windows.bounds_of(key),
                     };
-                    before = Some(last);
+                    previous_end = Some(last);
                     (start, keys.first_row_after(at, rows.end, last))
                 }
             };
+
             if has_match(at..end) {
                 let group = self.find_or_add(sid, start);
-                stretches.push(GroupSpan { group, start: at as u32, end: end as u32 });
+                spans.push(GroupSpan { group, start: at as u32, end: end as u32 });
             }
             at = end;
         }
@@ -247,7 +252,7 @@ impl Groups {
 /// Returns the number of `times` before the first one outside `window`.
 fn count_leading(times: &[i64], window: TimeRange) -> usize {
     let is_inside = |time: &&i64| time.wrapping_sub(window.min).cast_unsigned() <= window.max.abs_diff(window.min);
-    let whole = 8 * times.as_chunks::<8>().0.iter().take_while(|some| some.iter().all(|time| is_inside(&time))).count();
+    let whole = 8 * times.as_chunks::<8>().0.iter().take_while(|part| part.iter().all(|time| is_inside(&time))).count();
     whole + times[whole..].iter().take_while(is_inside).count()
 }
 

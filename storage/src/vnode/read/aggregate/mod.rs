@@ -65,8 +65,8 @@ impl Vnode {
         let mut prepared = self.prepare_indexed_scan(&request.rows, point)?;
         // The cache may be newer than a snapshot.
         request.options.last_cache &= point.view(prepared.view.suid).is_none() && request.options.time.is_none();
-        if let Some(kept) = self.query_last_cache(&prepared, &request)? {
-            return Ok(Box::new(std::iter::once(Ok(kept))));
+        if let Some(cached) = self.query_last_cache(&prepared, &request)? {
+            return Ok(Box::new(std::iter::once(Ok(cached))));
         }
         Ok(match Refresh::plan(&self.windows, &mut prepared, &request)? {
             Some(part) => Box::new(part.read_cached(&prepared).chain(part.scan(prepared, request.rows)?)),
@@ -85,7 +85,7 @@ pub(super) struct Aggregation {
     /// values are needed. The active search is the last element.
     searches: Vec<EndSearch>,
     /// The columns, series and time range of the part of the scan that is being read.
-    wanted: Arc<ScanSpec>,
+    spec: Arc<ScanSpec>,
     groups: Groups,
     /// The subdivision of `groups` by key columns. If there is one, `states` belong to its groups.
     value_groups: Option<ValueGroups>,
@@ -122,7 +122,7 @@ pub(super) struct Aggregation {
 #[derive(Clone, Copy)]
 struct NewestWindowsPass {
     /// The number of non-empty time windows that the query needs, counted from the newest.
-    wanted: usize,
+    window_count: usize,
     /// The oldest stored timestamp in the query's range. Extending the scanned span beyond it cannot find more rows.
     oldest: i64,
     /// The timestamp at which the scanned span starts. The span extends to the end of the query's range.
@@ -148,29 +148,35 @@ impl Aggregation {
     /// Starts computing the aggregates of `request` over the snapshot of data in `prepared`.
     pub(super) fn start(prepared: ScanInput, request: AggregateRequest) -> Result<Self, Halt> {
         let columns = InputColumns::new(&request);
-        let column_keys = request.column_keys().count();
+        let column_key_count = request.column_keys().count();
         let tombstones = prepared.tombstones();
         let range = request.rows.range;
-        let wanted = ScanSpec { columns: columns.all.clone(), series: prepared.series.clone(), range, tombstones };
+        let spec = ScanSpec { columns: columns.all.clone(), series: prepared.series.clone(), range, tombstones };
         let states: Vec<AggregateStates> = request
             .aggregates
             .iter()
-            .map(|one| AggregateStates::new(*one, request.data_type(*one), columns.has_second_key))
+            .map(|aggregate| AggregateStates::new(*aggregate, request.data_type(*aggregate), columns.has_second_key))
             .collect();
+
+        // Row keys are decoded for an aggregate of the key itself, and to choose a row unless a time column does so.
         let selects_rows = states.iter().any(AggregateStates::needs_keys);
         let time = request.options.time;
-        let looks_at_keys = selects_rows && time.is_none()
-            || request.aggregates.iter().any(|one| one.column == ColumnId::KEY && one.function != Function::Rows);
+        let needs_keys = selects_rows && time.is_none()
+            || request
+                .aggregates
+                .iter()
+                .any(|aggregate| aggregate.column == ColumnId::KEY && aggregate.function != Function::Rows);
+
         let mut aggregation = Self {
-            groups: Groups::new(request.series.len() > column_keys, request.windows.clone()),
-            value_groups: (column_keys > 0).then(|| ValueGroups::new(column_keys)),
+            groups: Groups::new(request.series.len() > column_key_count, request.windows.clone()),
+            value_groups: (column_key_count > 0).then(|| ValueGroups::new(column_key_count)),
             tables: prepared.tables(),
             steps: ScanSteps::new(prepared.series.clone(), range, Order::Any),
             searches: Vec::new(),
             cells: (0..columns.decoded).map(|_| CellBuffer::default()).collect(),
-            wanted: Arc::new(wanted),
+            spec: Arc::new(spec),
             selects_rows,
-            needs_keys: looks_at_keys,
+            needs_keys,
             newest_only: request.windows.is_none()
                 && time.is_none()
                 && !request.groups_by_column()
@@ -198,19 +204,21 @@ impl Aggregation {
     /// Narrows the scan where possible. A query for the newest time windows reads only those windows. A query for first
     /// or last values reads inwards from the ends of its time range.
     fn plan_steps(&mut self) -> Result<(), Halt> {
-        let nothing = matches!(&self.wanted.series, SeriesFilter::Set(sids) if sids.is_empty());
-        if self.request.rows.range.is_empty() || nothing {
+        let has_no_series = matches!(&self.spec.series, SeriesFilter::Set(sids) if sids.is_empty());
+        if self.request.rows.range.is_empty() || has_no_series {
             self.done = true;
             return Ok(());
         }
         match (&self.request.windows, self.request.newest) {
             _ if self.value_groups.is_some() || self.columns.time.is_some() => {}
-            (Some(Windows::Fixed { step, .. }), Some(wanted)) => self.newest = self.start_newest_pass(wanted, *step)?,
+            (Some(Windows::Fixed { step, .. }), Some(window_count)) => {
+                self.newest = self.start_newest_pass(window_count, *step)?
+            }
             (Some(_), _) => {}
             (None, _) => {
                 self.count_whole_runs();
                 let by_series = !self.request.series.is_empty();
-                self.searches = EndSearch::plan(&self.states, &self.wanted.series, self.wanted.range, by_series);
+                self.searches = EndSearch::plan(&self.states, &self.spec.series, self.spec.range, by_series);
                 self.start_round()?;
             }
         }
@@ -221,17 +229,17 @@ impl Aggregation {
     /// excluded from the scan. A file qualifies only if no other rows or tombstones overlap it.
     fn count_whole_runs(&mut self) {
         let request = &self.request;
-        let wanted = &self.wanted;
-        let counts_all = request.aggregates.iter().all(|one| one.function == Function::Rows)
+        let spec = &self.spec;
+        let counts_all = request.aggregates.iter().all(|aggregate| aggregate.function == Function::Rows)
             && request.series.is_empty()
             && !self.columns.has_conditions()
-            && matches!(wanted.series, SeriesFilter::All);
+            && matches!(spec.series, SeriesFilter::All);
         if !request.statistics || !counts_all {
             return;
         }
-        let rows = self.prepared.view.remove_whole_runs(wanted, &self.prepared.overlay.chunks) as usize;
+        let rows = self.prepared.view.remove_whole_runs(spec, &self.prepared.overlay.chunks) as usize;
         if rows > 0
-            && let Some(group) = self.groups.group_of_range(0, wanted.range.min, wanted.range.max)
+            && let Some(group) = self.groups.group_of_range(0, spec.range.min, spec.range.max)
         {
             for states in &mut self.states {
                 states.resize(self.groups.len());
@@ -258,9 +266,9 @@ impl Aggregation {
             ScanSteps::new(self.prepared.series.clone(), TimeRange { min, ..self.request.rows.range }, Order::Any);
     }
 
-    /// Restricts the scan to the newest `wanted` time windows, each `step` long, and returns the span chosen. Returns
-    /// `None` and restricts nothing if these windows cover all stored rows anyway.
-    fn start_newest_pass(&mut self, wanted: usize, step: i64) -> Result<Option<NewestWindowsPass>, Halt> {
+    /// Restricts the scan to the newest `window_count` time windows, each `step` long, and returns the span chosen.
+    /// Returns `None` and restricts nothing if these windows cover all stored rows anyway.
+    fn start_newest_pass(&mut self, window_count: usize, step: i64) -> Result<Option<NewestWindowsPass>, Halt> {
         let view = &self.prepared.view;
         let mut stored: Option<TimeRange> = None;
         let mut note = |range: TimeRange| {
@@ -271,20 +279,20 @@ impl Aggregation {
         };
         // If the requested rows end before their newest slice does, the pass finds too few windows and the next one
         // starts earlier.
-        let (newest, _) = split_range(&self.prepared, &self.wanted.series, self.wanted.range, 1, true)?;
-        for range in [self.wanted.range, newest] {
+        let (newest, _) = split_range(&self.prepared, &self.spec.series, self.spec.range, 1, true)?;
+        for range in [self.spec.range, newest] {
             view.runs.slices(range).iter().take(1).for_each(|slice| note(slice.keys));
         }
         let chunks = view.chunks.iter().chain(&self.prepared.overlay.chunks);
-        chunks.filter(|chunk| self.wanted.overlaps(chunk.sid_range, chunk.key_range)).for_each(|c| note(c.key_range));
+        chunks.filter(|chunk| self.spec.overlaps(chunk.sid_range, chunk.key_range)).for_each(|c| note(c.key_range));
         let (Some(stored), Some(windows)) = (stored, &self.request.windows) else { return Ok(None) };
-        let count = i64::try_from(wanted).unwrap_or(i64::MAX).max(1);
+        let count = i64::try_from(window_count).unwrap_or(i64::MAX).max(1);
         let start = windows.bounds_of(stored.max).0.saturating_sub(step.saturating_mul(count - 1));
         if start <= stored.min {
             return Ok(None);
         }
         self.restart_from(start);
-        Ok(Some(NewestWindowsPass { wanted, oldest: stored.min, start, windows: count }))
+        Ok(Some(NewestWindowsPass { window_count, oldest: stored.min, start, windows: count }))
     }
 
     /// For a query that needs the newest N time windows, discards the results and rescans a longer time span if fewer
@@ -292,15 +300,15 @@ impl Aggregation {
     fn widen_pass(&mut self) -> Result<bool, Halt> {
         let Some(newest) = self.newest else { return Ok(false) };
         let Some(Windows::Fixed { step, .. }) = self.request.windows else { return Ok(false) };
-        if self.groups.count_windows() >= newest.wanted {
+        if self.groups.count_windows() >= newest.window_count {
             return Ok(false);
         }
         let windows = newest.windows.saturating_mul(WIDEN_FACTOR);
         let start = newest.start.saturating_sub(step.saturating_mul(windows - newest.windows));
-        let all = start <= newest.oldest;
-        let min = if all { self.request.rows.range.min } else { start };
+        let covers_all_rows = start <= newest.oldest;
+        let min = if covers_all_rows { self.request.rows.range.min } else { start };
         self.restart_from(min);
-        self.newest = (!all).then_some(NewestWindowsPass { start, windows, ..newest });
+        self.newest = (!covers_all_rows).then_some(NewestWindowsPass { start, windows, ..newest });
         self.groups.clear();
         for state in &mut self.states {
             state.emit(self.request.rows.precision);
@@ -308,52 +316,56 @@ impl Aggregation {
         Ok(true)
     }
 
-    /// Prepares to read the series and time range in `self.wanted`. Its blocks are divided into those that can be
+    /// Prepares to read the series and time range in `self.spec`. Its blocks are divided into those that can be
     /// aggregated directly, and those that overlap other data and must be merged first.
     fn open_step(&mut self) -> Result<(), Halt> {
-        let more = &self.prepared.overlay.chunks;
+        let uncommitted = &self.prepared.overlay.chunks;
         let view = &self.prepared.view;
-        let mut alone = Vec::new();
-        let mut together = Vec::new();
-        for (run, blocks) in view.marked_blocks(&self.wanted, &[], more)? {
-            let mut rest = Vec::new();
+        let mut disjoint = Vec::new();
+        let mut overlapping = Vec::new();
+        for (run, blocks) in view.marked_blocks(&self.spec, &[], uncommitted)? {
+            let mut run_blocks = Vec::new();
             for (block, overlap) in blocks {
                 if overlap.is_disjoint() {
-                    alone.push((Arc::clone(&run), block));
+                    disjoint.push((Arc::clone(&run), block));
                 } else {
-                    rest.push((block, overlap));
+                    run_blocks.push((block, overlap));
                 }
             }
-            if !rest.is_empty() {
-                together.push((run, rest));
+            if !run_blocks.is_empty() {
+                overlapping.push((run, run_blocks));
             }
         }
+
         let by_series = !self.request.series.is_empty();
         if self.newest_only {
             // Read the newest blocks first, so that older ones can be skipped once the newest value is known.
-            alone.sort_by_key(|(_, block)| (if by_series { block.first().0 } else { 0 }, Reverse(block.keys().max)));
+            disjoint.sort_by_key(|(_, block)| (if by_series { block.first().0 } else { 0 }, Reverse(block.keys().max)));
         } else if self.columns.time.is_some()
             && !self.request.rows.relation.segments().is_empty()
             && self.states.iter().any(|states| states.end() == Some(RangeEnd::Newest))
         {
             // The last block of a device usually has its newest row.
-            alone.reverse();
+            disjoint.reverse();
         } else if by_series {
             // Sort the blocks so that the groups of each series are consecutive.
-            alone.sort_by_key(|(_, block)| block.first());
+            disjoint.sort_by_key(|(_, block)| block.first());
         }
-        self.disjoint_blocks = alone.into_iter();
-        let chunks = view.chunks.iter().chain(more).filter(|chunk| chunk.key_range.overlaps(self.request.rows.range));
-        let reads_all =
+        self.disjoint_blocks = disjoint.into_iter();
+
+        // If nothing overlaps the memtable and none of its rows replaces another, its chunks need no merging.
+        let chunks =
+            view.chunks.iter().chain(uncommitted).filter(|chunk| chunk.key_range.overlaps(self.request.rows.range));
+        let reads_all_series =
             self.searches.is_empty() && self.prepared.count_series(&self.prepared.series) >= view.list.len();
-        if reads_all
-            && together.is_empty()
+        if reads_all_series
+            && overlapping.is_empty()
             && *self.is_appended.get_or_insert_with(|| are_keys_ascending(chunks.clone()))
         {
             self.disjoint_chunks = chunks.cloned().collect::<Vec<_>>().into_iter();
         } else {
-            let conditions = Arc::new(Conditions::for_columns(&self.request.rows.conditions, &self.wanted.columns));
-            self.merge = SeriesMerge::new(view.sources_of(together, &self.wanted, &conditions, more));
+            let conditions = Arc::new(Conditions::for_columns(&self.request.rows.conditions, &self.spec.columns));
+            self.merge = SeriesMerge::new(view.sources_of(overlapping, &self.spec, &conditions, uncommitted));
         }
         Ok(())
     }
@@ -399,12 +411,14 @@ impl Aggregation {
         // A pass that may have to be repeated must not emit groups early.
         while rows < STEP_ROWS && (!self.is_full() || self.newest.is_some()) {
             if let Some((run, block)) = self.disjoint_blocks.next() {
-                let mut ahead = std::mem::take(&mut self.readahead);
-                let looked = self.aggregate_block(&run, &block, &mut ahead);
-                self.readahead = ahead;
-                rows += looked?;
+                let mut readahead = std::mem::take(&mut self.readahead);
+                let examined_rows = self.aggregate_block(&run, &block, &mut readahead);
+                self.readahead = readahead;
+                rows += examined_rows?;
                 continue;
             }
+
+            // After the disjoint blocks come the merged rows, the disjoint chunks, and then the next step.
             let picks = self.merge.next(BATCH_ROWS_MAX)?;
             if picks.rows > 0 {
                 rows += picks.rows;
@@ -412,9 +426,9 @@ impl Aggregation {
             } else if picks.paused {
                 return Ok(StepOutcome::Pending);
             } else if let Some(chunk) = self.disjoint_chunks.next() {
-                self.merge = SeriesMerge::new(chunk_sources(&[chunk], &self.wanted).into_iter().collect());
-            } else if let Some(wanted) = self.steps.next(&self.prepared, &self.wanted)? {
-                self.wanted = wanted;
+                self.merge = SeriesMerge::new(chunk_sources(&[chunk], &self.spec).into_iter().collect());
+            } else if let Some(spec) = self.steps.next(&self.prepared, &self.spec)? {
+                self.spec = spec;
                 self.open_step()?;
                 rows += self.disjoint_blocks.len() * HEADER_COST;
             } else if !self.start_round()? && !self.widen_pass()? {
@@ -422,17 +436,21 @@ impl Aggregation {
                 return Ok(StepOutcome::Groups);
             }
         }
-        let many = self.is_full() && self.newest.is_none();
-        Ok(if many { StepOutcome::Groups } else { StepOutcome::Pending })
+
+        let has_groups_to_emit = self.is_full() && self.newest.is_none();
+        Ok(if has_groups_to_emit { StepOutcome::Groups } else { StepOutcome::Pending })
     }
 
     /// Filters and aggregates a batch of rows produced by merging overlapping blocks and memtable data.
     fn aggregate_merged(&mut self, picks: &MergedRows) {
-        let cells = |(at, want): (usize, &ScanColumn)| widen_to_i64(&picks.column(at, want).values, want.data_type);
-        let cells: Vec<ArrayRef> = self.wanted.columns.iter().enumerate().map(cells).collect();
+        let cells = |(at, scan_column): (usize, &ScanColumn)| {
+            widen_to_i64(&picks.column(at, scan_column).values, scan_column.data_type)
+        };
+        let cells: Vec<ArrayRef> = self.spec.columns.iter().enumerate().map(cells).collect();
         let texts: Vec<_> =
             self.columns.texts.iter().map(|at| ColumnView::from_array(&cells[*at]).encode(picks.rows)).collect();
         let cells: Vec<ColumnView<'_>> = cells[..self.cells.len()].iter().map(ColumnView::from_array).collect();
+
         let sids = picks.sids();
         let keys = picks.keys();
         let mut rows = Vec::new();
@@ -443,6 +461,7 @@ impl Aggregation {
             rows.push((sids[start], start..end));
             start = end;
         }
+
         let keys = Keys::Decoded { start: 0, keys };
         let input = InputRows { count: picks.rows, cells: &cells, texts: &texts, header: None, constant_keys: None };
         let (rows, mask) = self.columns.filter_rows(rows, &input, 0, self.needs_keys || self.selects_rows);
@@ -480,23 +499,27 @@ impl Aggregation {
     /// or their aggregate's filter count as NULL.
     fn update_states(
         &mut self,
-        stretches: &[GroupSpan],
+        spans: &[GroupSpan],
         keys: &[i64],
         cells: &[ColumnView<'_>],
         mask: Option<&BooleanBuffer>,
         filters: &[Option<BooleanBuffer>],
     ) {
-        let second_keys = cells.iter().zip(&self.wanted.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
+        let second_keys = cells.iter().zip(&self.spec.columns).find(|(_, column)| column.id == ColumnId::SECOND_KEY);
         let second_keys = second_keys.map(|(cells, column)| (*cells, column.data_type));
         let groups = self.count_groups();
         let times = self.columns.time.map(|at| cells[at]);
         for (at, states) in self.states.iter_mut().enumerate() {
             states.resize(groups);
             let cells = self.columns.arguments[at].map_or(ColumnView::Longs(keys, None), |column| cells[column]);
-            let valid =
-                mask.into_iter().chain(&filters[at]).chain(cells.valid()).cloned().reduce(|all, next| &all & &next);
+            let valid = mask
+                .into_iter()
+                .chain(&filters[at])
+                .chain(cells.valid())
+                .cloned()
+                .reduce(|combined, next| &combined & &next);
             let cells = valid.as_ref().map_or(cells, |valid| cells.with_valid(valid));
-            states.update(&Rows { spans: stretches, keys, cells, second_keys, times });
+            states.update(&Rows { spans, keys, cells, second_keys, times });
         }
     }
 }

@@ -72,12 +72,14 @@ impl Refresh {
         let time = request.options.time;
         let whole =
             TimeRange { min: windows.bounds_of(range.min - 1).1 + 1, max: windows.bounds_of(range.max + 1).0 - 1 };
+
         let cache = Arc::clone(&vnode.cache);
         let key = (vnode.id, encode_key(input, request, &windows));
         let origin = ViewStamp::new(input);
         let previous = cache.find(&key);
         let unchanged = match &previous {
             _ if whole.is_empty() => return Ok(None),
+            // An entry that is newer than this view may include rows that the query must not see.
             Some(entry) if entry.origin.clock > origin.clock => return Ok(None),
             Some(entry) => entry.find_unchanged(input, &windows, time.map(|time| time.id))?,
             // Block headers cannot answer the added windows, so only a request that is repeated gets them.
@@ -90,12 +92,15 @@ impl Refresh {
             }
             None => Vec::new(),
         };
+
+        // A time series skips the cached windows by key. For a plain table, `RefreshPart::scan` adds a condition.
         if time.is_none() {
             input.ranges = Some(
-                subtract_ranges(&[request.rows.range], unchanged.iter().map(|own| own.intersect(whole)).collect())
+                subtract_ranges(&[request.rows.range], unchanged.iter().map(|range| range.intersect(whole)).collect())
                     .into(),
             );
         }
+
         let scanned = Mutex::new(Some(ScannedGroups { batches: Vec::new(), memory: cache.reserve(), open_parts: 1 }));
         let windowed = AggregateRequest { windows: Some(windows), ..request.clone() };
         Ok(Some(RefreshPart(Arc::new(Self {
@@ -116,8 +121,8 @@ impl Refresh {
     fn select_unchanged(&self, range: TimeRange) -> GroupBatch {
         let is_unchanged = |start: i64| {
             self.unchanged
-                .get(self.unchanged.partition_point(|own| own.max < start))
-                .is_some_and(|own| own.min <= start)
+                .get(self.unchanged.partition_point(|range| range.max < start))
+                .is_some_and(|range| range.min <= start)
         };
         self.previous
             .as_ref()
@@ -177,8 +182,13 @@ impl RefreshPart {
 
     /// Returns the scan of this part, which finishes it.
     pub(crate) fn scan(self, input: ScanInput, mut rows: RowsRequest) -> Result<Batches, Halt> {
-        let cached: Vec<_> =
-            self.0.unchanged.iter().map(|own| own.intersect(self.0.whole)).filter(|own| !own.is_empty()).collect();
+        let cached: Vec<_> = self
+            .0
+            .unchanged
+            .iter()
+            .map(|range| range.intersect(self.0.whole))
+            .filter(|range| !range.is_empty())
+            .collect();
         rows.conditions
             .extend(self.0.request.options.time.map(|time| ColumnFilter::new(time.id, ValueTest::Outside(cached))));
         let aggregation = Aggregation::start(input, AggregateRequest { rows, ..self.0.windowed.clone() })?;
@@ -238,7 +248,7 @@ fn choose_windows(input: &ScanInput, request: &AggregateRequest) -> Option<(Wind
     let groups = if request.series.len() > request.column_keys().count() { series } else { 1 };
     // Among tables with the same timestamp, the order of reading decides which has the last value.
     let has_ties = (groups < series || request.options.time.is_some())
-        && request.aggregates.iter().any(|own| own.function.selects_row());
+        && request.aggregates.iter().any(|aggregate| aggregate.function.selects_row());
     if !request.options.window_cache || !rows.overlay.is_empty() || has_ties || !decodes_many_rows(request) {
         return None;
     }
@@ -266,9 +276,10 @@ fn encode_key(input: &ScanInput, request: &AggregateRequest, windows: &Windows) 
     let AggregateRequest { rows, series, aggregates, options, .. } = request;
     let types: Vec<_> = rows.relation.columns.iter().map(|column| (column.id, column.data_type)).collect();
     let sids = (input.count_series(&input.series) < input.view.list.len()).then(|| input.sids());
-    let is_time_range =
-        |own: &ColumnFilter| options.time.is_some_and(|time| time.id == own.column) && own.integer_range().is_some();
-    let conditions: Vec<_> = rows.conditions.iter().filter(|own| !is_time_range(own)).collect();
+    let is_time_range = |condition: &ColumnFilter| {
+        options.time.is_some_and(|time| time.id == condition.column) && condition.integer_range().is_some()
+    };
+    let conditions: Vec<_> = rows.conditions.iter().filter(|condition| !is_time_range(condition)).collect();
     postcard::to_stdvec(&(
         rows.relation.suid,
         types,

@@ -257,30 +257,35 @@ impl AggregateStates {
     pub(super) fn summarize(&mut self, group: u32, summary: &BlockSummary<'_>) {
         let group = group as usize;
         let function = self.function;
-        let some = summary.statistics.filter(|statistics| statistics.count > 0);
+        // A column without values adds nothing, except to the number of rows and to `last_row`, which can be NULL.
+        let with_values = summary.statistics.filter(|statistics| statistics.count > 0);
+
         match &mut self.state {
             Accumulators::Count(counts) if function == Function::Rows => counts[group] += summary.rows as i64,
-            Accumulators::Count(counts) => counts[group] += some.map_or(0, |statistics| i64::from(statistics.count)),
+            Accumulators::Count(counts) => {
+                counts[group] += with_values.map_or(0, |statistics| i64::from(statistics.count))
+            }
             Accumulators::IntSum(sums) => {
-                if let Some(Sum::Int(more)) = some.and_then(|statistics| statistics.sum) {
+                if let Some(Sum::Int(more)) = with_values.and_then(|statistics| statistics.sum) {
                     *sums[group].get_or_insert(0) += more;
                 }
             }
             Accumulators::FloatSum(sums) => {
-                if let Some(Sum::Float(more)) = some.and_then(|statistics| statistics.sum) {
+                if let Some(Sum::Float(more)) = with_values.and_then(|statistics| statistics.sum) {
                     sums[group].get_or_insert_default().merge(more);
                 }
             }
             Accumulators::Extreme(best) => {
-                let max = function == Function::Max;
-                let of = some.and_then(|s| if max { s.max.as_ref() } else { s.min.as_ref() });
-                if let Some(value) = of {
-                    best.update_extreme(group, value, max);
+                let is_max = function == Function::Max;
+                let extreme = with_values
+                    .and_then(|statistics| if is_max { statistics.max.as_ref() } else { statistics.min.as_ref() });
+                if let Some(value) = extreme {
+                    best.update_extreme(group, value, is_max);
                 }
             }
             Accumulators::FirstLast(picks) => {
                 let Some((first, last)) = summary.ends else { return };
-                let (key, value) = match (function, some) {
+                let (key, value) = match (function, with_values) {
                     (Function::First, Some(statistics)) => (first, statistics.first.as_ref()),
                     (Function::Last, Some(statistics)) => (last, statistics.last.as_ref()),
                     (Function::LastRow, _) => {
@@ -322,8 +327,8 @@ impl AggregateStates {
 
 /// Returns the sums and their rounding errors.
 pub(super) fn emit_float_sums(sums: &[Option<CompensatedSum>]) -> Vec<ArrayRef> {
-    let part = |of: fn(CompensatedSum) -> f64| -> ArrayRef {
-        Arc::new(sums.iter().map(|sum| sum.map(of)).collect::<Float64Array>())
+    let part = |extract: fn(CompensatedSum) -> f64| -> ArrayRef {
+        Arc::new(sums.iter().map(|sum| sum.map(extract)).collect::<Float64Array>())
     };
     vec![part(|sum| sum.sum), part(|sum| sum.compensation)]
 }
@@ -386,18 +391,18 @@ fn sum_floats(sums: &mut [Option<CompensatedSum>], rows: &Rows<'_>) {
 
 fn sum_floats_of<T: Copy + Default + Into<f64>>(
     sums: &mut [Option<CompensatedSum>],
-    all: &[T],
+    values: &[T],
     valid: Option<&BooleanBuffer>,
     spans: &[GroupSpan],
 ) {
-    let all = replace_nulls(all, valid, T::default());
+    let values = replace_nulls(values, valid, T::default());
     vectorize(
         #[inline(always)]
         || {
             for span in spans {
                 let total = &mut sums[span.group as usize];
                 if total.is_some() || count_valid(valid, span.rows()) > 0 {
-                    total.get_or_insert_default().merge(float_total(&all[span.rows()]));
+                    total.get_or_insert_default().merge(float_total(&values[span.rows()]));
                 }
             }
         },
@@ -444,15 +449,15 @@ fn update_extremes(best: &mut GroupValues, max: bool, rows: &Rows<'_>) {
 fn update_extremes_of<T: Extreme>(
     best: &mut [Option<T::Wide>],
     max: bool,
-    all: &[T],
+    values: &[T],
     valid: Option<&BooleanBuffer>,
     stretches: &[GroupSpan],
 ) {
-    let all = replace_nulls(all, valid, if max { T::LEAST } else { T::GREATEST });
+    let values = replace_nulls(values, valid, if max { T::LEAST } else { T::GREATEST });
     for stretch in stretches.iter().filter(|stretch| count_valid(valid, stretch.rows()) > 0) {
         if let Some(found) = vectorize(
             #[inline(always)]
-            || T::extreme(&all[stretch.rows()], max),
+            || T::extreme(&values[stretch.rows()], max),
         ) {
             update_extreme(&mut best[stretch.group as usize], found.into(), max);
         }

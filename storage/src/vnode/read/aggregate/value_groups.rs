@@ -232,15 +232,15 @@ impl ValueGroups {
 }
 
 /// Converts the bytes that [`ValueGroups::emit`] returns for a key to its type.
-pub(super) fn decode_key(bytes: &ArrayRef, wanted: &Arrow) -> Result<ArrayRef, Halt> {
+pub(super) fn decode_key(bytes: &ArrayRef, arrow_type: &Arrow) -> Result<ArrayRef, Halt> {
     let bytes = bytes.as_binary::<i32>();
-    if *wanted == Arrow::Utf8 {
+    if *arrow_type == Arrow::Utf8 {
         let texts = StringArray::try_from_binary(bytes.clone())
             .map_err(|_| Halt::corrupt("a stored text is not valid UTF-8"))?;
         return Ok(Arc::new(texts));
     }
     let numbers: Int64Array = bytes.iter().map(|value| Some(i64::from_le_bytes(*value?.first_chunk()?))).collect();
-    Ok(as_type(&(Arc::new(numbers) as ArrayRef), wanted))
+    Ok(as_type(&(Arc::new(numbers) as ArrayRef), arrow_type))
 }
 
 #[cfg(test)]

@@ -66,19 +66,25 @@ impl CacheEntry {
         windows: &Windows,
         time: Option<ColumnId>,
     ) -> Result<Vec<TimeRange>, Halt> {
-        let (view, ViewStamp { horizon, deletes, next_sid, series, .. }) = (&input.view, self.origin);
+        let view = &input.view;
+        let ViewStamp { horizon, deletes, next_sid, series, .. } = self.origin;
+
+        // Versions reveal only written rows, so nothing can be reused after a delete or the loss of a table.
         let has_lost_tables =
             matches!(&input.series, SeriesFilter::Set(sids) if sids.partition_point(|sid| *sid < next_sid) != series);
         if self.covered.is_empty() || has_lost_tables || view.deletes != deletes || view.horizon < horizon {
             return Ok(Vec::new());
         }
+
         let range = self.covered.iter().copied().fold(TimeRange::NONE, TimeRange::hull);
         let spec = ScanSpec {
             series: input.series.clone(),
             ..ScanSpec::for_keys(if time.is_some() { TimeRange::ALL } else { range })
         };
-        let widen =
+        let widen_to_windows =
             |keys: TimeRange| TimeRange { min: windows.bounds_of(keys.min).0, max: windows.bounds_of(keys.max).1 };
+
+        // Rows above the entry's horizon are new. In the memtable, each marks its own window.
         let mut changed: Vec<TimeRange> = Vec::new();
         for chunk in
             view.chunks.iter().filter(|chunk| chunk.version_max > horizon && chunk.key_range.overlaps(spec.range))
@@ -91,15 +97,17 @@ impl CacheEntry {
                     && chunk.versions.get(row) > horizon
                     && spec.series.contains(chunk.sids[row])
                 {
-                    changed.push(widen(TimeRange { min: key, max: key }));
+                    changed.push(widen_to_windows(TimeRange { min: key, max: key }));
                 }
             }
         }
+
+        // In a run, a block with new rows marks all the windows that it spans.
         let find_times = |run: &Run| time.map_or(run.header.key_range, |time| run.value_range(view.suid, time));
         for run in view.runs.iter().filter(|run| run.header.version_max > horizon && find_times(run).overlaps(range)) {
             // The query may not cover this run, and must then work while cold storage is down.
             if run.cold().is_some() {
-                changed.push(widen(find_times(run).intersect(range)));
+                changed.push(widen_to_windows(find_times(run).intersect(range)));
                 continue;
             }
             let blocks = view
@@ -108,8 +116,10 @@ impl CacheEntry {
                 .filter(|block| block.header.version_max > horizon);
             let times =
                 blocks.map(|block| time.map_or(block.keys(), |time| block.header.find_bounds(time).0).intersect(range));
-            changed.extend(times.filter(|times| !times.is_empty()).map(widen));
+            changed.extend(times.filter(|times| !times.is_empty()).map(widen_to_windows));
         }
+
+        // Keep only the longest ranges.
         let mut unchanged = subtract_ranges(&self.covered, changed);
         unchanged.sort_unstable_by_key(|range| std::cmp::Reverse(range.max.abs_diff(range.min)));
         unchanged.truncate(RANGES_MAX);
