@@ -32,14 +32,15 @@ pub(crate) async fn measure_ms(pid: u32, runs: usize, mut work: impl AsyncFnMut(
 fn read_seconds(pid: u32) -> f64 {
     let processes = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let own_and_children = processes.filter_map(|entry| {
-        let of: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let process_id: u32 = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
         // The name, in parentheses, may hold spaces.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let parent: u32 = fields.get(1)?.parse().ok()?;
         let ticks = |i: usize| fields.get(i).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
         // The children that have ended are counted only in ticks.
-        (of == pid || parent == pid).then(|| Some(read_cpu_clock(of)? + (ticks(13) + ticks(14)) / TICKS_PER_SECOND))?
+        (process_id == pid || parent == pid)
+            .then(|| Some(read_cpu_clock(process_id)? + (ticks(13) + ticks(14)) / TICKS_PER_SECOND))?
     });
     own_and_children.sum()
 }

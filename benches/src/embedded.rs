@@ -29,10 +29,10 @@ pub(crate) async fn run(
 ) -> Vec<String> {
     let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
     let texts = |dialect| {
-        let of = |question: &SuiteQuery| {
+        let list_instances = |question: &SuiteQuery| {
             Some((question.name, question.instances(arguments.instances + 1, extent, dialect)?))
         };
-        questions.iter().filter_map(of).collect()
+        questions.iter().filter_map(list_instances).collect()
     };
     let mut ran = Vec::new();
     for (name, mut done) in time_queries(texts, crate::cpu::count_cores(), arguments, report).await {

@@ -189,7 +189,7 @@ impl HttpPeer {
     ) -> Result<Self, String> {
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut child = child.map_err(|fault| fault.to_string())?;
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let http = HttpClient::new(port);
             if http.request("GET", health, b"").await.is_ok() {
@@ -198,7 +198,7 @@ impl HttpPeer {
             if let Ok(Some(status)) = child.try_wait() {
                 return Err(format!("{name} exited with {status}"));
             }
-            if begun.elapsed() > START_TIMEOUT {
+            if started.elapsed() > START_TIMEOUT {
                 let _ = child.kill();
                 let _ = child.wait();
                 return Err(format!("{name} did not start in time"));

@@ -51,8 +51,8 @@ pub(crate) async fn run(
     let mut lines = Vec::new();
     for question in questions {
         let texts = |subject: &BenchSubject| question.instances(many + 1, extent, subject.dialect);
-        let own = texts(ours).unwrap_or_else(|| panic!("{} can be expressed in our SQL", question.name));
-        let ordered = is_ordered(&own[0]);
+        let our_texts = texts(ours).unwrap_or_else(|| panic!("{} can be expressed in our SQL", question.name));
+        let ordered = is_ordered(&our_texts[0]);
         let mut run = QueryTimer::connect(ours).await;
         let mut peer = None;
         if let Some(theirs) = theirs
@@ -60,7 +60,7 @@ pub(crate) async fn run(
         {
             peer = Some((QueryTimer::connect(theirs).await, texts));
         }
-        for (instance, sql) in own.iter().enumerate() {
+        for (instance, sql) in our_texts.iter().enumerate() {
             // Alternate the order, because the second server finds the processor already awake.
             let second = instance % 2 == 1;
             if !second {

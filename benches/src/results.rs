@@ -53,9 +53,9 @@ impl QueryResult {
         if self.len() != other.len() {
             return Some(format!("{} rows versus {}", self.len(), other.len()));
         }
-        let own = self.comparable_rows(ordered);
+        let rows = self.comparable_rows(ordered);
         let others = other.comparable_rows(ordered);
-        own.into_iter().zip(others).find(|(a, b)| !same_row(a, b)).map(|(a, b)| format!("({a}) versus ({b})"))
+        rows.into_iter().zip(others).find(|(a, b)| !same_row(a, b)).map(|(a, b)| format!("({a}) versus ({b})"))
     }
 
     fn comparable_rows(&self, ordered: bool) -> Vec<&String> {

@@ -222,8 +222,9 @@ async fn measure_embedded(
 }
 
 fn report_times(workload: &Workload<'_>, engines: &[EngineTimings], report: &mut Report) {
-    let medians =
-        |timings: &[Option<QueryTiming>]| -> Vec<_> { timings.iter().map(|own| Some(own.as_ref()?.median)).collect() };
+    let medians = |timings: &[Option<QueryTiming>]| -> Vec<_> {
+        timings.iter().map(|timing| Some(timing.as_ref()?.median)).collect()
+    };
     let mut columns: Vec<_> = engines.iter().map(|(name, timings)| (format!("{name}, ms"), medians(timings))).collect();
     for (name, timings) in &engines[1..] {
         let ratios = medians(timings).into_iter().zip(&columns[0].1).map(|(theirs, ours)| Some(theirs? / (*ours)?));

@@ -114,11 +114,11 @@ fn another_build_can_replace_postgres_as_peer() {
     }
 }
 
-/// Returns the command lines of the processes that contain `of`.
-fn find_processes(of: &str) -> Vec<String> {
+/// Returns the command lines of the processes that contain `text`.
+fn find_processes(text: &str) -> Vec<String> {
     let all = std::fs::read_dir("/proc").expect("Linux has /proc").flatten();
     let lines = all.filter_map(|entry| std::fs::read_to_string(entry.path().join("cmdline")).ok());
-    lines.filter(|line| line.contains(of)).map(|line| line.replace('\0', " ")).collect()
+    lines.filter(|line| line.contains(text)).map(|line| line.replace('\0', " ")).collect()
 }
 
 #[tokio::test]

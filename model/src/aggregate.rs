@@ -252,6 +252,8 @@ impl AggregateRequest {
         let relation = &self.rows.relation;
         let precision = self.rows.precision;
         let mut fields: Vec<Field> = Vec::new();
+
+        // The columns that identify a group come first, and then the states of each aggregate.
         for key in &self.series {
             fields.push(match key {
                 SeriesKey::Tag(id) => {
@@ -272,6 +274,7 @@ impl AggregateRequest {
             let data_type = self.options.time.map_or(DataType::Timestamp, |time| self.column_type(time.id));
             fields.push(Field::new("window", data_type.arrow(precision), self.options.time.is_some()));
         }
+
         for (at, aggregate) in self.aggregates.iter().enumerate() {
             let mut state = |name: &str, arrow: Arrow, nullable| {
                 fields.push(Field::new(format!("{name}{at}"), arrow, nullable));

@@ -145,13 +145,17 @@ pub fn hash_segments(columns: impl IntoIterator<Item = ArrayRef>, rows: usize) -
         match values.data_type() {
             Arrow::Utf8 => mix_values(&mut hashes, values.as_string::<i32>()),
             Arrow::Binary => mix_values(&mut hashes, values.as_binary::<i32>()),
-            Arrow::UInt64 => {
-                mix_values(&mut hashes, values.as_primitive::<UInt64Type>().iter().map(|own| own.map(u64::to_le_bytes)))
-            }
+            Arrow::UInt64 => mix_values(
+                &mut hashes,
+                values.as_primitive::<UInt64Type>().iter().map(|value| value.map(u64::to_le_bytes)),
+            ),
             // A log entry stores integers in as few bytes as they need.
             narrow if narrow.is_integer() || *narrow == Arrow::Boolean => {
                 let wide = cast(&values, &Arrow::Int64).unwrap_or_else(|_| Arc::new(Int64Array::new_null(rows)));
-                mix_values(&mut hashes, wide.as_primitive::<Int64Type>().iter().map(|own| own.map(i64::to_le_bytes)));
+                mix_values(
+                    &mut hashes,
+                    wide.as_primitive::<Int64Type>().iter().map(|value| value.map(i64::to_le_bytes)),
+                );
             }
             other => {
                 let data = values.to_data();
@@ -205,16 +209,16 @@ impl ChunkSummary {
     /// Never: the batch has one column.
     #[must_use]
     pub fn encode(chunks: &[Self]) -> RecordBatch {
-        let fields = |own: &Self| {
+        let fields = |chunk: &Self| {
             [
-                own.number.into(),
-                own.values.min,
-                own.values.max,
-                own.is_complete.into(),
-                own.rows as i64,
-                own.bytes as i64,
-                own.is_cold.into(),
-                own.is_flushed.into(),
+                chunk.number.into(),
+                chunk.values.min,
+                chunk.values.max,
+                chunk.is_complete.into(),
+                chunk.rows as i64,
+                chunk.bytes as i64,
+                chunk.is_cold.into(),
+                chunk.is_flushed.into(),
             ]
         };
         let numbers: ArrayRef = Arc::new(Int64Array::from(chunks.iter().flat_map(fields).collect::<Vec<i64>>()));

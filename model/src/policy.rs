@@ -148,7 +148,7 @@ impl Relation {
         let policies = self
             .hypertable()
             .into_iter()
-            .flat_map(|own| [(JobKind::Refresh, &own.refresh), (JobKind::Retention, &own.retention)]);
+            .flat_map(|policies| [(JobKind::Refresh, &policies.refresh), (JobKind::Retention, &policies.retention)]);
         policies.filter_map(|(kind, policy)| {
             Some(PolicyJob {
                 id: kind.job_id(self.suid),

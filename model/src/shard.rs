@@ -68,7 +68,7 @@ impl Relation {
     pub fn placement(&self) -> Placement {
         [Placement::Sharded, Placement::Home]
             .into_iter()
-            .find(|own| self.series().starts_with(own.prefix()))
+            .find(|placement| self.series().starts_with(placement.prefix()))
             .unwrap_or(Placement::Spread)
     }
 
@@ -132,7 +132,7 @@ impl Catalog {
     #[must_use]
     pub fn list_series_in(&self, database: &Database, table: &Relation, vgroup: VgroupId) -> Vec<String> {
         let shards = self.locate_shards(database, table).into_iter().zip(0..);
-        shards.filter(|(own, _)| *own == vgroup).map(|(_, shard)| table.shard_series(shard)).collect()
+        shards.filter(|(owner, _)| *owner == vgroup).map(|(_, shard)| table.shard_series(shard)).collect()
     }
 }
 
@@ -178,7 +178,7 @@ impl<'a> ShardDivider<'a> {
             Change::DeleteRange { tables: Tables::Named(names), .. } if *names == [self.table.series()] => {
                 *names = self.table.list_series()
             }
-            Change::CreateTables { tables, .. } if tables.iter().any(|own| own.name == self.table.series()) => {
+            Change::CreateTables { tables, .. } if tables.iter().any(|created| created.name == self.table.series()) => {
                 *tables =
                     self.table.list_series().into_iter().map(|name| NewTable { name, tags: Vec::new() }).collect();
             }

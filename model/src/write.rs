@@ -318,9 +318,9 @@ impl Outcome {
             None => Ok(total),
             Some((_, error)) if applied == 0 => Err(error.clone()),
             Some((vgroup, error)) => {
-                let of = self.shards.len();
+                let vgroup_count = self.shards.len();
                 Err(error.clone().with_detail(format!(
-                    "{applied} of {of} vgroups applied their part of the write ({} rows written), but vgroup \
+                    "{applied} of {vgroup_count} vgroups applied their part of the write ({} rows written), but vgroup \
                          {} did not: writes are atomic within a vgroup, not across vgroups",
                     total.written, vgroup.0
                 )))

@@ -174,11 +174,11 @@ mod tests {
     /// Interrupts `work` at its first wait. Returns what remains of it unless it ends, and the time that this took.
     async fn interrupt(work: impl Future<Output = ()>) -> (Option<Remains>, Duration) {
         let tracker = ChangeTracker::default();
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut work = pin!(tracker.track(work));
         assert!(futures::poll!(&mut work).is_pending());
         let output = tracker.finish(&mut work).await;
-        (output.is_none().then(|| tracker.remains()), begun.elapsed())
+        (output.is_none().then(|| tracker.remains()), started.elapsed())
     }
 
     async fn write(duration: Duration) {

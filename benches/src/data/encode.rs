@@ -72,7 +72,7 @@ impl Table {
     pub(crate) fn encode_batches(&self, rows: &Rows, form: IngestForm, dialect: Dialect, size: usize) -> Vec<Batch> {
         let names: Vec<String> = (0..self.series.len()).map(|series| self.series_name(series, dialect)).collect();
         let firsts = (0..rows.len()).step_by(size);
-        let of = |first: usize| {
+        let encode_batch = |first: usize| {
             let range = first..rows.len().min(first + size);
             let some =
                 range.clone().map(|at| rows.row(at)).map(|(series, ms, cells)| (names[series].as_str(), ms, cells));
@@ -84,7 +84,7 @@ impl Table {
             };
             Batch { rows: range.len(), chunks: pieces }
         };
-        firsts.map(of).collect()
+        firsts.map(encode_batch).collect()
     }
 
     /// Returns the messages of a binary COPY of (series name, time, values).

@@ -49,11 +49,12 @@ enum Step {
 
 /// Runs the mode. Returns false if any result differs.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
-    let asked = suite_queries(arguments.shape);
-    if asked.is_empty() {
+    let questions = suite_queries(arguments.shape);
+    if questions.is_empty() {
         report.line(&format!("{} has no queries to compare.\n", arguments.shape.name()));
         return true;
     }
+
     let source = arguments.shape.source(arguments.hosts);
     let steps = generate_steps(arguments);
     let mut ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
@@ -65,6 +66,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     for table in source.tables() {
         theirs.run(&format!("ALTER TABLE {} ADD UNIQUE ({}, ts)", table.name, table.key)).await;
     }
+
     let mut duckdb = duckdb_tables(&*source);
     let mut rows = 0;
     let mut deletes = 0;
@@ -75,28 +77,31 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         }
         apply_step(n, step, source.tables(), &subject, &theirs, &mut duckdb).await;
         match step {
-            Step::Put { rows: some, .. } => rows += some.len(),
+            Step::Put { rows: written, .. } => rows += written.len(),
             Step::Delete { .. } => deletes += 1,
         }
     }
+
     theirs.run("VACUUM ANALYZE").await;
     report.line(&format!(
         "{}: {rows} rows written, {deletes} deletes; {} rows are left; {} queries × {}.\n",
         arguments.shape.name(),
         theirs.query_number(&format!("SELECT count(*) FROM {}", source.tables()[0].name)).await,
-        asked.len(),
+        questions.len(),
         arguments.instances
     ));
-    let expected = fetch_expected(&asked, &theirs, arguments).await;
-    let mut differences = compare_duckdb(arguments, &asked, &expected, &duckdb, report).await;
+
+    let expected = fetch_expected(&questions, &theirs, arguments).await;
+    let mut differences = compare_duckdb(arguments, &questions, &expected, &duckdb, report).await;
     let mut table = Vec::new();
     for state in STATES {
         let subject = enter_state(state, &mut ours).await;
         differences.extend(check_state(state, &expected, &subject, &mut table).await);
     }
+
     report.table(&["state", "settings off", "answers", "differences"], &table);
-    for what in differences.iter().take(20) {
-        report.line(&format!("- {what}"));
+    for difference in differences.iter().take(20) {
+        report.line(&format!("- {difference}"));
     }
     differences.is_empty()
 }
@@ -134,9 +139,9 @@ fn extent(arguments: &Arguments) -> DataExtent {
     DataExtent { series: arguments.hosts, hours: arguments.hours }
 }
 
-async fn fetch_expected(asked: &[SuiteQuery], theirs: &BenchSubject, arguments: &Arguments) -> Vec<ExpectedResult> {
+async fn fetch_expected(questions: &[SuiteQuery], theirs: &BenchSubject, arguments: &Arguments) -> Vec<ExpectedResult> {
     let mut expected = Vec::new();
-    for question in asked {
+    for question in questions {
         let texts = |dialect| question.instances(arguments.instances, extent(arguments), dialect);
         let pairs = texts(Dialect::Marigraph).into_iter().flatten().zip(texts(Dialect::Postgres).into_iter().flatten());
         for (instance, (sql, peer)) in pairs.enumerate() {
@@ -254,14 +259,14 @@ fn add_put_steps(rows: &Rows, order: &[(f64, usize, Option<usize>)], steps: &mut
     let mut batch = rows.pick(&[]);
     let mut keys = HashSet::new();
     for (when, at, other) in order {
-        let (series, ms, own) = rows.row(*at);
+        let (series, ms, row_values) = rows.row(*at);
         if batch.len() == BATCH || keys.contains(&(series, ms)) {
             let full = std::mem::replace(&mut batch, rows.pick(&[]));
             steps.push((*when, Step::Put { rows: full, first_column_only: false }));
             keys.clear();
         }
         keys.insert((series, ms));
-        batch.push(series, ms, other.map_or(own, |other| rows.row(other).2));
+        batch.push(series, ms, other.map_or(row_values, |other| rows.row(other).2));
     }
     steps.push((1.0, Step::Put { rows: batch, first_column_only: false }));
 }

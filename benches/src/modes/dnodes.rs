@@ -71,41 +71,49 @@ async fn compare_suite(arguments: &Arguments, report: &mut Report) -> bool {
     let alone = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let cluster = Cluster::start(arguments, DNODES, Options::default).await;
     cluster.create_database(arguments, 1, arguments.vgroups.next_multiple_of(DNODES)).await;
-    let one = alone.connect("one dnode", 1).await;
-    let several = cluster.connect().await;
-    for subject in [&one, &several] {
+    let single_dnode = alone.connect("one dnode", 1).await;
+    let three_dnodes = cluster.connect().await;
+    for subject in [&single_dnode, &three_dnodes] {
         load(arguments, subject, IngestForm::CopyBinary).await;
         subject.flush_and_compact().await;
     }
+
     let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
     let mut lines = Vec::new();
-    let mut travelled = Vec::new();
+    let mut traffic_rows = Vec::new();
     for question in suite_queries(arguments.shape) {
         let texts = question.instances(arguments.instances + 1, extent, Dialect::Marigraph).expect("it is our own SQL");
-        let ours = queries::time_query(&one, &texts).await;
-        let spread = queries::time_query(&several, &texts).await;
-        let whole = queries::time_query_with_setup(&several, "SET distributed = off", &texts).await;
+        let ours = queries::time_query(&single_dnode, &texts).await;
+        let spread = queries::time_query(&three_dnodes, &texts).await;
+        let gathered = queries::time_query_with_setup(&three_dnodes, "SET distributed = off", &texts).await;
         lines.push(QueryComparison {
             name: question.name,
             ordered: is_ordered(&texts[0]),
             ours,
-            peers: vec![Some(spread), Some(whole)],
+            peers: vec![Some(spread), Some(gathered)],
         });
-        several.run("SET distributed = off").await;
-        let all = count_received_bytes(&several, &texts[0]).await;
-        several.run("RESET distributed").await;
-        let some = count_received_bytes(&several, &texts[0]).await;
-        let share = format!("{:.2} %", 100.0 * some as f64 / all.max(1) as f64);
-        travelled.push(vec![question.name.to_owned(), format_count(some as f64), format_count(all as f64), share]);
+
+        three_dnodes.run("SET distributed = off").await;
+        let gathered_bytes = count_received_bytes(&three_dnodes, &texts[0]).await;
+        three_dnodes.run("RESET distributed").await;
+        let distributed_bytes = count_received_bytes(&three_dnodes, &texts[0]).await;
+        let share = format!("{:.2} %", 100.0 * distributed_bytes as f64 / gathered_bytes.max(1) as f64);
+        traffic_rows.push(vec![
+            question.name.to_owned(),
+            format_count(distributed_bytes as f64),
+            format_count(gathered_bytes as f64),
+            share,
+        ]);
     }
+
     let names = [format!("{DNODES} dnodes"), "distributed = off".to_owned()];
-    let alike = queries::print(report, &lines, &names);
+    let are_equal = queries::print(report, &lines, &names);
     report.line(&format!(
         "Bytes that the queried dnode received from the other {}, as EXPLAIN ANALYZE counts them:\n",
         DNODES - 1
     ));
-    report.table(&["query", "distributed = on", "off", "share"], &travelled);
-    alike
+    report.table(&["query", "distributed = on", "off", "share"], &traffic_rows);
+    are_equal
 }
 
 /// Returns the bytes that other dnodes send for a query.

@@ -63,7 +63,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
 /// Returns the calls in which one of the first two arguments is a column, or `None` if a type has no samples.
 fn list_calls(signature: &str) -> Option<Vec<String>> {
     let (function, oids) = signature.split_once('|')?;
-    let types: Vec<_> = oids.split(' ').map(|oid| TYPES.iter().find(|(own, ..)| *own == oid)).collect::<Option<_>>()?;
+    let types: Vec<_> =
+        oids.split(' ').map(|oid| TYPES.iter().find(|(type_oid, ..)| *type_oid == oid)).collect::<Option<_>>()?;
     let write_call = |column: usize| {
         let mut args: Vec<_> = types.iter().map(|(_, name, _, constant)| format!("{constant}::{name}")).collect();
         args[column] = format!("a_{}", types[column].1);

@@ -22,24 +22,30 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut stores = Vec::new();
     let mut servers = Vec::new();
     let mut subjects = Vec::new();
-    let mut watches = Vec::new();
+    let mut samplers = Vec::new();
     for days in &arguments.steps {
         let store = tempfile::tempdir().expect("a temporary folder can be made");
         let settings = ["memory=512MiB".to_owned(), format!("backup_dir={}", store.path().display())];
         let server = MarigraphServer::start_with(arguments, &options, &settings).await;
         let subject = server.connect(&format!("{days} days"), 1).await;
-        watches.push(MemorySampler::start(subject.pid));
+        samplers.push(MemorySampler::start(subject.pid));
         load_history(&subject, arguments.hosts, *days).await;
         stores.push(store);
         servers.push(server);
         subjects.push(subject);
     }
+
     let mut rows = Vec::new();
     for (name, sql) in list_queries() {
         let runs = run_in_turns(&subjects, &sql, arguments.instances, TURNS).await;
         rows.push(format_row(name, runs.iter().map(|run| run.median)));
     }
-    rows.push(format_row("peak memory so far, MiB", watches.into_iter().map(|watch| (watch.take_peak() >> 20) as f64)));
+    rows.push(format_row(
+        "peak memory so far, MiB",
+        samplers.into_iter().map(|sampler| (sampler.take_peak() >> 20) as f64),
+    ));
+
+    // The operations change the data, so they are timed after the queries.
     let mut operations = Vec::new();
     let mut is_complete = true;
     for (server, days) in servers.iter_mut().zip(&arguments.steps) {
@@ -51,6 +57,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     for (at, (name, _)) in operations[0].iter().enumerate() {
         rows.push(format_row(name, operations.iter().map(|times| times[at].1)));
     }
+
     let mut head = vec!["ms"];
     head.extend(subjects.iter().map(|subject| subject.name.as_str()).chain(["last / first"]));
     report.table(&head, &rows);

@@ -53,13 +53,13 @@ async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) 
     sleep(pause).await;
     let cpu_seconds = || cluster.servers.iter().map(|server| cpu::seconds(server.pid())).collect::<Vec<_>>();
     let before = cpu_seconds();
-    let begun = Instant::now();
+    let started = Instant::now();
     sleep(pause).await;
     let busiest = cpu_seconds().iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     let mut row = vec![
         if binary.is_some() { "the other build" } else { "this build" }.to_owned(),
         replicas.to_string(),
-        format!("{:.1} %", 100.0 * busiest / begun.elapsed().as_secs_f64()),
+        format!("{:.1} %", 100.0 * busiest / started.elapsed().as_secs_f64()),
         time_write(&subject, &insert, Instant::now()).await,
         time_write(&subject, &insert, Instant::now()).await,
     ];
@@ -74,11 +74,11 @@ async fn measure(arguments: &Arguments, replicas: usize, binary: Option<&Path>) 
     row
 }
 
-/// Repeats a write until it succeeds. Returns the milliseconds since `begun` as a cell of the table.
-async fn time_write(subject: &BenchSubject, insert: &str, begun: Instant) -> String {
+/// Repeats a write until it succeeds. Returns the milliseconds since `started` as a cell of the table.
+async fn time_write(subject: &BenchSubject, insert: &str, started: Instant) -> String {
     while let Err(error) = subject.client().batch_execute(insert).await {
-        assert!(begun.elapsed() < WRITE_TIMEOUT, "the write keeps failing: {error:?}");
+        assert!(started.elapsed() < WRITE_TIMEOUT, "the write keeps failing: {error:?}");
         sleep(RETRY_PAUSE).await;
     }
-    begun.elapsed().as_millis().to_string()
+    started.elapsed().as_millis().to_string()
 }

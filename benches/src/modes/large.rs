@@ -96,12 +96,12 @@ impl Readings {
         while !is_done() {
             let batch = self.encode_batch();
             sleep_until(due.into()).await;
-            let begun = Instant::now();
+            let started = Instant::now();
             copy(self.subject.client(), &statement, vec![batch]).await;
-            longest = longest.max(begun.elapsed());
+            longest = longest.max(started.elapsed());
             self.rows.set(self.rows.get() + BATCH_ROWS);
             // A writer that has fallen behind makes up for one second at most.
-            due = due.max(begun - Duration::from_secs(1)) + Duration::from_secs_f64(BATCH_ROWS as f64 / rate);
+            due = due.max(started - Duration::from_secs(1)) + Duration::from_secs_f64(BATCH_ROWS as f64 / rate);
         }
         longest
     }
@@ -118,9 +118,9 @@ impl Readings {
     /// Deletes the rows whose value in `column` is among the lowest `share`. Returns their number and the seconds.
     async fn delete(&self, column: &str, share: f64) -> (f64, f64) {
         let statement = format!("DELETE FROM readings WHERE {column} < {}", 2.0 * share - 1.0);
-        let begun = Instant::now();
+        let started = Instant::now();
         let deleted = self.subject.client().execute(&statement, &[]).await.unwrap_or_else(|error| panic!("{error:?}"));
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         self.deleted_rows.set(self.deleted_rows.get() + deleted as usize);
         self.check_count().await;
         (deleted as f64, seconds)
@@ -154,20 +154,20 @@ impl Readings {
 async fn measure_compact(arguments: &Arguments, replicas: usize) -> (f64, Vec<Figure>) {
     let readings = Readings::start(arguments, replicas, "512MiB").await;
     let size = 2.0 * arguments.scale;
-    let begun = Instant::now();
+    let started = Instant::now();
     readings.load(size * ROWS_PER_GIB).await;
     // A rate is sustained only if compaction keeps up with it.
     readings.settle().await;
-    let full_rate = readings.rows.get() as f64 / begun.elapsed().as_secs_f64();
+    let full_rate = readings.rows.get() as f64 / started.elapsed().as_secs_f64();
     let rate = full_rate * 2.0 / 3.0;
 
     let admin = readings.cluster.connect().await;
     let is_done = Cell::new(false);
     let compact = async {
-        let begun = Instant::now();
+        let started = Instant::now();
         admin.run(&format!("COMPACT DATABASE {DATABASE}")).await;
         is_done.set(true);
-        begun.elapsed()
+        started.elapsed()
     };
     let (duration, longest) = tokio::join!(compact, readings.write_until(rate, || is_done.get()));
     readings.check_count().await;
@@ -203,7 +203,7 @@ async fn measure_halving(arguments: &Arguments, replicas: usize) -> [Figure; 2] 
     subject.run(&format!("FLUSH DATABASE {DATABASE}")).await;
 
     let samplers: Vec<_> = cluster.servers.iter().map(|server| MemorySampler::start(server.pid())).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     for (first, last) in slices() {
         subject
             .run(&format!(
@@ -213,7 +213,7 @@ async fn measure_halving(arguments: &Arguments, replicas: usize) -> [Figure; 2] 
             ))
             .await;
     }
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     assert_eq!(subject.query_number("SELECT count(*) + sum(v) FROM n0").await as usize, 5 * SLICE_ROWS);
     let peak = samplers.iter().map(MemorySampler::take_peak).max().unwrap_or(0);
     [

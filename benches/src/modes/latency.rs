@@ -64,6 +64,7 @@ async fn measure_phase(
     let source = Box::new(Disorder::new(arguments.shape.source(arguments.hosts), LATE_FRACTION));
     let mut lane = Loader::new(subject, source, form, arguments.batch_rows(form), arguments.ticks()).await;
     let admin = ours.connect("ours", 1).await;
+
     let loading = async { while lane.step().await {} };
     let mut compactions = 0;
     let compacting = async {
@@ -81,22 +82,25 @@ async fn measure_phase(
         () = loading => {}
         () = compacting => {}
     }
+
     let mut figures = Vec::new();
     for name in ["flushes", "merges", "flushed_bytes", "merged_bytes"] {
         figures.push(metric(ours, &format!("storage_{name}_total")).await);
     }
     let [flushes, merges, flushed, merged] = figures[..] else { unreachable!("four metrics were requested") };
-    let log = metric(ours, "wal_written_bytes").await;
+    let wal_bytes = metric(ours, "wal_written_bytes").await;
+
     let mut times = std::mem::take(&mut lane.times);
     times.sort_by(f64::total_cmp);
-    let at = |share: f64| times.get(((times.len() - 1) as f64 * share).round() as usize).copied().unwrap_or(f64::NAN);
+    let quantile_ms =
+        |share: f64| times.get(((times.len() - 1) as f64 * share).round() as usize).copied().unwrap_or(f64::NAN);
     let mib = |bytes: f64| format!("{:.0}", bytes / f64::from(1 << 20));
     let mut row = vec![form.name().to_owned(), if compacts { "in a loop" } else { "no" }.to_owned()];
     row.extend([times.len().to_string(), arguments.batch_rows(form).to_string(), format_count(lane.load.rate())]);
-    row.extend([0.5, 0.99, 1.0].map(|share| format!("{:.1}", at(share))));
+    row.extend([0.5, 0.99, 1.0].map(|share| format!("{:.1}", quantile_ms(share))));
     row.extend([flushes, merges].map(|number| format!("{number:.0}")));
     row.push(compactions.to_string());
-    row.extend([log, flushed, merged].map(mib));
+    row.extend([wal_bytes, flushed, merged].map(mib));
     row.push(format!("{:.2}", (flushed + merged) / flushed.max(1.0)));
     println!("{}", row.join("  "));
     row

@@ -31,6 +31,7 @@ async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Ve
     subject
         .run(&format!("CREATE STABLE hosts (ts timestamp, {}) TAGS (device int)", list(|at| format!("v{at} int"))))
         .await;
+
     let insert = async |steps: std::ops::Range<usize>| {
         for step in steps {
             subject
@@ -48,11 +49,14 @@ async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Ve
         })
         .await
     };
+
     insert(0..200).await;
     subject.flush_and_compact().await;
     let flushed = measure().await;
     insert(200..260).await;
     let unflushed = measure().await;
+
+    // Write steps out of order and one step again, so that the runs overlap.
     for steps in [261..262, 260..261] {
         insert(steps).await;
         subject.run(&flush).await;
@@ -60,6 +64,7 @@ async fn measure_latest(subject: &BenchSubject, arguments: &Arguments) -> Vec<Ve
     insert(100..101).await;
     insert(262..400).await;
     subject.run(&flush).await;
+
     vec![
         format_ratio("60 unflushed rows each", unflushed, flushed),
         format_ratio("late rows", measure().await, flushed),
@@ -82,6 +87,7 @@ async fn measure_refresh(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
     }
     subject.flush_and_compact().await;
     subject.run("SET aggregate_cache = on").await;
+
     for (name, keys) in [("all devices", "1"), ("by a tag", "1, site")] {
         let panel = |now: usize, window: usize| {
             format!(
@@ -90,6 +96,7 @@ async fn measure_refresh(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
                 now - PANEL_SECONDS
             )
         };
+
         // Each length of a window has its own states.
         let mut window = 7200;
         let first = cpu::measure_ms(subject.pid, arguments.instances, async || {
@@ -97,6 +104,7 @@ async fn measure_refresh(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
             subject.run(&panel(now, window)).await;
         })
         .await;
+
         let refresh = cpu::measure_ms(subject.pid, arguments.instances, async || {
             now += interval;
             let values: String =

@@ -19,25 +19,28 @@ const OVERSHOOT_FACTOR_MAX: f64 = 1.2;
 /// Runs the mode. Returns false if a server exceeded its memory limit.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let mut rows = Vec::new();
-    let mut within = true;
+    let mut is_within_budget = true;
     for budget in BUDGETS {
         let ours =
             MarigraphServer::start_with(arguments, &arguments.database_options(), &[format!("memory={budget}MiB")])
                 .await;
         let subject = ours.connect("ours", arguments.clients[0]).await;
-        let watch = MemorySampler::start(subject.pid);
-        let mut said = |what: &str, seconds: f64, peak: u64| {
+        let sampler = MemorySampler::start(subject.pid);
+        let mut record_step = |step: &str, seconds: f64, peak: u64| {
             let peak = peak as f64 / f64::from(1 << 20);
-            within &= peak <= OVERSHOOT_FACTOR_MAX * budget as f64;
-            let row = [budget.to_string(), what.to_owned(), format!("{seconds:.1}"), format!("{peak:.0}")];
+            is_within_budget &= peak <= OVERSHOOT_FACTOR_MAX * budget as f64;
+            let row = [budget.to_string(), step.to_owned(), format!("{seconds:.1}"), format!("{peak:.0}")];
             rows.push([row.as_slice(), &[format_percent(peak, budget as f64)]].concat());
             println!("{}", rows[rows.len() - 1].join("  "));
         };
-        let began = Instant::now();
+
+        let started = Instant::now();
         load_cpu(arguments, &subject).await;
-        said("load, including row generation", began.elapsed().as_secs_f64(), watch.take_peak());
+        record_step("load, including row generation", started.elapsed().as_secs_f64(), sampler.take_peak());
+
+        // With this offset, the sort must order all rows, but returns only one.
         let last = subject.query_number("SELECT count(*) FROM cpu").await - 1.0;
-        for (what, sql) in [
+        for (step, sql) in [
             ("sort of all columns", format!("SELECT * FROM cpu ORDER BY usage_user, usage_idle, ts \
                 OFFSET {last} LIMIT 1")),
             (
@@ -52,12 +55,13 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
                     .to_owned(),
             ),
         ] {
-            let began = Instant::now();
+            let started = Instant::now();
             subject.run(&sql).await;
-            said(what, began.elapsed().as_secs_f64(), watch.take_peak());
+            record_step(step, started.elapsed().as_secs_f64(), sampler.take_peak());
         }
     }
+
     report.line(&format!("{} series, {} h; {}.\n", arguments.hosts, arguments.hours, arguments.database_options()));
     report.table(&["memory, MiB", "what", "s", "peak memory, MiB", "share of the budget"], &rows);
-    within
+    is_within_budget
 }

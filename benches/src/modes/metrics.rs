@@ -59,6 +59,7 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
     let ask_peer = async |target: &str| drop(peer.http.request("GET", target, b"").await.expect("the peer answers"));
     let pids = [ours.pid, peer.child.id()];
     let target = format!("/api/v1/write?db={DATABASE}&u=collector&p=benchmark");
+
     let mut before = [0.0; 2];
     for round in 0..=scrapes.rounds {
         for first in (0..scrapes.series).step_by(REQUEST_SAMPLES) {
@@ -76,6 +77,7 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
     }
     ask_peer("/internal/force_flush").await;
     let mut used = [0, 1].map(|at| cpu::seconds(pids[at]) - before[at]);
+
     let mut rows = Vec::new();
     let end = START_SECONDS + scrapes.rounds * SCRAPE_SECONDS;
     for (name, sql, promql, step) in PANELS.iter().filter(|_| scrapes.names == 1) {
@@ -83,18 +85,21 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
             "/api/v1/query_range?nocache=1&start={START_SECONDS}&end={end}&step={step}&query={}",
             percent_encode(promql)
         );
-        let own = cpu::measure_ms(pids[0], arguments.instances, async || ours.run(sql).await).await;
+        let our_cpu_ms = cpu::measure_ms(pids[0], arguments.instances, async || ours.run(sql).await).await;
         rows.push(format_ratio(
             name,
-            own,
+            our_cpu_ms,
             cpu::measure_ms(pids[1], arguments.instances, async || ask_peer(&target).await).await,
         ));
     }
+
+    // Add the CPU time of our final flush, but not that of the queries above.
     used[0] -= cpu::seconds(ours.pid);
     ours.run(&format!("FLUSH DATABASE {DATABASE}")).await;
     used[0] += cpu::seconds(ours.pid);
     let samples = (scrapes.series * scrapes.rounds) as f64;
     rows.push(format_ratio("remote write, µs a sample", used[0] * 1e6 / samples, used[1] * 1e6 / samples));
+
     ours.flush_and_compact().await;
     peer.compact_victoria().await;
     rows.push(format_ratio(

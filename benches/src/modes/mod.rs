@@ -43,6 +43,6 @@ fn format_rates(load: &LoadStats) -> [String; 2] {
 }
 
 /// Formats one rate as a percentage of another.
-fn format_percent(of: f64, whole: f64) -> String {
-    format!("{:.0} %", 100.0 * of / whole)
+fn format_percent(part: f64, whole: f64) -> String {
+    format!("{:.0} %", 100.0 * part / whole)
 }

@@ -104,7 +104,7 @@ impl PointQuery {
             let values = values.each_ref().map(String::as_str);
             [raw::bind("", name, &values), raw::describe(b'P', ""), raw::execute("", 0), raw::sync()].concat()
         };
-        let of = |values: &[String; 3]| match protocol {
+        let encode_request = |values: &[String; 3]| match protocol {
             Protocol::Simple => raw::query(&self.simple(subject.dialect, values)),
             Protocol::Prepared => run("point", values),
             Protocol::Unnamed => [parse(""), run("", values)].concat(),
@@ -113,7 +113,7 @@ impl PointQuery {
             Protocol::Prepared => [parse("point"), raw::sync()].concat(),
             Protocol::Simple | Protocol::Unnamed => Vec::new(),
         };
-        (before, instances.iter().map(of).collect())
+        (before, instances.iter().map(encode_request).collect())
     }
 }
 
@@ -127,23 +127,25 @@ struct Rate {
 /// Runs the mode. Returns false if the peer returns different results.
 pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
-    let own = ours.connect("ours", 1).await;
-    load_cpu(arguments, &own).await;
+    let our_subject = ours.connect("ours", 1).await;
+    load_cpu(arguments, &our_subject).await;
     let peer = Peer::start(arguments, &arguments.database_options()).await;
     let theirs = match &peer {
         Some(peer) => Some(peer.connect(1).await),
         None => None,
     };
+
     let mut differences = Vec::new();
     if let Some(theirs) = &theirs {
         load_cpu(arguments, theirs).await;
-        differences = compare(arguments, &own, theirs).await;
+        differences = compare(arguments, &our_subject, theirs).await;
     }
+
     let mut rows = Vec::new();
     for (query, point) in POINT_QUERIES {
         for (name, protocol) in PROTOCOLS {
             for clients in &arguments.clients {
-                let rate = measure_rate(arguments, &own, point, protocol, *clients).await;
+                let rate = measure_rate(arguments, &our_subject, point, protocol, *clients).await;
                 let mut row = vec![query.to_owned(), name.to_owned(), clients.to_string()];
                 row.extend([format_count(rate.wall), format_count(rate.cpu)]);
                 if let Some(theirs) = &theirs {
@@ -159,24 +161,25 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             }
         }
     }
+
     let mut head = ["query", "protocol", "clients", "ours /s", "ours /CPU s"].map(str::to_owned).to_vec();
     if let Some(theirs) = &theirs {
         head.extend(theirs.column_headings());
     }
     report.table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
-    report_planning_time(arguments, report, &ours, &own).await;
-    for what in &differences {
-        report.line(what);
+    report_planning_time(arguments, report, &ours, &our_subject).await;
+    for difference in &differences {
+        report.line(difference);
     }
     differences.is_empty()
 }
 
-async fn compare(arguments: &Arguments, own: &BenchSubject, theirs: &BenchSubject) -> Vec<String> {
+async fn compare(arguments: &Arguments, our_subject: &BenchSubject, theirs: &BenchSubject) -> Vec<String> {
     let mut differences = Vec::new();
     for (name, point) in POINT_QUERIES {
         for values in point.instances(arguments).iter().take(COMPARED_INSTANCES) {
             let mut answers = Vec::new();
-            for subject in [own, theirs] {
+            for subject in [our_subject, theirs] {
                 let sql = point.simple(subject.dialect, values);
                 let answer = subject.client().simple_query(&sql).await;
                 answers.push(QueryResult::from_messages(
@@ -212,13 +215,13 @@ async fn measure_rate(
         wires.push(wire);
     }
     let most = Duration::from_secs(arguments.seconds as u64);
-    let begun = Instant::now();
+    let started = Instant::now();
     let cpu = cpu::seconds(subject.pid);
     let loops = wires.iter_mut().enumerate().map(|(client, wire)| {
         let messages = &messages;
         async move {
             let mut done = 0;
-            while begun.elapsed() < most {
+            while started.elapsed() < most {
                 let completed = wire.exchange(&messages[(client * 61 + done) % messages.len()]).await;
                 assert_eq!(completed, 1, "every query is answered");
                 done += 1;
@@ -227,24 +230,29 @@ async fn measure_rate(
         }
     });
     let done = join_all(loops).await.into_iter().sum::<usize>() as f64;
-    let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu::seconds(subject.pid) - cpu);
+    let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu::seconds(subject.pid) - cpu);
     Rate { wall: done / seconds, cpu: done / cpu.max(0.01) }
 }
 
 /// Reports the time from the arrival of a query until its plan runs, without and with the plan cache.
-async fn report_planning_time(arguments: &Arguments, report: &mut Report, ours: &MarigraphServer, own: &BenchSubject) {
+async fn report_planning_time(
+    arguments: &Arguments,
+    report: &mut Report,
+    ours: &MarigraphServer,
+    subject: &BenchSubject,
+) {
     let mut rows = Vec::new();
     for (name, point) in POINT_QUERIES {
         let mut row = vec![name.to_owned()];
         for (setting, kind) in [("off", "misses"), ("on", "hits")] {
-            own.run(&format!("SET plan_cache = {setting}")).await;
+            subject.run(&format!("SET plan_cache = {setting}")).await;
             let instances = point.instances(arguments);
             for values in instances.iter().take(4) {
-                own.run(&point.simple(Dialect::Marigraph, values)).await;
+                subject.run(&point.simple(Dialect::Marigraph, values)).await;
             }
             let before = read_planning_metrics(ours, kind).await;
             for values in instances.iter().take(PLANNING_SAMPLES) {
-                own.run(&point.simple(Dialect::Marigraph, values)).await;
+                subject.run(&point.simple(Dialect::Marigraph, values)).await;
             }
             let after = read_planning_metrics(ours, kind).await;
             row.push(format!("{:.3}", (after.0 - before.0) / (after.1 - before.1).max(1.0) / 1e3));
@@ -257,6 +265,6 @@ async fn report_planning_time(arguments: &Arguments, report: &mut Report, ours: 
 
 /// Returns the total planning microseconds and the number of statements, for plan cache `hits` or `misses`.
 async fn read_planning_metrics(ours: &MarigraphServer, kind: &str) -> (f64, f64) {
-    let name = |of: &str| format!("marigraph_plan_cache_{kind}{of}");
+    let name = |suffix: &str| format!("marigraph_plan_cache_{kind}{suffix}");
     (metric(ours, &name("_microseconds_total")).await, metric(ours, &name("_total")).await)
 }

@@ -27,10 +27,11 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         while lane.step().await {}
         let loaded = lane.load.rows;
         let before = count_rows(&subject, &tables).await;
-        let log = metric(&ours, "wal_written_bytes").await;
+        let wal_bytes = metric(&ours, "wal_written_bytes").await;
         let flushes = metric(&ours, "storage_flushes_total").await;
         drop(lane);
         drop(subject);
+
         ours.server.kill();
         let start = Instant::now();
         ours.restart().await;
@@ -40,7 +41,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         let answered = start.elapsed().as_secs_f64();
         let cpu_seconds = cpu::seconds(ours.server.pid());
         assert_eq!((before, after), (loaded, loaded), "every row that was acknowledged is there after kill -9");
-        let gib = log / f64::from(1 << 30);
+
+        let gib = wal_bytes / f64::from(1 << 30);
         rows.push(vec![
             form.name().to_owned(),
             format_count(loaded as f64),
@@ -53,6 +55,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             format_count(loaded as f64 / answered),
         ]);
     }
+
     report.line("If part of the WAL was flushed before the kill, only the rest is replayed.\n");
     let head = [
         "form",
@@ -81,9 +84,9 @@ pub(crate) async fn metric(ours: &MarigraphServer, name: &str) -> f64 {
     let http = HttpClient::new(ours.server.http_port);
     let body = http.request("GET", "/metrics", b"").await.expect("the server serves /metrics");
     let text = String::from_utf8_lossy(&body).into_owned();
-    let of = |line: &str| {
+    let parse_value = |line: &str| {
         let (head, value) = line.rsplit_once(' ')?;
         (head.split('{').next() == Some(name)).then(|| value.parse::<f64>().ok())?
     };
-    text.lines().filter_map(of).fold(0.0, |sum, value| sum + value)
+    text.lines().filter_map(parse_value).fold(0.0, |sum, value| sum + value)
 }

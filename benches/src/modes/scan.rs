@@ -104,11 +104,14 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let ours = MarigraphServer::start(arguments, &arguments.database_options()).await;
     let subject = ours.connect("ours", 1).await;
     load_cpu(arguments, &subject).await;
-    let pinned = pin_to_core(subject.pid);
-    let mut taken: Vec<Vec<Option<ScanTiming>>> = Vec::new();
+    let is_pinned = pin_to_core(subject.pid);
+
+    // Each scan has one timing for each engine, and ours is the first.
+    let mut timings: Vec<Vec<Option<ScanTiming>>> = Vec::new();
     for scan in &SCANS {
-        taken.push(vec![Some(time_scan(arguments, &subject, scan).await)]);
+        timings.push(vec![Some(time_scan(arguments, &subject, scan).await)]);
     }
+
     let mut names = Vec::new();
     let mut differences = Vec::new();
     if arguments.peer {
@@ -116,30 +119,36 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         let theirs = connect_postgres(&postgres, "PostgreSQL 15", 1).await;
         load_cpu(arguments, &theirs).await;
         theirs.run("SET max_parallel_workers_per_gather = 0").await;
-        for (scan, taken) in SCANS.iter().zip(&mut taken) {
+        for (scan, timings) in SCANS.iter().zip(&mut timings) {
             let run = time_scan(arguments, &theirs, scan).await;
-            let own = taken[0].as_ref().expect("Marigraph was measured first");
-            differences.extend(own.answer.difference(&run.answer, true).map(|what| format!("- {}: {what}", scan.name)));
-            taken.push(Some(run));
+            let our_timing = timings[0].as_ref().expect("Marigraph was measured first");
+            differences.extend(
+                our_timing
+                    .answer
+                    .difference(&run.answer, true)
+                    .map(|difference| format!("- {}: {difference}", scan.name)),
+            );
+            timings.push(Some(run));
         }
         names.push("PostgreSQL 15");
     }
     if arguments.embedded {
         let texts = |dialect| SCANS.iter().map(|scan| (scan.name, vec![scan.sql(dialect); 6])).collect();
-        for (name, mut done) in embedded::time_queries(texts, 1, arguments, report).await {
+        for (name, mut engine_timings) in embedded::time_queries(texts, 1, arguments, report).await {
             names.push(name);
-            for (scan, taken) in SCANS.iter().zip(&mut taken) {
-                let run = done.remove(scan.name);
-                taken.push(run.map(|run| ScanTiming { median: run.median, cpu: None, answer: run.first }));
+            for (scan, timings) in SCANS.iter().zip(&mut timings) {
+                let run = engine_timings.remove(scan.name);
+                timings.push(run.map(|run| ScanTiming { median: run.median, cpu: None, answer: run.first }));
             }
         }
     }
-    let cores = if pinned { "one core" } else { "all cores, since `taskset` is not available," };
+
+    let cores = if is_pinned { "one core" } else { "all cores, since `taskset` is not available," };
     let rows = format_count((arguments.hosts * arguments.ticks()) as f64);
     report.line(&format!("{rows} rows; our server on {cores}, peers with one thread.\n"));
-    print(report, arguments, &names, &taken);
-    for what in &differences {
-        report.line(what);
+    print(report, arguments, &names, &timings);
+    for difference in &differences {
+        report.line(difference);
     }
     differences.is_empty()
 }
@@ -152,26 +161,26 @@ pub(super) fn pin_to_core(pid: u32) -> bool {
 
 /// Repeats a query for `--seconds`, after one warm-up run and three more that fill the plan cache.
 async fn time_scan(arguments: &Arguments, subject: &BenchSubject, scan: &Scan) -> ScanTiming {
-    let own = subject.dialect == Dialect::Marigraph;
-    if let Some(setting) = scan.off.filter(|_| own) {
+    let is_marigraph = subject.dialect == Dialect::Marigraph;
+    if let Some(setting) = scan.off.filter(|_| is_marigraph) {
         subject.run(&format!("SET {setting} = off")).await;
     }
     let sql = scan.sql(subject.dialect);
     let answer = QueryResult::from_messages(&run_once(subject, &sql).await);
-    for _ in 0..if own { 3 } else { 0 } {
+    for _ in 0..if is_marigraph { 3 } else { 0 } {
         run_once(subject, &sql).await;
     }
     let most = Duration::from_secs(arguments.seconds as u64);
-    let begun = Instant::now();
+    let started = Instant::now();
     let cpu = cpu::seconds(subject.pid);
     let mut times = Vec::new();
-    while times.is_empty() || (begun.elapsed() < most && times.len() < RUNS_MAX) {
+    while times.is_empty() || (started.elapsed() < most && times.len() < RUNS_MAX) {
         let start = Instant::now();
         run_once(subject, &sql).await;
         times.push(start.elapsed().as_secs_f64() * 1e3);
     }
     let cpu = (cpu::seconds(subject.pid) - cpu) * 1e3 / times.len() as f64;
-    if let Some(setting) = scan.off.filter(|_| own) {
+    if let Some(setting) = scan.off.filter(|_| is_marigraph) {
         subject.run(&format!("RESET {setting}")).await;
     }
     times.sort_by(f64::total_cmp);
@@ -189,15 +198,15 @@ fn print(report: &mut Report, arguments: &Arguments, names: &[&str], taken: &[Ve
     }
     let mut rows = Vec::new();
     for (scan, taken) in SCANS.iter().zip(taken) {
-        let own = taken[0].as_ref().expect("Marigraph was measured");
-        let cpu = own.cpu.unwrap_or(f64::NAN);
+        let our_timing = taken[0].as_ref().expect("Marigraph was measured");
+        let cpu = our_timing.cpu.unwrap_or(f64::NAN);
         let rate = |ms: f64| format_count(scan.rows(arguments) as f64 * 1e3 / ms.max(1e-3));
-        let mut row = vec![scan.name.to_owned(), format!("{:.3}", own.median), format!("{cpu:.3}")];
-        row.extend([rate(own.median), rate(cpu)]);
+        let mut row = vec![scan.name.to_owned(), format!("{:.3}", our_timing.median), format!("{cpu:.3}")];
+        row.extend([rate(our_timing.median), rate(cpu)]);
         for peer in &taken[1..] {
             match peer {
                 Some(peer) => {
-                    row.extend([format!("{:.3}", peer.median), format!("{:.1}", peer.median / own.median)]);
+                    row.extend([format!("{:.3}", peer.median), format!("{:.1}", peer.median / our_timing.median)]);
                 }
                 None => row.extend(["–".to_owned(), "–".to_owned()]),
             }

@@ -14,17 +14,20 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     let subject = ours.connect("ours", arguments.clients[0]).await;
     let rows = load(arguments, &subject).await;
     let per_row = |bytes: f64| format!("{:.2}", bytes / rows.max(1) as f64);
+
     subject.run("FLUSH DATABASE bench").await;
     let flushed = ours.data_bytes() as f64;
     let written =
         metric(&ours, "storage_flushed_bytes_total").await + metric(&ours, "storage_merged_bytes_total").await;
-    let log = metric(&ours, "wal_written_bytes").await;
+    let wal_bytes = metric(&ours, "wal_written_bytes").await;
+
     subject.run("COMPACT DATABASE bench").await;
     let compacted = ours.data_bytes() as f64;
     let rewritten =
         metric(&ours, "storage_flushed_bytes_total").await + metric(&ours, "storage_merged_bytes_total").await;
+
     let mut table = vec![
-        vec!["log".to_owned(), per_row(log), String::new()],
+        vec!["log".to_owned(), per_row(wal_bytes), String::new()],
         vec!["after FLUSH".to_owned(), per_row(flushed), per_row(written)],
         vec!["after COMPACT".to_owned(), per_row(compacted), per_row(rewritten)],
     ];
@@ -39,6 +42,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             String::new(),
         ]);
     }
+
     report.line(&format!(
         "{}: {} rows of {} series.\n",
         arguments.shape.name(),

@@ -64,6 +64,8 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
     for subject in &subjects {
         load_tables(subject, arguments).await;
     }
+
+    // The engines take turns, and each reports the median of its turns.
     let mut rows = Vec::new();
     for (name, mode, is_synced, sql) in STATEMENTS {
         let mut rates = vec![[0.0; TURNS]; subjects.len()];
@@ -77,9 +79,11 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
         let medians: Vec<f64> = rates.iter().map(|rates| rates[TURNS / 2]).collect();
         rows.push(format_rates(&format!("{name}, {mode}"), &medians));
     }
+
     let mut head = vec!["statements per second", "ours"];
     head.extend(subjects[1..].iter().flat_map(|peer| [peer.name.as_str(), "ours / peer"]));
     report.table(&head, &rows);
+
     head[0] = "batched INSERTs per CPU second, with";
     for subject in &subjects {
         set_durability(subject, false).await;
@@ -93,6 +97,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) {
             )
         }),
     );
+
     head[0] = "statements per CPU second";
     report.table(&head, &measure_changes(&subjects, arguments).await);
 }

@@ -67,13 +67,13 @@ async fn time_split(subject: &BenchSubject) -> Duration {
     let first_vgroup =
         format!("SELECT min(vgroup_id) FROM information_schema.ins_vgroups WHERE db_name = '{DATABASE}'");
     let vgroup = subject.query_number(&first_vgroup).await;
-    let begun = Instant::now();
+    let started = Instant::now();
     subject.run(&format!("SPLIT VGROUP {vgroup}")).await;
     while subject.query_number(&first_vgroup).await <= vgroup {
-        assert!(begun.elapsed() < SPLIT_TIMEOUT, "the split does not finish");
+        assert!(started.elapsed() < SPLIT_TIMEOUT, "the split does not finish");
         sleep(PAUSE).await;
     }
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// Runs numbered statements until `is_done` is set. Returns their count and the time of the slowest.
@@ -85,9 +85,9 @@ async fn repeat_statement(
     let mut count = 0;
     let mut longest = Duration::ZERO;
     while !is_done.get() {
-        let begun = Instant::now();
+        let started = Instant::now();
         subject.run(&statement(count)).await;
-        (count, longest) = (count + 1, longest.max(begun.elapsed()));
+        (count, longest) = (count + 1, longest.max(started.elapsed()));
         sleep(PAUSE).await;
     }
     (count, longest)

@@ -45,7 +45,7 @@ pub(super) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             QUERIES.iter().zip(&single).zip(measure_cluster(arguments, dnodes).await)
         {
             if let Some(difference) =
-                [&staged, &gathered].iter().find_map(|own| own.answer.difference(&alone.answer, true))
+                [&staged, &gathered].iter().find_map(|timing| timing.answer.difference(&alone.answer, true))
             {
                 report.line(&format!("**{name} differs from a single server**: {difference}\n"));
                 agree = false;

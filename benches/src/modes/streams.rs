@@ -77,6 +77,7 @@ async fn measure_rollup(arguments: &Arguments, report: &mut Report) {
         subject.run(&format!("INSERT INTO readings (tbname, ts, v, device) SELECT {row} FROM {numbers}")).await;
     }
     subject.flush_and_compact().await;
+
     let memory = MemorySampler::start(subject.pid);
     let started = Instant::now();
     let query = "SELECT tbname, time_bucket('10 minutes', ts) AS bucket, sum(v) AS total FROM readings GROUP BY 1, 2";
@@ -86,11 +87,13 @@ async fn measure_rollup(arguments: &Arguments, report: &mut Report) {
     let source_rows = (daily_rows * arguments.days) as f64;
     assert_eq!(subject.query_number("SELECT sum(total) FROM rollup").await, source_rows);
 
+    // A device has a row every two minutes, and so five in each window.
     let windows = wait_for_results(&server, source_rows / 5.0).await;
     subject.run(&format!("INSERT INTO d0 VALUES ({}, 1)", (START_S + arguments.days * 43_200) * 1000 + 1)).await;
     subject.run("REFRESH MATERIALIZED VIEW rollup").await;
     let recomputed = wait_for_results(&server, windows + 1.0).await - windows;
     let delays = measure_delays(&subject, arguments.instances).await;
+
     let figures = [
         ("rows of history", format_count(source_rows)),
         ("windows computed", format_count(windows)),

@@ -31,24 +31,27 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         arguments.hours,
         arguments.database_options()
     ));
+
     let rows = load_forms(arguments, report, &ours, &subject, peer.as_ref().zip(theirs.as_ref())).await;
     subject.flush_and_compact().await;
     report_sizes(report, &ours, peer.as_ref().zip(theirs.as_ref()), rows).await;
+
     let extent = DataExtent { series: arguments.hosts, hours: arguments.hours };
-    let asked = suite_queries(arguments.shape);
-    let mut answers = queries::run(&asked, &subject, theirs.as_ref(), arguments.instances, extent).await;
+    let questions = suite_queries(arguments.shape);
+    let mut answers = queries::run(&questions, &subject, theirs.as_ref(), arguments.instances, extent).await;
     let mut names: Vec<String> = theirs.iter().map(|theirs| theirs.name.clone()).collect();
     if arguments.embedded && matches!(arguments.shape, Shape::Cpu) {
-        names.extend(embedded::run(&mut answers, &asked, arguments, report).await);
+        names.extend(embedded::run(&mut answers, &questions, arguments, report).await);
     } else if arguments.embedded {
         report.line(
             "DuckDB and ClickHouse are measured only with the cpu shape: the other shapes have no queries for them.\n",
         );
     }
     if arguments.debian {
-        names.extend(line_protocol_peers::run(&mut answers, &asked, arguments, report).await);
+        names.extend(line_protocol_peers::run(&mut answers, &questions, arguments, report).await);
     }
-    let alike = answers.is_empty() || queries::print(report, &answers, &names);
+
+    let are_equal = answers.is_empty() || queries::print(report, &answers, &names);
     if arguments.against.is_some() {
         queries::report_regressions(report, &answers);
     }
@@ -56,7 +59,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
         println!("port {}, pid {}: press Ctrl-C to end", ours.server.port, ours.server.pid());
         let _ = tokio::signal::ctrl_c().await;
     }
-    alike
+    are_equal
 }
 
 /// Loads the shape in each form, into a fresh database each time, and keeps the last one. Returns its number of rows.
@@ -77,14 +80,14 @@ async fn load_forms(
                 peer.recreate_database(arguments, &arguments.database_options()).await;
             }
         }
-        let own = load(arguments, subject, form).await;
-        loaded = own.rows;
+        let our_load = load(arguments, subject, form).await;
+        loaded = our_load.rows;
         let mut row = vec![form.name().to_owned()];
-        row.extend(format_rates(&own));
+        row.extend(format_rates(&our_load));
         if let Some((_, theirs)) = theirs {
             let peer = load(arguments, theirs, form).await;
             row.extend(format_rates(&peer));
-            row.push(format!("{:.1}", own.cpu_rate() / peer.cpu_rate()));
+            row.push(format!("{:.1}", our_load.cpu_rate() / peer.cpu_rate()));
         }
         rows.push(row);
     }

@@ -23,9 +23,9 @@ fn list_queries() -> Vec<(&'static str, [String; 2])> {
             format!("SELECT max(usage_user) AS x FROM ({numbered}) GROUP BY hostname, n"),
         ]
     };
-    let begun = |begins: &str| {
+    let number_windows = |starts_window: &str| {
         format!(
-            "SELECT *, sum(b) OVER w AS n FROM (SELECT *, coalesce({begins}, false)::int AS b FROM \
+            "SELECT *, sum(b) OVER w AS n FROM (SELECT *, coalesce({starts_window}, false)::int AS b FROM \
              cpu {BY_HOST}) {BY_HOST}"
         )
     };
@@ -34,7 +34,7 @@ fn list_queries() -> Vec<(&'static str, [String; 2])> {
     };
     let [event, ended] = windows(
         "EVENT_WINDOW START WITH usage_user >= 0 END WITH usage_user = 50",
-        begun("lag(usage_user) OVER w = 50"),
+        number_windows("lag(usage_user) OVER w = 50"),
     );
     let join = |join: &str, key: &str, more: &str| {
         format!("SELECT a.usage_user - b.usage_system AS x FROM cpu a {join} cpu b ON a.{key} = b.{key} {more}")
@@ -43,11 +43,15 @@ fn list_queries() -> Vec<(&'static str, [String; 2])> {
     let frame = "SELECT usage_user - unnest(near) AS x FROM (SELECT usage_user, list(usage_system) OVER (PARTITION \
                  BY hostname ORDER BY ts RANGE BETWEEN INTERVAL 10 SECONDS PRECEDING AND INTERVAL 10 SECONDS \
                  FOLLOWING) AS near FROM cpu)";
+
     vec![
-        ("SESSION", windows("SESSION(ts, 10s)", begun("ts > lag(ts) OVER w + INTERVAL 10 SECONDS"))),
+        ("SESSION", windows("SESSION(ts, 10s)", number_windows("ts > lag(ts) OVER w + INTERVAL 10 SECONDS"))),
         (
             "STATE_WINDOW",
-            windows("STATE_WINDOW(usage_user > 50)", begun("(usage_user > 50) <> (lag(usage_user) OVER w > 50)")),
+            windows(
+                "STATE_WINDOW(usage_user > 50)",
+                number_windows("(usage_user > 50) <> (lag(usage_user) OVER w > 50)"),
+            ),
         ),
         ("EVENT_WINDOW", [event, format!("{ended} HAVING bool_or(usage_user = 50)")]),
         (
@@ -72,6 +76,7 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
     let subject = ours.connect("ours", 1).await;
     load_cpu(arguments, &subject).await;
     let cores = if pin_to_core(subject.pid) { "one core" } else { "all cores" };
+
     let questions = list_queries();
     let texts = |dialect| {
         questions
@@ -81,25 +86,31 @@ pub(crate) async fn run(arguments: &Arguments, report: &mut Report) -> bool {
             .collect()
     };
     let peers = if arguments.embedded { embedded::time_queries(texts, 1, arguments, report).await } else { Vec::new() };
-    let all = (arguments.hosts * arguments.ticks()) as f64;
+
+    let row_count = (arguments.hosts * arguments.ticks()) as f64;
     let watch = MemorySampler::start(subject.pid);
     let mut rows = Vec::new();
-    let mut same = true;
+    let mut are_equal = true;
     for (name, sql) in &questions {
-        let own = queries::time_query(&subject, &checksum_queries(&sql[0])).await;
+        let our_timing = queries::time_query(&subject, &checksum_queries(&sql[0])).await;
         let peer = peers.first().and_then(|(_, runs)| runs.get(*name));
-        if let Some(what) = peer.and_then(|peer| own.first.difference(&peer.first, true)) {
-            report.line(&format!("- {name}: DuckDB returns a different result: {what}"));
-            same = false;
+        if let Some(difference) = peer.and_then(|peer| our_timing.first.difference(&peer.first, true)) {
+            report.line(&format!("- {name}: DuckDB returns a different result: {difference}"));
+            are_equal = false;
         }
-        let beside =
-            peer.map(|peer| [format_count(all * 1e3 / peer.median), format!("{:.1}", peer.median / own.median)]);
-        let mut row =
-            vec![(*name).to_owned(), format_count(all * 1e3 / own.median), (watch.take_peak() >> 20).to_string()];
+        let beside = peer.map(|peer| {
+            [format_count(row_count * 1e3 / peer.median), format!("{:.1}", peer.median / our_timing.median)]
+        });
+        let mut row = vec![
+            (*name).to_owned(),
+            format_count(row_count * 1e3 / our_timing.median),
+            (watch.take_peak() >> 20).to_string(),
+        ];
         row.extend(beside.unwrap_or_else(|| ["–"; 2].map(str::to_owned)));
         rows.push(row);
     }
-    report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", format_count(all)));
+
+    report.line(&format!("{} rows; our server on {cores} with 256 MiB.\n", format_count(row_count)));
     report.table(&["rows per second", "ours", "peak memory, MiB", "DuckDB", "ratio"], &rows);
-    same
+    are_equal
 }

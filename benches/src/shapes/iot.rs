@@ -52,9 +52,10 @@ impl Trucks {
         let mut random = StdRng::seed_from_u64(123);
         let series: Vec<Series> = (0..trucks).map(|truck| tags(&mut random, truck)).collect();
         let trucks = (0..trucks).map(|_| Truck::new(&mut random)).collect();
-        let number = |name| (name, ColumnType::Double);
+
+        let double_column = |name| (name, ColumnType::Double);
         let readings = ["latitude", "longitude", "elevation", "velocity", "heading", "grade", "fuel_consumption"];
-        let table = |name, prefix, columns, tags_apart| Table {
+        let table = |name, prefix, columns, has_tags_table| Table {
             name,
             prefix,
             key: "name",
@@ -71,13 +72,15 @@ impl Trucks {
             ]
             .to_vec(),
             series: series.clone(),
-            has_tags_table: tags_apart,
+            has_tags_table,
         };
-        let diagnostics = vec![number("fuel_state"), number("current_load"), ("status", ColumnType::Bigint)];
+        let diagnostics =
+            vec![double_column("fuel_state"), double_column("current_load"), ("status", ColumnType::Bigint)];
         let tables = vec![
-            table("readings", "r_", readings.map(number).to_vec(), true),
+            table("readings", "r_", readings.map(double_column).to_vec(), true),
             table("diagnostics", "d_", diagnostics, false),
         ];
+
         Self {
             tables,
             trucks,

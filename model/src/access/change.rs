@@ -158,7 +158,7 @@ impl Access {
     fn has_long_role_chain(&self) -> bool {
         let mut level: BTreeSet<&String> = self.roles.keys().collect();
         for _ in 0..=ROLE_DEPTH_MAX {
-            level = level.iter().filter_map(|role| self.roles.get(*role)).flat_map(|own| &own.member_of).collect();
+            level = level.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.member_of).collect();
         }
         !level.is_empty()
     }

@@ -22,7 +22,9 @@ impl Object {
         match self {
             Self::Relation(suid) => record(suid).is_some() || is_view(*suid),
             Self::Schema(Some(suid)) | Self::Defaults { schema: Some(Some(suid)), .. } => record(suid).is_some(),
-            Self::Sequence(suid, column) => record(suid).is_some_and(|own| own.column_by_id(*column).is_some()),
+            Self::Sequence(suid, column) => {
+                record(suid).is_some_and(|relation| relation.column_by_id(*column).is_some())
+            }
             Self::Database | Self::Contents | Self::Schema(None) | Self::Defaults { .. } => true,
         }
     }
@@ -46,10 +48,13 @@ impl Access {
             if record.is_hidden() || before.is_some_and(|before| Arc::ptr_eq(before, record)) {
                 continue;
             }
+
+            // A table counts as new when it becomes visible, and gets its default grants then.
             let before = before.filter(|before| !before.is_hidden());
             if before.is_none() && record.is_table() {
                 self.grant_defaults(new, Object::Relation(record.suid), &record.name);
             }
+
             for sequence in record.sequences() {
                 let object = Object::Sequence(record.suid, sequence.column);
                 // A change of type gives the column, and so its sequence, a new id.
@@ -62,6 +67,7 @@ impl Access {
                 }
             }
         }
+
         let known: BTreeSet<Suid> = old.views.values().map(|view| view.suid).collect();
         for view in new.views.values().filter(|view| !known.contains(&view.suid)) {
             let object = Object::Relation(view.suid);

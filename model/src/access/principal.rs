@@ -53,7 +53,7 @@ impl Access {
         let mut found = BTreeSet::new();
         let mut pending = vec![user];
         while let Some(member) = pending.pop() {
-            let direct = self.roles.get(member).into_iter().flat_map(|own| &own.member_of);
+            let direct = self.roles.get(member).into_iter().flat_map(|role| &role.member_of);
             pending.extend(direct.map(String::as_str).filter(|role| found.insert(*role)));
         }
         found
@@ -92,30 +92,31 @@ impl Principal<'_> {
         self.is_member_of(self.access.owner(database, object))
     }
 
-    /// Returns whether the user has one of the `wanted` privileges on at least a part of an object.
+    /// Returns whether the user has one of the `privileges` on at least a part of an object.
     #[must_use]
-    pub fn has_any(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> bool {
-        self.permission(wanted, database, object) != Permission::Denied
+    pub fn has_any(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> bool {
+        self.permission(privileges, database, object) != Permission::Denied
     }
 
-    /// Returns the extent to which the user has at least one of the `wanted` privileges.
+    /// Returns the extent to which the user has at least one of the `privileges`.
     #[must_use]
-    pub fn permission(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> Permission {
-        if self.is_restricted() { self.granted_permission(wanted, database, object) } else { Permission::Full }
+    pub fn permission(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> Permission {
+        if self.is_restricted() { self.granted_permission(privileges, database, object) } else { Permission::Full }
     }
 
     /// Returns the [`Self::permission`] that the user would have without default access.
     #[must_use]
-    pub fn granted_permission(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> Permission {
-        if self.owns(database, object) || self.held(database, object).with(self.built_in()).overlaps(wanted) {
+    pub fn granted_permission(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> Permission {
+        if self.owns(database, object) || self.held(database, object).with(self.built_in()).overlaps(privileges) {
             return Permission::Full;
         }
         // As in TDengine, a condition on a table narrows the grants on its database.
         let conditional = || self.grants(database, object).flat_map(|grant| &grant.conditional);
         // MANAGE would let a tenant retag the tables of others.
-        let inheritable = if conditional().next().is_some() { wanted.without(Privileges::MANAGE) } else { wanted };
+        let inheritable =
+            if conditional().next().is_some() { privileges.without(Privileges::MANAGE) } else { privileges };
         let conditions =
-            conditional().filter(|(_, held)| held.overlaps(wanted)).map(|(condition, _)| condition.clone());
+            conditional().filter(|(_, held)| held.overlaps(privileges)).map(|(condition, _)| condition.clone());
         match conditions.collect::<Vec<_>>() {
             conditions if !conditions.is_empty() => Permission::Conditional(TagCondition::Any(conditions)),
             _ if self.inherited(database, object).overlaps(inheritable) => Permission::Full,
@@ -125,30 +126,30 @@ impl Principal<'_> {
 
     /// Returns whether the user has a privilege on a whole object other than through `d.*` or a built-in role.
     #[must_use]
-    pub fn has_directly(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> bool {
-        !self.is_restricted() || self.owns(database, object) || self.held(database, object).overlaps(wanted)
+    pub fn has_directly(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> bool {
+        !self.is_restricted() || self.owns(database, object) || self.held(database, object).overlaps(privileges)
     }
 
     /// Returns whether the user has CONNECT or TEMPORARY on a database, or USAGE on a schema. Everyone does, unless the
     /// mode is strict. Any grant on all tables of a database includes the use of its schemas.
     #[must_use]
-    pub fn may_enter(&self, wanted: Privileges, database: DatabaseId, object: &Object) -> bool {
+    pub fn may_enter(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> bool {
         let covers_tables = || self.inherited(database, object).with(self.built_in()).overlaps(Privileges::ALL);
         self.access.mode() < super::PrivilegeMode::Strict
             || self.owns(database, object)
             || self
                 .held(database, object)
                 .with(self.access.remaining_initial_privileges(database, object))
-                .overlaps(wanted)
+                .overlaps(privileges)
             || (matches!(object, Object::Schema(_)) && covers_tables())
     }
 
     /// Returns whether the user has both a grant on a whole database and a condition on one of its tables.
     #[must_use]
     pub fn has_narrowed_grant(&self) -> bool {
-        self.access.databases.iter().any(|(id, own)| {
+        self.access.databases.iter().any(|(id, database_access)| {
             self.inherited(*id, &Object::Contents).overlaps(Privileges::ALL)
-                && own
+                && database_access
                     .acls
                     .keys()
                     .flat_map(|object| self.grants(*id, object))

@@ -83,7 +83,7 @@ impl Catalog {
     /// Returns a numeric attribute of a database.
     #[must_use]
     pub fn database_attribute(&self, database: DatabaseId, attribute: Attribute) -> Option<i64> {
-        attribute.read(self.presets.databases.get(&database).map(|own| &own.settings))
+        attribute.read(self.presets.databases.get(&database).map(|presets| &presets.settings))
     }
 
     /// Returns one of the [`Attribute::LIMITS`] of a user. They do not apply to superusers.

@@ -103,7 +103,7 @@ impl Counter {
     /// Writes those of the `listed` counters that are newer than the ones in `entries`.
     pub fn merge_all(entries: &mut CounterEntries, listed: &[(Suid, ColumnId, i64)]) {
         for (key, counter) in Self::load_all(listed) {
-            if Self::load(entries, key).is_none_or(|own| counter.is_newer_than(own)) {
+            if Self::load(entries, key).is_none_or(|stored| counter.is_newer_than(stored)) {
                 counter.store(entries, key);
             }
         }
@@ -118,7 +118,8 @@ impl Counter {
     /// Returns this counter, moved forward if necessary so that it repeats no value that `other` has passed.
     #[must_use]
     pub fn skip_past(self, other: Self) -> Self {
-        let progress = |of: Self| (if self.is_descending { !of.last } else { of.last }, of.is_called);
+        let progress =
+            |counter: Self| (if self.is_descending { !counter.last } else { counter.last }, counter.is_called);
         if progress(other) > progress(self) {
             Self { last: other.last, is_called: other.is_called, ..self }
         } else {

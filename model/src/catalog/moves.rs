@@ -145,9 +145,9 @@ pub struct Alert {
 impl ClusterOperations {
     /// Returns the id of the transaction that is dropping the dnode, if there is one.
     #[must_use]
-    pub fn drain_transaction(&self, of: DnodeId) -> Option<u64> {
+    pub fn drain_transaction(&self, dnode_id: DnodeId) -> Option<u64> {
         let drops = |transaction: &Transaction| match transaction.purpose {
-            TransactionKind::DropDnode { dnode, .. } => dnode == of && !transaction.killed,
+            TransactionKind::DropDnode { dnode, .. } => dnode == dnode_id && !transaction.killed,
             _ => false,
         };
         self.transactions.iter().find(|(_, transaction)| drops(transaction)).map(|(id, _)| *id)

@@ -62,7 +62,7 @@ impl Recovery {
     /// Returns the result of a backup or restore transaction, if it finished recently.
     #[must_use]
     pub fn outcome(&self, transaction: u64) -> Option<crate::Result<Vec<String>>> {
-        let (_, outcome) = self.outcomes.iter().find(|(of, _)| *of == transaction)?;
+        let (_, outcome) = self.outcomes.iter().find(|(id, _)| *id == transaction)?;
         Some(outcome.clone().map_err(Into::into))
     }
 }
@@ -212,8 +212,8 @@ impl Catalog {
     /// Returns the next relation id and the next SERIAL values of a database.
     #[must_use]
     pub fn id_counters(&self, database: &Database) -> IdCounters {
-        let of = |suid| self.serials.range((suid, ColumnId(0))..=(suid, ColumnId(u16::MAX)));
-        let serials = database.relations.values().flat_map(|relation| of(relation.suid));
+        let list_serials = |suid| self.serials.range((suid, ColumnId(0))..=(suid, ColumnId(u16::MAX)));
+        let serials = database.relations.values().flat_map(|relation| list_serials(relation.suid));
         IdCounters { suid: self.next.suid, serials: serials.map(|((suid, id), next)| (*suid, *id, *next)).collect() }
     }
 
@@ -231,7 +231,8 @@ impl Catalog {
     pub fn restore_obstacle(&self, slice: &DatabaseMetadata) -> Option<String> {
         let awaited: BTreeSet<DnodeId> = slice.vgroups.iter().flat_map(|vgroup| self.awaited_dnodes(vgroup)).collect();
         let dnodes = awaited.iter().filter_map(|id| self.dnodes.get(id));
-        let reasons: Vec<_> = dnodes.map(|of| format!("dnode {} at {} is unreachable", of.id.0, of.endpoint)).collect();
+        let reasons: Vec<_> =
+            dnodes.map(|dnode| format!("dnode {} at {} is unreachable", dnode.id.0, dnode.endpoint)).collect();
         (!reasons.is_empty()).then(|| reasons.join(", "))
     }
 

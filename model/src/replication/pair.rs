@@ -32,10 +32,10 @@ pub enum Site {
 }
 
 impl Site {
-    /// Returns `Lower` if this cluster's id `own` is less than its partner's id `other`, and otherwise `Higher`.
+    /// Returns `Lower` if this cluster's id `local_id` is less than its partner's id `other`, and otherwise `Higher`.
     #[must_use]
-    pub const fn from_cluster_ids(own: u64, other: u64) -> Self {
-        if own < other { Self::Lower } else { Self::Higher }
+    pub const fn from_cluster_ids(local_id: u64, other: u64) -> Self {
+        if local_id < other { Self::Lower } else { Self::Higher }
     }
 
     /// Returns whether a change was first written in the cluster `self`. The low bits of the change's `version`

@@ -277,7 +277,7 @@ impl RowsRequest {
     pub fn find_range(&self, column: ColumnId) -> TimeRange {
         self.conditions
             .iter()
-            .filter(|own| own.column == column)
+            .filter(|condition| condition.column == column)
             .filter_map(ColumnFilter::integer_range)
             .fold(TimeRange::ALL, TimeRange::intersect)
     }
@@ -313,8 +313,8 @@ impl RowsRequest {
     pub fn schema(&self) -> SchemaRef {
         let field = |output: &Output| match output {
             Output::Column(id) => {
-                let of = |column: &&crate::schema::Column| column.id == *id;
-                match self.relation.columns.iter().find(of) {
+                let has_id = |column: &&crate::schema::Column| column.id == *id;
+                match self.relation.columns.iter().find(has_id) {
                     Some(column) => {
                         Field::new(&column.name, column.data_type.arrow(self.precision), *id != ColumnId::KEY)
                     }
@@ -323,8 +323,8 @@ impl RowsRequest {
                 }
             }
             Output::Tag(id) => {
-                let of = |tag: &&crate::schema::Column| tag.id == *id;
-                let tag = self.relation.tags.iter().find(of).expect("the planner takes tags from the relation");
+                let has_id = |tag: &&crate::schema::Column| tag.id == *id;
+                let tag = self.relation.tags.iter().find(has_id).expect("the planner takes tags from the relation");
                 Field::new(&tag.name, tag.data_type.arrow(self.precision), true)
             }
             Output::TableName => Field::new("tbname", Arrow::Utf8, false),

@@ -281,7 +281,7 @@ impl Relation {
     #[must_use]
     pub fn may_hold_readings(&self) -> bool {
         !self.is_time_series()
-            && (self.hypertable().is_some() || self.columns.iter().any(|own| own.data_type.is_timestamp()))
+            && (self.hypertable().is_some() || self.columns.iter().any(|column| column.data_type.is_timestamp()))
     }
 
     /// Adds a property, and removes the others of its kind.

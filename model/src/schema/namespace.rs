@@ -188,7 +188,7 @@ impl SearchPath {
     ) -> Result<(&'a str, Option<&'a str>)> {
         let is_schema = |name: &str| {
             [PUBLIC, TEMPORARY_ALIAS].contains(&name)
-                || catalog.database(current).is_some_and(|own| own.has_schema(name))
+                || catalog.database(current).is_some_and(|database| database.has_schema(name))
         };
         let (database, schema) = match qualifier {
             [] => return Ok((current, None)),

@@ -295,7 +295,10 @@ pub struct Owner {
 /// Iterates over the contents of a relation's properties of one variant.
 macro_rules! properties {
     ($relation:expr, $variant:ident) => {
-        $relation.properties.iter().filter_map(|of| if let Property::$variant(it) = of { Some(it) } else { None })
+        $relation
+            .properties
+            .iter()
+            .filter_map(|property| if let Property::$variant(value) = property { Some(value) } else { None })
     };
 }
 

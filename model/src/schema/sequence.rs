@@ -174,25 +174,27 @@ impl Column {
 impl Relation {
     /// Returns the sequence definitions that are stored as properties.
     pub fn declared_sequences(&self) -> impl Iterator<Item = &SequenceDefinition> {
-        self.properties.iter().filter_map(|of| if let Property::Sequence(own) = of { Some(own) } else { None })
+        self.properties
+            .iter()
+            .filter_map(|property| if let Property::Sequence(sequence) = property { Some(sequence) } else { None })
     }
 
     /// Returns whether this is the relation of a standalone sequence.
     #[must_use]
     pub fn is_sequence(&self) -> bool {
-        self.declared_sequences().any(|own| own.name.is_none())
+        self.declared_sequences().any(|sequence| sequence.name.is_none())
     }
 
     /// Returns the kind of an identity column, or `None` for any other column.
     #[must_use]
     pub fn identity(&self, column: ColumnId) -> Option<Identity> {
-        self.declared_sequences().find(|own| own.column == column)?.identity
+        self.declared_sequences().find(|sequence| sequence.column == column)?.identity
     }
 
     /// Returns the definition of the sequence that counts in `column`.
     #[must_use]
     pub fn sequence_of(&self, column: &Column) -> Option<SequenceDefinition> {
-        let declared = self.declared_sequences().find(|own| own.column == column.id).cloned();
+        let declared = self.declared_sequences().find(|sequence| sequence.column == column.id).cloned();
         declared.or_else(|| Some(SequenceDefinition::new(column, Some(column.serial_name()?))))
     }
 
@@ -203,7 +205,9 @@ impl Relation {
 
     /// Stores a definition, in place of an earlier one for the same column.
     pub fn put_sequence(&mut self, definition: SequenceDefinition) {
-        self.properties.retain(|of| !matches!(of, Property::Sequence(own) if own.column == definition.column));
+        self.properties.retain(
+            |property| !matches!(property, Property::Sequence(sequence) if sequence.column == definition.column),
+        );
         self.properties.push(Property::Sequence(definition));
     }
 
@@ -218,8 +222,11 @@ impl Relation {
 
     /// Removes the sequence of a column, and the default that uses it.
     pub fn remove_sequence(&mut self, column: ColumnId) {
-        self.properties.retain(|of| !matches!(of, Property::Sequence(own) if own.column == column));
-        if let Some(column) = self.columns.iter_mut().find(|of| of.id == column && of.serial_name().is_some()) {
+        self.properties
+            .retain(|property| !matches!(property, Property::Sequence(sequence) if sequence.column == column));
+        if let Some(column) =
+            self.columns.iter_mut().find(|candidate| candidate.id == column && candidate.serial_name().is_some())
+        {
             column.default = None;
         }
     }
@@ -235,7 +242,10 @@ impl Database {
     #[must_use]
     pub fn sequence(&self, stored: &str) -> Option<&Sequence> {
         let index = self.relations.sequence_index();
-        index.all.get(index.all.partition_point(|of| of.name.as_str() < stored)).filter(|of| of.name == stored)
+        index
+            .all
+            .get(index.all.partition_point(|sequence| sequence.name.as_str() < stored))
+            .filter(|sequence| sequence.name == stored)
     }
 
     /// Returns the table and the column with which a sequence is dropped.
@@ -267,8 +277,9 @@ pub(crate) struct SequenceIndex {
 
 impl SequenceIndex {
     pub(crate) fn build<'a>(relations: impl Iterator<Item = &'a Arc<Relation>>) -> Self {
-        let mut all: Vec<Sequence> = relations.filter(|of| !of.is_hidden()).flat_map(Relation::sequences).collect();
-        all.sort_by_key(|of| (!of.is_standalone(), of.relation.created_ms, of.key()));
+        let mut all: Vec<Sequence> =
+            relations.filter(|relation| !relation.is_hidden()).flat_map(Relation::sequences).collect();
+        all.sort_by_key(|sequence| (!sequence.is_standalone(), sequence.relation.created_ms, sequence.key()));
         // A table that RESTORE TABLE or an earlier release made can repeat the name of another table's sequence.
         let mut taken = std::collections::BTreeSet::new();
         for sequence in &mut all {
@@ -279,8 +290,8 @@ impl SequenceIndex {
         all.sort_by(|one, other| one.name.cmp(&other.name));
         let mut index = Self { all, ..Self::default() };
         for (at, sequence) in index.all.iter().enumerate() {
-            let own = (!sequence.is_standalone()).then(|| sequence.relation.series());
-            if let Some(series) = own.or(sequence.owned_by.as_ref().map(|(series, _)| series.as_str())) {
+            let declaring_series = (!sequence.is_standalone()).then(|| sequence.relation.series());
+            if let Some(series) = declaring_series.or(sequence.owned_by.as_ref().map(|(series, _)| series.as_str())) {
                 index.by_owner.entry(series.to_owned()).or_default().push(at);
             }
         }

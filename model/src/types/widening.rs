@@ -34,7 +34,8 @@ impl DataType {
     /// Returns the narrowest type for the values that one column has had in two types. For texts, that is `newer`.
     #[must_use]
     pub fn unify(self, newer: Self) -> Self {
-        let holds_both = |wide: &Self| [self, newer].iter().all(|own| own == wide || own.widens_to(*wide));
+        let holds_both =
+            |wide: &Self| [self, newer].iter().all(|data_type| data_type == wide || data_type.widens_to(*wide));
         [newer, self, Self::SmallInt, Self::Int, Self::BigInt, Self::Double]
             .into_iter()
             .find(holds_both)

@@ -40,35 +40,40 @@ async fn measure_ingest(arguments: &Arguments, report: &mut Report) {
         servers.push(other);
         counts.extend(arguments.series.last());
     }
+
+    // Creating a loader creates its tables, which is timed apart from the rows.
     let mut lanes = Vec::new();
-    let mut made = Vec::new();
+    let mut creation_rates = Vec::new();
     for (subject, series) in subjects.iter().zip(&counts) {
         let start = Instant::now();
         let source = Shape::Meters.source(*series);
         let ticks = (arguments.rows / series).max(1);
         lanes.push(Loader::new(subject, source, form, arguments.batch_rows(form), ticks).await);
-        made.push(*series as f64 / start.elapsed().as_secs_f64());
+        creation_rates.push(*series as f64 / start.elapsed().as_secs_f64());
         eprintln!("{} series created", subject.name);
     }
     load_in_turns(&mut lanes).await;
-    let base = lanes[0].load.rate();
+
+    // The other loads are reported relative to the first.
+    let base_rate = lanes[0].load.rate();
     let base_cpu = lanes[0].load.cpu_rate();
     let mut rows = Vec::new();
-    for (((lane, subject), server), made) in lanes.iter().zip(&subjects).zip(&servers).zip(made) {
+    for (((lane, subject), server), creation_rate) in lanes.iter().zip(&subjects).zip(&servers).zip(creation_rates) {
         let load = lane.load;
         let memory = server.server.resident_bytes() >> 20;
         let start = Instant::now();
         subject.flush_and_compact().await;
-        let settled = start.elapsed().as_secs_f64();
+        let compaction_seconds = start.elapsed().as_secs_f64();
         let counted = subject.query_number("SELECT count(*) FROM meters").await;
         assert_eq!(counted as usize, load.rows, "{} series: every row is there", subject.name);
-        let mut row = vec![subject.name.clone(), format_count(made), format_count(load.rows as f64)];
+        let mut row = vec![subject.name.clone(), format_count(creation_rate), format_count(load.rows as f64)];
         row.extend(format_rates(&load));
-        row.extend([format_percent(load.rate(), base), format_percent(load.cpu_rate(), base_cpu)]);
-        row.extend([memory.to_string(), format!("{settled:.1}")]);
+        row.extend([format_percent(load.rate(), base_rate), format_percent(load.cpu_rate(), base_cpu)]);
+        row.extend([memory.to_string(), format!("{compaction_seconds:.1}")]);
         row.push(format!("{:.1}", server.data_bytes() as f64 / load.rows.max(1) as f64));
         rows.push(row);
     }
+
     report.line(&format!("{}, {clients} clients, {} rows at a time.\n", form.name(), arguments.batch_rows(form)));
     let head = [
         "series",
