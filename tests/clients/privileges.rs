@@ -50,8 +50,8 @@ async fn a_dump_keeps_conditional_grants() {
     assert_refused(&postgres, "tenant", "SELECT * FROM meters", "permission denied");
     assert_eq!(query_as(&copy, "tenant", "SELECT site FROM meters"), "north\n");
     assert_eq!(copy.query("SELECT * FROM pg_policies"), source.query("SELECT * FROM pg_policies"));
-    let own = source.run("pg_dump", &["-U", "tenant", "-t", "meters"]);
-    assert!(own.contains("north") && !own.contains("south"), "{own}");
+    let tenant_dump = source.run("pg_dump", &["-U", "tenant", "-t", "meters"]);
+    assert!(tenant_dump.contains("north") && !tenant_dump.contains("south"), "{tenant_dump}");
 }
 
 #[tokio::test]
@@ -59,8 +59,8 @@ async fn psql_shows_conditions_and_default_access() {
     let database = start_with_tenants().await;
     for command in [r"\dp meters", "SELECT * FROM pg_policies", "SHOW USER PRIVILEGES"] {
         assert!(database.query(command).contains("'south'"), "{command}");
-        let own = query_as(&database, "tenant", command);
-        assert!(own.contains("'north'") && !own.contains("south"), "{own}");
+        let tenant_output = query_as(&database, "tenant", command);
+        assert!(tenant_output.contains("'north'") && !tenant_output.contains("south"), "{tenant_output}");
     }
     assert!(database.run("psql", &["-Xc", r"\d meters"]).contains("USING (site = 'north')"));
     assert_eq!(database.query(r"\du legacy"), "legacy||{pg_default_access}\n");

@@ -19,7 +19,7 @@ fn data_bytes(folder: &Path) -> u64 {
         let path = entry.path();
         match path.extension() {
             _ if path.is_dir() => data_bytes(&path),
-            Some(of) if of == "sst" => entry.metadata().map_or(0, |file| file.len()),
+            Some(extension) if extension == "sst" => entry.metadata().map_or(0, |file| file.len()),
             _ => 0,
         }
     };

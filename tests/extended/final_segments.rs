@@ -73,8 +73,8 @@ async fn start_three_dnodes(site: &Site, options: &str) -> (Vec<Server>, Vec<Opt
     let mut servers = Vec::new();
     let shared = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let all: Vec<_> = (0..3).map(|at| shared.clone().dnode(ports[at], (at > 0).then_some(ports[0]))).collect();
-    for (at, own) in all.iter().enumerate() {
-        servers.push(Server::start(&site.path(&at.to_string()), own).await);
+    for (at, dnode_options) in all.iter().enumerate() {
+        servers.push(Server::start(&site.path(&at.to_string()), dnode_options).await);
     }
     let client = servers[0].connect("postgres").await;
     wait_until_settled(&servers).await;

@@ -21,9 +21,9 @@ async fn rpc_port_without_token_serves_only_same_os_user() {
         let port = free_port();
         let options = Options::default().dnode(port, None).set(&format!("join_token={token}"));
         let mut server = Server::start(folder.path(), &options).await;
-        let own = folder.path().metadata().expect("the folder exists").uid();
-        assert!(is_served(port, own));
-        assert_eq!(own, 0, "this test needs root, to start a process of another user");
+        let our_uid = folder.path().metadata().expect("the folder exists").uid();
+        assert!(is_served(port, our_uid));
+        assert_eq!(our_uid, 0, "this test needs root, to start a process of another user");
         assert_eq!(is_served(port, NOBODY), !token.is_empty(), "join_token={token}");
         assert!(server.stop().await.success());
         assert_eq!(server.log().contains("operating-system user 65534"), token.is_empty(), "{}", server.log());

@@ -205,18 +205,19 @@ async fn binary_numbers_of_another_type_are_converted() {
     ];
     let mut wrong = Vec::new();
     for (name, ..) in COLUMNS {
-        for (of, value) in &values {
+        for (value_type, value) in &values {
             for table in ["w", "p"] {
                 let mut both = [String::new(), String::new()];
                 for (client, answer) in clients.iter().zip(&mut both) {
-                    let done = match client.prepare_typed(&insert_sql(table, name), std::slice::from_ref(of)).await {
-                        Ok(statement) => client.execute(&statement, &[value.as_ref()]).await.map(|_| ()),
-                        Err(error) => Err(error),
-                    };
+                    let done =
+                        match client.prepare_typed(&insert_sql(table, name), std::slice::from_ref(value_type)).await {
+                            Ok(statement) => client.execute(&statement, &[value.as_ref()]).await.map(|_| ()),
+                            Err(error) => Err(error),
+                        };
                     let refused = done.err().map(|error| error.code().map_or("?", |code| code.code()).to_owned());
                     *answer = take_stored_value(client, table, name, refused).await;
                 }
-                record_mismatch(&mut wrong, format!("{value:?} of type {of} in {table}.{name}"), both);
+                record_mismatch(&mut wrong, format!("{value:?} of type {value_type} in {table}.{name}"), both);
             }
         }
     }

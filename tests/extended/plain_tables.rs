@@ -44,8 +44,8 @@ async fn concurrent_increments_are_not_lost() {
     let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE c (id INT PRIMARY KEY, n INT)").await.expect("made");
     client.batch_execute("INSERT INTO c SELECT g, 0 FROM generate_series(1, 4) g").await.expect("filled");
-    let session = |of: usize| {
-        let one = |n: usize| format!("UPDATE c SET n = n + 1 WHERE id = {}", 1 + (of + n) % 2);
+    let session = |number: usize| {
+        let one = |n: usize| format!("UPDATE c SET n = n + 1 WHERE id = {}", 1 + (number + n) % 2);
         // Some statements update all rows, and some select rows that other statements change.
         let sql = |n: usize| match n % 10 {
             4 => "UPDATE c SET n = n + 1".to_owned(),
@@ -65,11 +65,11 @@ async fn concurrent_inserts_do_not_duplicate_key() {
     const KEYS: usize = 30;
     let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE k (id INT PRIMARY KEY, by INT)").await.expect("made");
-    let session = |of: usize| {
-        let sql = |n: usize| match (of + n) % 3 {
-            0 => format!("BEGIN; INSERT INTO k VALUES ({n}, {of}); COMMIT"),
-            1 => format!("INSERT INTO k SELECT {n}, {of}"),
-            _ => format!("INSERT INTO k VALUES ({n}, {of})"),
+    let session = |number: usize| {
+        let sql = |n: usize| match (number + n) % 3 {
+            0 => format!("BEGIN; INSERT INTO k VALUES ({n}, {number}); COMMIT"),
+            1 => format!("INSERT INTO k SELECT {n}, {number}"),
+            _ => format!("INSERT INTO k VALUES ({n}, {number})"),
         };
         (0..KEYS).map(sql).collect()
     };
@@ -88,8 +88,8 @@ async fn concurrent_updates_do_not_resurrect_deleted_rows() {
     client.batch_execute("CREATE TABLE d (id INT PRIMARY KEY, v INT, w TEXT NOT NULL)").await.expect("made");
     for round in 0..2 {
         run(&client, &format!("INSERT INTO d SELECT g, 0, 'x' FROM generate_series(1, {ROWS}) g")).await;
-        let session = |of: usize| {
-            let sql = |id: usize| match of % 2 {
+        let session = |number: usize| {
+            let sql = |id: usize| match number % 2 {
                 0 => format!("UPDATE d SET v = v + 1 WHERE id = {id}"),
                 _ => format!("DELETE FROM d WHERE id = {id}"),
             };

@@ -316,18 +316,18 @@ fn compare_sessions(server: &Server) {
     (0..2).for_each(|number| drop(run_prepared(&mut warm, number)));
     (0..6).for_each(|number| drop(run_unnamed(&mut warm, number)));
     let mut wrong = Vec::new();
-    for (number, (what, theirs, own)) in history().into_iter().enumerate() {
+    for (number, (what, theirs, ours)) in history().into_iter().enumerate() {
         for raw in
-            [&mut other, &mut warm, &mut plain].into_iter().zip([theirs, own, own]).filter(|(_, sql)| !sql.is_empty())
+            [&mut other, &mut warm, &mut plain].into_iter().zip([theirs, ours, ours]).filter(|(_, sql)| !sql.is_empty())
         {
             let (raw, sql) = raw;
             let done = raw.query(sql);
             assert!(done.iter().all(|line| !line.starts_with("error")), "{what}: {done:?}");
         }
-        if own == "RESET ALL" {
+        if ours == "RESET ALL" {
             plain.query(FULL_PLANNING);
         }
-        let in_block = own.starts_with("BEGIN");
+        let in_block = ours.starts_with("BEGIN");
         // Run only valid queries here, because an error would abort the transaction under test.
         if in_block {
             for text in [
@@ -368,10 +368,10 @@ fn compare_sessions(server: &Server) {
 
 /// Replays the settings that the compared sessions have changed up to the event `until`.
 fn replay_settings(fresh: &mut RawClient, until: &str) {
-    for (what, _, own) in history() {
-        let in_block = own.starts_with("BEGIN") || own.starts_with("ROLLBACK");
-        if !own.is_empty() && !in_block {
-            fresh.query(own);
+    for (what, _, ours) in history() {
+        let in_block = ours.starts_with("BEGIN") || ours.starts_with("ROLLBACK");
+        if !ours.is_empty() && !in_block {
+            fresh.query(ours);
         }
         if what == until {
             break;

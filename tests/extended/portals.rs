@@ -74,9 +74,9 @@ async fn compare_with_postgres(script: fn(u16) -> Vec<String>) {
 async fn error_fields(client: &Client, sql: &str) -> [Option<String>; 6] {
     let error = client.batch_execute(sql).await.expect_err("it is refused");
     let error = error.as_db_error().expect("the server refuses it");
-    let own = |text: Option<&str>| text.map(str::to_owned);
-    let detail = own(error.detail()).filter(|detail| detail.starts_with("Key"));
-    let parts = [error.schema(), error.table(), error.column(), error.constraint()].map(own);
+    let to_owned = |text: Option<&str>| text.map(str::to_owned);
+    let detail = to_owned(error.detail()).filter(|detail| detail.starts_with("Key"));
+    let parts = [error.schema(), error.table(), error.column(), error.constraint()].map(to_owned);
     let [schema, table, column, constraint] = parts;
     [Some(error.code().code().to_owned()), schema, table, column, constraint, detail]
 }

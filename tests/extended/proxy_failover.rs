@@ -79,7 +79,8 @@ async fn drivers_keep_connections_and_rows_when_primary_is_killed() {
         let acknowledged = driver.read_line();
         assert!(driver.process.wait().expect("it ends").success(), "{name}");
         let found = column(&admins[1], &format!("SELECT v FROM d.{name}")).await;
-        let lost: Vec<&str> = acknowledged.split(' ').filter(|value| !found.iter().any(|own| own == value)).collect();
+        let lost: Vec<&str> =
+            acknowledged.split(' ').filter(|value| !found.iter().any(|stored| stored == value)).collect();
         assert!(lost.is_empty(), "{name} lost {lost:?}");
     }
 }

@@ -203,7 +203,7 @@ async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     let client = server.connect("d").await;
     let mut last = 1;
     let complete =
-        async || query_lines(&client, "SHOW BACKUPS").await.iter().filter(|of| of.contains("|complete|")).count();
+        async || query_lines(&client, "SHOW BACKUPS").await.iter().filter(|line| line.contains("|complete|")).count();
     while complete().await < 3 {
         last += 1;
         assert!(last < 1_000, "there is no new base");

@@ -77,10 +77,10 @@ async fn session_cancels_and_terminates_another() {
         wait_for_response(&mut other, &format!("SELECT pg_terminate_backend({pid})"), "row f");
         // Ordinary users may terminate only their own sessions.
         other.query("CREATE USER guest");
-        let own = other.query("SELECT pg_backend_pid()");
-        let own = own.iter().find_map(|answer| answer.strip_prefix("row ")).expect("a process id").to_owned();
+        let answers = other.query("SELECT pg_backend_pid()");
+        let pid = answers.iter().find_map(|answer| answer.strip_prefix("row ")).expect("a process id").to_owned();
         let mut guest = RawClient::connect_as(server.port, "guest", "postgres");
-        let refused = guest.query(&format!("SELECT pg_terminate_backend({own})"));
+        let refused = guest.query(&format!("SELECT pg_terminate_backend({pid})"));
         assert!(refused.iter().any(|answer| answer.starts_with("error 42501")), "{refused:?}");
     });
     done.await.expect("both are stopped");

@@ -129,10 +129,10 @@ async fn tenants_and_transactions_see_their_own_rows() {
     let cluster = start_cluster(1, 6000, |_, options| options.set("join_token=a-shared-secret-of-the-dnodes")).await;
     let client = connect(&cluster.servers[0]).await;
     run(&client, "BEGIN; INSERT INTO m7 (ts, v, k) VALUES (now(), 0.5, -4); DELETE FROM m8").await;
-    let own = query_lines(&client, SUM).await;
+    let uncommitted = query_lines(&client, SUM).await;
     run(&client, "COMMIT").await;
-    assert!(own[0].starts_with("5901|"), "{own:?}");
-    assert_eq!(query_lines(&client, SUM).await, own);
+    assert!(uncommitted[0].starts_with("5901|"), "{uncommitted:?}");
+    assert_eq!(query_lines(&client, SUM).await, uncommitted);
 
     let visible = query_lines(&client, &format!("{SUM} WHERE site = 3")).await;
     run_each(&client, "CREATE USER tenant PASS 'Tenant-123!'; GRANT SELECT ON d.m WITH site = 3 TO tenant").await;

@@ -21,7 +21,7 @@ impl Random {
 
 /// The session that runs the transaction, and one that inserts rows concurrently.
 struct SessionPair {
-    own: Client,
+    inside: Client,
     other: Client,
 }
 
@@ -55,8 +55,8 @@ async fn fetch_rows(client: &Client) -> Vec<String> {
 async fn transaction_changes_own_inserts_and_no_others() {
     let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
-    let ours = SessionPair { own: server.connect("postgres").await, other: server.connect("postgres").await };
-    let theirs = SessionPair { own: postgres.connect().await, other: postgres.connect().await };
+    let ours = SessionPair { inside: server.connect("postgres").await, other: server.connect("postgres").await };
+    let theirs = SessionPair { inside: postgres.connect().await, other: postgres.connect().await };
     let both = [&ours, &theirs];
     let mut changed = 0;
     for seed in 0..HISTORIES {
@@ -66,8 +66,8 @@ async fn transaction_changes_own_inserts_and_no_others() {
         for pair in both {
             let made =
                 "DROP TABLE IF EXISTS t; CREATE TABLE t (a int, b text, c int); INSERT INTO t VALUES (1, 'old', 1)";
-            pair.own.batch_execute(made).await.expect("made");
-            pair.own.batch_execute("BEGIN").await.expect("begun");
+            pair.inside.batch_execute(made).await.expect("made");
+            pair.inside.batch_execute("BEGIN").await.expect("begun");
         }
         for at in 0..STATEMENTS {
             let mut sql = random_statement(&mut random, &mut savepoints);
@@ -83,18 +83,23 @@ async fn transaction_changes_own_inserts_and_no_others() {
             }
             let mut counts = Vec::new();
             for pair in both {
-                counts
-                    .push(pair.own.execute(&sql, &[]).await.unwrap_or_else(|error| panic!("{seed}: {sql}: {error:?}")));
+                counts.push(
+                    pair.inside.execute(&sql, &[]).await.unwrap_or_else(|error| panic!("{seed}: {sql}: {error:?}")),
+                );
             }
             changed += usize::from(!sql.starts_with("INSERT") && counts[0] > 0);
             sql.push_str(&format!(" -- {}", counts[1]));
             history.push(sql);
             let told = history.join("\n  ");
             assert_eq!(counts[0], counts[1], "rows changed in history {seed}:\n  {told}");
-            assert_eq!(fetch_rows(&ours.own).await, fetch_rows(&theirs.own).await, "inside history {seed}:\n  {told}");
+            assert_eq!(
+                fetch_rows(&ours.inside).await,
+                fetch_rows(&theirs.inside).await,
+                "inside history {seed}:\n  {told}"
+            );
         }
         for pair in both {
-            pair.own.batch_execute("COMMIT").await.expect("committed");
+            pair.inside.batch_execute("COMMIT").await.expect("committed");
         }
         let told = history.join("\n  ");
         assert_eq!(fetch_rows(&ours.other).await, fetch_rows(&theirs.other).await, "after history {seed}:\n  {told}");

@@ -108,7 +108,7 @@ async fn cached_plans_do_not_confuse_identifiers_and_strings() {
         {
             let answer = client.simple_query(&sql).await.expect("runs");
             let SimpleQueryMessage::RowDescription(columns) = &answer[0] else { panic!("no columns") };
-            assert_eq!(columns.iter().map(|of| of.name()).collect::<Vec<_>>().join("|"), expected);
+            assert_eq!(columns.iter().map(|column| column.name()).collect::<Vec<_>>().join("|"), expected);
         }
         let escaped = format!(r"SELECT depth FROM wells WHERE tbname = '\w{n}'");
         assert!(column(&root, &escaped).await.is_empty());

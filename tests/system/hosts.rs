@@ -78,10 +78,10 @@ async fn internal_or_http_port_is_reported_as_wrong_port() {
     let folder = tempfile::tempdir().expect("a directory");
     let internal = free_port();
     let server = Server::start(folder.path(), &Options::default().dnode(internal, None)).await;
-    let own = format!("127.0.0.1:{}", server.port);
+    let our_address = format!("127.0.0.1:{}", server.port);
     for (port, kind) in [(server.http_port, "speaks HTTP"), (internal, "internal port")] {
         let wrong = format!("127.0.0.1:{port}");
-        for complaint in [status(&wrong), run_cli(&["replica", "start", "-f", &wrong, "-t", &own])] {
+        for complaint in [status(&wrong), run_cli(&["replica", "start", "-f", &wrong, "-t", &our_address])] {
             let complaint = complaint.expect_err("nobody can log in there");
             assert!(["wrong port", kind, &wrong].iter().all(|part| complaint.contains(part)), "{complaint}");
         }

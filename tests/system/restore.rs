@@ -100,7 +100,7 @@ async fn ambiguous_restore_lists_other_candidates() {
     let client = one.connect("postgres").await;
     let other = two.connect("postgres").await;
     let name = "SELECT name FROM information_schema.ins_cluster";
-    let own = column(&client, name).await.remove(0);
+    let our_name = column(&client, name).await.remove(0);
     let stranger = column(&other, name).await.remove(0);
     let create = format!("CREATE DATABASE d VGROUPS 1 WAL_ARCHIVE '{}'", site.url());
     run_each(
@@ -108,7 +108,7 @@ async fn ambiguous_restore_lists_other_candidates() {
         &format!("{create}; {ROWS}; CREATE DATABASE only_here VGROUPS 1; BACKUP DATABASE only_here TO ''"),
     )
     .await;
-    assert!(notices(&two, &create).contains(&format!("another cluster ({own})")));
+    assert!(notices(&two, &create).contains(&format!("another cluster ({our_name})")));
     run_each(&other, "CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series'); BACKUP DATABASE d TO ''").await;
     run_each(&client, "DROP DATABASE d; BACKUP CLUSTER TO ''").await;
     run_each(&other, "BACKUP DATABASE d TO ''").await;
@@ -116,7 +116,10 @@ async fn ambiguous_restore_lists_other_candidates() {
     wait_for_row(&client, "SHOW BACKUPS", &format!("|{stranger}")).await;
     let said = notices(&one, "RESTORE DATABASE d FROM '' AS e");
     assert_eq!(count_rows(&client, "e.t").await, "100", "{said}");
-    assert!(said.contains(&format!("of cluster {own}")) && said.contains(&format!("CLUSTER = '{stranger}'")), "{said}");
+    assert!(
+        said.contains(&format!("of cluster {our_name}")) && said.contains(&format!("CLUSTER = '{stranger}'")),
+        "{said}"
+    );
     assert_cli(&one, &format!("backup restore -d d --as theirs --cluster {stranger}"), 0, &stranger);
     assert_eq!(count_rows(&client, "theirs.t").await, "0");
     assert_eq!(sqlstate(&client, "RESTORE DATABASE d FROM '' AS f WITH (CLUSTER = 'abc')").await, "42704");

@@ -109,7 +109,9 @@ async fn a_handover_under_writers_loses_no_acknowledged_row() {
             let name = format!("{}-{row}", server.port);
             match client.batch_execute(&insert_sql(&name)).await {
                 Ok(()) => acknowledged.push(name),
-                Err(error) => assert!(matches!(error.code().map(|of| of.code()), Some("25006" | "40003")), "{error:?}"),
+                Err(error) => {
+                    assert!(matches!(error.code().map(|state| state.code()), Some("25006" | "40003")), "{error:?}")
+                }
             }
         }
         acknowledged

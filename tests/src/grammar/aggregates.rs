@@ -6,18 +6,18 @@ use super::types::Type;
 impl Grammar {
     /// Generates an aggregate call. `distinct` is `DISTINCT ` or empty.
     fn aggregate_call(&mut self, scope: &[String], distinct: &str) -> String {
-        let (function, of) = match self.below(8) {
+        let (function, value_type) = match self.below(8) {
             0 => return "count(*)".to_owned(),
             1 => (self.pick(&["bool_and", "bool_or"]), Type::Bool),
             2 | 3 => (self.pick(&["sum", "sum", "avg"]), self.pick(&[Type::Int, Type::Numeric])),
             _ => {
-                let of =
+                let value_type =
                     self.pick(&[Type::Int, Type::Numeric, Type::Double, Type::Date, Type::Timestamptz, Type::Text]);
-                (self.pick(&["count", "min", "max"]), of)
+                (self.pick(&["count", "min", "max"]), value_type)
             }
         };
         let depth = self.below(2);
-        let argument = self.expression(of, scope, depth);
+        let argument = self.expression(value_type, scope, depth);
         let filter = self.sometimes(6, |this| format!(" FILTER (WHERE {})", this.condition(scope, 0)));
         format!("{function}({distinct}{argument}){filter}")
     }

@@ -21,8 +21,8 @@ impl Grammar {
             2 => format!("(NOT {})", self.condition(scope, next)),
             3 => {
                 let test = self.pick(&["IS NULL", "IS NOT NULL"]);
-                let of = self.pick(&ALL);
-                format!("({} {test})", self.expression(of, scope, next))
+                let value_type = self.pick(&ALL);
+                format!("({} {test})", self.expression(value_type, scope, next))
             }
             4 => {
                 let test = self.pick(&["IS TRUE", "IS NOT TRUE", "IS FALSE", "IS UNKNOWN"]);
@@ -40,15 +40,15 @@ impl Grammar {
     }
 
     fn comparison(&mut self, scope: &[String], depth: usize) -> String {
-        let of = self.pick(&ALL);
-        let a = self.expression(of, scope, depth);
-        let b = self.expression(of, scope, depth);
+        let value_type = self.pick(&ALL);
+        let a = self.expression(value_type, scope, depth);
+        let b = self.expression(value_type, scope, depth);
         match self.below(9) {
             0 => format!("({a} IS DISTINCT FROM {b})"),
             1 => format!("({a} IS NOT DISTINCT FROM {b})"),
-            2 => format!("({a} BETWEEN {b} AND {})", self.expression(of, scope, depth)),
-            3 => format!("({a} IN ({b}, {}))", self.expression(of, scope, depth)),
-            4 => format!("({a} NOT IN ({b}, {}))", self.leaf(of, scope)),
+            2 => format!("({a} BETWEEN {b} AND {})", self.expression(value_type, scope, depth)),
+            3 => format!("({a} IN ({b}, {}))", self.expression(value_type, scope, depth)),
+            4 => format!("({a} NOT IN ({b}, {}))", self.leaf(value_type, scope)),
             _ => format!("({a} {} {b})", self.comparator()),
         }
     }
@@ -59,9 +59,9 @@ impl Grammar {
 
     /// Generates a comparison of row values.
     fn row_comparison(&mut self, scope: &[String]) -> String {
-        let of = self.several(2, 3, |grammar| grammar.pick(&ALL));
+        let types = self.several(2, 3, |grammar| grammar.pick(&ALL));
         let mut row = || {
-            let cells = of.iter().map(|of| self.expression(*of, scope, 0)).collect::<Vec<_>>();
+            let cells = types.iter().map(|value_type| self.expression(*value_type, scope, 0)).collect::<Vec<_>>();
             format!("({})", cells.join(", "))
         };
         let a = row();
@@ -76,11 +76,11 @@ impl Grammar {
 
     /// Generates an IN, ANY, ALL or EXISTS test on a subquery that may return any number of rows.
     fn membership(&mut self, scope: &[String], depth: usize) -> String {
-        let of = self.pick(&ALL);
-        let value = self.expression(of, scope, depth);
+        let value_type = self.pick(&ALL);
+        let value = self.expression(value_type, scope, depth);
         let (table, name) = self.table();
         let inner = std::slice::from_ref(&name);
-        let column = of.column(&name);
+        let column = value_type.column(&name);
         let mut condition = self.condition(inner, depth);
         if let Some(outer) = scope.last().filter(|_| self.below(3) == 0).cloned() {
             let key = self.pick(&ALL);

@@ -29,31 +29,31 @@ pub fn generate_with_parameters(seed: u64) -> Statement {
         statement.bare_sql += text;
         statement.cast_sql += text;
         let Some(index) = parts.next().and_then(|index| index.parse::<usize>().ok()) else { break };
-        let (of, value) = parameters[index];
+        let (value_type, value) = parameters[index];
         if !used.contains(&index) {
             used.push(index);
             statement.values.push(value);
         }
         let number = 1 + used.iter().take_while(|other| **other != index).count();
         statement.bare_sql += &format!("${number}");
-        statement.cast_sql += &format!("${number}::{}", of.name());
+        statement.cast_sql += &format!("${number}::{}", value_type.name());
     }
     statement
 }
 
 impl Grammar {
     /// Generates a literal, or a parameter with its value.
-    pub(super) fn constant(&mut self, of: Type) -> String {
-        let literal = self.pick(of.literals());
+    pub(super) fn constant(&mut self, value_type: Type) -> String {
+        let literal = self.pick(value_type.literals());
         let Some(parameters) = &mut self.parameters else { return literal.to_owned() };
         let unquoted = || literal.trim_end_matches("::float8").trim_matches(['(', ')']);
-        parameters.push((of, literal.split('\'').nth(1).unwrap_or_else(unquoted)));
+        parameters.push((value_type, literal.split('\'').nth(1).unwrap_or_else(unquoted)));
         format!("{MARK}{}{MARK}", parameters.len() - 1)
     }
 
     fn read_or_write(&mut self) -> String {
-        let of = self.pick(&ALL);
-        let column = self.pick(match of {
+        let value_type = self.pick(&ALL);
+        let column = self.pick(match value_type {
             Type::Int | Type::Numeric | Type::Double => &["i", "n", "f"][..],
             Type::Date | Type::Timestamp | Type::Timestamptz => &["d", "z"],
             Type::Text => &["s"],
@@ -61,10 +61,10 @@ impl Grammar {
         });
         let scope = ["w".to_owned()];
         match self.below(3) {
-            0 => format!("INSERT INTO w ({column}) VALUES ({})", self.expression(of, &[], 2)),
+            0 => format!("INSERT INTO w ({column}) VALUES ({})", self.expression(value_type, &[], 2)),
             1 => format!(
                 "UPDATE w SET {column} = {} WHERE {}",
-                self.expression(of, &scope, 2),
+                self.expression(value_type, &scope, 2),
                 self.condition(&scope, 1)
             ),
             _ => self.query(),

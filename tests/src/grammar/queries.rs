@@ -66,23 +66,23 @@ impl Grammar {
     }
 
     fn set_operation(&mut self) -> String {
-        let of = self.several(1, 2, |grammar| grammar.pick(&ALL));
+        let types = self.several(1, 2, |grammar| grammar.pick(&ALL));
         let sides = [0, 1].map(|_| {
             let (from, names) = self.from();
-            let columns = of.iter().map(|of| self.expression(*of, &names, 2)).collect::<Vec<_>>();
+            let columns = types.iter().map(|value_type| self.expression(*value_type, &names, 2)).collect::<Vec<_>>();
             format!("SELECT {} FROM {from}", columns.join(", "))
         });
         let with = self.pick(&["UNION", "UNION ALL", "INTERSECT", "EXCEPT", "EXCEPT ALL", "INTERSECT ALL"]);
-        sides.join(&format!(" {with} ")) + &self.order_and_limit(of.len())
+        sides.join(&format!(" {with} ")) + &self.order_and_limit(types.len())
     }
 
     fn with(&mut self) -> String {
-        let of = self.pick(&ALL);
+        let value_type = self.pick(&ALL);
         let (from, names) = self.from();
-        let column = self.expression(of, &names, 2);
+        let column = self.expression(value_type, &names, 2);
         let condition = self.condition(&names, 1);
         let (table, name) = self.table();
-        let key = of.column(&name);
+        let key = value_type.column(&name);
         format!(
             "WITH w AS (SELECT {column} AS c FROM {from} WHERE {condition}) \
              SELECT {name}.k, w.c FROM {table} LEFT JOIN w ON w.c = {key}"

@@ -81,8 +81,9 @@ impl Grammar {
         let mut names = vec![name];
         while names.len() < 3 && self.below(3) == 0 {
             let (table, name) = self.table();
-            let of = self.pick(&ALL);
-            let equal = format!("{} = {}", of.column(&names[self.below(names.len())]), of.column(&name));
+            let value_type = self.pick(&ALL);
+            let equal =
+                format!("{} = {}", value_type.column(&names[self.below(names.len())]), value_type.column(&name));
             names.push(name.clone());
             let _ = match self.below(10) {
                 0 => write!(from, " CROSS JOIN {table}"),
