@@ -6,23 +6,19 @@
 //!
 //! Start reading at [`infer`].
 
-use std::sync::Arc;
-
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::base_type;
-use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
-use datafusion::logical_expr::expr::{Exists, InSubquery, ScalarFunction, SetComparison};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::common::{Column, DFSchema, Result};
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
 use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
+use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
 use crate::compat::signatures::Signature;
-use crate::plan::decorrelate::is_lateral;
-use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
@@ -38,7 +34,7 @@ pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_labels(&plan) {
         return Ok(plan);
     }
-    Ok(LabelInference::default().label_plan(plan)?.0)
+    Ok(LabelInference { scopes: Scopes::new() }.rewrite_plan(plan)?.0)
 }
 
 fn has_labels(plan: &LogicalPlan) -> bool {
@@ -49,7 +45,7 @@ fn has_labels(plan: &LogicalPlan) -> bool {
         _ => false,
     };
     plan.any_node(|node| match node {
-        LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|of| TypeLabel::from_field(of).is_some()),
+        LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|field| TypeLabel::from_field(field).is_some()),
         _ => node.any_expr(is_labelled),
     })
 }
@@ -88,101 +84,67 @@ fn is_json_function(call: &ScalarFunction) -> bool {
     call.name().contains("json")
 }
 
-/// The schema of one input of a plan node, with the type label of each column.
-struct LabelledInput {
-    schema: DFSchemaRef,
-    labels: Labels,
-}
-
-/// The state of the plan traversal that infers which text values are really `json` or `jsonb`.
-#[derive(Default)]
+/// The pass that infers the type label of each column.
 struct LabelInference {
-    /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
-    /// current node.
-    inputs: Vec<LabelledInput>,
-    /// The name of each recursive CTE that encloses the current node, with the type labels of its columns. The
-    /// labels come from its non-recursive term.
-    recursions: Vec<(String, Labels)>,
+    scopes: Scopes<Option<TypeLabel>>,
 }
 
 /// The facts that JSON type inference needs about the plan node whose expressions it is visiting.
 struct NodeContext {
     schema: DFSchema,
-    /// The index in `LabelInference::inputs` at which this node's inputs start. Earlier entries belong to enclosing
-    /// queries.
+    /// The index in the scopes at which this node's inputs start. Earlier entries belong to enclosing queries.
     first_input: usize,
     /// Whether the node is a join or an aggregate. Its column references then get no JSON label. A label wraps the
     /// column in a function call, and the column could no longer serve as a join or grouping key.
     reads_tables: bool,
 }
 
-impl LabelInference {
-    fn label_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
-        check_planning_cancelled()?;
-        let first_input = self.inputs.len();
-        let recursions = self.recursions.len();
-        let mut recursion =
-            if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
-        let mut inputs = Vec::new();
-        let is_join = matches!(plan, LogicalPlan::Join(_));
-        let label_input = |input: LogicalPlan| {
-            if is_join && is_lateral(&input) {
-                self.inputs.append(&mut inputs);
-            }
-            let (input, labels) = self.label_plan(input)?;
-            self.recursions.extend(recursion.take().map(|name| (name, labels.clone())));
-            inputs.push(LabelledInput { schema: Arc::clone(input.schema()), labels });
-            Ok(Transformed::yes(input))
-        };
-        let mut plan = plan.map_children(label_input)?.data;
-        self.inputs.append(&mut inputs);
-        let reads_tables = is_join || matches!(plan, LogicalPlan::Aggregate(_));
-        let site = NodeContext { schema: merge_schema(&plan.inputs()), first_input, reads_tables };
-        if !matches!(plan, LogicalPlan::Unnest(_)) {
-            let names = NamePreserver::new(&plan);
-            let is_values = matches!(plan, LogicalPlan::Values(_));
-            let mut label = |expr: Expr| {
-                let name = names.save(&expr);
-                let expr = expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes))?;
-                Ok(expr.update_data(|expr| if is_values { expr } else { name.restore(expr) }))
-            };
-            let each = |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut label) } else { label(expr) };
-            plan = plan.rewrite_exprs(each)?.data;
-        }
-        let labels = self.output_labels(&plan, &site)?;
-        self.inputs.truncate(first_input);
-        self.recursions.truncate(recursions);
-        Ok((plan, labels))
+impl ColumnInference for LabelInference {
+    type Fact = Option<TypeLabel>;
+
+    fn scopes(&mut self) -> &mut Scopes<Self::Fact> {
+        &mut self.scopes
     }
 
+    fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Labels)> {
+        let reads_tables = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Aggregate(_));
+        let site = NodeContext { schema: merge_schema(&node.inputs()), first_input, reads_tables };
+        let node = rewrite_keeping_names(node, |expr| {
+            expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes)).data()
+        })?;
+        let labels = self.output_labels(&node, &site)?;
+        Ok((node, labels))
+    }
+}
+
+impl LabelInference {
     fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
-        let inputs = &self.inputs[site.first_input..];
+        let inputs = &self.scopes.inputs[site.first_input..];
         let fields = plan.schema().fields();
-        let of = |expr: &Expr| self.existing_label(expr, site);
-        let of_inputs = |at: usize| inputs.iter().find_map(|input| input.labels.get(at)?.clone());
+        let expr_label = |expr: &Expr| self.existing_label(expr, site);
+        let input_label = |at: usize| inputs.iter().find_map(|input| input.facts.get(at)?.clone());
         Ok(match plan {
-            LogicalPlan::Projection(node) => node.expr.iter().map(of).collect(),
-            LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(of).collect(),
+            LogicalPlan::Projection(node) => node.expr.iter().map(expr_label).collect(),
+            LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(expr_label).collect(),
             LogicalPlan::Aggregate(node) => {
-                let mut labels: Labels = grouping_set_to_exprlist(&node.group_expr)?.into_iter().map(of).collect();
+                let keys = grouping_set_to_exprlist(&node.group_expr)?;
+                let mut labels: Labels = keys.into_iter().map(expr_label).collect();
+                // Grouping sets add a column with the number of the set.
                 labels.resize(fields.len() - node.aggr_expr.len(), None);
-                labels.into_iter().chain(node.aggr_expr.iter().map(of)).collect()
+                labels.into_iter().chain(node.aggr_expr.iter().map(expr_label)).collect()
             }
             LogicalPlan::Window(node) => {
-                inputs[0].labels.iter().cloned().chain(node.window_expr.iter().map(of)).collect()
+                inputs[0].facts.iter().cloned().chain(node.window_expr.iter().map(expr_label)).collect()
             }
-            LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(of_inputs).collect(),
+            LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(input_label).collect(),
             LogicalPlan::Values(node) => {
-                (0..fields.len()).map(|at| node.values.iter().find_map(|row| of(row.get(at)?))).collect()
+                (0..fields.len()).map(|at| node.values.iter().find_map(|row| expr_label(row.get(at)?))).collect()
             }
-            LogicalPlan::TableScan(scan) => match self.recursions.iter().rfind(|of| of.0 == scan.table_name.table()) {
-                Some((_, labels)) => labels.clone(),
-                None => fields.iter().map(|field| TypeLabel::from_field(field)).collect(),
-            },
+            LogicalPlan::TableScan(_) => fields.iter().map(|field| TypeLabel::from_field(field)).collect(),
             LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
                 plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
             }
-            _ => (0..fields.len()).map(of_inputs).collect(),
+            _ => (0..fields.len()).map(input_label).collect(),
         })
     }
 
@@ -194,18 +156,14 @@ impl LabelInference {
         {
             return Ok(attach_label(call.args.swap_remove(0), label));
         }
+
         let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
-        let label = match &mut expr {
-            Expr::ScalarSubquery(subquery)
-            | Expr::Exists(Exists { subquery, .. })
-            | Expr::InSubquery(InSubquery { subquery, .. })
-            | Expr::SetComparison(SetComparison { subquery, .. }) => {
-                let (plan, labels) = self.label_plan(subquery.subquery.as_ref().clone())?;
-                subquery.subquery = Arc::new(plan);
-                labels.into_iter().next().flatten().filter(|_| is_scalar_subquery)
-            }
-            other => self.derive_label(other, site),
+        let label = match find_subquery(&mut expr) {
+            Some(subquery) => self.rewrite_subquery(subquery)?.flatten().filter(|_| is_scalar_subquery),
+            None => self.derive_label(&expr, site),
         };
+
+        // An address is stored without its full mask, which its text has.
         if converts_to_text(&expr) {
             let print = |arg: Expr| {
                 let is_address = self.existing_label(&arg, site) == Some(TypeLabel::INET)
@@ -220,6 +178,7 @@ impl LabelInference {
         {
             return Err(super::canonical_text::address_array_error());
         }
+
         // JSON functions read the labels at run time, and by then the optimizer may have dropped the label of a column.
         if matches!(&expr, Expr::ScalarFunction(call) if is_json_function(call) && !call.name().starts_with("__")) {
             let restate = |arg: Expr| {
@@ -233,9 +192,9 @@ impl LabelInference {
 
     /// Returns the type label that inference has already assigned to `expr`, if any.
     fn existing_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
-        let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|of| can_hold_json(&of));
+        let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|data_type| can_hold_json(&data_type));
         match expr {
-            Expr::Column(column) => find_label(&self.inputs[site.first_input..], column),
+            Expr::Column(column) => find_label(&self.scopes.inputs[site.first_input..], column),
             Expr::Alias(alias) => self.existing_label(&alias.expr, site),
             // Explicit casts to text have already been rewritten to function calls.
             Expr::Cast(cast) => self.existing_label(&cast.expr, site).filter(|_| can_hold_json()),
@@ -260,7 +219,7 @@ impl LabelInference {
         match expr {
             Expr::Column(_) if site.reads_tables => None,
             Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
-            Expr::OuterReferenceColumn(_, column) => find_label(&self.inputs[..site.first_input], column),
+            Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
             Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => declared(),
             Expr::Case(case) => {
                 let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
@@ -315,7 +274,7 @@ impl LabelInference {
     ) -> Option<TypeLabel> {
         let is_untyped = |operand: &Expr| match operand {
             // A parameter becomes a literal before the query runs.
-            Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|of| of.data_type().is_string()),
+            Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|field| field.data_type().is_string()),
             other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
         };
         let mut typed = operands.filter(|operand| !is_untyped(operand)).peekable();
@@ -334,8 +293,8 @@ pub(super) fn with_label(expr: Expr, label: Option<TypeLabel>) -> Expr {
     }
 }
 
-fn find_label(inputs: &[LabelledInput], column: &Column) -> Option<TypeLabel> {
-    inputs.iter().rev().find_map(|input| input.labels.get(input.schema.maybe_index_of_column(column)?))?.clone()
+fn find_label(inputs: &[Input<Option<TypeLabel>>], column: &Column) -> Option<TypeLabel> {
+    find_fact(inputs, column)?.clone()
 }
 
 fn can_hold_json(data_type: &DataType) -> bool {

@@ -41,6 +41,7 @@ mod padding;
 mod periods;
 mod provisional_times;
 mod recursion;
+mod scopes;
 mod sets;
 mod ticks;
 pub(super) mod times;

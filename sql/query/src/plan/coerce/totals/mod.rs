@@ -17,15 +17,12 @@ pub(crate) use exact::exact_numeric_functions;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, DFSchema, DFSchemaRef, Result};
-use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::common::{Column, DFSchema, Result};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Projection};
 
 use super::as_aggregate_call;
-use crate::plan::decorrelate::is_lateral;
-use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
 use crate::tables::PlanContext;
 use crate::tables::layout::TOTAL;
 use crate::tree::{PlanTree, Tree};
@@ -43,11 +40,14 @@ pub(in crate::plan) fn convert_operands(plan: LogicalPlan, context: &PlanContext
     if !has_work {
         return Ok(plan);
     }
-    let (plan, classes) = ClassInference { context, scopes: Vec::new(), recursions: Vec::new() }.rewrite_plan(plan)?;
+
+    let (plan, classes) = ClassInference { context, scopes: Scopes::new() }.rewrite_plan(plan)?;
     if let Some(findings) = &context.findings {
         findings.lock().totals =
             classes.iter().enumerate().filter_map(|(at, class)| Some((at, class.to_total()?))).collect();
     }
+
+    // Writing an average to an integer column is a cast that the plan does not show.
     let is_cast =
         |at: usize| classes[at].is_average() && context.integer_outputs.contains(&at) && !context.tdengine_functions;
     if !(0..classes.len()).any(is_cast) {
@@ -69,77 +69,43 @@ fn reads_stored_totals(plan: &LogicalPlan) -> bool {
     })
 }
 
-/// The schema of one input of a plan node, with each column's [`NumberClass`], which tells whether it holds a sum or
-/// average of integers.
-type Scope = (DFSchemaRef, Vec<NumberClass>);
-
-fn find_class(scopes: &[Scope], column: &Column) -> NumberClass {
-    let find = |(schema, classes): &Scope| classes.get(schema.maybe_index_of_column(column)?).copied();
-    scopes.iter().rev().find_map(find).unwrap_or(NumberClass::Other)
+fn find_class(inputs: &[Input<NumberClass>], column: &Column) -> NumberClass {
+    find_fact(inputs, column).copied().unwrap_or(NumberClass::Other)
 }
 
-/// The state of the plan traversal that tracks sums and averages of integers, and converts them to `numeric` where they
-/// are divided, rounded or cast.
+/// The pass that tracks sums and averages of integers, and converts them to `numeric` where they are divided, rounded
+/// or cast.
 struct ClassInference<'a> {
     context: &'a PlanContext,
-    /// The plan inputs whose columns are in scope, as a stack: first those of enclosing queries, then those of the
-    /// current node.
-    scopes: Vec<Scope>,
-    /// The name of each enclosing recursive query, with the classes of its non-recursive term.
-    recursions: Vec<(String, Vec<NumberClass>)>,
+    scopes: Scopes<NumberClass>,
+}
+
+impl ColumnInference for ClassInference<'_> {
+    type Fact = NumberClass;
+
+    fn scopes(&mut self) -> &mut Scopes<NumberClass> {
+        &mut self.scopes
+    }
+
+    fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Vec<NumberClass>)> {
+        let schema = merge_schema(&node.inputs());
+        let mut computed = Vec::new();
+        let node = rewrite_keeping_names(node, |expr| {
+            let (expr, class) = self.rewrite_expr(expr, &schema, first_input)?;
+            computed.push(class);
+            Ok(expr)
+        })?;
+
+        let inputs = &self.scopes.inputs[first_input..];
+        let classes = classify_columns(&node, inputs, computed)?;
+        let node = wide::widen_aggregates(node, |column| find_class(inputs, column))?;
+        Ok((node, classes))
+    }
 }
 
 impl ClassInference<'_> {
-    /// Converts the integer sums and averages in `plan` to `numeric` where needed. Returns the new plan and the
-    /// [`NumberClass`] of each output column.
-    fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<NumberClass>)> {
-        check_planning_cancelled()?;
-        if let LogicalPlan::TableScan(scan) = &plan
-            && let Some((_, classes)) = self.recursions.iter().rfind(|(name, _)| name == scan.table_name.table())
-        {
-            return Ok((plan, classes.clone()));
-        }
-        let first = self.scopes.len();
-        let depth = self.recursions.len();
-        let mut recursion =
-            if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
-        let is_join = matches!(plan, LogicalPlan::Join(_));
-        let mut inputs = Vec::new();
-        let rewrite_input = |input: LogicalPlan| {
-            if is_join && is_lateral(&input) {
-                self.scopes.append(&mut inputs);
-            }
-            let (input, classes) = self.rewrite_plan(input)?;
-            self.recursions.extend(recursion.take().map(|name| (name, classes.clone())));
-            inputs.push((Arc::clone(input.schema()), classes));
-            Ok(Transformed::yes(input))
-        };
-        let mut plan = plan.map_children(rewrite_input)?.data;
-        self.scopes.append(&mut inputs);
-        let schema = merge_schema(&plan.inputs());
-        let names = NamePreserver::new(&plan);
-        let mut computed = Vec::new();
-        let is_values = matches!(plan, LogicalPlan::Values(_));
-        if !matches!(plan, LogicalPlan::Unnest(_)) {
-            let mut rewrite = |expr: Expr| {
-                let name = names.save(&expr);
-                let (expr, class) = self.rewrite_expr(expr, &schema, first)?;
-                computed.push(class);
-                Ok(Transformed::yes(if is_values { expr } else { name.restore(expr) }))
-            };
-            let each =
-                |expr| if let Expr::GroupingSet(_) = expr { expr.map_children(&mut rewrite) } else { rewrite(expr) };
-            plan = plan.rewrite_exprs(each)?.data;
-        }
-        let classes = classify_columns(&plan, &self.scopes[first..], computed)?;
-        let plan = wide::widen_aggregates(plan, |column| find_class(&self.scopes[first..], column))?;
-        self.scopes.truncate(first);
-        self.recursions.truncate(depth);
-        Ok((plan, classes))
-    }
-
     /// Converts the integer sums and averages in `expr` to `numeric` where needed, and returns it with its
-    /// [`NumberClass`]. Columns are looked up in `self.scopes[first..]`, and outer references in the earlier scopes.
+    /// [`NumberClass`]. Columns are looked up in the inputs from `first` on, and outer references in the earlier ones.
     fn rewrite_expr(&mut self, expr: Expr, schema: &DFSchema, first: usize) -> Result<(Expr, NumberClass)> {
         let mut operands = Vec::new();
         let rewrite_operand = |operand| {
@@ -148,18 +114,15 @@ impl ClassInference<'_> {
             Ok(Transformed::yes(operand))
         };
         let mut expr = expr.map_children(rewrite_operand)?.data;
+
         let is_scalar = matches!(expr, Expr::ScalarSubquery(_));
+        if let Some(subquery) = find_subquery(&mut expr) {
+            let class = self.rewrite_subquery(subquery)?.filter(|_| is_scalar).unwrap_or(NumberClass::Other);
+            return Ok((expr, class));
+        }
         let class = match &mut expr {
-            Expr::Column(column) => find_class(&self.scopes[first..], column),
-            Expr::OuterReferenceColumn(_, column) => find_class(&self.scopes[..first], column),
-            Expr::ScalarSubquery(subquery)
-            | Expr::Exists(Exists { subquery, .. })
-            | Expr::InSubquery(InSubquery { subquery, .. })
-            | Expr::SetComparison(SetComparison { subquery, .. }) => {
-                let (plan, classes) = self.rewrite_plan(subquery.subquery.as_ref().clone())?;
-                subquery.subquery = Arc::new(plan);
-                classes.first().copied().filter(|_| is_scalar).unwrap_or(NumberClass::Other)
-            }
+            Expr::Column(column) => find_class(&self.scopes.inputs[first..], column),
+            Expr::OuterReferenceColumn(_, column) => find_class(&self.scopes.inputs[..first], column),
             other => Classifier { schema, context: self.context }.convert(other, &operands),
         };
         Ok((expr, class))
@@ -168,32 +131,36 @@ impl ClassInference<'_> {
 
 /// Returns the [`NumberClass`] of each output column of a plan node, so that its parent can recognize integer sums and
 /// averages. `computed` has the class of each of the node's expressions.
-fn classify_columns(plan: &LogicalPlan, inputs: &[Scope], computed: Vec<NumberClass>) -> Result<Vec<NumberClass>> {
+fn classify_columns(
+    plan: &LogicalPlan,
+    inputs: &[Input<NumberClass>],
+    computed: Vec<NumberClass>,
+) -> Result<Vec<NumberClass>> {
     let fields = plan.schema().fields();
-    let of_inputs = |at: usize| NumberClass::common(inputs.iter().filter_map(|(_, classes)| classes.get(at)));
+    let classify_inputs = |at: usize| NumberClass::common(inputs.iter().filter_map(|input| input.facts.get(at)));
     Ok(match plan {
         LogicalPlan::Projection(_) => computed,
-        LogicalPlan::Distinct(Distinct::On(of)) => computed[of.on_expr.len()..][..fields.len()].to_vec(),
-        LogicalPlan::Window(_) => [inputs[0].1.as_slice(), &computed].concat(),
-        LogicalPlan::Aggregate(of) => {
-            let classify = |key: &Expr| match (of.group_expr.iter().position(|written| written == key), key) {
+        LogicalPlan::Distinct(Distinct::On(node)) => computed[node.on_expr.len()..][..fields.len()].to_vec(),
+        LogicalPlan::Window(_) => [inputs[0].facts.as_slice(), &computed].concat(),
+        LogicalPlan::Aggregate(node) => {
+            let classify = |key: &Expr| match (node.group_expr.iter().position(|written| written == key), key) {
                 (Some(at), _) => computed[at],
                 (None, Expr::Column(column)) => find_class(inputs, column),
                 (None, _) => NumberClass::Other,
             };
-            let mut classes: Vec<_> = grouping_set_to_exprlist(&of.group_expr)?.into_iter().map(classify).collect();
-            classes.resize(fields.len() - of.aggr_expr.len(), NumberClass::Other);
-            classes.extend(&computed[computed.len() - of.aggr_expr.len()..]);
+            let mut classes: Vec<_> = grouping_set_to_exprlist(&node.group_expr)?.into_iter().map(classify).collect();
+            classes.resize(fields.len() - node.aggr_expr.len(), NumberClass::Other);
+            classes.extend(&computed[computed.len() - node.aggr_expr.len()..]);
             classes
         }
         LogicalPlan::Values(_) => {
             (0..fields.len()).map(|at| NumberClass::common(computed.iter().skip(at).step_by(fields.len()))).collect()
         }
-        LogicalPlan::Unnest(of) => of.dependency_indices.iter().copied().map(of_inputs).collect(),
+        LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(classify_inputs).collect(),
         LogicalPlan::Join(_) => plan.schema().columns().iter().map(|column| find_class(inputs, column)).collect(),
         // The non-recursive term determines the types.
-        LogicalPlan::RecursiveQuery(_) => inputs[0].1.clone(),
+        LogicalPlan::RecursiveQuery(_) => inputs[0].facts.clone(),
         _ if inputs.is_empty() => fields.iter().map(|field| NumberClass::from_column(field)).collect(),
-        _ => (0..fields.len()).map(of_inputs).collect(),
+        _ => (0..fields.len()).map(classify_inputs).collect(),
     })
 }
