@@ -92,12 +92,15 @@ pub fn lower(
 
 /// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
 fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Result<()> {
+    // These two see the query as it was written. The first decides how many outputs there are to name.
     if context.tdengine_functions {
         dialect::expand_multi_column_calls(query);
     }
     if context.has_safe_defaults && scope == SESSION_SCOPE {
         crate::compat::tables::reject_conditional_sets(query)?;
     }
+
+    // An output is named after its expression, which all later passes may change.
     naming::name_output_columns(query);
     if context.tdengine_results {
         results::rewrite(query);
@@ -105,6 +108,8 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
     if context.tdengine_functions {
         dialect::rewrite(query);
     }
+
+    // The bodies of user functions can have any syntax, so they are expanded before that is rewritten.
     if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
         let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
         user_objects::expand_query(query, database, path, context)?;

@@ -75,8 +75,9 @@ use runtime::prefetch;
 use runtime::query_state::QueryState;
 use runtime::result_stream::spawn_stream;
 use runtime::tuning;
-use semantics::{frame_offsets, lateral, outer_aggregates, sequence_calls};
+use semantics::{frame_offsets, sequence_calls};
 use shared_states::SharedStates;
+use sql_context::catalogs::CatalogContext;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::QuerySlot;
 use sql_context::memory::{PARTITIONS_MIN, PlannerSettings, SqlMemory};
@@ -108,6 +109,32 @@ pub struct Planner {
     worker: Option<Arc<Worker>>,
     /// The snapshot of the session's transaction, while a statement that reads it is running.
     pub snapshot: Option<Arc<TransactionSnapshot>>,
+}
+
+/// A query that has been lowered, and has no plan yet.
+struct Draft {
+    lowered: LoweredQuery,
+    names: names::ResolvedNames,
+    context: Arc<PlanContext>,
+    catalogs: Arc<CatalogContext>,
+    state: QueryState,
+}
+
+impl Draft {
+    /// Returns the query with its plan. The caller adds the types of the parameters.
+    fn finish(self, plan: LogicalPlan) -> PlannedQuery {
+        PlannedQuery {
+            columns: output::describe_plan(&plan),
+            plan,
+            parameters: Vec::new(),
+            context: self.context,
+            catalogs: self.catalogs,
+            dependencies: Arc::new(PlanDependencies::new(&self.names)),
+            large: self.names.size.is_large(),
+            lookups: self.names.lookups.into(),
+            unbound_frames: None,
+        }
+    }
 }
 
 impl Planner {
@@ -157,10 +184,10 @@ impl Planner {
     /// Returns whether a function with this name is built in, or the name is reserved for one.
     #[must_use]
     pub fn has_function(&self, name: &str) -> bool {
-        let known = self.states.registry();
-        known.scalar_functions().contains_key(name)
-            || known.aggregate_functions().contains_key(name)
-            || known.window_functions().contains_key(name)
+        let registry = self.states.registry();
+        registry.scalar_functions().contains_key(name)
+            || registry.aggregate_functions().contains_key(name)
+            || registry.window_functions().contains_key(name)
             || sql_context::catalogs::static_rows::function_oid(name).is_some()
             || syntax::functions::Function::lookup(name).is_some()
             || sql_context::catalogs::names::is_reserved(name)
@@ -251,35 +278,42 @@ impl Planner {
         parameter_types: &[Option<PgType>],
         values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
-        let context = context.with_precision(names.table_precision());
-        let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
-        if !names.views.is_empty() {
-            Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
-        }
         let without_void = parameters::remove_void_arguments(query, parameter_types);
         let query = without_void.as_ref().unwrap_or(query);
         let with_casts = series_parameters::cast_to_declared_types(query, parameter_types);
         let query = with_casts.as_ref().unwrap_or(query);
         let mut types = collect_parameter_types(query, parameter_types)?;
-        let mut lowered = lower(query, &names, &context, &catalogs)?;
-        let state = self.states.for_planning(&context, &catalogs);
-        let place = |error: model::Error| {
-            unsupported::explain_unknown_name(error_position::add_position(error, query), query, &context)
-        };
-        let evaluate = |offset| self.evaluate_constant(&state, offset, &context, types.known(), values);
-        frame_offsets::evaluate(&mut lowered.query, !values.is_empty(), evaluate)?;
+        let mut draft = self.lower_query(query, names, context)?;
+
+        // DataFusion accepts only literals as the offsets of frames. If they have parameters whose values are unknown,
+        // this plan only describes the result, and each execution plans the query again.
+        let evaluate = |offset| self.evaluate_constant(&draft.state, offset, &draft.context, types.known(), values);
+        frame_offsets::evaluate(&mut draft.lowered.query, !values.is_empty(), evaluate)?;
         let has_unbound_frames = !types.known().is_empty()
-            && frame_offsets::expose_parameters(&mut lowered.query, types.known().contains(&None))?;
+            && frame_offsets::expose_parameters(&mut draft.lowered.query, types.known().contains(&None))?;
         let unbound_frames = has_unbound_frames.then(|| Arc::new(query.clone()));
-        self.infer_parameters(&state, &lowered, &context, &mut types, query).map_err(place)?;
+
+        let Draft { state, lowered, context, .. } = &draft;
+        let explain = |error: model::Error| {
+            unsupported::explain_unknown_name(error_position::add_position(error, query), query, context)
+        };
+        self.infer_parameters(state, lowered, context, &mut types, query).map_err(explain)?;
         let parameters = types.finish();
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
-        let plan = self.build_logical(&state, &lowered, &context, fields, query).map_err(place)?;
-        let columns = output::describe_plan(&plan);
-        let dependencies = Arc::new(PlanDependencies::new(&names));
-        let large = names.size.is_large();
-        let lookups = names.lookups.into();
-        Ok(PlannedQuery { plan, columns, parameters, context, catalogs, large, lookups, dependencies, unbound_frames })
+        let plan = self.build_logical(state, lowered, context, fields, query).map_err(explain)?;
+        Ok(PlannedQuery { parameters, unbound_frames, ..draft.finish(plan) })
+    }
+
+    /// Converts a query whose names are resolved to plain SQL, and collects all that building its plan needs.
+    fn lower_query(&self, query: &ast::Query, names: names::ResolvedNames, context: Arc<PlanContext>) -> Result<Draft> {
+        let context = context.with_precision(names.table_precision());
+        let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
+        if !names.views.is_empty() {
+            Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
+        }
+        let lowered = lower(query, &names, &context, &catalogs)?;
+        let state = self.states.for_planning(&context, &catalogs);
+        Ok(Draft { lowered, names, context, catalogs, state })
     }
 
     /// Evaluates a lowered expression that reads no table. `values` may be empty if it has no parameters.
@@ -334,22 +368,12 @@ impl Planner {
             let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
             planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
         });
-        let place = |fault| error_position::to_positioned_error(fault, query);
+
+        // Only errors in names and types have a position in the text.
         let plan = plan
-            .and_then(|plan| semantics::pinned_zone::apply(plan, context))
-            .and_then(outer_aggregates::lift)
-            .and_then(|plan| coerce::totals::convert_operands(plan, context))
-            .and_then(lateral::flatten)
-            .and_then(decorrelate::expand_predicates)
-            .and_then(coerce::strip_values_casts)
-            .map_err(place)?;
-        let plan = coerce_with_references(plan, context).map_err(place)?;
-        let now =
-            context.embeds_now().then(|| ScalarValue::TimestampMicrosecond(Some(context.now()), Some("UTC".into())));
-        fill::insert_nodes(plan, &lowered.fills, now.map(datafusion::logical_expr::lit).as_ref())
-            .and_then(|plan| coerce::canonical_text::cast_assigned_texts(plan, context))
-            .and_then(sequence_calls::preserve_calls)
-            .map_err(from_datafusion)
+            .and_then(|plan| rule_order::assign_types(plan, context))
+            .map_err(|fault| error_position::to_positioned_error(fault, query))?;
+        rule_order::complete_typed_plan(plan, &lowered.fills, context).map_err(from_datafusion)
     }
 
     /// Infers the parameter types that are still unknown. Builds a trial plan with those parameters untyped, and takes
@@ -384,7 +408,7 @@ impl Planner {
             match self.start_query(planned, values.clone()).await {
                 // A vgroup has been split or has lost the snapshot. Refresh the catalog and retry.
                 Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
-                begun => return begun,
+                outcome => return outcome,
             };
         }
         self.start_query(planned, values).await
@@ -420,14 +444,18 @@ impl Planner {
         let may_restart = snapshots.can_be_replaced() || self.plane.catalog().pending_vgroups().next().is_some();
         let mut strategy = Strategy::FASTEST;
         let mut built = None;
+
+        // A query that turns out too small for stages keeps the plan that was built to measure it.
         if let Some(worker) = self.worker_for(&planned.context) {
             match Box::pin(self.start_stages(worker, planned, &values, snapshots)).await? {
                 Staging::Running(run) => return Ok((run.plan.schema(), run.into_stream())),
                 Staging::Declined { state, plan, strategy: used, .. } => {
-                    (strategy, built) = (used, Some((state, plan)))
+                    strategy = used;
+                    built = Some((state, plan));
                 }
             }
         }
+
         loop {
             let (state, plan) = match built.take() {
                 Some(built) => built,
@@ -440,6 +468,8 @@ impl Planner {
             if fallback.is_none() && !may_restart {
                 return Ok((schema, stream));
             }
+
+            // Until the first batch is passed on, the query can start again unnoticed.
             strategy = match (stream.next().await, fallback) {
                 (Some(Err(error)), _) if error.state() == model::SqlState::SerializationFailure => return Err(error),
                 (Some(Err(error)), Some(fallback)) if error.state() == model::SqlState::OutOfMemory => fallback,
@@ -488,9 +518,9 @@ impl Planner {
         }
         let planner = self.clone();
         let planned = planned.clone();
-        let here = Handle::current();
-        let making = move || here.block_on(planner.build_physical_inline(&planned, values, strategy));
-        with_deadline(deadline, self.pool.run(making)).await
+        let runtime = Handle::current();
+        let build = move || runtime.block_on(planner.build_physical_inline(&planned, values, strategy));
+        with_deadline(deadline, self.pool.run(build)).await
     }
 
     async fn build_physical_inline(
@@ -509,6 +539,7 @@ impl Planner {
         if !hash_joins {
             state.prefer_merge_joins();
         }
+
         let mut plan = Session::optimize(&state, &plan).map_err(planning_error)?;
         if planned.large {
             depth::check(&plan).map_err(from_datafusion)?;
@@ -521,6 +552,7 @@ impl Planner {
             }
         }
         tuning::keep_generated_order(&mut state, &plan);
+
         let mut physical = state.query_planner().create_physical_plan(&plan, &state).await.map_err(planning_error)?;
         if sequence_calls::reads_own_changes(&plan) {
             physical = sequence_calls::evaluate_row_by_row(physical).map_err(planning_error)?;
@@ -544,31 +576,8 @@ impl Planner {
         if !planned.needs_nanoseconds() {
             values.iter_mut().for_each(coerce::times::round_to_micros);
         }
-        let mut plan = planned.plan.clone();
-        if values
-            .iter()
-            .any(|value| matches!(value, ScalarValue::Int64(Some(number)) if i32::try_from(*number).is_ok()))
-        {
-            plan = coerce::bigint_parameters::cast_bigint_parameters(plan).map_err(from_datafusion)?;
-        }
-        let plan = plan.with_param_values(values).map_err(from_datafusion)?;
-        // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
-        coerce_with_references(plan, &planned.context).map_err(from_datafusion)
+        rule_order::bind_values(planned.plan.clone(), values, &planned.context).map_err(from_datafusion)
     }
-}
-
-/// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more
-/// level of subqueries.
-fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> datafusion::common::Result<LogicalPlan> {
-    const ROUNDS_MAX: usize = 128;
-    for _ in 0..ROUNDS_MAX {
-        let retyped = decorrelate::retype_references(coerce::coerce(plan, context)?)?;
-        if !retyped.transformed {
-            return Ok(retyped.data);
-        }
-        plan = retyped.data;
-    }
-    Err(sql_context::error::to_datafusion(sql_context::error::unsupported_subquery()))
 }
 
 /// Converts an error from optimization or physical planning. All names were resolved earlier, so a missing name here

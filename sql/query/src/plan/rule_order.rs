@@ -1,21 +1,153 @@
-//! Lists the optimizer rules in order: DataFusion's, with our corrections, and our own.
+//! Lists all passes over a query in the order in which they run.
+//!
+//! | Stage | Works on | Passes |
+//! |---|---|---|
+//! | 1 | The syntax, for each query and view | `lower::prepare_query` lists them. They precede the planner. |
+//! | 2 | The new plan | [`assign_types`], and then [`complete_typed_plan`]. A cached query keeps the result. |
+//! | 3 | The plan of one execution | [`bind_values`] |
+//! | 4 | The same | [`optimize_plan`], which includes [`RuleSet::logical`] |
+//! | 5 | The optimized plan | `tuning::tune_plan` orders the joins by the sizes of tables, and chooses the threads. |
+//! | 6 | The same | [`prepare_physical_planning`] |
+//! | 7 | The physical plan | [`RuleSet::physical`] |
+//! | 8 | The finished plan | `evaluate_row_by_row` and `keep_branch_order`, which no rule may undo |
 
+use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use datafusion::catalog::Session;
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::execution_props::ExecutionProps;
+use datafusion::logical_expr::{LogicalPlan, lit};
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use sql_context::error::{to_datafusion, unsupported_subquery};
+use sql_context::settings::Pushdown;
 
-use super::asof_join;
 use super::rule_wrapper::{PhysicalRule, Rule, node_rule, plan_rule};
 use super::rules::{
     coalesce, memoize, pushdown, range_joins, run_aggregates, spills, streaming_windows, widening_casts,
 };
 use super::runtime::planner_pool::CancellableRule;
+use super::runtime::query_state::QueryState;
+use super::runtime::series;
+use super::semantics::{
+    frame_exclusion, guards, lateral, nested, outer_aggregates, pinned_zone, range_frames, sequence_calls,
+};
 use super::workarounds::{
     duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_keys,
     lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
+use super::{asof_join, coerce, decorrelate, fill, latest};
+use crate::exec::fill::FillSpec;
 use crate::exec::{grouping_sets, partition_window, rank};
+use crate::tables::PlanContext;
+
+/// Rewrites the plan that DataFusion has built from the syntax, and coerces its types.
+pub(super) fn assign_types(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+    // These two change what an expression means, so they precede the passes that infer types.
+    let plan = pinned_zone::apply(plan, context)?;
+    let plan = outer_aggregates::lift(plan)?;
+    // This must tell the user's casts from those that coercion adds.
+    let plan = coerce::totals::convert_operands(plan, context)?;
+
+    // These two create expressions and subqueries, which need types like all others.
+    let plan = lateral::flatten(plan)?;
+    let plan = decorrelate::expand_predicates(plan)?;
+
+    // Unlike coercion, this must not be repeated.
+    let plan = coerce::strip_values_casts(plan)?;
+    coerce_with_references(plan, context)
+}
+
+/// Runs the passes that need the final types, and that must precede the optimizer.
+pub(super) fn complete_typed_plan(
+    plan: LogicalPlan,
+    fills: &HashMap<String, FillSpec>,
+    context: &PlanContext,
+) -> Result<LogicalPlan> {
+    // FILL takes its range from WHERE, whose bounds are timestamps only after coercion.
+    let now = context.embeds_now().then(|| ScalarValue::TimestampMicrosecond(Some(context.now()), Some("UTC".into())));
+    let plan = fill::insert_nodes(plan, fills, now.map(lit).as_ref())?;
+    // This adds a select list on top, for the columns that a write assigns.
+    let plan = coerce::canonical_text::cast_assigned_texts(plan, context)?;
+    // The optimizer would reorder or omit these calls.
+    sequence_calls::preserve_calls(plan)
+}
+
+/// Replaces the parameters of a plan with their values.
+pub(super) fn bind_values(
+    mut plan: LogicalPlan,
+    values: Vec<ScalarValue>,
+    context: &PlanContext,
+) -> Result<LogicalPlan> {
+    // As a literal, a small bigint would count as an int.
+    let is_small_bigint =
+        |value: &ScalarValue| matches!(value, ScalarValue::Int64(Some(number)) if i32::try_from(*number).is_ok());
+    if values.iter().any(is_small_bigint) {
+        plan = coerce::bigint_parameters::cast_bigint_parameters(plan)?;
+    }
+    // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
+    coerce_with_references(plan.with_param_values(values)?, context)
+}
+
+/// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more
+/// level of subqueries.
+fn coerce_with_references(mut plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
+    const ROUNDS_MAX: usize = 128;
+    for _ in 0..ROUNDS_MAX {
+        let retyped = decorrelate::retype_references(coerce::coerce(plan, context)?)?;
+        if !retyped.transformed {
+            return Ok(retyped.data);
+        }
+        plan = retyped.data;
+    }
+    Err(to_datafusion(unsupported_subquery()))
+}
+
+/// Runs DataFusion's analyzer and logical optimizer, and our passes before, between and after them.
+pub(super) fn optimize_plan(state: &QueryState, plan: LogicalPlan) -> Result<LogicalPlan> {
+    let options = state.config().options();
+    let aliases = &state.execution_props().alias_generator;
+
+    // Decorrelation would put a join below the list of a series.
+    let plan = series::stream_constant_series(plan, state)?;
+    // The analyzer refuses most correlated subqueries, and takes exponential time for deeply nested ones.
+    let plan = decorrelate::rewrite_as_joins(plan, aliases)?;
+    let plan = nested::split_deep_subqueries(plan, aliases)?;
+    // The analyzer would round the offsets of a frame to the type of its key.
+    let plan = range_frames::convert_keys(plan)?;
+    let plan = state.shared().analyzer().execute_and_check(plan, options, |_, _| {})?;
+
+    // These two need the types that the analyzer has given to the arguments of calls.
+    let plan = guards::guard_arguments(plan)?;
+    let plan = frame_exclusion::apply(plan, sql_functions::pg::scalar::zone(options)?)?;
+    let plan = state.shared().optimizer().optimize(plan, state, |_, _| {})?;
+
+    // The rules have reduced the many ways to ask for the latest rows to a few forms.
+    if options.extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
+        return latest::narrow_scans(plan, aliases);
+    }
+    Ok(plan)
+}
+
+/// Runs the passes whose results the logical rules must not see.
+pub(super) fn prepare_physical_planning<'a>(
+    plan: &'a LogicalPlan,
+    may_have_joins: bool,
+    props: &ExecutionProps,
+) -> Result<Cow<'a, LogicalPlan>> {
+    let mut plan = Cow::Borrowed(plan);
+    // Until now an ASOF join was an outer join, through which the rules push columns and conditions.
+    if may_have_joins && asof_join::has_asof_join(&plan) {
+        plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
+    }
+    // A guarded chain of AND is one function, whose terms no rule could move.
+    if guards::is_needed(&plan) {
+        plan = Cow::Owned(guards::guard_plan(plan.into_owned(), props)?);
+    }
+    Ok(plan)
+}
 
 /// Logical rules that have no effect on a single-table query without subqueries.
 const MULTI_TABLE_RULES: [&str; 13] = [

@@ -4,7 +4,6 @@
 //! Most queries read a single table, while most rules deal with several. Omitting those rules halves the planning time
 //! of a single-table query.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use datafusion::catalog::Session;
@@ -19,8 +18,7 @@ use datafusion::prelude::SessionConfig;
 use model::Result;
 
 use super::runtime::query_state::QueryState;
-use crate::plan::rule_order::RuleSet;
-use crate::plan::semantics::guards;
+use crate::plan::rule_order::{self, RuleSet, optimize_plan};
 use crate::plan::{asof_join, fill};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
@@ -48,13 +46,7 @@ impl ExtendedPlanner {
             Arc::new(fill::FillPlanner),
             Arc::new(asof_join::AsofJoinPlanner),
         ]);
-        let mut plan = Cow::Borrowed(logical_plan);
-        if self.joins && asof_join::has_asof_join(&plan) {
-            plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
-        }
-        if guards::is_needed(&plan) {
-            plan = Cow::Owned(guards::guard_plan(plan.into_owned(), session.execution_props())?);
-        }
+        let plan = rule_order::prepare_physical_planning(logical_plan, self.joins, session.execution_props())?;
         planner.create_physical_plan(&plan, session).await
     }
 }
@@ -77,7 +69,7 @@ pub(crate) struct SharedStates {
 impl SharedStates {
     /// Creates the shared states and registers all functions in them.
     pub(crate) fn new(settings: &PlannerSettings, memory: &SqlMemory) -> Result<Self> {
-        let make = |rules: RuleSet| -> Result<Arc<SessionState>> {
+        let build_state = |rules: RuleSet| -> Result<Arc<SessionState>> {
             let mut config = SessionConfig::new()
                 .with_target_partitions(memory.partitions())
                 .with_batch_size(settings.batch_rows.max(1))
@@ -91,6 +83,7 @@ impl SharedStates {
             options.execution.perfect_hash_join_min_key_density = 0.02;
             options.optimizer.hash_join_inlist_pushdown_max_distinct_values = crate::exec::key_sets::KEYS_MAX;
             options.explain.show_statistics = false;
+
             // The logical plan knows which CASE branches are never taken, but the physical plan does not, so their
             // schemas can differ.
             options.execution.skip_physical_aggregate_schema_check = true;
@@ -103,6 +96,7 @@ impl SharedStates {
             // second, and all senders wait for the receiver.
             let file = ConfigNonZeroUsize::try_new(1).map_err(from_datafusion)?;
             options.execution.max_spill_file_size_bytes = file;
+
             let mut state = SessionStateBuilder::new()
                 .with_config(config)
                 .with_runtime_env(Arc::clone(memory.runtime()))
@@ -115,7 +109,11 @@ impl SharedStates {
             state.register_udtf(TIMESTAMP_SERIES, Arc::new(TimestampSeriesFunction));
             Ok(Arc::new(state))
         };
-        Ok(Self { full: make(RuleSet::All)?, simple: make(RuleSet::OneTable)?, required: make(RuleSet::Required)? })
+        Ok(Self {
+            full: build_state(RuleSet::All)?,
+            simple: build_state(RuleSet::OneTable)?,
+            required: build_state(RuleSet::Required)?,
+        })
     }
 
     /// Returns a state with all functions, and the options with which every query starts.
@@ -125,7 +123,7 @@ impl SharedStates {
 
     /// Returns a query state for building a logical plan.
     pub(crate) fn for_planning(&self, context: &PlanContext, catalogs: &Arc<CatalogContext>) -> QueryState {
-        QueryState::new(&self.simple, context, catalogs, None)
+        QueryState::new(&self.simple, optimize_plan, context, catalogs, None)
     }
 
     /// Returns a query state for optimizing and running `plan`. It omits the optional rules if the session has
@@ -139,7 +137,7 @@ impl SharedStates {
         if context.pushdown.optimizer {
             return self.for_optimizing(plan, context, catalogs);
         }
-        let mut state = QueryState::new(&self.required, context, catalogs, None);
+        let mut state = QueryState::new(&self.required, optimize_plan, context, catalogs, None);
         state.use_single_partition();
         state
     }
@@ -156,7 +154,7 @@ impl SharedStates {
         let shared = if shape.simple { &self.simple } else { &self.full };
         // A second pass is useful only to move a LIMIT past a WHERE that the first pass has pushed into the scan.
         let passes = (shape.simple && !shape.has_limit).then_some(1);
-        QueryState::new(shared, context, catalogs, passes)
+        QueryState::new(shared, optimize_plan, context, catalogs, passes)
     }
 }
 

@@ -7,5 +7,5 @@ pub(super) mod planner_pool;
 pub(crate) mod prefetch;
 pub(crate) mod query_state;
 pub(super) mod result_stream;
-mod series;
+pub(super) mod series;
 pub(super) mod tuning;

@@ -38,9 +38,13 @@ use sql_context::asynchronous;
 use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;
 
+/// Optimizes a logical plan. The passes are in a higher layer, in `rule_order`.
+type Optimize = fn(&QueryState, LogicalPlan) -> Result<LogicalPlan>;
+
 /// The DataFusion session of one query: shared functions and rules, and its own options.
 pub(crate) struct QueryState {
     shared: Arc<SessionState>,
+    optimize: Optimize,
     config: SessionConfig,
     props: ExecutionProps,
     /// Whether the session wants stages for queries of any size.
@@ -52,6 +56,7 @@ impl QueryState {
     /// at run time. `passes` limits the number of passes of the logical optimizer.
     pub(crate) fn new(
         shared: &Arc<SessionState>,
+        optimize: Optimize,
         context: &PlanContext,
         catalogs: &Arc<CatalogContext>,
         passes: Option<usize>,
@@ -74,7 +79,8 @@ impl QueryState {
         let now = DateTime::from_timestamp_micros(context.now_us).unwrap_or_default();
         let mut props = ExecutionProps::new().with_query_execution_start_time(now);
         props.config_options = Some(Arc::clone(config.options()));
-        Self { shared: Arc::clone(shared), config, props, prefers_stages: context.distributed_rows_min == Some(0) }
+        let prefers_stages = context.distributed_rows_min == Some(0);
+        Self { shared: Arc::clone(shared), optimize, config, props, prefers_stages }
     }
 
     /// Makes scans estimate their row counts, which determine the side that a join holds in memory.
@@ -231,19 +237,7 @@ impl Session for QueryState {
 
     fn optimize(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         metrics::counter!("marigraph_optimizer_runs_total").increment(1);
-        let plan = crate::plan::runtime::series::stream_constant_series(plan.clone(), self)?;
-        let plan = crate::plan::decorrelate::rewrite_as_joins(plan, &self.props.alias_generator)?;
-        let plan = crate::plan::semantics::nested::split_deep_subqueries(plan, &self.props.alias_generator)?;
-        let plan = crate::plan::semantics::range_frames::convert_keys(plan)?;
-        let analyzed = self.shared.analyzer().execute_and_check(plan, self.config.options(), |_, _| {})?;
-        let analyzed = crate::plan::semantics::guards::guard_arguments(analyzed)?;
-        let zone = sql_functions::pg::scalar::zone(self.config.options())?;
-        let analyzed = crate::plan::semantics::frame_exclusion::apply(analyzed, zone)?;
-        let plan = self.shared.optimizer().optimize(analyzed, self, |_, _| {})?;
-        if self.config.options().extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {
-            return crate::plan::latest::narrow_scans(plan, &self.props.alias_generator);
-        }
-        Ok(plan)
+        (self.optimize)(self, plan.clone())
     }
 
     fn physical_optimizers(&self) -> &[Arc<dyn PhysicalOptimizerRule + Send + Sync>] {

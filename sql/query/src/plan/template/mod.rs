@@ -36,7 +36,6 @@ use parking_lot::Mutex;
 use sqlparser::ast;
 
 use super::compiled::{CompiledExpressions, is_shareable};
-use super::dependencies::PlanDependencies;
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
 use super::runtime::inline;
@@ -227,12 +226,15 @@ impl Planner {
         };
         let values = relative_time::append_values(values, &time_offsets, context.now_us);
         fields.extend((fields.len()..values.len()).map(|index| parameter_field(index, PgType::TIMESTAMPTZ)));
+
         let general = self.plan_parameterized(&query, context, fields).await.ok()?;
         let template = self.build_template(&general, &values, &original.plan)?;
+
         // No client sees the columns of the values that an UPDATE assigns.
         let is_same = match template.outputs {
             Some(_) => {
-                template.columns().iter().map(|own| own.pg_type).eq(original.columns.iter().map(|own| own.pg_type))
+                let get_type = |column: &OutputColumn| column.pg_type;
+                template.columns().iter().map(get_type).eq(original.columns.iter().map(get_type))
             }
             None => template.columns() == original.columns,
         };
@@ -246,7 +248,8 @@ impl Planner {
         values: &[ScalarValue],
         planned: &PlannedQuery,
     ) -> Option<PlanTemplate> {
-        let fields = planned.parameters.iter().enumerate().map(|(index, own)| parameter_field(index, *own)).collect();
+        let fields =
+            planned.parameters.iter().enumerate().map(|(index, pg_type)| parameter_field(index, *pg_type)).collect();
         let original = PlannedQuery { plan: self.bind_parameters(planned, values.to_vec()).ok()?, ..planned.clone() };
         self.generalize(query.clone(), fields, values, &original).await
     }
@@ -258,27 +261,10 @@ impl Planner {
         fields: Vec<FieldRef>,
     ) -> Result<PlannedQuery> {
         let names = crate::tables::names::resolve(self.plane.as_ref(), query, &context).await?;
-        let context = context.with_precision(names.table_precision());
-        let catalogs = crate::tables::system::catalog_context(&self.plane, &names.catalog, &context);
-        let lowered = crate::lower::lower(query, &names, &context, &catalogs)?;
-        let state = self.states.for_planning(&context, &catalogs);
+        let draft = self.lower_query(query, names, context)?;
         let fields = fields.into_iter().map(Some).collect();
-        let plan = self.build_logical(&state, &lowered, &context, fields, query)?;
-        let columns = super::output::describe_plan(&plan);
-        let dependencies = Arc::new(PlanDependencies::new(&names));
-        let large = names.size.is_large();
-        let lookups = names.lookups.into();
-        Ok(PlannedQuery {
-            plan,
-            columns,
-            parameters: Vec::new(),
-            context,
-            catalogs,
-            large,
-            lookups,
-            dependencies,
-            unbound_frames: None,
-        })
+        let plan = self.build_logical(&draft.state, &draft.lowered, &draft.context, fields, query)?;
+        Ok(draft.finish(plan))
     }
 
     /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.
@@ -299,10 +285,14 @@ impl Planner {
         {
             return None;
         }
+
+        // A template outlives its statement and serves other sessions, so it must not keep this one's state.
         let context = Arc::new(planned.context.detached());
         let catalogs = crate::tables::system::catalog_context(&self.plane, &context.catalog, &context);
         let planned =
             PlannedQuery { catalogs: Arc::clone(&catalogs), ..planned.bind_context(Arc::clone(&context)).ok()? };
+
+        // The values that an UPDATE assigns have parameters, which a cached plan cannot bind in a select list.
         let (outputs, plan, original) =
             match (is_simple && context.has_write_target()).then(|| OutputList::split_off(&planned.plan)).flatten() {
                 Some((list, rest)) if list.compile(self, &planned, values).is_some() => {
@@ -310,6 +300,8 @@ impl Planner {
                 }
                 _ => (None, planned.plan.clone(), original.clone()),
             };
+
+        // An expression of parameters becomes a parameter of its own, so that a scan can take it as a bound.
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
         let (plan, derived) = derived::extract_parameters(plan, values.len()).ok()?;
         let derived = if derived.is_empty() {
@@ -318,6 +310,7 @@ impl Planner {
             Some(CompiledExpressions::compile(derived, &DFSchema::empty(), &state, &context)?)
         };
         let values = &append_derived(values, derived.as_ref())?;
+
         let plan = Session::optimize(&state, &plan).and_then(number_scans).ok()?;
         let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
         let is_supported = match scans.first() {
@@ -331,11 +324,13 @@ impl Planner {
         if !is_supported || !has_only_bindable_parameters(&plan) {
             return None;
         }
+
+        // The optimizer may treat a literal differently from a parameter, so compare the two plans. A fresh state makes
+        // it generate the same aliases again.
         let bound = bind_plan(&plan, values, &state).ok()?;
-        // Use a fresh state, so that the optimizer generates the same aliases again.
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let wanted = Session::optimize(&state, &original).ok()?;
-        are_plans_equivalent(&bound, &wanted).then(|| PlanTemplate {
+        let expected = Session::optimize(&state, &original).ok()?;
+        are_plans_equivalent(&bound, &expected).then(|| PlanTemplate {
             limit_parameters: find_parameters(&plan, |node| matches!(node, LogicalPlan::Limit(_))),
             used_parameters: find_parameters(&plan, |_| true),
             outputs,
@@ -349,9 +344,8 @@ impl Planner {
         })
     }
 
-    /// Runs a template with `values`. Returns `None` if the statement must be planned from
-    /// scratch instead. `child` replaces the child table that the template reads, and must have the same
-    /// [`PlanTemplate::parent_of`].
+    /// Runs a template with `values`. Returns `None` if the statement must be planned from scratch instead. `child`
+    /// replaces the child table that the template reads, and must have the same [`PlanTemplate::parent_of`].
     ///
     /// # Errors
     ///
@@ -364,10 +358,13 @@ impl Planner {
         context: &PlanContext,
     ) -> Result<Option<(SchemaRef, RowStream)>> {
         // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
-        let splitting = context.catalog.pending_vgroups().next().is_some();
-        if splitting || !template.is_valid_for(context) {
+        let is_splitting = context.catalog.pending_vgroups().next().is_some();
+        if is_splitting || !template.is_valid_for(context) {
             return Ok(None);
         }
+
+        // Add the parameters that the template supplies itself. If any value does not suit the plan, give up: planning
+        // from scratch then finds the right plan or the right error.
         let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
         let outputs = match &template.outputs {
             Some(list) if let Some(compiled) = list.compile(self, &template.planned, values) => Some((list, compiled)),
@@ -376,11 +373,13 @@ impl Planner {
         };
         let Some(values) = &append_derived(values, template.derived.as_ref()) else { return Ok(None) };
         let Some(filters) = template.bind_filters(values) else { return Ok(None) };
+
         let snapshots = match template.is_simple && self.snapshot.is_none() {
             true => QuerySnapshots::default(),
             false => QuerySnapshots::choose(self, &template.plan)?,
         };
-        let making = async {
+        let instantiate = async {
+            // Child tables are not in the catalog, so only their vgroups know whether the names still mean the same.
             if child.is_none() && !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
                 return Ok(None);
             }
@@ -393,10 +392,12 @@ impl Planner {
                 instance => instance.map(Some),
             }
         };
-        let Some(PlanInstance { root: plan, tasks, runs_inline }) = with_deadline(context.deadline, making).await?
+        let Some(PlanInstance { root: plan, tasks, runs_inline }) =
+            with_deadline(context.deadline, instantiate).await?
         else {
             return Ok(None);
         };
+
         // Stages belong to one execution, and a query that needs them can afford to be planned again.
         if self.worker_for(context).is_some()
             && (!runs_inline || context.distributed_rows_min == Some(0))
@@ -404,6 +405,7 @@ impl Planner {
         {
             return Ok(None);
         }
+
         let mut schema = plan.schema();
         let may_restart = snapshots.can_be_replaced() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
         let mut stream =
@@ -411,9 +413,11 @@ impl Planner {
         if let Some((list, compiled)) = outputs {
             (schema, stream) = list.apply(compiled, values.clone(), stream);
         }
+
+        // Wait for the first batch if planning from scratch could avoid a failure: it can choose a plan that needs less
+        // memory, or take a new snapshot.
         if may_restart || template.outputs.is_some() {
             stream = match stream.next().await {
-                // When planned from scratch, the query can fall back to a plan that needs less memory.
                 Some(Err(error))
                     if template.outputs.is_some()
                         || matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) =>
@@ -437,6 +441,7 @@ impl Planner {
         context: &PlanContext,
         snapshots: &QuerySnapshots,
     ) -> DataFusionResult<PlanInstance> {
+        // A cached plan fits if its leaves can be pointed at the vgroups and ranges that these values select.
         let mut cache = template.cache.lock().remove_expired().clone();
         let mut targets = None;
         if let Some(first) = cache.plans.first() {
@@ -446,14 +451,16 @@ impl Planner {
                 return found;
             }
         }
-        let own = PlanContext { now_us: context.now_us, ..template.planned.context.as_ref().clone() };
-        let mut state = self.states.for_execution(&template.plan, &own, &template.planned.catalogs);
+
+        let current_context = PlanContext { now_us: context.now_us, ..template.planned.context.as_ref().clone() };
+        let mut state = self.states.for_execution(&template.plan, &current_context, &template.planned.catalogs);
         if targets.is_none() && !cache.disabled {
             targets = Some(template.find_targets(&state, filters, child, context, snapshots).await?);
         }
         if targets.as_ref().is_some_and(|targets| targets.narrow) {
             state.use_single_partition();
         }
+
         let mut plan = bind_plan(&template.plan, values, &state)?;
         if let Some(name) = child {
             plan = map_tables(plan, |table| table.with_child(name))?;
@@ -465,6 +472,8 @@ impl Planner {
             template.cache.lock().disabled = true;
         }
 
+        // The plan for the cache is built without the transaction's uncommitted rows, because each execution binds its
+        // own. If it cannot be cached, it serves this execution only where there are none.
         let planner = state.query_planner();
         let state = Arc::new(state);
         let mut root = None;
