@@ -141,7 +141,7 @@ impl PeerService {
                 self.write_forwarded(vgroup, &share, Some(lease), None).await
             }
             Request::ExpiringWrite { vgroup, share, lease, expiry } => {
-                self.write_forwarded(vgroup, &share, lease, self.context.process_clocks.to_instant(expiry)).await
+                self.write_forwarded(vgroup, &share, lease, Some(self.context.process_clocks.to_instant(expiry))).await
             }
             Request::Lock(vgroup, request) => self.answer_lock_request(caller, vgroup, &request).await,
             Request::TakeLocks(vgroup, term) => {

@@ -37,8 +37,26 @@ impl ProcessClocks {
         Some(ProcessTime { elapsed: reading.elapsed + arrival.elapsed() + delay, ..reading })
     }
 
-    /// Converts a peer's prediction of this clock. Returns `None` if it was meant for an earlier process.
-    pub(crate) fn to_instant(&self, time: ProcessTime) -> Option<Instant> {
-        self.started.checked_add(time.elapsed).filter(|_| time.start_ms == self.start_ms)
+    /// Converts a peer's prediction of this clock. One that was meant for an earlier process counts as past, because
+    /// its sender relies on a limit that this process cannot know.
+    pub(crate) fn to_instant(&self, time: ProcessTime) -> Instant {
+        self.started.checked_add(time.elapsed).filter(|_| time.start_ms == self.start_ms).unwrap_or(self.started)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_for_an_earlier_process_has_passed() {
+        let sender = ProcessClocks::new(0);
+        let leader = ProcessClocks::new(1);
+        sender.record_reading("leader", leader.now());
+        let expiry = sender.predict("leader", Duration::from_secs(3600)).unwrap();
+        assert!(leader.to_instant(expiry) > Instant::now());
+
+        let restarted = ProcessClocks::new(2);
+        assert!(restarted.to_instant(expiry) <= Instant::now());
     }
 }

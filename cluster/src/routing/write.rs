@@ -476,7 +476,9 @@ impl Router {
             Ok(Response::Written(WriteOutcome::Refused(refusal))) => Attempt::Rejected(refusal.into()),
             Ok(Response::Written(WriteOutcome::Unknown(why))) => Attempt::Unknown(why),
             Ok(Response::Written(WriteOutcome::Expired)) => {
-                // The leader is there, but it or the link is slow. That is no reason to give up.
+                // If the leader has restarted, the next attempt needs a reading of its new clock.
+                let _ = tokio::time::timeout(lifetime, Box::pin(self.context.fetch_report(&member.endpoint))).await;
+                // Otherwise it or the link is slow, which is no reason to give up.
                 if limits.expirations < EXPIRATIONS_MAX {
                     limits.expirations += 1;
                     limits.deadline = self.context.deadline();
