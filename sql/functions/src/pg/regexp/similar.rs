@@ -93,6 +93,7 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
                     "a double quote after the escape character is not supported in a SIMILAR TO pattern"
                 ));
             }
+            is_class_start = false;
             push_escaped(c, &mut out);
         } else if Some(c) == escape {
             is_escaped = true;
@@ -103,11 +104,11 @@ fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<Strin
                     is_in_class = false;
                 }
                 '[' if matches!(chars.peek(), Some(':')) => copy_posix_class(&mut chars, &mut out),
-                '^' if is_class_start => out.push('^'),
                 '\\' | '[' | ']' | '&' | '~' => out.extend(['\\', c]),
                 other => out.push(other),
             }
-            is_class_start = is_class_start && c == '^';
+            // A bracket is also literal after the caret that negates a class.
+            is_class_start = is_class_start && out.ends_with("[^");
         } else {
             match c {
                 '[' => {
