@@ -8,7 +8,7 @@ import { quoteIdentifier, quoteLiteral } from "../lib/sql.js";
  * @typedef {object} TableDefinition
  * @property {string} name The name for display, with its schema unless that is `public`.
  * @property {string} sqlName The same, quoted.
- * @property {"table" | "super table" | "view"} kind
+ * @property {"table" | "hypertable" | "super table" | "view"} kind
  * @property {TableField[]} fields
  * @typedef {{ tables: TableDefinition[], backslashEscapes: boolean }} Catalog
  */
@@ -35,10 +35,13 @@ export async function fetchCatalog(database, signal) {
     WHERE table_schema NOT IN ${SYSTEM_SCHEMAS} ORDER BY table_schema, table_name, ordinal_position;
     SELECT stable_name, columns FROM information_schema.ins_stables WHERE db_name = ${quoteLiteral(database)};
     SELECT view_name FROM information_schema.ins_views WHERE db_name = ${quoteLiteral(database)};
+    SELECT hypertable_schema, hypertable_name FROM timescaledb_information.hypertables;
     SHOW backslashes`;
-  const [columns, superTables, views, [settings]] = await fetchRows({ sql, database }, signal);
+  const [columns, superTables, views, hypertables, [settings]] = await fetchRows({ sql, database }, signal);
   const firstTags = new Map(superTables.map((row) => [row.stable_name, Number(row.columns)]));
   const viewNames = new Set(views.map((row) => row.view_name));
+  const isHypertable = (/** @type {typeof columns[number]} */ { table_schema, table_name }) =>
+    hypertables.some((row) => row.hypertable_schema === table_schema && row.hypertable_name === table_name);
   /** @type {Map<string, TableDefinition>} */
   const tables = new Map();
   for (const row of columns) {
@@ -47,7 +50,7 @@ export async function fetchCatalog(database, signal) {
     // A continuous view stands for the table that stores its rows.
     if (name.startsWith("_mv_") && viewNames.has(name.slice("_mv_".length))) continue;
     const kind = firstTags.has(name) ? "super table" : viewNames.has(name) ? "view" : "table";
-    const table = tables.get(sqlName) ?? { name, sqlName, kind, fields: [] };
+    const table = tables.get(sqlName) ?? { name, sqlName, kind: isHypertable(row) ? "hypertable" : kind, fields: [] };
     const isTag = table.fields.length >= (firstTags.get(name) ?? Infinity);
     table.fields.push({ name: String(row.column_name), type: String(row.udt_name), isTag });
     tables.set(sqlName, table);

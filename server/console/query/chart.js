@@ -5,7 +5,7 @@ import { isNumeric, isTime, shorten } from "../lib/format.js";
 import { useSize } from "../lib/hooks.js";
 import { Button, Checkbox, EmptyState, Message, Select } from "../ui/controls.js";
 import { Bars } from "./bars.js";
-import { buildSeries, canSplitSeries } from "./series.js";
+import { buildSeries, canSplitSeries, chooseKeys, isInteger } from "./series.js";
 
 /**
  * @import { Column, Row } from "../lib/api.js"
@@ -155,7 +155,8 @@ function Plot({ data, style, timezone, theme, zoom, onZoom }) {
 export function Chart({ columns, rows, settings = {}, timezone, theme, onChange, onRefine }) {
   const { style = STYLES[0], ignored = [] } = settings;
   const [zoom, setZoom] = useState(/** @type {TimeRange | null} */ (null));
-  const data = useMemo(() => buildSeries(columns, rows, ignored), [columns, rows, settings.ignored]);
+  const keys = useMemo(() => settings.keys ?? chooseKeys(columns, rows), [columns, rows, settings.keys]);
+  const data = useMemo(() => buildSeries(columns, rows, ignored, keys), [columns, rows, settings.ignored, keys]);
   const axis = columns.find(isTime);
   if (!axis && columns.some(isNumeric)) return html`<${Bars} columns=${columns} rows=${rows} />`;
   if (!axis || !columns.some(isNumeric)) {
@@ -167,19 +168,28 @@ export function Chart({ columns, rows, settings = {}, timezone, theme, onChange,
     const { min, max } = zoom ?? { min: data.times[0], max: data.times[data.times.length - 1] };
     if (max - min > 4) setZoom({ min: (min + max) / 2, max });
   };
+  const omit = (/** @type {string[]} */ names, /** @type {string} */ name) => names.filter((other) => other !== name);
   const renderToggle = (/** @type {Column} */ { name }) => {
     const toggle = (/** @type {boolean} */ isUsed) =>
-      onChange({ style, ignored: isUsed ? ignored.filter((other) => other !== name) : [...ignored, name] });
+      onChange({ ...settings, ignored: isUsed ? omit(ignored, name) : [...ignored, name] });
     return html`<${Checkbox} label=${name} checked=${!ignored.includes(name)} onChange=${toggle} />`;
   };
+  const renderKeyToggle = (/** @type {Column} */ { name }) => {
+    const toggle = (/** @type {boolean} */ isKey) =>
+      onChange({ ...settings, ignored: omit(ignored, name), keys: isKey ? [...keys, name] : omit(keys, name) });
+    return html`<${Checkbox} label=${name} checked=${keys.includes(name)} onChange=${toggle} />`;
+  };
+  const values = columns.filter((column) => isNumeric(column) && !(isInteger(column) && keys.includes(column.name)));
+  // One numeric column must remain to be drawn.
+  const integers = columns.filter(isNumeric).length > 1 ? columns.filter(isInteger) : [];
   const changeStyle = (/** @type {string} */ next) => onChange({ ...settings, style: next });
   return html`
     <div class="toolbar chart-settings">
       <${Select} label="Chart style" value=${style} options=${STYLES} onChange=${changeStyle} />
       <span class="muted">Values</span>
-      ${columns.filter(isNumeric).map(renderToggle)}
-      ${columns.some(canSplitSeries) && html`<span class="muted">Split by</span>`}
-      ${columns.filter(canSplitSeries).map(renderToggle)}
+      ${values.map(renderToggle)}
+      ${(columns.some(canSplitSeries) || integers.length > 0) && html`<span class="muted">Split by</span>`}
+      ${columns.filter(canSplitSeries).map(renderToggle)} ${integers.map(renderKeyToggle)}
       <span class="grow" />
       ${zoom && onRefine && html`<${Button} onClick=${() => onRefine(zoom)}>Query this range<//>`}
       ${

@@ -23,15 +23,18 @@ export function TableDetails({ database, timezone, table, onClose }) {
     SELECT pg_size_pretty(pg_total_relation_size(relid)) AS size FROM pg_stat_user_tables
       WHERE schemaname || '.' || relname IN (${relation}, 'public.' || ${relation});
     SELECT keep FROM information_schema.ins_databases WHERE name = ${db};
+    SELECT config ->> 'drop_after' AS age FROM timescaledb_information.jobs WHERE proc_name = 'policy_retention'
+      AND hypertable_schema || '.' || hypertable_name IN (${relation}, 'public.' || ${relation});
     SELECT status, last_error, sql FROM information_schema.ins_streams WHERE target_db = ${db} AND target_table IN (${relation}, '_mv_' || ${relation})`;
   const { value, error } = useLoaded((signal) => fetchRows({ sql, database, timezone }, signal), [sql]);
-  const [created, rows, stored, options, stream] = (value ?? []).map(([first]) => first);
+  const [created, rows, stored, options, policy, stream] = (value ?? []).map(([first]) => first);
   const facts = Object.entries({
     Rows: rows && formatCount(rows.n),
     Oldest: rows?.oldest,
     Newest: rows?.newest,
     "Flushed to disk": stored?.size,
-    "KEEP of the database's time series": options?.keep && formatKeep(options.keep),
+    "KEEP of the database's time series": kind !== "hypertable" && options?.keep && formatKeep(options.keep),
+    "Retention policy": kind === "hypertable" && value && (policy?.age ?? "none"),
     Stream: stream?.status,
     "Last error": stream?.last_error,
   });

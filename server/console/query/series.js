@@ -7,6 +7,7 @@ import { formatCount, isNumeric, isTime } from "../lib/format.js";
  * @typedef {object} ChartSettings
  * @property {string} [style]
  * @property {string[]} [ignored] The names of the columns that are neither drawn nor used to split series.
+ * @property {string[]} [keys] The names of the integer columns that split series. Without it, the rows decide.
  * @typedef {{ label: string, values: (number | null | undefined)[] }} Series NULL is a gap, and a missing row is not.
  */
 
@@ -27,17 +28,44 @@ export function parseTime(text) {
 /** @param {Column} column */
 export const canSplitSeries = (column) => /^(text|varchar|bpchar|name|uuid)$/.test(column.type);
 
+/** @param {Column} column */
+export const isInteger = (column) => /^int[248]$/.test(column.type);
+
 /**
- * Uses the first time column as the axis and each numeric column as a series, split by the text columns.
+ * Returns the name of the first integer column that tells apart the rows with equal times and texts, as the number of
+ * a device does. Returns none if they are distinct anyway.
+ * @param {Column[]} columns
+ * @param {Row[]} rows
+ */
+export function chooseKeys(columns, rows) {
+  const countDistinct = (/** @type {number[]} */ indexes) =>
+    new Set(rows.map((row) => JSON.stringify(indexes.map((index) => row[index])))).size;
+  const texts = columns.flatMap((column, index) => (canSplitSeries(column) ? [index] : []));
+  const known = [columns.findIndex(isTime), ...texts];
+  if (columns.filter(isNumeric).length < 2 || countDistinct(known) === rows.length) return [];
+
+  // A column with a new value in nearly every row is a measurement.
+  const isKey = (/** @type {Column} */ column, /** @type {number} */ index) =>
+    isInteger(column) && countDistinct([...known, index]) === rows.length && countDistinct([index]) * 2 <= rows.length;
+  const key = columns.find(isKey);
+  return key ? [key.name] : [];
+}
+
+/**
+ * Uses the first time column as the axis and each numeric column as a series, split by the text columns and `keys`.
  * The warnings account for everything that is not drawn.
  * @param {Column[]} columns
  * @param {Row[]} rows
  * @param {string[]} ignored
+ * @param {string[]} keys
  */
-export function buildSeries(columns, rows, ignored = []) {
+export function buildSeries(columns, rows, ignored = [], keys = []) {
   const findIndexes = (/** @type {(column: Column) => boolean} */ test) =>
     columns.flatMap((column, index) => (test(column) && !ignored.includes(column.name) ? [index] : []));
-  const [axis, numbers, splitters] = [columns.findIndex(isTime), findIndexes(isNumeric), findIndexes(canSplitSeries)];
+  const isKey = (/** @type {Column} */ column) => isInteger(column) && keys.includes(column.name);
+  const axis = columns.findIndex(isTime);
+  const numbers = findIndexes((column) => isNumeric(column) && !isKey(column));
+  const splitters = findIndexes((column) => canSplitSeries(column) || isKey(column));
   const points = rows.map((row) => ({ time: parseTime(row[axis]), row })).filter(({ time }) => !Number.isNaN(time));
   const times = [...new Set(points.map(({ time }) => time))].sort((one, other) => one - other);
   const slots = new Map(times.map((time, slot) => [time, slot]));

@@ -27,7 +27,7 @@ import { canSplitSeries } from "./series.js";
  */
 
 const PAGE_SIZE = 200;
-const TABLE_ICONS = { table: "table", "super table": "layers", view: "code" };
+const TABLE_ICONS = { table: "table", hypertable: "clock", "super table": "layers", view: "code" };
 
 /** @type {(scope: TreeScope, name: string, sqlName: string) => void} */
 const previewRows = ({ database, onQuery }, name, sqlName) =>
@@ -126,6 +126,7 @@ function FieldRow({ scope, table, field }) {
 function TableBranch({ scope, table }) {
   const { name, sqlName, kind, fields } = table;
   const [showsDetails, setShowsDetails] = useState(false);
+  const note = kind === "hypertable" ? kind : undefined;
   const action = html`<${Button}
       icon="info"
       label="Show details of ${name}"
@@ -133,7 +134,7 @@ function TableBranch({ scope, table }) {
     /><${Button} icon="play" label="Show rows of ${name}" onClick=${() => previewRows(scope, name, sqlName)} />`;
   return html`
     ${showsDetails && html`<${TableDetails} ...${scope} table=${table} onClose=${() => setShowsDetails(false)} />`}
-    <${Branch} icon=${TABLE_ICONS[kind]} name=${name} title="${name} (${kind})" action=${action}>
+    <${Branch} icon=${TABLE_ICONS[kind]} name=${name} note=${note} title="${name} (${kind})" action=${action}>
       ${fields.map((field) => html`<${FieldRow} scope=${scope} table=${table} field=${field} />`)}
       ${
         kind === "super table" &&

@@ -69,6 +69,11 @@ export function useWorkspace({ user, timezone, isVisible }) {
     if (statements.length === 0) return showToast("There is no statement to run.");
     if (mode === "explain" && statements.length > 1) return showToast("Select a single statement to explain.");
 
+    // The chart of one statement seldom suits another. A script and its statement count as the same.
+    const trim = (/** @type {string} */ statement) => statement.trim().replace(/;$/, "");
+    const previous = run?.source.text ?? text;
+    if (!previous.includes(trim(text)) && !text.includes(trim(previous))) tabs.update({ showsChart: false });
+
     history.add(text, database);
     const script =
       mode === "explain" ? { sql: `EXPLAIN (ANALYZE, FORMAT JSON) ${text}`, read_only: true } : { sql: text };

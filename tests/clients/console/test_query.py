@@ -73,6 +73,31 @@ class QueryTest(ConsoleTest):
         self.run_sql("SELECT 1")
         expect(self.alert).to_contain_text("incomplete")
 
+    def test_hypertable_is_marked_and_charted_by_device(self):
+        self.run_sql(
+            "CREATE TABLE power (time timestamptz NOT NULL, device int, watts float8)"
+            " WITH (tsdb.hypertable);"
+            " SELECT add_retention_policy('power', interval '30 days');"
+            " INSERT INTO power SELECT now() - n * interval '1 min', n % 3, n FROM generate_series(0, 299) g (n)"
+        )
+        expect(self.find_button("power hypertable")).to_be_visible()
+        self.run_sql("SELECT time_bucket('1 hour', time), device, avg(watts) FROM power GROUP BY 1, 2")
+        expect(self.results).to_contain_text("device")
+        self.click("Chart")
+        expect(self.legend).to_have_text(["Time", "0", "1", "2"])
+        self.page.get_by_role("checkbox", name="device").uncheck()
+        expect(self.legend).to_have_text(["Time", "device", "avg"])
+
+        self.run_sql("SELECT count(*) FROM power")
+        expect(self.find_button("Grid")).to_have_attribute("aria-pressed", "true")
+        self.click("Show details of power")
+        details = self.page.get_by_role("dialog")
+        expect(details).to_contain_text("Retention policy30 days")
+        expect(details).not_to_contain_text("KEEP")
+        self.press("Escape")
+        self.run_sql("DROP TABLE power")
+        expect(self.results).to_contain_text("DROP TABLE")
+
     def test_chart_keeps_its_settings_and_plan_is_a_tree(self):
         self.click("tides", "Child tables")
         self.run_sql("SELECT * FROM tides ORDER BY ts DESC, station;")
