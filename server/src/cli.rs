@@ -60,13 +60,13 @@ pub(crate) enum Command {
             status`)."
     )]
     Replica(backup::ReplicaSubcommand),
-    /// Load CSV files or line protocol through a server.
+    /// Load files of CSV, JSON Lines, Parquet or line protocol through a server.
     ///
     /// The separator, encoding, header, types and date format of CSV are detected, and all rows are checked before any
     /// is written. An interrupted import of a time series continues with --resume.
     #[command(after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome of the last chunk unknown.")]
     Import(Box<crate::import::ImportArgs>),
-    /// Write a table or the result of a query to files, as CSV or line protocol.
+    /// Write a table or the result of a query to files, as CSV, Parquet or line protocol.
     ///
     /// An interrupted export continues when the command is repeated. It is not a snapshot: use `marigraph backup` for
     /// one.

@@ -1,8 +1,9 @@
-//! Generates `docs/reference.md`, which lists every setting, metric, alert and error code. A test checks that the
-//! page is current, and `WRITE=1 make test` regenerates it.
+//! Generates `docs/reference.md`, which lists every setting, command, metric, alert and error code. A test checks
+//! that the page is current, and `WRITE=1 make test` regenerates it.
 
 use std::fmt::Write as _;
 
+use clap::CommandFactory as _;
 use model::error::sqlstate::Retry;
 use model::{AlertKind, SqlState};
 use sql_context::settings::SETTINGS;
@@ -12,7 +13,8 @@ use crate::{config, http, prometheus};
 const PAGE_HEADER: &str = "\
 # Reference
 
-This page lists all settings, metrics, alerts and error codes. It is generated from the source, so do not edit it.
+This page lists all settings, commands, metrics, alerts and error codes. It is generated from the source, so do not
+edit it.
 The [glossary](glossary.md) explains the terms, and [SQL statements](sql.md#database-options)
 lists the options of databases.
 
@@ -34,12 +36,26 @@ fn escape_cell(text: &str) -> String {
     text.trim().replace('|', "\\|")
 }
 
+/// Appends a row of a table for each subcommand of `command`, whose whole name is `path`.
+fn list_commands(command: &clap::Command, path: &str, rows: &mut Vec<String>) {
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        let path = format!("{path} {}", subcommand.get_name());
+        let about = subcommand.get_long_about().or(subcommand.get_about()).map(ToString::to_string).unwrap_or_default();
+        let about = about.split_whitespace().collect::<Vec<_>>().join(" ");
+        let options = subcommand.get_arguments().filter(|argument| !argument.is_hide_set());
+        let options: Vec<_> = options.filter_map(|option| Some(format!("`--{}`", option.get_long()?))).collect();
+        rows.push(format!("| `{path}` | {}. | {} |", escape_cell(about.trim_end_matches('.')), options.join(" ")));
+        list_commands(subcommand, &path, rows);
+    }
+}
+
 fn render_page() -> String {
     let mut page = PAGE_HEADER.to_owned();
     let mut line = |text: std::fmt::Arguments<'_>| writeln!(page, "{text}").expect("writing to a string cannot fail");
     for (name, default, what) in config::setting_descriptions() {
         line(format_args!("| `{name}` | {} | {} |", escape_cell(&default), escape_cell(&what)));
     }
+
     line(format_args!(
         "\n## Settings of a session\n\n\
          Change these with `SET name = value`, or with `options=-cname=value` in the connection string. \
@@ -55,6 +71,17 @@ fn render_page() -> String {
     let mut ignored: Vec<String> = ignored.iter().map(|setting| format!("`{}`", setting.name)).collect();
     ignored.sort_unstable();
     line(format_args!("\nThese settings are accepted, but have no effect: {}.", ignored.join(", ")));
+
+    let mut commands = Vec::new();
+    list_commands(&crate::cli::Cli::command(), "marigraph", &mut commands);
+    line(format_args!(
+        "\n## Command line\n\n\
+         `marigraph COMMAND --help` describes the options. Note that `marigraph backup restore` restores a backup, \
+         whereas\n`marigraph restore` repairs a cluster that has lost its quorum.\n\n\
+         | command | description | options |\n|---|---|---|\n{}",
+        commands.join("\n")
+    ));
+
     line(format_args!(
         "\n## Metrics\n\n\
          Each server exports these Prometheus metrics for monitoring at `/metrics` on its `http_listen` address.\n\n\
@@ -65,6 +92,7 @@ fn render_page() -> String {
     for (name, what) in metrics {
         line(format_args!("| `{name}` | {} |", escape_cell(what)));
     }
+
     line(format_args!(
         "\n## Alerts\n\n\
          [`SHOW ALERTS`](monitoring.md#alerts) lists these.\n\n\
@@ -74,6 +102,7 @@ fn render_page() -> String {
         let (meaning, remedy) = kind.meaning_and_remedy();
         line(format_args!("| `{}` | {meaning} | {remedy} |", kind.name()));
     }
+
     line(format_args!(
         "\n## Error codes\n\n\
          Every error has a SQLSTATE code. The last column shows whether a client should retry the statement.\n\n\

@@ -230,7 +230,7 @@ settings! {
     /// memory (50%). After 64 MiB are set aside, memtables, caches, queries and uncommitted writes each get a share.
     memory: Size = Size::Percent(50);
     /// The memory limit for all running queries together. Above it, sorts and aggregates spill to disk, and other
-    /// operations fail with 53200 (out of memory). "auto" is 30% of memory.
+    /// operations fail with 53200 (out of memory). "auto" is 30% of the memory beyond 64 MiB.
     query_memory_bytes: Size = Size::Auto;
     /// The disk space limit for temporary files in data_dir/temp, as a size or a percentage of the space that is free
     /// at startup. "auto" is 50%.
@@ -328,9 +328,9 @@ settings! {
     /// The number of milliseconds after which a non-empty memtable is flushed to disk.
     flush_interval_ms: u64 = Settings::default().flush_interval_ms;
     /// The memory limit for all memtables together. When it is reached, the largest memtable is flushed and writes
-    /// stall (backpressure). "auto" is 25% of memory.
+    /// stall (backpressure). "auto" is 25% of the memory beyond 64 MiB.
     memtable_bytes: Size = Size::Auto;
-    /// The size of the block cache that all vnodes share. "auto" is 15% of memory.
+    /// The size of the block cache that all vnodes share. "auto" is 15% of the memory beyond 64 MiB.
     cache_bytes: Size = Size::Auto;
     /// The memory for child tables, which is taken from memtable_bytes and cache_bytes as they grow. If it is set, new
     /// tables are refused when they need three quarters of it, at about 56 bytes each. "auto" is 20% of memory, but

@@ -8,9 +8,9 @@ pub(super) const HELP: &str = r"End a statement with a semicolon. Ctrl-C cancels
   \d                 list tables, views and sequences (SHOW TABLES lists child tables)
   \d NAME            show the columns and tags of a table or view
   \dt                list only tables
-\l                 list databases
-\x [on|off]        show each value on a line of its own
-\timing [on|off]   show the duration of each statement
+  \l                 list databases
+  \x [on|off]        show each value on a line of its own
+  \timing [on|off]   show the duration of each statement
   \q                 quit";
 
 /// The query of `\d` up to the end of WHERE, which is valid in every dialect.

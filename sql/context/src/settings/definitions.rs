@@ -122,7 +122,7 @@ settings! {
     "transaction_timeout" = "0", Check::Millis, false, "Longest time that a transaction may last. Then its statement is cancelled, or its idle session is closed. 0 is no limit.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
     "use_keys" = "on", Check::Bool, false, "Whether rows are looked up by key, and tables by tag. Turn off to compare.";
-    "wal_level" = "replica", Check::ReadOnly, false, "Fixed value for PostgreSQL clients. SHOW DATABASES shows the WAL_LEVEL of each database.";
+    "wal_level" = "replica", Check::ReadOnly, false, "Fixed value for PostgreSQL clients. `information_schema.ins_databases` shows the WAL_LEVEL of each database.";
     "work_mem" = "4096", Check::Kilobytes(64), false, "Accepted, without effect: all queries share one memory budget.";
     "xmloption" = "content", Check::OneOf(&["content", "document"]), false, "Accepted, without effect.";
     "escape_string_warning" = "on", Check::Bool, false, "Accepted, without effect.";
