@@ -77,7 +77,12 @@ async fn errors_and_commands_guide_a_newcomer() {
     let server = site.start("data", &["defaults=2"]).await;
     let client = server.connect("postgres").await;
     run(&client, "CREATE TABLE r (ts timestamp, v float)").await;
+    run(&client, "CREATE TABLE s (ts timestamptz NOT NULL, station int) WITH (tsdb.hypertable)").await;
     for (sql, hint) in [
+        ("SELECT staton FROM s", r#"Perhaps you meant to reference the column \"station\""#),
+        ("CREATE STABLE t (ts timestamp, v int)", "needs TAGS"),
+        ("SELECT avg(v) FROM r GROUP BY time(5m)", "INTERVAL(5m)"),
+        ("CREATE STREAM o INTO o AS SELECT _wstart, count(*) FROM s INTERVAL(1h)", "this stream cannot read a hyper"),
         ("SELECT now() - 500ms", "500a"),
         ("SELECT avg(v) FROM r SAMPLE BY 1h", "INTERVAL(1h)"),
         ("SELECT ts, avg(v) FROM r INTERVAL(1d)", "_wstart"),

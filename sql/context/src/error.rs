@@ -243,16 +243,31 @@ pub fn undefined_column(column: &Column) -> Error {
     error.with_hint("Double quotes are for names: write strings as '…', or SET double_quotes = 'string'.")
 }
 
+/// Returns the column of which `missing` may be a misspelling.
+fn find_similar_column<'a>(missing: &Column, columns: &'a [Column]) -> Option<&'a str> {
+    const EDITS_MAX: usize = 3;
+    let written = strip_name_suffix(&missing.name);
+    let edits_max = (written.chars().count() / 2).min(EDITS_MAX);
+
+    // Names that start with an underscore are those of pseudocolumns, or internal.
+    let names = columns.iter().map(|column| strip_name_suffix(&column.name)).filter(|name| !name.starts_with('_'));
+    let candidates = names.filter(|name| name.len().abs_diff(written.len()) <= edits_max && *name != written);
+    let (edits, name) = candidates.map(|name| (strsim::osa_distance(written, name), name)).min()?;
+    (edits <= edits_max).then_some(name)
+}
+
 fn from_schema_error(error: &SchemaError) -> Error {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } => {
             let error = undefined_column(field);
-            let alike = valid_fields.iter().find(|valid| valid.name.eq_ignore_ascii_case(&field.name));
-            match alike {
-                Some(valid) => error.with_hint(format!(
+            if let Some(valid) = valid_fields.iter().find(|valid| valid.name.eq_ignore_ascii_case(&field.name)) {
+                return error.with_hint(format!(
                     "To refer to column \"{}\", write it in double quotes, which preserve its case.",
                     strip_name_suffix(&valid.name)
-                )),
+                ));
+            }
+            match find_similar_column(field, valid_fields).filter(|_| error.fields().hint.is_none()) {
+                Some(name) => error.with_hint(format!("Perhaps you meant to reference the column \"{name}\".")),
                 None => error,
             }
         }

@@ -98,7 +98,8 @@ fn expiry_applies(context: &mut StatementContext, expiry: Expiry, stable: bool) 
     let why = match expiry {
         Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",
         Expiry::KeepMinutes(_) if !stable => {
-            "KEEP is accepted but has no effect: it applies only to super tables and databases"
+            "KEEP is accepted but has no effect: it applies only to super tables and databases; for a hypertable, use \
+             add_retention_policy()"
         }
         _ if context.plane().catalog().level >= feature_level::PRESETS => return true,
         _ => "TTL and KEEP are accepted but have no effect: set them again after all dnodes are upgraded",

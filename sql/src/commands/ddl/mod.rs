@@ -437,6 +437,9 @@ pub(super) async fn drop_tables(
             Some(found) if stable && found.relation()?.kind != RelationKind::Super => {
                 return Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position));
             }
+            Some(ResolvedObject { object: TableOrView::Table(Table::Child(_)), .. }) if stable => {
+                context.warn("01000", &format!("\"{}\" is a child table: only it is dropped", name.name));
+            }
             _ => {}
         }
     }

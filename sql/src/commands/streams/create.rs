@@ -127,7 +127,7 @@ async fn warn_of_final_window(context: &mut StatementContext, stream: &Stream, s
 }
 
 async fn bind_source(context: &mut StatementContext, create: &CreateStream) -> Result<BoundSource> {
-    let mut source = BoundSource::bind(context, &create.query).await?;
+    let mut source = BoundSource::bind(context, &create.query, create.kind.noun()).await?;
     let key_names = [source.table.columns[0].name.as_str(), "_rowts", "_c0"];
     if create.bounded_column.as_deref().is_some_and(|name| !key_names.contains(&name)) {
         return Err(refuse("_twstart and _twend as the bounds of another column than the first"));

@@ -51,6 +51,17 @@ pub(super) fn refuse(what: &str) -> Error {
     error!(FeatureNotSupported, "a stream, materialized view or topic cannot use {what}")
 }
 
+fn refuse_plain_table(table: &Relation, noun: &str) -> Error {
+    if table.hypertable().is_some() {
+        return error!(FeatureNotSupported, "this {noun} cannot read a hypertable").with_hint(
+            "Use a continuous aggregate: CREATE MATERIALIZED VIEW … WITH (timescaledb.continuous) AS a query that \
+             groups by time_bucket().",
+        );
+    }
+    error!(FeatureNotSupported, "this {noun} cannot read a plain table")
+        .with_hint(format!("Use a view, or a time series. {TIME_SERIES_HINT}"))
+}
+
 /// A checked query with the table that it reads.
 pub(super) struct BoundSource {
     pub(super) database: Arc<Database>,
@@ -61,15 +72,15 @@ pub(super) struct BoundSource {
 }
 
 impl BoundSource {
-    /// Checks the query of a CREATE statement with the session's rights and settings.
-    pub(super) async fn bind(context: &mut StatementContext, text: &QueryText) -> Result<Self> {
-        Self::bind_text(context, &text.text).await.map_err(|error| match context.text.contains(&text.text) {
+    /// Checks the query of a CREATE statement with the session's rights and settings. `noun` says what it creates.
+    pub(super) async fn bind(context: &mut StatementContext, text: &QueryText, noun: &str) -> Result<Self> {
+        Self::bind_text(context, &text.text, noun).await.map_err(|error| match context.text.contains(&text.text) {
             true => syntax::message::shift_position(error, text.position - 1),
             false => error.at(text.position),
         })
     }
 
-    async fn bind_text(context: &mut StatementContext, text: &str) -> Result<Self> {
+    async fn bind_text(context: &mut StatementContext, text: &str, noun: &str) -> Result<Self> {
         let select = parse_select(text)?;
         let found = resolve::table(
             context.plane(),
@@ -80,11 +91,7 @@ impl BoundSource {
         .await?;
         let (table, child) = match &found.object {
             TableOrView::Table(Table::Relation(table)) if table.is_time_series() => (table, None),
-            TableOrView::Table(Table::Relation(_)) => {
-                return Err(
-                    refuse("a plain table").with_hint(format!("Use a view, or a time series. {TIME_SERIES_HINT}"))
-                );
-            }
+            TableOrView::Table(Table::Relation(table)) => return Err(refuse_plain_table(table, noun)),
             TableOrView::Table(Table::Child(child)) => (&child.parent, Some(child.name.clone())),
             TableOrView::View(view) => {
                 (found.database.materialized_table(&view.name).ok_or_else(|| refuse("a view"))?, None)

@@ -30,7 +30,7 @@ pub(super) async fn create(
     if_not_exists: bool,
     query: &QueryText,
 ) -> Result<()> {
-    let source = BoundSource::bind(context, query).await?;
+    let source = BoundSource::bind(context, query, "topic").await?;
     if source.query.reads_view {
         return Err(error!(FeatureNotSupported, "a topic cannot read a view")
             .with_hint(format!("Read its table {}.", source.table.name)));

@@ -52,7 +52,10 @@ pub(super) fn create(cursor: &mut Cursor<'_>, is_temporary: bool) -> Result<Stat
     if cursor.eat("TAGS") {
         create.tags = Some(tags(cursor, &create)?);
     } else if stable {
-        return Err(cursor.unexpected());
+        return Err(cursor.unexpected().with_hint(
+            "A super table needs TAGS (…) after its columns. For a time series without tags, use CREATE TABLE … \
+             WITH (kind = 'series').",
+        ));
     }
     while option(cursor, &mut create)? {}
     if cursor.is(0, "AS") {

@@ -177,8 +177,8 @@ impl DefinitionWriter {
             options.push(format!("tsdb.hypertable, tsdb.partition_column = {}", quote_literal(&time.name)));
             let segments = crate::catalogs::hypertables::format_segments(relation);
             options.extend(segments.map(|names| format!("tsdb.segmentby = {}", quote_literal(&names))));
-            options
-                .extend(relation.hypertable_options().interval.map(|length| format!("tsdb.chunk_interval = {length}")));
+            let interval = relation.hypertable_options().interval.map(|length| format_chunk_interval(length, time));
+            options.extend(interval.map(|interval| format!("tsdb.chunk_interval = {interval}")));
             options.extend(relation.is_sharded().then(|| "placement = 'sharded'".to_owned()));
         }
         if !options.is_empty() {
@@ -325,4 +325,15 @@ fn format_decimal(digits: i128, scale: i8) -> String {
     let text = format!("{:0>width$}", digits.unsigned_abs(), width = scale + 1);
     let (whole, rest) = text.split_at(text.len() - scale);
     format!("{}{whole}.{rest}", if digits < 0 { "-" } else { "" })
+}
+
+/// Returns the length of a chunk as an interval if it is a whole number of seconds, and otherwise as a number.
+fn format_chunk_interval(length: i64, time: &model::schema::Column) -> String {
+    const UNITS: [(&str, i64); 4] =
+        [("day", 86_400_000_000), ("hour", 3_600_000_000), ("minute", 60_000_000), ("second", 1_000_000)];
+    match UNITS.iter().find(|(_, micros)| length % micros == 0).filter(|_| !time.data_type.is_integer()) {
+        Some((unit, micros)) if length == *micros => format!("'1 {unit}'"),
+        Some((unit, micros)) => format!("'{} {unit}s'", length / micros),
+        None => length.to_string(),
+    }
 }
