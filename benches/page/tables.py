@@ -168,10 +168,10 @@ def tabulate_headlines() -> str:
     year, waits = Output("year"), [show(find_longest_wait("SIGKILL", client)) for client in CLIENTS]
     hang = max(find_longest_wait(HANG, client) for client in (CLIENTS[0], CLIENTS[2]))
     rows: list[Row] = [
-        ["One of three servers crashes", f"Writes to time series wait at most {waits[0]} s, and those to plain tables {waits[2]} s."],
-        ["One of three servers hangs", f"Writes through the other two wait at most {show(hang)} s."],
-        ["One of three regions is lost", f"Writes resume within {show(Output('regions').figure('to # s, by'))} s."],
-        ["A backup on the same disk is restored", f"{show(year.figure('# rows, ') / 1e6)} million rows take {show(year.table('phase').figure('restore', 's'))} s."],
+        ["One of three servers crashes", f"Writes to time series waited up to {waits[0]} s, and those to plain tables {waits[2]} s."],
+        ["One of three servers hangs", f"Writes through the other two waited up to {show(hang)} s."],
+        ["One of three regions is lost", f"Writes resumed within {show(Output('regions').figure('to # s, by'))} s."],
+        ["A backup on the same disk is restored", f"{show(year.figure('# rows, ') / 1e6)} million rows took {show(year.table('phase').figure('restore', 's'))} s."],
     ]
     return format_table(["Event", "Time"], rows, text_columns=2)
 
