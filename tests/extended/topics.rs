@@ -1,4 +1,4 @@
-//! Tests consumer groups, with the Python and Java consumers of the manual.
+//! Tests consumer groups, with the consumers and the forwarder of the manual.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +11,7 @@ use tests::fixtures::statements::run;
 use tests::postgres::jdbc_jar;
 use tests::{Options, Server, column, root, wait_timeout};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio_postgres::Client;
 
 const SCHEMA: &str = "CREATE STABLE meters (ts TIMESTAMP, voltage INT) TAGS (site INT);
@@ -149,4 +149,67 @@ async fn a_group_starts_at_a_time_and_takes_small_batches() {
         (batch, rows) = (first.clone(), rows + found.len());
     }
     assert_eq!(rows, 600);
+}
+
+/// Starts the centre, which gets a new port each time. The forwarder reads that from a service file when it connects.
+async fn start_centre(site: &Site) -> Server {
+    let centre = site.start("centre", &[]).await;
+    let service = format!("[centre]\nhost=127.0.0.1\nport={}\nuser=root\ndbname=postgres\n", centre.port);
+    std::fs::write(site.path("services"), service).expect("written");
+    centre
+}
+
+/// Starts the forwarder of the manual, with shorter timeouts.
+fn start_forwarder(site: &Site, edge: &Server) -> Child {
+    let page = std::fs::read_to_string(root().join("docs/topics.md")).expect("the page");
+    let (_, program) =
+        code_blocks(&page).into_iter().find(|(_, text)| text.contains("CONSUME outbound")).expect("the recipe");
+    let program = program.replace("'30s'", "'2s'").replace("sleep(5)", "sleep(0.2)");
+    Command::new(root().join("target/venv/bin/python3"))
+        .args(["-c", program.as_str()])
+        .arg(format!("postgresql://root@127.0.0.1:{}/postgres", edge.port))
+        .arg("service=centre")
+        .env("PGSERVICEFILE", site.path("services"))
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("it starts")
+}
+
+/// Waits until the centre has the same number of rows, and the same sum of voltages, as the edge server.
+async fn wait_until_forwarded(edge: &Client, centre: &Server) {
+    let totals = "SELECT count(*) || ' ' || sum(voltage) FROM meters";
+    let expected = column(edge, totals).await.pop().expect("a row");
+    tests::wait_for(&centre.connect("postgres").await, totals, expected).await;
+}
+
+#[tokio::test]
+async fn forwarder_misses_no_row_after_its_restart_or_an_outage_of_the_centre() {
+    let site = Site::new();
+    let edge = site.start("edge", &[]).await;
+    let mut centre = start_centre(&site).await;
+    let client = edge.connect("postgres").await;
+    run(&client, SCHEMA).await;
+    run(&centre.connect("postgres").await, SCHEMA).await;
+    run(&client, "CREATE TOPIC outbound AS SELECT tbname, ts, voltage, site FROM meters").await;
+    insert(&client, 0..1000).await;
+    let mut forwarder = start_forwarder(&site, &edge);
+    wait_until_forwarded(&client, &centre).await;
+
+    // A forwarder that dies with a batch has not confirmed it.
+    forwarder.kill().await.expect("killed");
+    insert(&client, 1000..2000).await;
+    run(&client, "CONSUME outbound GROUP 'centre' TIMEOUT '2s'").await;
+    run(&client, "UPDATE meters SET voltage = 5000 WHERE voltage = 5").await;
+    forwarder = start_forwarder(&site, &edge);
+    wait_until_forwarded(&client, &centre).await;
+
+    // The forwarder takes a batch that it cannot deliver, and retries until the centre is back.
+    centre.kill();
+    insert(&client, 2000..3000).await;
+    let mut lines = BufReader::new(forwarder.stdout.take().expect("piped")).lines();
+    let line = tokio::time::timeout(wait_timeout(), lines.next_line()).await.expect("it notices").expect("text");
+    assert!(line.is_some_and(|line| line.starts_with("retrying")), "the forwarder has failed");
+    centre = start_centre(&site).await;
+    wait_until_forwarded(&client, &centre).await;
 }
