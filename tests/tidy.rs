@@ -223,14 +223,14 @@ fn modules_depend_only_on_lower_layers() {
             if is_test || parts == ["lib"] || is_planner && layer_of(parts[0]).is_none() {
                 continue;
             }
-            let own = layer_of(parts[0])
+            let file_layer = layer_of(parts[0])
                 .unwrap_or_else(|| panic!("{} is a new module: assign it a layer in tests/tidy.rs", parts[0]));
             let text = if is_planner { read(&path).replace("crate::plan::", "crate::") } else { read(&path) };
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let depth = parts.iter().filter(|part| **part != "mod").count();
             let above = referenced_modules(code, depth)
                 .into_iter()
-                .filter(|module| layer_of(module).is_some_and(|layer| layer > own));
+                .filter(|module| layer_of(module).is_some_and(|layer| layer > file_layer));
             wrong.extend(above.map(|module| {
                 format!("{}: {} must not depend on {module}, which is in a higher layer", path.display(), parts[0])
             }));
@@ -387,6 +387,16 @@ fn lines_are_short() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
+#[test]
+fn variables_are_not_named_of_or_own() {
+    let patterns = ["of", "own"].map(|name| [format!("|{name}|"), format!("|{name}: "), format!("let {name} ")]);
+    for path in sources() {
+        let text = read(&path);
+        let found = patterns.iter().flatten().find(|pattern| text.contains(*pattern));
+        assert!(found.is_none(), "{}: replace {found:?} with a noun", path.display());
+    }
+}
+
 /// A future is compiled in the crate that awaits it: see `sql/src/lib.rs`.
 #[test]
 fn sql_has_no_public_async_function() {
@@ -411,7 +421,7 @@ fn documented_make_targets_exist() {
             .any(|line| line.split(':').next().is_some_and(|rules| rules.split(' ').any(|rule| rule == name)))
     };
     let docs = std::fs::read_dir(root().join("docs")).expect("there are pages").flatten().map(|entry| entry.path());
-    let pages = docs.filter(|path| path.extension().is_some_and(|of| of == "md"));
+    let pages = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     let mut found = 0;
     for page in pages.chain(["README.md", "ARCHITECTURE.md"].map(|page| root().join(page))) {
         for name in mentioned_make_targets(&read(&page)) {

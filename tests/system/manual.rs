@@ -6,7 +6,9 @@ use tests::{Options, Server, root};
 #[tokio::test]
 async fn examples_print_documented_output() {
     let docs = std::fs::read_dir(root().join("docs")).expect("there are pages").flatten().map(|entry| entry.path());
-    let pages = docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root().join("README.md")]);
+    let pages = docs
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .chain([root().join("README.md")]);
     let mut compared = 0;
     for path in pages {
         let fences = code_blocks(&std::fs::read_to_string(&path).expect("a page can be read"));

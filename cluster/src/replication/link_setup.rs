@@ -167,7 +167,7 @@ impl ReplicationService {
         let mut transfers = Vec::new();
         for table in definitions.shared_tables(&trial, local.id) {
             transfers.extend(
-                self.plan_table_handover(client, source, trial.ownership(local.id, table.own.suid), &table).await?,
+                self.plan_table_handover(client, source, trial.ownership(local.id, table.local.suid), &table).await?,
             );
         }
 
@@ -191,8 +191,8 @@ impl ReplicationService {
         from: Ownership,
         table: &SharedTable<'_>,
     ) -> Result<Option<OwnershipTransfer>> {
-        let name = &table.own.name;
-        let suid = table.own.suid;
+        let name = &table.local.name;
+        let suid = table.local.suid;
         let source_record = table.record;
 
         if from.role == TableRole::Original && matches!(source_record.role, TableRole::Unchecked | TableRole::Diverged)

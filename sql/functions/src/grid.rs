@@ -530,16 +530,16 @@ mod tests {
             let windows = windows(&width, &offset, &sliding, zone);
             let mut tick = second * 1000;
             for _ in 0..12 {
-                let own = windows.floor(tick).expect("inside the calendar");
-                let (next, end) = (windows.next(own).expect("inside"), windows.end(own).expect("inside"));
-                prop_assert!(own <= tick && tick < next && tick < end, "{own} {tick} {next} {end}");
-                prop_assert_eq!(windows.floor(own), Some(own));
+                let window = windows.floor(tick).expect("inside the calendar");
+                let (next, end) = (windows.next(window).expect("inside"), windows.end(window).expect("inside"));
+                prop_assert!(window <= tick && tick < next && tick < end, "{window} {tick} {next} {end}");
+                prop_assert_eq!(windows.floor(window), Some(window));
                 prop_assert_eq!(windows.floor(next), Some(next));
-                prop_assert_eq!(windows.floor(next - 1), Some(own));
+                prop_assert_eq!(windows.floor(next - 1), Some(window));
                 prop_assert!(!tiled || end == next, "{end} {next}");
                 let mut all = Vec::new();
                 windows.starts_containing(tick, &mut all).expect("few windows");
-                prop_assert!(all.is_sorted_by(|a, b| a < b) && all.last() == Some(&own));
+                prop_assert!(all.is_sorted_by(|a, b| a < b) && all.last() == Some(&window));
                 prop_assert!(all.iter().all(|start| windows.end(*start).is_some_and(|end| end > tick)));
                 prop_assert_eq!(windows.earliest_start(tick), all.first().copied());
                 let before = windows.floor(all[0] - 1).expect("inside");

@@ -35,8 +35,8 @@ pub(crate) struct SourceDefinitions {
 /// A plain (not time-series) table that exists in both this cluster and its replication source, with its definition in
 /// each.
 pub(crate) struct SharedTable<'a> {
-    pub(crate) own: &'a Arc<Relation>,
-    pub(crate) theirs: &'a Relation,
+    pub(crate) local: &'a Arc<Relation>,
+    pub(crate) remote: &'a Relation,
     /// The source cluster's record of which cluster may write the table.
     pub(crate) record: Ownership,
 }
@@ -150,8 +150,8 @@ impl SourceDefinitions {
             let local = database.relations.get_by_suid(mapping.local)?;
             let record = self.owners.get(&remote.suid).copied();
             Some(SharedTable {
-                own: local,
-                theirs: remote,
+                local,
+                remote,
                 record: record.unwrap_or(Ownership::new(self.schema.cluster, TableRole::Original)),
             })
         });
@@ -166,7 +166,7 @@ impl SourceDefinitions {
         let cluster = catalog.cluster_id;
         let shared = self.shared_tables(catalog, id);
         let mut step = self.empty_batch();
-        for SharedTable { own: local, theirs: remote, record } in &shared {
+        for SharedTable { local, remote, record } in &shared {
             // In an active-active pair both clusters decide, and they must agree: the older table remains the original.
             let is_younger = (local.created_ms, cluster) > (remote.created_ms, self.schema.cluster);
             let from = catalog.ownership(id, local.suid);
@@ -176,7 +176,7 @@ impl SourceDefinitions {
         let mappings = &catalog.inbound(id)?.mappings;
         let paired: BTreeSet<Suid> = mappings.values().map(|mapping| mapping.local).collect();
         // A table that the source no longer has belongs to this cluster alone, unless its DROP is disputed.
-        let shared: BTreeSet<Suid> = shared.iter().map(|table| table.own.suid).collect();
+        let shared: BTreeSet<Suid> = shared.iter().map(|table| table.local.suid).collect();
         for (suid, from) in catalog.ownerships(id).filter(|(suid, _)| !paired.contains(suid)) {
             let term = from.term + u64::from(from.role != TableRole::Original);
             let to = Ownership { term, ..Ownership::new(cluster, TableRole::Original) };

@@ -164,8 +164,9 @@ impl<'a> SchemaMerger<'a> {
 
         let is_copy = self.catalog.ownership(self.database, local_relation.suid).role != TableRole::Original;
         let properties = PropertyMerge::new(local_relation, remote_relation, &mapping.columns, is_copy);
-        let (local, remote) =
-            properties.as_ref().map_or((local_relation, remote_relation), |prepared| (&prepared.own, &prepared.theirs));
+        let (local, remote) = properties
+            .as_ref()
+            .map_or((local_relation, remote_relation), |prepared| (&prepared.local, &prepared.remote));
 
         let mut here = (local.clone(), modification_times::for_relation(self.catalog, local));
         let mut there = (remote.clone(), self.source_times(remote));

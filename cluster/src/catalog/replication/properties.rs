@@ -12,8 +12,8 @@ use model::schema::{Column, Relation};
 /// The two definitions, prepared for the general merge. Hidden columns are ordinary ones here, so that they get a
 /// mapping and their cells are replicated.
 pub(super) struct PropertyMerge {
-    pub(super) own: Relation,
-    pub(super) theirs: Relation,
+    pub(super) local: Relation,
+    pub(super) remote: Relation,
     /// Whether the other cluster writes the table.
     is_copy: bool,
 }
@@ -44,12 +44,12 @@ impl PropertyMerge {
             let name = if hidden.contains(&copy.id) { original.name.clone() } else { copy.name.clone() };
             *copy = Column { id: copy.id, name, compression: copy.compression.clone(), ..original.clone() };
         }
-        Some(Self { own: local, theirs: remote, is_copy })
+        Some(Self { local, remote, is_copy })
     }
 
     /// Gives `merged` the key, the properties and the column order of the original, and hides its hidden columns again.
     pub(super) fn finish(self, merged: &mut Relation, mapping: &BTreeMap<ColumnId, ColumnId>) {
-        let Self { own: local, theirs: remote, is_copy } = self;
+        let Self { local, remote, is_copy } = self;
         let local_id = |id| mapping.get(&id).copied().filter(|_| is_copy).unwrap_or(id);
         let mut original = if is_copy { remote } else { local };
         original.remap_columns(local_id);
