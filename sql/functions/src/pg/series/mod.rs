@@ -231,8 +231,8 @@ fn build_list_array<T: Clone>(
 fn too_many_values() -> datafusion::common::DataFusionError {
     let error = error!(ConfigurationLimitExceeded, "generate_series would return more than {} values", values_max());
     to_datafusion(error.with_hint(
-        "Increase the server's \"memory\" setting, or call generate_series in FROM with constant bounds, \
-         which allows a series of any length.",
+        "Increase the server's \"memory\" setting, or call generate_series in FROM with constant bounds. \
+         A series of integers or timestamps can then have any length.",
     ))
 }
 
