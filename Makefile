@@ -46,7 +46,7 @@ serve:                ## Builds the optimized server and starts it with defaults
 run:                  ## Does the same with the defaults of version 1.0.
 
 serve run: setup
-	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB: on two slow cores it takes about an hour; the next one is quick."
+	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB, which takes long; the next one is quick."
 	@$(CARGO) build --release -p marigraph
 	@exec $(BIN) serve $(if $(filter serve,$@),--set defaults=2) $(ARGS)
 

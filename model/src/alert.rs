@@ -49,7 +49,7 @@ alert_kinds! {
         "Run BACKUP, or repair its [schedule](backups.md).";
     Broken "broken":
         "A vnode cannot be opened, has stopped or is being rebuilt.",
-        "See [damaged files](operations.md#recover-from-damaged-files).";
+        "See [damaged files](repair.md#recover-from-damaged-files).";
     Certificate "certificate":
         "A certificate that the dnode uses expires within 30 days, or has expired.",
         "[Replace its files](security.md). No restart is needed.";
@@ -88,7 +88,7 @@ alert_kinds! {
         "Send the clients [there](standby.md#fail-over-to-the-standby).";
     Foreign "foreign":
         "A dnode has lost its data and has founded a cluster of its own.",
-        "Treat it like a [replaced disk](operations.md#recover-from-a-dnode-failure), and set `may_found = \
+        "Treat it like a [replaced disk](repair.md#recover-from-a-dnode-failure), and set `may_found = \
          0`.";
     Index "index":
         "The index of a table does not fit in memory, so lookups by key scan.",

@@ -80,7 +80,7 @@ def restart_each(cluster: Cluster, pause: float) -> None:
 
 
 def rebuild_wiped(cluster: Cluster) -> None:
-    """Replaces the disk of the third dnode, as docs/operations.md describes."""
+    """Replaces the disk of the third dnode, as docs/repair.md describes."""
     cluster.kill(2)
     shutil.rmtree(cluster.folder / "2")
     admin = cluster.connect(0)

@@ -1,5 +1,5 @@
 //! Tests forced quorum recovery after two of three machines are lost permanently, following the procedure in
-//! docs/operations.md. The operator inspects the surviving dnode, recovers the metadata and the vgroups from it, and
+//! docs/repair.md. The operator inspects the surviving dnode, recovers the metadata and the vgroups from it, and
 //! drops the other dnodes.
 
 use std::path::{Path, PathBuf};

@@ -74,7 +74,7 @@ async fn few_rows_of_a_cold_history_are_read_without_an_index_or_a_scan() {
         CREATE TABLE r (ts timestamptz NOT NULL, device int NOT NULL, serial int, v int);
         SELECT create_hypertable('r', 'ts', chunk_time_interval => interval '10 days');
         ALTER TABLE r SET (timescaledb.compress, timescaledb.compress_segmentby = 'device');
-        CREATE INDEX ON r (serial);
+        CREATE INDEX ON r (serial); SELECT add_tiering_policy('r', interval '10 days');
         INSERT INTO r SELECT timestamptz '2020-01-01Z' + n * interval '1 min', n % 5, n, n % 97
             FROM generate_series(1, {ROWS}) g (n) WHERE n % 5 > 0 OR n < 100;
         CREATE TABLE chosen (n int); INSERT INTO chosen VALUES (0), (1), (2); FLUSH DATABASE d; OFFLOAD DATABASE d",

@@ -333,8 +333,8 @@ settings! {
     /// The size of the block cache that all vnodes share. "auto" is 15% of the memory beyond 64 MiB.
     cache_bytes: Size = Size::Auto;
     /// The memory for child tables, which is taken from memtable_bytes and cache_bytes as they grow. If it is set, new
-    /// tables are refused when they need three quarters of it, at about 56 bytes each. "auto" is 20% of memory, but
-    /// refuses new tables only when they need a quarter of the machine's memory.
+    /// tables are refused when they need three quarters of it, at about 56 bytes each. "auto" is 20% of the memory
+    /// beyond 64 MiB, but refuses new tables only when they need a quarter of the machine's memory.
     series_bytes: Size = Size::Auto;
     /// The number of threads that flush memtables.
     worker_threads: usize = Settings::default().worker_threads;

@@ -1,4 +1,6 @@
 //! `marigraph demo`: a server in a temporary directory. It loads sample [`data`] and prints a short [`tour`].
+//!
+//! It is the ordinary server, with a `ReadyTask` that does this as a client.
 
 mod data;
 mod tour;

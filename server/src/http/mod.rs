@@ -2,6 +2,11 @@
 //!
 //! [`listener`] accepts connections. A handler that needs a user takes a [`login::Client`], opens a
 //! [`session::HttpSession`] for it, and only then reads its [`body`]. Start reading at [`build_router`].
+//!
+//! That session is registered, audited and timed like a connection's. A `PointSource` yields the points of line
+//! protocol, Prometheus or OTLP, and `PointWriter` extends the schema and writes them. `Spool` holds the answer of a
+//! remote read in a temporary file until it is sent. The console's JavaScript is embedded as written, and only sends
+//! SQL. Its imports go through [`crate::import`], like those of the command line.
 
 mod assets;
 mod body;

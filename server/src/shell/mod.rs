@@ -2,6 +2,8 @@
 //!
 //! An [`input::Input`] yields lines, [`splitter`] turns them into statements and backslash [`command`]s, [`execution`]
 //! runs one statement, and [`printer`] writes its result. Neither a script nor a result is held in memory as a whole.
+//! The connection is a `RawConnection`, which reads messages itself, for command tags, types and the transaction
+//! status.
 //!
 //! Start reading at [`session::ShellSession::run_input`].
 

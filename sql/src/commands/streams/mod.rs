@@ -3,6 +3,16 @@
 //! Vnodes record which tables and times have changed ([`model::watch`]). A stream computes those windows again with the
 //! ordinary query engine, and a topic returns those rows. Start reading at [`create`] and [`consume`].
 //! [`crate::background`] runs the streams.
+//!
+//! - `Watchers` in a vnode keep a `ChangeSet` for each stream and consumer group. Writes, deletes and changes of the
+//!   tags that it uses add to it.
+//! - `StreamClaim` takes and confirms changes, and fences former runners. The simulation uses it without SQL.
+//! - `Runner` and `Recomputer` run on the leader of the vgroup of the stream's name. They query each `Region` and write
+//!   the differences. `SetAside` holds back the keys and windows on which the query fails.
+//! - `adoption` gives a stream its target, and `border` keeps the results whose rows are gone. `Seam` joins final
+//!   windows to those that are computed with newer time zone rules.
+//! - `Consumer` runs a topic's query against a `TakenRowsPlane`, which shows only the rows of one batch.
+//! - The catalog starts a new epoch, and so a full recomputation, whenever writes may have been lost.
 
 mod adoption;
 mod alter;
