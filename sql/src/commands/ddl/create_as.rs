@@ -48,6 +48,8 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
         .planner
         .plan_query(&query, context.plan_context().with_read_access(access).with_findings(), &[])
         .await?;
+
+    // The query's outputs become the columns. The catalog assigns their ids later.
     let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
     create.columns = fields
         .map(|(field, column)| {
@@ -64,6 +66,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
             keep_text_type(column, output);
         }
     }
+
     let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
     let stores_totals =
         is_plain && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
@@ -73,28 +76,31 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
         create_table(context, create).await?;
         return Ok(tag);
     }
+
+    // The rows are staged before the table exists, so that a query that fails leaves no table behind.
     let table = create.table.clone();
-    let (coming, series) = provisional_table(context, &create).await?;
+    let (provisional, series) = provisional_table(context, &create).await?;
     let source = InsertSource::Query(query.clone());
     let target =
         InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
-    let mut whole = stage_query(context, &target, &coming, &query, Vec::new(), &[]).await?;
-    let count = whole.rows();
+    let mut staged = stage_query(context, &target, &provisional, &query, Vec::new(), &[]).await?;
+    let count = staged.rows();
+
     create_table_in(context, create, series).await?;
     let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
     let relation = found.relation()?;
-    whole.assign_relation(relation.suid, relation.version)?;
+    staged.assign_relation(relation.suid, relation.version)?;
     if context.has_created(relation.suid) {
         // No other session sees the table yet, so its rows need not wait for COMMIT.
-        let mut group = Some(whole.take_memory_batches());
-        let mut spilled = whole.read_spilled();
+        let mut group = Some(staged.take_memory_batches());
+        let mut spilled = staged.read_spilled();
         while let Some(batches) = group {
             for batch in group_by_database(batches) {
                 supervisor::untracked(context.write_under_locks(batch, false)).await?;
             }
             group = spilled.next().await?;
         }
-    } else if let Err(error) = write_staged(context, whole, false).await {
+    } else if let Err(error) = write_staged(context, staged, false).await {
         context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
         return Err(error);
     }

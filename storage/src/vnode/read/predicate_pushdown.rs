@@ -238,7 +238,7 @@ impl MatchCollector {
     }
 
     /// Collects the live rows of `block` that satisfy the conditions or have newer versions. Blocks must be added in
-    /// sort order. `next` lists the blocks that will probably be added next, for readahead.
+    /// sort order, and their `overlap` must be known. `next` lists the blocks that will probably follow, for readahead.
     fn add_block<'a>(
         &mut self,
         run: &Run,
@@ -275,6 +275,9 @@ impl MatchCollector {
             span: span.clone(),
         };
         let mut mask = decoder.select_rows(&self.conditions, settled)?;
+
+        // Tombstones cost more than conditions, so only the remaining rows are looked up. That must precede the choice
+        // of each device's newest or oldest row, which could otherwise fall on a deleted one.
         if let Some(keys) = keys.as_ref().filter(|_| !overlap.is_disjoint() && spec.may_hide_in_block(run, block)) {
             let needed = updated.iter().fold(mask.clone(), |mask, updated| &mask | updated);
             let live = decoder.reading.select_live_rows(spec, keys, &needed, &span)?;
@@ -284,6 +287,7 @@ impl MatchCollector {
         if let Some(end_rows) = self.conditions.end_rows.as_ref().filter(|_| mask.count_set_bits() > 0) {
             mask = decoder.select_end_rows(end_rows, &mask)?;
         }
+
         let mask = updated.iter().fold(mask, |mask, updated| &mask | updated);
         if mask.count_set_bits() == 0 {
             return Ok(());
@@ -293,7 +297,8 @@ impl MatchCollector {
         let parts = selected_vectors(&mask, &span);
         decoder.copy_selected_rows(&parts, &mut self.columns)?;
 
-        // Other runs can have rows between those of two devices.
+        // The row ids of a hypertable contain the hash of the device, so other runs can have rows between those of two
+        // devices of one block.
         let is_interleaved =
             CHUNK_BUCKETS.contains(&run.bucket) && segment_hash_of(header.key_min) != segment_hash_of(header.key_max);
         let keys = match keys {

@@ -143,6 +143,7 @@ fn add_column(
         None if attribute.pg_type.element != 0 => "ARRAY".to_owned(),
         None => names::format_type(attribute.pg_type.oid, None),
     };
+    // The low bits of the modifier are the fractional digits. Without a modifier they are all set, which gives six.
     let is_time =
         matches!(attribute.pg_type, PgType::TIME | PgType::TIMESTAMP | PgType::TIMESTAMPTZ | PgType::INTERVAL);
     let precision =
