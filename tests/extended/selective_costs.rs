@@ -94,3 +94,18 @@ async fn few_rows_of_a_cold_history_are_read_without_an_index_or_a_scan() {
         assert!(decoded < ROWS * 2 / 3, "{query}: {decoded}");
     }
 }
+
+#[tokio::test]
+async fn short_adjacent_windows_share_one_scan() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    run_all(
+        &mut client,
+        "CREATE TABLE r (n int, v int); INSERT INTO r SELECT n, n % 97 FROM generate_series(1, 250000) g (n)",
+    );
+    run_all(&mut client, "FLUSH DATABASE postgres");
+
+    let peaks = "SELECT s, max(v) FROM generate_series(10, 1000, 10) s LEFT JOIN r ON n >= s AND n < s + 10 GROUP BY 1";
+    let decoded = count_once(&server, &mut client, peaks);
+    assert!(decoded < 50_000, "{decoded}");
+}

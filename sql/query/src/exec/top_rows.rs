@@ -11,6 +11,7 @@ use arrow::compute::filter_record_batch;
 use datafusion::common::Result;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
+use datafusion::physical_plan::SendableRecordBatchStream;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::ColumnId;
@@ -77,6 +78,23 @@ impl Cutoffs {
         };
         batches.map(observe_batch).boxed()
     }
+}
+
+/// Returns all rows of a stream, or `None` as soon as they have more than `bytes_max`.
+pub(crate) async fn collect_few_rows(
+    mut stream: SendableRecordBatchStream,
+    bytes_max: usize,
+) -> Result<Option<Vec<RecordBatch>>> {
+    let mut batches = Vec::new();
+    let mut bytes = 0;
+    while let Some(batch) = stream.try_next().await? {
+        bytes += cell_bytes(&batch);
+        if bytes > bytes_max {
+            return Ok(None);
+        }
+        batches.push(batch);
+    }
+    Ok(Some(batches))
 }
 
 /// Returns the value that a sort key ranks, without the call that makes -0 equal to 0.

@@ -22,7 +22,7 @@ use super::matcher::{InnerRows, OuterRows};
 use super::{MatchColumns, Plan, RangeJoin};
 use crate::exec::key_sets::KEYS_MAX;
 use crate::exec::scan::VgroupScanExec;
-use crate::exec::top_rows::TopRows;
+use crate::exec::top_rows::{TopRows, collect_few_rows};
 use crate::exec::vgroup_read::fetch_statistics;
 use crate::tree::Tree;
 
@@ -32,6 +32,9 @@ const ROWS_PER_LOOKUP: f64 = 2000.0;
 const FREE_LOOKUPS_MAX: usize = 4;
 /// One scan is better if the intervals cover more than this share of what it would read.
 const COVERED_SHARE_MAX: f64 = 0.25;
+/// A scan that is tried in place of lookups may return this much for each of them, and at most this in all.
+const TRIAL_BYTES_PER_LOOKUP: usize = 16 << 10;
+const TRIAL_BYTES_MAX: usize = 4 << 20;
 /// The number of lookups that are under way at a time.
 const CONCURRENT_LOOKUPS: usize = 4;
 
@@ -43,6 +46,12 @@ pub(crate) struct ScanAccess {
     pub(crate) row_conditions: Option<Vec<PhysicalExprRef>>,
     /// Set if only the best partners of each outer row are needed.
     pub(crate) ranking: Option<Ranking>,
+}
+
+impl ScanAccess {
+    const fn has_both_bounds(&self) -> bool {
+        self.columns.lower.is_some() && self.columns.upper.is_some()
+    }
 }
 
 /// Starts to read those rows of `input` that `outer` needs. `lookups` counts the lookups.
@@ -61,13 +70,24 @@ pub(super) async fn read_inner_rows(
         return Ok(futures::stream::empty().boxed());
     }
 
+    let scan_for_all = || {
+        let narrowed = scan.with_late_conditions(cover_outer_rows(outer, &join.left, &access.columns, &scan)?);
+        execute_stream(reset_plan_states(replace_scan(Arc::clone(&input), narrowed)?)?, Arc::clone(&context))
+    };
     let conditions = match &access.row_conditions {
         Some(conditions) if prefers_lookups(outer, access, &scan).await? => conditions.clone(),
-        _ => {
-            let scan = scan.with_late_conditions(cover_outer_rows(outer, &join.left, &access.columns, &scan)?);
-            return execute_stream(replace_scan(input, scan)?, context).map(without_partner);
-        }
+        _ => return scan_for_all().map(without_partner),
     };
+
+    // Ranking pays only in long intervals, and statistics do not tell how many rows the scan's conditions leave. So
+    // where one scan would read little else, try it for about as long as the lookups would take.
+    let lookup_count = outer.index.entries().len();
+    if lookup_count > FREE_LOOKUPS_MAX && covers_much(outer, access) {
+        let bytes_max = (lookup_count * TRIAL_BYTES_PER_LOOKUP).min(TRIAL_BYTES_MAX);
+        if let Some(batches) = collect_few_rows(scan_for_all()?, bytes_max).await? {
+            return Ok(futures::stream::iter(batches).map(|batch| Ok((None, batch))).boxed());
+        }
+    }
 
     let ranking = access.ranking;
     let entries = outer.index.entries().to_vec();
@@ -93,8 +113,7 @@ async fn prefers_lookups(outer: &OuterRows, access: &ScanAccess, scan: &VgroupSc
     if entries.len() <= FREE_LOOKUPS_MAX {
         return Ok(true);
     }
-    let has_both_bounds = access.columns.lower.is_some() && access.columns.upper.is_some();
-    if has_both_bounds && access.ranking.is_none() && measure_covered_share(outer) > COVERED_SHARE_MAX {
+    if access.ranking.is_none() && covers_much(outer, access) {
         return Ok(false);
     }
 
@@ -105,8 +124,13 @@ async fn prefers_lookups(outer: &OuterRows, access: &ScanAccess, scan: &VgroupSc
     }
     // Without both bounds, each scanned row is also paired with the outer rows of its key.
     let rows_per_key = entries.len() as f64 / outer.index.count_groups() as f64;
-    let scan_cost = scanned_rows * if has_both_bounds { 1.0 } else { rows_per_key };
+    let scan_cost = scanned_rows * if access.has_both_bounds() { 1.0 } else { rows_per_key };
     Ok(entries.len() as f64 * ROWS_PER_LOOKUP < scan_cost)
+}
+
+/// Returns whether the intervals cover much of what one scan would read.
+fn covers_much(outer: &OuterRows, access: &ScanAccess) -> bool {
+    access.has_both_bounds() && measure_covered_share(outer) > COVERED_SHARE_MAX
 }
 
 /// Returns the share of the keys and the range of all outer rows that their intervals cover.

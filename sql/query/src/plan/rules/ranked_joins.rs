@@ -25,12 +25,12 @@ use datafusion::physical_plan::{
 };
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use model::scan::{Output, Ranking, cell_bytes};
+use model::scan::{Output, Ranking};
 
 use crate::exec::boilerplate::plan_methods;
 use crate::exec::ordinals::has_ordinals;
 use crate::exec::scan::VgroupScanExec;
-use crate::exec::top_rows::{Cutoffs, RANKED_ROWS_MAX, TopRows, to_scores, unwrap_sort_key};
+use crate::exec::top_rows::{Cutoffs, RANKED_ROWS_MAX, TopRows, collect_few_rows, to_scores, unwrap_sort_key};
 use crate::plan::workarounds::dynamic_filters::connect_filters;
 use crate::tree::Tree;
 
@@ -96,7 +96,8 @@ impl RankedJoinExec {
         let mut requested = self.ranking.rows * ROWS_PER_PARTNER;
         loop {
             self.cutoffs.take_threshold();
-            let Some(batches) = collect_few_rows(execute_stream(input, Arc::clone(&context))?).await? else { break };
+            let rows = execute_stream(input, Arc::clone(&context))?;
+            let Some(batches) = collect_few_rows(rows, HELD_BYTES_MAX).await? else { break };
             if self.is_complete(&batches)? {
                 return Ok(futures::stream::iter(batches).map(Ok).boxed());
             }
@@ -139,20 +140,6 @@ impl RankedJoinExec {
 fn rank_scan(scan: &VgroupScanExec, cutoffs: &Arc<Cutoffs>, ranking: Option<Ranking>) -> VgroupScanExec {
     let cutoffs = Some(Arc::clone(cutoffs));
     scan.with_top_rows(ranking.map(|ranking| TopRows { cutoffs, ..TopRows::new(ranking, Vec::new()) }))
-}
-
-/// Returns all batches of a stream, or `None` if they are too large to be held back.
-async fn collect_few_rows(mut stream: SendableRecordBatchStream) -> Result<Option<Vec<RecordBatch>>> {
-    let mut batches = Vec::new();
-    let mut bytes = 0;
-    while let Some(batch) = stream.try_next().await? {
-        bytes += cell_bytes(&batch);
-        if bytes > HELD_BYTES_MAX {
-            return Ok(None);
-        }
-        batches.push(batch);
-    }
-    Ok(Some(batches))
 }
 
 fn trace_key<'a>(plan: &'a Plan, key: &PhysicalExprRef) -> Option<(&'a Plan, usize)> {
