@@ -208,11 +208,12 @@ where
     async fn dispatch_message(&mut self, kind: u8, message: Result<Message>) -> Result<bool, WireError> {
         let is_simple = matches!(kind, b'Q' | b'F');
 
+        // Large futures are boxed, so that the Bind, Describe and Execute of each row of a batch copy a small one.
         let result = match message {
             Err(error) => Err(WireError::Statement(error)),
             Ok(Message::Terminate(_)) => return Ok(false),
-            Ok(Message::Query(query)) => self.handle_query(query.query).await,
-            Ok(Message::Sync(_)) => return self.handle_sync().await.map(|()| true),
+            Ok(Message::Query(query)) => Box::pin(self.handle_query(query.query)).await,
+            Ok(Message::Sync(_)) => return Box::pin(self.handle_sync()).await.map(|()| true),
             Ok(Message::PasswordMessageFamily(_)) => {
                 return Err(WireError::Fatal(error!(ProtocolViolation, "unexpected password message")));
             }
@@ -495,7 +496,9 @@ where
 
     /// Runs one statement of the simple protocol, and returns its command tag.
     async fn run_statement(&mut self, statement: S::Parsed) -> Result<Option<String>, WireError> {
-        self.convert_portal_to_cursor(S::referenced_cursor(&statement).map(str::to_owned)).await?;
+        if let Some(name) = S::referenced_cursor(&statement).map(str::to_owned) {
+            Box::pin(self.convert_portal_to_cursor(Some(name))).await?;
+        }
         self.timer = self.normalize_text(S::parsed_syntax(&statement)).map(StatementTimer::start);
         self.audit_statement(S::parsed_syntax(&statement)).await?;
         let outcome = self.guard.run(&mut self.input, self.session.run_once(statement)).await?;
@@ -521,11 +524,12 @@ where
         match outcome {
             Outcome::Empty => Ok(None),
             Outcome::Command(tag) => Ok(Some(tag)),
-            Outcome::CopyIn(copy) => self.copy_in(*copy).await.map(Some),
+            // The futures of COPY are boxed, because their size would add to that of every message.
+            Outcome::CopyIn(copy) => Box::pin(self.copy_in(*copy)).await.map(Some),
             Outcome::CopyOut(rows, format, encoding) => {
                 let charset = encoding.map_or(self.output.charset, Charset::from_name);
                 let copy = rows::copy_out(rows, (format, charset), self.session.settings(), &mut self.output);
-                self.guard.run(&mut self.input, copy).await.map(Some)
+                Box::pin(self.guard.run(&mut self.input, copy)).await.map(Some)
             }
             Outcome::Rows(_) => {
                 Err(WireError::Statement(model::Error::internal("a statement unexpectedly returned rows")))

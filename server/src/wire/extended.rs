@@ -141,7 +141,7 @@ where
     /// Handles any message of the extended protocol except Sync.
     pub(super) async fn handle_extended(&mut self, message: Message) -> Result<(), WireError> {
         match message {
-            Message::Parse(parse) => self.parse(parse).await,
+            Message::Parse(parse) => Box::pin(self.parse(parse)).await,
             Message::Bind(bind) => self.bind(bind).await,
             Message::Describe(describe) => self.describe(&describe).await,
             Message::Execute(execute) => self.execute(&execute).await,
@@ -180,7 +180,7 @@ where
             let parsed = self.session.parse(text)?;
             let cursor_name = parsed.first().and_then(S::referenced_cursor).map(str::to_owned);
             drop(parsed);
-            self.convert_portal_to_cursor(cursor_name).await?;
+            Box::pin(self.convert_portal_to_cursor(cursor_name)).await?;
         }
 
         self.audit(|auditor, _| auditor.watch(None, text));
@@ -221,7 +221,7 @@ where
         let text = stored.text.clone();
         let types = stored.types.clone();
         let number = stored.number;
-        let statement = Arc::new(Statement { number, ..self.prepare(&text, &types).await? });
+        let statement = Arc::new(Statement { number, ..Box::pin(self.prepare(&text, &types)).await? });
         self.statements.insert(name.to_owned(), Arc::clone(&statement));
         Ok(statement)
     }
@@ -310,9 +310,11 @@ where
         // Execute may also name an SQL cursor: a portal that has become one, or a cursor of DECLARE.
         let converted = self.portals.get(&name).filter(|portal| matches!(portal.state, PortalState::SqlCursor));
         if let Some(formats) = converted.map(|portal| portal.formats.clone()) {
-            return self.execute_cursor(&name, limit, Some(&formats)).await;
+            return Box::pin(self.execute_cursor(&name, limit, Some(&formats))).await;
         }
-        let Some(mut portal) = self.portals.remove(&name) else { return self.execute_cursor(&name, limit, None).await };
+        let Some(mut portal) = self.portals.remove(&name) else {
+            return Box::pin(self.execute_cursor(&name, limit, None)).await;
+        };
 
         self.begin_statement(&portal.statement.text);
         if matches!(portal.state, PortalState::Bound) {
