@@ -137,7 +137,14 @@ pub(crate) fn mask_listed_integers(values: &[Value], all: &[i64], valid: Option<
         Value::UInt(number) => i64::try_from(*number).ok(),
         _ => None,
     };
-    let numbers: Vec<i64> = values.iter().filter_map(to_integer).collect();
+
+    // Of a list of ascending keys, often only one is within the range of these cells.
+    let range = model::TimeRange::covering(all.iter().copied());
+    let numbers: Vec<i64> = values.iter().filter_map(to_integer).filter(|number| range.contains(*number)).collect();
+    if let [only] = numbers[..] {
+        let members = test_values(all, move |number| number == only);
+        return valid.into_iter().fold(members, |members, valid| &members & valid);
+    }
     mask_members(all.len(), valid, |row| all[row], |number| numbers.binary_search(&number).is_ok())
 }
 
