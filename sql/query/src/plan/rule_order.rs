@@ -35,8 +35,8 @@ use super::semantics::{
     frame_exclusion, guards, lateral, nested, outer_aggregates, pinned_zone, range_frames, sequence_calls,
 };
 use super::workarounds::{
-    duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists, lost_keys,
-    lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
+    coarse_times, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists,
+    lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
 use super::{asof_join, coerce, decorrelate, fill, latest};
 use crate::exec::fill::FillSpec;
@@ -231,6 +231,7 @@ impl RuleSet {
         let rules = rules
             .map(asof_join::preserve_outer_joins)
             .map(in_lists::prevent_unsafe_merges)
+            .map(coarse_times::keep_comparisons_exact)
             .map(null_keys::spell_out_null_equality)
             .map(lost_keys::keep_join_keys)
             .map(equal_literals::remove_metadata)

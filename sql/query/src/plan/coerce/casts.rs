@@ -185,9 +185,13 @@ impl Coercer<'_> {
 
     /// Rewrites a cast between date and time types. Conversions between types with and without a time zone use the
     /// session's zone.
-    fn cast_temporal(&self, cast: Cast) -> Expr {
-        let to = cast.field.data_type().clone();
+    fn cast_temporal(&self, mut cast: Cast) -> Expr {
         let from = self.arrow_type(&cast.expr);
+        if let Some(exact_type) = find_type_with_nanos(self, &cast.expr, cast.field.data_type()) {
+            cast = Cast::new(cast.expr, exact_type);
+        }
+
+        let to = cast.field.data_type().clone();
         if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
             // A number counts ticks in the database's precision, as it does in INSERT.
             let instant = self.ticks_to_timestamp(*cast.expr);
@@ -347,6 +351,25 @@ impl Coercer<'_> {
             }
             other => Ok(other),
         }
+    }
+}
+
+/// Returns the type to which a literal or a parameter is cast in place of `target`, if it has nanoseconds and the
+/// database keeps them.
+fn find_type_with_nanos(coercer: &Coercer<'_>, time: &Expr, target: &DataType) -> Option<DataType> {
+    let DataType::Timestamp(TimeUnit::Microsecond, zone) = target else { return None };
+    let keeps_nanos = coercer.context.precision() == model::Precision::Nano
+        && !time.any_column_refs()
+        && matches!(coercer.arrow_type(time)?, DataType::Timestamp(TimeUnit::Nanosecond, _));
+    keeps_nanos.then(|| DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
+}
+
+/// Coerces a cast that has already become a call. Its parameter may since have been bound to a time with nanoseconds.
+pub(super) fn coerce_conversion(coercer: &Coercer<'_>, mut call: ScalarFunction) -> Expr {
+    let target = call.func.return_type(&[]).ok();
+    match target.and_then(|target| find_type_with_nanos(coercer, call.args.first()?, &target)) {
+        Some(exact_type) => conversion(call.args.swap_remove(0), PgType::from_arrow(&exact_type), exact_type),
+        None => Expr::ScalarFunction(call),
     }
 }
 

@@ -429,11 +429,14 @@ impl Coercer<'_> {
 
     fn coerce_call(&self, call: ScalarFunction) -> Result<Expr> {
         if is_conversion(&call.func) {
-            return Ok(Expr::ScalarFunction(call));
+            return Ok(casts::coerce_conversion(self, call));
         }
         if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() {
             let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
+        }
+        if let Some(time) = times::cast_text_with_nanos(&call, self.context) {
+            return Ok(time);
         }
         if let Some(answer) = inquire_about_type(self, &call) {
             return Ok(answer);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
+use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, Operator};
 use model::{Precision, error};
 
@@ -43,6 +44,21 @@ pub(in crate::plan) fn round_to_micros(value: &mut ScalarValue) {
     }
 }
 
+/// Returns the value of a call that casts text to a timestamp type, if it has nanoseconds and the database keeps them.
+pub(super) fn cast_text_with_nanos(call: &ScalarFunction, context: &PlanContext) -> Option<Expr> {
+    let (pg_type, text) = match (call.name(), call.args.as_slice()) {
+        ("pg_timestamptz", [text]) => (PgType::TIMESTAMPTZ, text),
+        ("pg_timestamp", [text]) => (PgType::TIMESTAMP, text),
+        _ => return None,
+    };
+    let text = text.as_literal().filter(|_| context.precision() == Precision::Nano)?.try_as_str()??;
+    let value = decode(pg_type, false, text.as_bytes(), &context.value_settings()).ok()?;
+    matches!(value, ScalarValue::TimestampNanosecond(..)).then(|| {
+        context.record_time(text, pg_type);
+        Expr::Literal(value, None)
+    })
+}
+
 /// Converts a timestamp literal to the precision of `arrow`, a timestamp type with time zone. Returns `None` if that
 /// would lose digits, in which case the literal equals no value of that type.
 pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
@@ -59,7 +75,12 @@ pub(super) fn to_exact_ticks(literal: Expr, arrow: &DataType) -> Option<Expr> {
 /// milliseconds, `ts >= 1.5 ms` becomes `ts > 1 ms`. Returns `None` unless `value` has a finer precision.
 ///
 /// Casting `value` would truncate it, and casting `expr` would hide the predicate from the scan.
-pub(super) fn compare_in_ticks(expr: &Expr, op: Operator, value: &ScalarValue, unit: TimeUnit) -> Option<Expr> {
+pub(in crate::plan) fn compare_in_ticks(
+    expr: &Expr,
+    op: Operator,
+    value: &ScalarValue,
+    unit: TimeUnit,
+) -> Option<Expr> {
     let DataType::Timestamp(literal_unit, Some(zone)) = value.data_type() else { return None };
     let tick = i128::from(unit_nanos(unit));
     if i128::from(unit_nanos(literal_unit)) >= tick {

@@ -167,9 +167,13 @@ impl PlanTemplate {
         if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
-        // Such times are rounded when a query is planned from scratch.
-        let has_nanos = values.iter().any(|value| matches!(value, ScalarValue::TimestampNanosecond(..)));
-        if has_nanos && self.planned.context.precision() != model::Precision::Nano {
+        // Only planning from scratch rounds such times, or keeps their nanoseconds through a change of zone.
+        let keeps_nanos = self.planned.context.precision() == model::Precision::Nano;
+        let needs_coercion = |value: &ScalarValue| match value {
+            ScalarValue::TimestampNanosecond(_, zone) => !keeps_nanos || zone.is_none(),
+            _ => false,
+        };
+        if values.iter().any(needs_coercion) {
             return None;
         }
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()

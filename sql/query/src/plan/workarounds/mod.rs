@@ -3,6 +3,7 @@
 //! Each names a query that DataFusion 55 gets wrong. After an upgrade, take a workaround out of [`super::rule_order`],
 //! and delete it if the SQL cases and `make random` still pass.
 
+pub(super) mod coarse_times;
 pub(crate) mod duplicates;
 pub(crate) mod dynamic_filters;
 pub(crate) mod equal_literals;
