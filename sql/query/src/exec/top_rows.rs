@@ -35,8 +35,6 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 pub(crate) struct TopRows {
     pub(crate) ranking: Ranking,
     pub(crate) conditions: Vec<PhysicalExprRef>,
-    /// Whether the scan has the conditions too, so that most of its rows match.
-    pub(crate) is_lookup: bool,
     /// Set if joins lie between the sort and the scan. The operator above them then repeats the scan.
     pub(crate) cutoffs: Option<Arc<Cutoffs>>,
 }
@@ -112,7 +110,7 @@ pub(crate) fn to_scores(values: &ArrayRef, ranking: Ranking) -> Result<Vec<i64>>
 
 impl TopRows {
     pub(crate) const fn new(ranking: Ranking, conditions: Vec<PhysicalExprRef>) -> Self {
-        Self { ranking, conditions, is_lookup: false, cutoffs: None }
+        Self { ranking, conditions, cutoffs: None }
     }
 
     /// Returns the rows for the sort. `scan` starts a scan of the best rows, or of all. Its output has the ranked
@@ -134,7 +132,7 @@ impl TopRows {
             |condition| collect_columns(condition).iter().any(|read| Some(read.index()) == position);
         let usual_rows = self.ranking.rows.max(ROWS_PER_MATCH) * ROWS_PER_MATCH;
         let is_paging = self.conditions.iter().all(reads_ranked_column);
-        let mut requested = if is_paging || self.is_lookup { 2 * self.ranking.rows.max(1) } else { usual_rows };
+        let mut requested = if is_paging { 2 * self.ranking.rows.max(1) } else { usual_rows };
         'attempts: while requested <= RANKED_ROWS_MAX {
             let mut batches = scan(Some(Ranking { rows: requested, ..self.ranking })).fuse();
             let mut held = Vec::new();

@@ -198,7 +198,7 @@ fn narrow_to_row(
     let bind = |condition: &PhysicalExprRef| Arc::clone(condition).transform_up(bind_column).data();
     let conditions = conditions.iter().map(bind).collect::<Result<Vec<_>>>()?;
 
-    let top_rows = ranking.map(|ranking| TopRows { is_lookup: true, ..TopRows::new(ranking, conditions.clone()) });
+    let top_rows = ranking.map(|ranking| TopRows::new(ranking, conditions.clone()));
     Ok(scan.with_late_conditions(conditions).map(|scan| scan.with_top_rows(top_rows)))
 }
 
