@@ -24,10 +24,10 @@ use super::key_sets::{KEYS_MAX, TAG_VALUES_MAX, find_list_limit, mark_indexed, t
 use super::time_bounds::comparison_to_range;
 use crate::tree::Tree;
 
-/// What the requests of one scan may contain.
+/// The limits on the requests of one scan.
 #[derive(Clone)]
 pub(super) struct Narrowing {
-    /// What each column of the predicates is.
+    /// The meaning of each column that the predicates read.
     pub(super) outputs: Vec<Output>,
     /// Whether the request ranks or aggregates rows, and so would ignore inexact filters.
     pub(super) needs_exact_filters: bool,

@@ -43,7 +43,7 @@ pub(crate) struct MatchColumns {
     pub(crate) upper: Option<PhysicalExprRef>,
 }
 
-/// What a [`RangeJoinExec`] computes.
+/// The definition of the join that a [`RangeJoinExec`] computes.
 pub(crate) struct RangeJoin {
     /// Any type but a mark join.
     pub(crate) join_type: JoinType,

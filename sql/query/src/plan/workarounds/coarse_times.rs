@@ -9,7 +9,6 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr};
@@ -21,7 +20,7 @@ use syntax::pgvalue::unit_nanos;
 
 use crate::plan::coerce::times::compare_in_ticks;
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
-use crate::tree::{PlanTree, Tree};
+use crate::tree::{PlanTree, Tree, rewrite_expressions};
 
 /// Rewrites such comparisons before DataFusion simplifies them.
 pub(in crate::plan) fn keep_comparisons_exact(rule: Rule) -> Rule {
@@ -39,15 +38,8 @@ pub(in crate::plan) fn keep_comparisons_exact(rule: Rule) -> Rule {
             other => merge_schema(&other.inputs()),
         };
         let rewriter = ComparisonRewriter { schema, config };
-        let names = NamePreserver::new(&plan);
         let rewrite_part = |part: Expr| Ok(rewriter.rewrite(&part).map_or(Transformed::no(part), Transformed::yes));
-        let rewritten = plan.rewrite_exprs(|expr| {
-            let name = names.save(&expr);
-            let expr = expr.transform_up(rewrite_part)?;
-            // A grouping set has no name of its own.
-            let is_renamed = expr.transformed && !matches!(expr.data, Expr::GroupingSet(_));
-            Ok(expr.update_data(|expr| if is_renamed { name.restore(expr) } else { expr }))
-        })?;
+        let rewritten = rewrite_expressions(plan, is_time_cast, |expr| expr.transform_up(rewrite_part))?;
         rewritten.transform_data(|plan| rule.rewrite(plan, config))
     })
 }

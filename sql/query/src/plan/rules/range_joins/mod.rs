@@ -60,7 +60,7 @@ fn rewrite_joins(plan: Plan, demand: Option<Demand>, pushdown: Pushdown) -> Resu
     Ok(replacement.map_or(plan, |join| Arc::new(join)))
 }
 
-/// What hash joins and nested loops have in common.
+/// The parts that hash joins and nested loop joins have in common.
 struct JoinParts<'a> {
     plan: &'a Plan,
     join_type: JoinType,
