@@ -457,17 +457,34 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
             fail!(SyntaxError, "invalid Unicode escape");
         }
 
-        let code = u32::from_str_radix(&number_text[..count], radix).unwrap_or(0);
+        let mut code = u32::from_str_radix(&number_text[..count], radix).unwrap_or(0);
+        rest = &number_text[count..];
+        if (0xd800..=0xdfff).contains(&code) {
+            (code, rest) = complete_surrogate_pair(code, rest)
+                .ok_or_else(|| error!(SyntaxError, "invalid Unicode surrogate pair"))?;
+        }
+
         // A single byte above 0x7f is not valid UTF-8, so PostgreSQL rejects the whole string.
         let is_one_byte = letter != 'u' && letter != 'U';
         match char::from_u32(code) {
             Some(c) if c != '\0' && !(is_one_byte && code > 0x7f) => value.push(c),
             _ => fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""),
         }
-        rest = &number_text[count..];
     }
     value.push_str(rest);
     Ok(())
+}
+
+/// Reads the escape at the start of `text` as the low surrogate after `high`. Returns their character's code and the
+/// remaining text.
+fn complete_surrogate_pair(high: u32, text: &str) -> Option<(u32, &str)> {
+    let (hex, rest) = text.strip_prefix("\\u").or_else(|| text.strip_prefix("\\U0000"))?.split_at_checked(4)?;
+    Some((combine_surrogates(high, u32::from_str_radix(hex, 16).ok()?)?, rest))
+}
+
+fn combine_surrogates(high: u32, low: u32) -> Option<u32> {
+    let is_pair = (0xd800..=0xdbff).contains(&high) && (0xdc00..=0xdfff).contains(&low);
+    is_pair.then(|| 0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00))
 }
 
 /// Resolves the escapes of `U&'…'`. Returns `None` if one is malformed.
@@ -493,9 +510,7 @@ fn unescape_unicode(body: &str, escape: char) -> Option<String> {
         rest = &from[digits..];
         match (high.take(), code) {
             (None, 0xd800..=0xdbff) => high = Some(code),
-            (Some(first), 0xdc00..=0xdfff) => {
-                value.push(char::from_u32(0x10000 + ((first - 0xd800) << 10) + (code - 0xdc00))?);
-            }
+            (Some(first), _) => value.push(char::from_u32(combine_surrogates(first, code)?)?),
             (None, code) if code != 0 => value.push(char::from_u32(code)?),
             _ => return None,
         }
