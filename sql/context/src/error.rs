@@ -136,6 +136,10 @@ fn from_engine_message(state: SqlState, message: &str) -> Error {
         "List(",
         "Struct(",
     ];
+    if message.contains("to Timestamp(ns") && message.contains("exceeds the representable") {
+        return error!(DatetimeFieldOverflow, "timestamp out of range")
+            .with_detail("A timestamp with nanoseconds cannot be before 1677 or after 2262.");
+    }
     if !ENGINE_WORDS.iter().any(|word| message.contains(word)) {
         return Error::new(state, clean_message(message));
     }
@@ -356,6 +360,10 @@ fn from_clause_message(message: &str) -> Option<Error> {
         () if has("Cannot create filter with non-boolean predicate") => {
             let arrow = message.rsplit("returning ").next().unwrap_or_default();
             error!(DatatypeMismatch, "argument of WHERE must be type boolean, not type {}", sql_type(arrow))
+        }
+        () if has("Join condition must be boolean") => {
+            let arrow = message.rsplit("got ").next().unwrap_or_default();
+            error!(DatatypeMismatch, "argument of JOIN/ON must be type boolean, not type {}", sql_type(arrow))
         }
         () if has("given name and argument types '") => {
             let call = message.split("given name and argument types '").nth(1)?.split('\'').next()?;

@@ -67,18 +67,32 @@ impl<'w> ExprLowerer<'w, '_> {
             }
             _ => return None,
         };
-        if let Some(table) = self.scope.item(&name) {
-            return Some(self.scope.build_record(table));
-        }
+        self.scope.item(&name).map(|table| self.scope.build_record(table)).or_else(|| self.build_outer_record(&name))
+    }
 
+    fn build_outer_record(&self, name: &str) -> Option<Expr> {
         let table = self.env.outer_tables.iter().rfind(|table| table.qualifier == name)?;
         let mut record = Scope::from_item(table.clone()).build_record(table);
         syntax::visit::for_each_expr_mut(&mut record, |part| {
             if let Expr::Identifier(column) = part {
-                *part = build::qualified(&name, &column.value);
+                *part = build::qualified(name, &column.value);
             }
         });
         Some(record)
+    }
+
+    /// Replaces each argument `t.*` of a call with a record, if `t` is a table of an enclosing query.
+    fn expand_outer_rows(&self, call: &mut Function) {
+        let FunctionArguments::List(list) = &mut call.args else { return };
+        for argument in &mut list.args {
+            if let FunctionArg::Unnamed(value) = argument
+                && let FunctionArgExpr::QualifiedWildcard(name) = value
+                && let Some(table) = fold_name_parts(name).pop().filter(|table| self.scope.item(table).is_none())
+                && let Some(record) = self.build_outer_record(&table)
+            {
+                *value = FunctionArgExpr::Expr(record);
+            }
+        }
     }
 
     /// Returns the table if `expr` is its name, and not also that of a column of an enclosing query.
@@ -145,6 +159,12 @@ impl VisitorMut for ExprLowerer<'_, '_> {
             && !self.lowering.column_names.contains("today")
         {
             *expr = build::call("today", Vec::new());
+        }
+        // The arguments of `row` are the columns themselves.
+        if let Expr::Function(call) = expr
+            && function_name(call).as_deref() != Some("row")
+        {
+            self.expand_outer_rows(call);
         }
         if let Some(item) = self.find_whole_row(expr) {
             *expr = self.scope.build_record(item);

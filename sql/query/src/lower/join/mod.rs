@@ -49,7 +49,8 @@ impl Lowering<'_> {
             JoinConstraint::On(condition) => match TimeJoinClause::from_marker(condition) {
                 Some(join) => *condition = self.lower_asof_join(join, condition, &kind, scope, left, env)?,
                 None => {
-                    if self.context.tdengine_functions {
+                    // DataFusion would not read a quoted literal as a boolean here.
+                    if self.context.tdengine_functions || build::as_string_literal(condition).is_some() {
                         super::dialect::as_condition(condition);
                     }
                     self.lower_expr(condition, scope, env)?;
