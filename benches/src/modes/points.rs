@@ -230,7 +230,8 @@ async fn measure_rate(
         }
     });
     let done = join_all(loops).await.into_iter().sum::<usize>() as f64;
-    let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu::seconds(subject.pid) - cpu);
+    let seconds = started.elapsed().as_secs_f64();
+    let cpu = cpu::seconds(subject.pid) - cpu;
     Rate { wall: done / seconds, cpu: done / cpu.max(0.01) }
 }
 

@@ -77,7 +77,7 @@ struct NetworkState {
     bandwidth: Option<u64>,
     busy_until: BTreeMap<(usize, usize, u8), u64>,
     services: BTreeMap<usize, Weak<dyn Service>>,
-    /// What each dnode knows about its links.
+    /// The state of the links to its peers, as each dnode has observed it.
     links: BTreeMap<usize, Arc<Links>>,
 }
 

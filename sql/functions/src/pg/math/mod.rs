@@ -240,7 +240,8 @@ fn double_functions() -> Vec<RowFunction> {
                 Ok(Cell::Float(number.log10()))
             }
             [base, number, ..] => {
-                let (base, number) = (logarithm(float(base)?)?, logarithm(float(number)?)?);
+                let base = logarithm(float(base)?)?;
+                let number = logarithm(float(number)?)?;
                 if base == 0.0 {
                     return Err(to_datafusion(error!(DivisionByZero, "division by zero")));
                 }

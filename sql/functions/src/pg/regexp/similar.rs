@@ -71,9 +71,9 @@ fn compile_pattern(pattern: &str, escape: Option<&str>) -> Result<Regex> {
 
 /// Translates a SIMILAR TO pattern like PostgreSQL's `similar_to_escape`, but into the syntax of the `regex` crate.
 fn translate_pattern(pattern: &str, escape: Option<&str>) -> model::Result<String> {
-    let mut escape = escape.unwrap_or("\\").chars();
-    let (escape, second_character) = (escape.next(), escape.next());
-    if second_character.is_some() {
+    let mut escape_characters = escape.unwrap_or("\\").chars();
+    let escape = escape_characters.next();
+    if escape_characters.next().is_some() {
         return Err(error!(InvalidEscapeSequence, "invalid escape string")
             .with_hint("Escape string must be empty or one character."));
     }
