@@ -10,7 +10,7 @@ use datafusion::logical_expr::{Operator, ScalarUDF, Volatility};
 use crate::pg::arrays::any;
 use crate::pg::casts::convert::Conversion;
 use crate::pg::casts::type_label;
-use crate::pg::time::{datetime_ops, interval_compare};
+use crate::pg::time::{datetime_ops, interval_compare, nanos};
 use crate::{chain, checked, concatenation, pg, strict, window};
 use syntax::pgtype::PgType;
 
@@ -49,6 +49,8 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         interval_compare::length_function(),
         datetime_ops::negation(),
         &concatenation::TEXTCAT,
+        &nanos::CLAMP_TO_NANOS,
+        &nanos::ROUND_TO_MICROS,
     ];
     let shared = (shared.into_iter().chain(pg::json_operators()).chain(checked::all()))
         .chain(datetime_ops::all_operators())

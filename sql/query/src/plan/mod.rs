@@ -574,7 +574,7 @@ impl Planner {
             return Ok(planned.plan.clone());
         }
         if !planned.needs_nanoseconds() {
-            values.iter_mut().for_each(coerce::times::round_to_micros);
+            values.iter_mut().for_each(sql_functions::pg::time::nanos::round_to_micros);
         }
         rule_order::bind_values(planned.plan.clone(), values, &planned.context).map_err(from_datafusion)
     }

@@ -552,8 +552,8 @@ fn timestamp_writer(array: &ArrayRef, unit: TimeUnit, zoned: bool, target: &Colu
     };
     let tick_nanos = unit_nanos(unit);
     let per_second = 1_000_000_000 / tick_nanos;
-    // In microseconds, the extreme values represent PostgreSQL's infinities.
-    let is_infinite = move |value: i64| unit == TimeUnit::Microsecond && (value == i64::MAX || value == i64::MIN);
+    // The extreme values represent PostgreSQL's infinities.
+    let is_infinite = |value: i64| matches!(value, i64::MIN | i64::MAX);
 
     // The binary format counts microseconds since 2000-01-01.
     if target.binary && !is_text(target.pg_type) {

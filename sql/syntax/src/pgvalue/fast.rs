@@ -236,7 +236,8 @@ impl TimestampEncoder {
         let greatest = values.iter().max()?;
         let first_day = day_of(*least)?;
         let last_day = day_of(*greatest)?;
-        if last_day - first_day > DAYS_MAX {
+        let has_infinity = *least == i64::MIN || *greatest == i64::MAX;
+        if has_infinity || last_day - first_day > DAYS_MAX {
             return None;
         }
         let dates = (first_day..=last_day).map(format_date).collect::<Option<Vec<_>>>()?;

@@ -20,6 +20,7 @@ use model::error;
 use crate::pg::numeric::to_unscaled;
 use crate::pg::scalar::Call;
 use crate::pg::time::datetime_ops::to_intervals;
+use crate::pg::time::nanos::round_to_micros;
 use crate::{floats, invoke_on_arrays};
 use sql_context::catalogs::relations;
 use sql_context::error::to_datafusion;
@@ -146,7 +147,10 @@ impl Conversion {
         let parse = |text: Option<&str>| match text {
             None => Ok(none.clone()),
             Some(text) => {
-                let value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
+                let mut value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
+                if matches!(self.arrow, DataType::Timestamp(TimeUnit::Microsecond, _)) {
+                    round_to_micros(&mut value);
+                }
                 if list_ndims(&value.data_type()) > list_ndims(&self.arrow) {
                     let error = error!(
                         FeatureNotSupported,

@@ -53,10 +53,11 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         _ => return arrow_cast(array),
     };
 
-    // Arrow's cast suffices if all values are finite.
+    // Arrow's cast suffices if all values are finite, unless it can overflow, which would give NULL.
     let ticks = arrow::compute::cast(array, &DataType::Int64)?;
     let ticks = ticks.as_primitive::<Int64Type>();
-    if !ticks.iter().flatten().any(is_infinite) {
+    let may_overflow = matches!(to, DataType::Timestamp(finer, _) if *finer > unit);
+    if !may_overflow && !ticks.iter().flatten().any(is_infinite) {
         return arrow_cast(array);
     }
 

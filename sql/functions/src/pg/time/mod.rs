@@ -12,6 +12,7 @@ pub(crate) mod extract;
 pub(crate) mod infinity;
 pub mod interval_compare;
 pub(super) mod justify;
+pub mod nanos;
 pub(crate) mod precision;
 pub mod ranges;
 pub mod steps;

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int8Array, Int64Array, StructArray};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{cast, nullif};
-use arrow::datatypes::{DataType, FieldRef, Int8Type, Int64Type};
+use arrow::datatypes::{DataType, FieldRef, Int8Type, Int64Type, TimeUnit};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
-use model::fail;
+use model::{error, fail};
 use sql_context::error::{from_datafusion, to_datafusion};
 use syntax::pgtype::{PgType, bound_type};
 use syntax::pgvalue::range::{EMPTY, EXCLUSIVE, INCLUSIVE, RangeText, UNBOUNDED, range_fields};
 use syntax::pgvalue::{ValueSettings, decode};
 
+use super::is_infinite;
+use super::nanos::round_to_micros;
 use crate::pg::batch_function::{BatchFunction, is_text, plain_field, result_field, undefined_function};
 use crate::pg::scalar::Call;
 
@@ -134,6 +136,26 @@ fn to_numbers(times: &ArrayRef) -> Result<Int64Array> {
     Ok(cast(times, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
 }
 
+/// Reads times in the unit of a range. One that lies between two microseconds comes after the first of them.
+fn read_times(times: &ArrayRef) -> Result<Vec<Option<Bound>>> {
+    let has_nanos = matches!(times.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let to_bound = |ticks: i64| match has_nanos && !is_infinite(ticks) {
+        true => (ticks.div_euclid(1000), if ticks % 1000 == 0 { INCLUSIVE } else { EXCLUSIVE[0] }),
+        false => (ticks, INCLUSIVE),
+    };
+    Ok(to_numbers(times)?.iter().map(|ticks| ticks.map(to_bound)).collect())
+}
+
+/// Reads the times at one end of ranges, and fails if one would lose nanoseconds.
+fn read_bounds(times: &ArrayRef) -> Result<Int64Array> {
+    let times = read_times(times)?;
+    if times.iter().flatten().any(|(_, offset)| *offset != INCLUSIVE) {
+        let error = error!(FeatureNotSupported, "the bound of a range cannot have nanoseconds");
+        return Err(to_datafusion(error.with_hint("Round it with a cast to timestamptz(6) or timestamp(6).")));
+    }
+    Ok(times.into_iter().map(|time| Some(time?.0)).collect())
+}
+
 fn build(call: &Call<'_>, args: &[ArrayRef], time_type: PgType) -> Result<ArrayRef> {
     let ranges: model::Result<Vec<_>> = match args {
         [ranges] if bound_type(ranges.data_type()).is_some() => return Ok(Arc::clone(ranges)),
@@ -143,8 +165,8 @@ fn build(call: &Call<'_>, args: &[ArrayRef], time_type: PgType) -> Result<ArrayR
             cast(texts, &DataType::Utf8)?.as_string::<i32>().iter().map(|text| text.map(parse).transpose()).collect()
         }
         _ => {
-            let lowers = to_numbers(&args[0])?;
-            let uppers = to_numbers(&args[1])?;
+            let lowers = read_bounds(&args[0])?;
+            let uppers = read_bounds(&args[1])?;
             let brackets = args.get(2).map(|brackets| cast(brackets, &DataType::Utf8)).transpose()?;
             let build_row = |(row, (lower, upper))| {
                 let brackets = brackets.as_ref().map_or("[)", |brackets| brackets.as_string::<i32>().value(row));
@@ -166,8 +188,9 @@ fn parse_range(text: &str, time_type: PgType, settings: &ValueSettings) -> model
     }
     let [lower, upper] = range.times.map(|time| {
         let Some(time) = time else { return Ok(None) };
-        let value = decode(time_type, false, time.as_bytes(), settings)?.cast_to(&time_type.arrow());
-        value.and_then(|value| Ok(Some(to_numbers(&value.to_array()?)?.value(0)))).map_err(from_datafusion)
+        let mut value = decode(time_type, false, time.as_bytes(), settings)?;
+        round_to_micros(&mut value);
+        value.to_array().and_then(|value| Ok(Some(to_numbers(&value)?.value(0)))).map_err(from_datafusion)
     });
     make_range([lower?, upper?], range.is_inclusive, time_type)
 }
@@ -206,7 +229,7 @@ fn to_array(ranges: &[Option<Range>], time_type: PgType) -> Result<ArrayRef> {
 /// Reads ranges. A time counts as the range of only that time.
 fn read_ranges(values: &ArrayRef) -> Result<Vec<Option<Range>>> {
     let Some(ranges) = values.as_struct_opt() else {
-        return Ok(to_numbers(values)?.iter().map(|time| Some([(time?, INCLUSIVE); 2])).collect());
+        return Ok(read_times(values)?.into_iter().map(|time| Some([time?; 2])).collect());
     };
     let times = [to_numbers(ranges.column(0))?, to_numbers(ranges.column(2))?];
     let offsets = [1, 3].map(|at| ranges.column(at).as_primitive::<Int8Type>());

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::utils::{base_type, list_ndims};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{ExprSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
+use super::distant_times::has_nanos;
 use super::operators::call;
+use super::times::INFINITY_NANOS;
 use super::{Coercer, cast_to, parse_instant};
 use crate::plan::types::{ExprType, category, has_explicit_cast};
 use sql_context::catalogs::relations;
@@ -17,6 +19,7 @@ use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::numeric::parse_literal;
+use sql_functions::pg::time::nanos::round_to_micros;
 use sql_functions::pg::time::ranges::find_range_constructor;
 use sql_functions::pg::{
     as_timestamp, conversion, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
@@ -274,16 +277,8 @@ impl Coercer<'_> {
     fn resolve_unknown(&self, expr: Expr, to: &ExprType) -> Result<Expr> {
         match expr {
             Expr::Placeholder(Placeholder { id, field: None }) => {
-                let arrow = if to.arrow.is_null() { DataType::Utf8 } else { to.arrow.clone() };
-                let arrow = if to.pg == PgType::NUMERIC { PgType::NUMERIC.arrow() } else { arrow };
-                let is_labelled =
-                    TypeLabel::Scalar(to.pg).is_json() || super::canonical_text::find_canonical_type(to.pg).is_some();
-                let field = Arc::new(if is_labelled {
-                    relations::field(&id, to.pg, true)
-                } else {
-                    Field::new(&id, arrow, true)
-                });
-                Ok(Expr::Placeholder(Placeholder { id, field: Some(field) }))
+                let field = Some(Arc::new(parameter_field(&id, to)));
+                Ok(Expr::Placeholder(Placeholder { id, field }))
             }
             Expr::Literal(value, metadata) if value.is_null() => {
                 Ok(Expr::Literal(ScalarValue::try_from(&to.arrow)?, metadata))
@@ -295,9 +290,9 @@ impl Coercer<'_> {
                 }
 
                 if let DataType::Timestamp(unit, Some(zone)) = &to.arrow {
-                    let has_nanos = parse_instant(text, self.context).is_ok_and(|nanos| nanos % 1000 != 0);
-                    let literal_unit =
-                        if *unit == TimeUnit::Nanosecond && !has_nanos { TimeUnit::Microsecond } else { *unit };
+                    let needs_nanos = parse_instant(text, self.context)
+                        .is_ok_and(|nanos| nanos % 1000 != 0 || nanos.abs() >= INFINITY_NANOS);
+                    let literal_unit = if needs_nanos { *unit } else { TimeUnit::Microsecond.min(*unit) };
                     return self.timestamp_literal(text, literal_unit, zone);
                 }
                 let is_local_time = matches!(to.pg, PgType::TIMESTAMP | PgType::DATE);
@@ -331,7 +326,7 @@ impl Coercer<'_> {
                 let mut decoded =
                     decode(to.pg, false, text.as_bytes(), &self.context.value_settings()).map_err(to_datafusion)?;
                 if to.arrow == DataType::Timestamp(TimeUnit::Microsecond, None) {
-                    super::times::round_to_micros(&mut decoded);
+                    round_to_micros(&mut decoded);
                 }
                 let is_deeper = list_ndims(&decoded.data_type()) > list_ndims(&to.arrow);
                 let arrow = if is_deeper {
@@ -346,6 +341,9 @@ impl Coercer<'_> {
                     Err(_) if to.arrow.is_integer() && decoded.data_type().is_numeric() => {
                         Ok(Expr::Literal(decoded, metadata))
                     }
+                    Err(_) if has_nanos(&arrow) => {
+                        Ok(cast_keeping_infinity(self, Expr::Literal(decoded, metadata), arrow))
+                    }
                     cast => Ok(Expr::Literal(cast?, metadata)),
                 }
             }
@@ -354,13 +352,25 @@ impl Coercer<'_> {
     }
 }
 
-/// Returns the type to which a literal or a parameter is cast in place of `target`, if it has nanoseconds and the
-/// database keeps them.
+/// Returns the field of the parameter `id`, whose type has been inferred to be `to`.
+fn parameter_field(id: &str, to: &ExprType) -> Field {
+    if TypeLabel::Scalar(to.pg).is_json() || super::canonical_text::find_canonical_type(to.pg).is_some() {
+        return relations::field(id, to.pg, true);
+    }
+    let arrow = match &to.arrow {
+        _ if to.pg == PgType::NUMERIC => PgType::NUMERIC.arrow(),
+        DataType::Null => DataType::Utf8,
+        other => other.clone(),
+    };
+    Field::new(id, arrow, true)
+}
+
+/// Returns the type to which `time` is cast in place of `target`, if it has nanoseconds and its database keeps them.
 fn find_type_with_nanos(coercer: &Coercer<'_>, time: &Expr, target: &DataType) -> Option<DataType> {
     let DataType::Timestamp(TimeUnit::Microsecond, zone) = target else { return None };
-    let keeps_nanos = coercer.context.precision() == model::Precision::Nano
-        && !time.any_column_refs()
-        && matches!(coercer.arrow_type(time)?, DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let stores_nanos = |column| coercer.schema.data_type(column).is_ok_and(has_nanos);
+    let keeps_nanos = has_nanos(&coercer.arrow_type(time)?)
+        && (coercer.context.precision() == model::Precision::Nano || time.column_refs().into_iter().any(stores_nanos));
     keeps_nanos.then(|| DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
 }
 

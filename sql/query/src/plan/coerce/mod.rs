@@ -8,6 +8,7 @@
 //!   [`ticks`] in the precision of the timestamp's database.
 //! - A timestamp without time zone that is combined with one that has a zone is a local time in the session's time
 //!   zone.
+//! - Timestamps with nanoseconds can be combined with [`distant_times`], which they cannot hold.
 //! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
 //! - Sums and averages of integers divide and round as numerics: [`totals`].
 //! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
@@ -27,6 +28,7 @@ mod bytea;
 pub(super) mod canonical_text;
 mod casts;
 mod dialect;
+pub(super) mod distant_times;
 mod elements;
 mod fields;
 mod json;

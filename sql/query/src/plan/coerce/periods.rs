@@ -76,7 +76,7 @@ pub(super) fn coerce_period_call(coercer: &Coercer<'_>, call: &ScalarFunction) -
     Ok(Some(call.func.call(args)))
 }
 
-/// Converts a time to the type of the bounds of `range`. Another range stays as it is.
+/// Converts a time to the type of the bounds of `range`, but keeps its nanoseconds. Another range stays as it is.
 fn convert_to_bound(coercer: &Coercer<'_>, time: &Expr, range: &Expr) -> Result<Expr> {
     let range_type = coercer.arrow_type(range);
     match (coercer.expr_type(time), range_type.as_ref().and_then(bound_type)) {

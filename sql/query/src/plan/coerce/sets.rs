@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, TableReference};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Values};
 
+use super::distant_times::{fit_selected_constants, round_time};
 use super::{Coercer, narrow_literal};
 use crate::lower::sets::SIDE_MARKERS;
 use crate::plan::types::{ExprType, common_type};
@@ -55,6 +56,10 @@ pub(super) fn coerce_union(union: Union, context: &PlanContext) -> Result<Logica
             merged.push(convert_columns(first, &common.types, context)?);
         }
         merged.push(if open { convert_columns(next, &common.types, context)? } else { next });
+    }
+
+    for (at, column_type) in common.types.iter_mut().enumerate() {
+        fit_selected_constants(column_type, &merged, at, context);
     }
     let merged = merged.into_iter().map(|plan| convert_columns(plan, &common.types, context).map(Arc::new));
     Ok(LogicalPlan::Union(Union::try_new(merged.collect::<Result<_>>()?)?))
@@ -183,7 +188,10 @@ trait Pipe: Sized {
 impl Pipe for Expr {}
 
 fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Expr> {
-    let expr = narrow_literal(expr.unalias());
+    let mut expr = narrow_literal(expr.unalias());
+    if matches!(to.arrow, DataType::Timestamp(TimeUnit::Microsecond, _)) {
+        expr = round_time(rewriter, expr);
+    }
     let Some(from) = rewriter.expr_type(&expr) else { return Ok(expr) };
     let expr = rewriter.convert(expr, &from, to)?;
     let expr = match (from.pg == PgType::BPCHAR, to.pg == PgType::BPCHAR) {

@@ -10,7 +10,7 @@ use model::{Precision, error};
 
 use crate::plan::types::ExprType;
 use crate::tables::PlanContext;
-use syntax::literal::{LiteralContext, midnight, round_nanos};
+use syntax::literal::{LiteralContext, midnight};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, instant_nanos, unit_nanos};
 
@@ -33,14 +33,6 @@ pub(super) fn is_finer(expr: &Expr, arrow: &DataType) -> bool {
             matches!(value.data_type(), DataType::Timestamp(given, _) if unit_nanos(given) < unit_nanos(*unit))
         }
         _ => false,
-    }
-}
-
-/// Rounds a time with nanoseconds to microseconds, as INSERT does.
-pub(in crate::plan) fn round_to_micros(value: &mut ScalarValue) {
-    if let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value {
-        let micros = round_nanos(i128::from(*nanos), 6) / 1000;
-        *value = ScalarValue::TimestampMicrosecond(Some(micros as i64), zone.take());
     }
 }
 

@@ -14,8 +14,9 @@ use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Error, error};
 
+use super::distant_times::{has_nanos, is_distant, round_beside_distant, round_silently};
 use super::operators::{call, undefined_operator};
-use super::{Coercer, cast_to, narrow_literal};
+use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
 use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
@@ -162,17 +163,21 @@ impl Coercer<'_> {
     ///
     /// Fails as [`common_type`] does, and with 22P02 for a literal that is not a valid value of the type.
     pub(super) fn unify_exprs(&self, construct: &str, exprs: Vec<Expr>) -> Result<Vec<Expr>> {
-        let exprs: Vec<Expr> = exprs.into_iter().map(narrow_literal).collect();
+        let mut exprs: Vec<Expr> = exprs.into_iter().map(narrow_literal).collect();
         let Some(mut types) = exprs.iter().map(|expr| self.expr_type(expr)).collect::<Option<Vec<_>>>() else {
             return Ok(exprs);
         };
+        if types.iter().any(|expr_type| has_nanos(&expr_type.arrow)) {
+            round_beside_distant(self, &mut exprs);
+            types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
+        }
+
         let fault = |(error, at): (Error, usize)| located_error(error, construct, at, 0);
         let mut to = common_type(construct, &types).map_err(fault)?;
         if matches!(to.arrow, DataType::Duration(_)) && types.iter().any(ExprType::is_unknown) {
             // A literal may have days and months, which a difference of times lacks.
             to.arrow = PgType::INTERVAL.arrow();
         }
-        let mut exprs = exprs;
         if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(ExprType::is_unknown) {
             // Each literal has its own scale, which the common type must be able to hold.
             for (expr, expr_type) in exprs.iter_mut().zip(&mut types).filter(|(_, expr_type)| expr_type.is_unknown()) {
@@ -283,7 +288,15 @@ impl Coercer<'_> {
     /// Coerces the arguments of a function call. They are converted to a common type if the function needs that, and to
     /// doubles if it does not accept numerics.
     pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
-        let ScalarFunction { func, args } = call;
+        let ScalarFunction { func, mut args } = call;
+        match (func.name(), args.as_mut_slice()) {
+            ("date_bin" | "time_bucket", [_, times @ ..]) | ("pg_series", times) => round_beside_distant(self, times),
+            // As in PostgreSQL, a cast with a precision gives microseconds.
+            ("pg_precision", [time, digits]) if as_integer_literal(digits).is_some_and(|digits| digits <= 6) => {
+                *time = round_silently(self, std::mem::take(time));
+            }
+            _ => {}
+        }
         let rebuild = |args| Ok(Expr::ScalarFunction(ScalarFunction { func: func.clone(), args }));
 
         // The first three functions need one type for all their arguments. `construct` names them in errors.
@@ -346,10 +359,14 @@ impl Coercer<'_> {
 
     fn coerce_nullif(&self, general: &Arc<ScalarUDF>, args: Vec<Expr>) -> Result<Expr> {
         let value_type = args.first().and_then(|first| self.expr_type(first)).map(|expr_type| expr_type.arrow);
-        // A date or local time is compared as an instant, but keeps its type.
-        if let (Some(time_type @ (DataType::Date32 | DataType::Timestamp(_, None))), [time, other]) =
-            (&value_type, &args[..])
-            && self.arrow_type(other).is_some_and(|other| other.is_temporal() && other != *time_type)
+        // A date or local time is compared as an instant, and nanoseconds with a distant time, but each keeps its type.
+        let keeps_type = |time_type: &DataType, other: &Expr| {
+            matches!(time_type, DataType::Date32 | DataType::Timestamp(_, None))
+                && self.arrow_type(other).is_some_and(|other| other.is_temporal() && other != *time_type)
+                || has_nanos(time_type) && is_distant(other, self.context)
+        };
+        if let (Some(time_type), [time, other]) = (&value_type, &args[..])
+            && keeps_type(time_type, other)
             && !time.is_volatile()
         {
             let is_equal = self.coerce_binary(time.clone(), Operator::Eq, other.clone())?;

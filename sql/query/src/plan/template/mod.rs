@@ -35,6 +35,7 @@ use model::{Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
+use super::coerce::distant_times::is_distant_value;
 use super::compiled::{CompiledExpressions, is_shareable};
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
@@ -167,11 +168,12 @@ impl PlanTemplate {
         if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
-        // Only planning from scratch rounds such times, or keeps their nanoseconds through a change of zone.
+        // Only planning from scratch rounds such times, keeps their nanoseconds through a change of zone, or clamps
+        // them to the range of nanoseconds.
         let keeps_nanos = self.planned.context.precision() == model::Precision::Nano;
         let needs_coercion = |value: &ScalarValue| match value {
             ScalarValue::TimestampNanosecond(_, zone) => !keeps_nanos || zone.is_none(),
-            _ => false,
+            _ => keeps_nanos && value.data_type().is_temporal() && is_distant_value(value, &self.planned.context),
         };
         if values.iter().any(needs_coercion) {
             return None;

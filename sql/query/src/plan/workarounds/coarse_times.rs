@@ -14,19 +14,18 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, binary_expr};
 use datafusion::optimizer::OptimizerConfig;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use sql_functions::pg::conversion;
+use sql_functions::pg::{conversion, is_conversion};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
+use crate::plan::coerce::distant_times::clamp_compared_times;
 use crate::plan::coerce::times::compare_in_ticks;
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree, rewrite_expressions};
 
-/// Rewrites such comparisons before DataFusion simplifies them.
+/// Rewrites such comparisons before DataFusion simplifies them, and also those that could overflow nanoseconds.
 pub(in crate::plan) fn keep_comparisons_exact(rule: Rule) -> Rule {
     wrap_rule(rule, "simplify_expressions", |rule, plan, config| {
-        let is_time_cast =
-            |expr: &Expr| matches!(expr, Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Timestamp(..)));
         if !plan.any_expr(is_time_cast) {
             return rule.rewrite(plan, config);
         }
@@ -38,10 +37,21 @@ pub(in crate::plan) fn keep_comparisons_exact(rule: Rule) -> Rule {
             other => merge_schema(&other.inputs()),
         };
         let rewriter = ComparisonRewriter { schema, config };
-        let rewrite_part = |part: Expr| Ok(rewriter.rewrite(&part).map_or(Transformed::no(part), Transformed::yes));
+        let rewrite_part = |part: Expr| match rewriter.rewrite(&part) {
+            Some(exact) => Ok(Transformed::yes(exact)),
+            None => clamp_compared_times(part, &rewriter.schema),
+        };
         let rewritten = rewrite_expressions(plan, is_time_cast, |expr| expr.transform_up(rewrite_part))?;
         rewritten.transform_data(|plan| rule.rewrite(plan, config))
     })
+}
+
+fn is_time_cast(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast(cast) => matches!(cast.field.data_type(), DataType::Timestamp(..)),
+        Expr::ScalarFunction(call) => is_conversion(&call.func) && call.name().starts_with("timestamp"),
+        _ => false,
+    }
 }
 
 struct ComparisonRewriter<'a> {

@@ -15,7 +15,8 @@ use datafusion::logical_expr::expr::{InSubquery, ScalarFunction};
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility};
 use model::error;
 
-use super::{Coercer, as_integer_literal, cast_to, narrow_literal, times};
+use super::sets::convert_columns;
+use super::{Coercer, as_integer_literal, cast_to, distant_times, narrow_literal, times};
 use crate::plan::types::{ExprType, category, common_type};
 use sql_context::error::to_datafusion;
 use sql_functions::chain;
@@ -319,8 +320,7 @@ impl Coercer<'_> {
     }
 
     fn coerce_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
-        let (left, left_type) = left;
-        let (right, right_type) = right;
+        let [(left, left_type), (right, right_type)] = distant_times::round_arithmetic_operands(self, [left, right]);
         match (left_type.is_unknown(), right_type.is_unknown()) {
             (true, true) => self.untyped_arithmetic(left, op, right),
             (true, false) => {
@@ -572,13 +572,14 @@ impl Coercer<'_> {
             let known = types.iter().all(|side| category(side.pg) != 'U' && !is_oid_name(side)) && !given.is_unknown();
             if differ && known {
                 let Ok(to) = common_type("", &types) else { return Err(undefined_operator(&expr_type, "=", &given)) };
-                let plan = super::sets::convert_columns(
-                    Arc::unwrap_or_clone(subquery.subquery),
-                    std::slice::from_ref(&to),
-                    self.context,
-                )?;
+                let plan = Arc::unwrap_or_clone(subquery.subquery);
+                let plan = if distant_times::has_nanos(&to.arrow) && !distant_times::has_nanos(&given.arrow) {
+                    distant_times::clamp_subquery(plan, &to, self.context)?
+                } else {
+                    convert_columns(plan, std::slice::from_ref(&to), self.context)?
+                };
                 subquery.subquery = Arc::new(plan);
-                let expr = Box::new(self.convert(*expr, &expr_type, &to)?);
+                let expr = Box::new(distant_times::convert_compared(self, *expr, &expr_type, &to)?);
                 return Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }));
             }
         }

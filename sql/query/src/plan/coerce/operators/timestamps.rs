@@ -12,6 +12,7 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::Precision;
 
 use super::{binary, call, undefined_operator};
+use crate::plan::coerce::casts::cast_keeping_infinity;
 use crate::plan::coerce::times::{self, INFINITY_NANOS, out_of_range};
 use crate::plan::coerce::{Coercer, as_integer_literal, cast_to, mistakes, parse_instant};
 use crate::plan::types::ExprType;
@@ -85,10 +86,11 @@ impl Coercer<'_> {
                 Ok(self.fold_time_arithmetic(&expr).unwrap_or(expr))
             }
             Some(ExprType { arrow: DataType::Timestamp(_, Some(_)), .. }) => Ok(expr),
-            Some(ExprType { arrow: DataType::Date32, .. }) => Ok(self.to_timestamptz(
-                crate::plan::coerce::casts::cast_keeping_infinity(self, expr, DataType::Timestamp(unit, None)),
-                unit,
-            )),
+            Some(ExprType { arrow: DataType::Date32, .. }) => {
+                // Nanoseconds cannot hold every date.
+                let unit = unit.min(TimeUnit::Microsecond);
+                Ok(self.to_timestamptz(cast_keeping_infinity(self, expr, DataType::Timestamp(unit, None)), unit))
+            }
             Some(other) => {
                 let anchor = ExprType::from_arrow(DataType::Timestamp(unit, Some(zone)));
                 Err(mismatch(&anchor, &other))
@@ -212,13 +214,7 @@ impl Coercer<'_> {
                 Err(_) if nanos >= INFINITY_NANOS => i64::MAX,
                 Err(_) if nanos <= -INFINITY_NANOS => i64::MIN,
                 Err(_) if unit == TimeUnit::Nanosecond => {
-                    return Err(to_datafusion(
-                        model::error!(
-                            FeatureNotSupported,
-                            "nanoseconds are not supported before 1677 or after 2262: \"{text}\""
-                        )
-                        .with_hint("Use '-infinity' or 'infinity' as an open bound."),
-                    ));
+                    return self.timestamp_literal(text, TimeUnit::Microsecond, zone);
                 }
                 Err(_) => return Err(to_datafusion(out_of_range(text))),
             };
