@@ -49,7 +49,10 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         interval_compare::length_function(),
         datetime_ops::negation(),
         &concatenation::TEXTCAT,
-        &nanos::CLAMP_TO_NANOS,
+        &nanos::FLOOR_TO_NANOS,
+        &nanos::CEIL_TO_NANOS,
+        &nanos::EXACT_NANOS,
+        &nanos::FLOOR_TO_MICROS,
         &nanos::ROUND_TO_MICROS,
     ];
     let shared = (shared.into_iter().chain(pg::json_operators()).chain(checked::all()))

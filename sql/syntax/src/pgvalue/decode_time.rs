@@ -9,7 +9,9 @@ use super::datetime_fields::{DateTimeFields, DateTimeParser};
 use super::settings::ValueSettings;
 use crate::pgtype::PgType;
 
-pub(crate) fn parse_infinity(text: &str) -> Option<bool> {
+/// Returns whether `text` is `-infinity` rather than `infinity`, or `None` if it is neither.
+#[must_use]
+pub fn parse_infinity(text: &str) -> Option<bool> {
     let word = text.trim();
     let (negative, word) = match word.strip_prefix(['-', '+']) {
         Some(rest) => (word.starts_with('-'), rest),

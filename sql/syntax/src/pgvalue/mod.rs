@@ -42,7 +42,7 @@ pub use copy_out::{CopyEncoder, CopyFormat, ForceQuote};
 pub use datetime_fields::{DateTimeFields, has_month_name};
 pub use decode::decode;
 pub use decode::parse_bytea;
-pub(crate) use decode_time::parse_infinity;
+pub use decode_time::parse_infinity;
 pub use encode::{scalar_type_name, type_name};
 pub use interval::{IntervalQualifier, IntervalSum, truncate_interval};
 pub use settings::canonical_encoding;

@@ -1,69 +1,110 @@
-//! Converts to and from timestamps with nanoseconds, which hold only the years 1677 to 2262. The planner inserts the
-//! two SQL functions where such a timestamp meets a time outside that range.
+//! Converts to and from timestamps with nanoseconds, which hold only the years 1677 to 2262. The planner inserts these
+//! functions where such a timestamp meets a time outside that range.
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray, Decimal128Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
-use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 
 use super::{infinity, is_infinite};
-use crate::pg::batch_function::{BatchFunction, plain_field};
+use crate::pg::batch_function::{BatchFunction, Body, ReturnFieldFn, plain_field};
 use syntax::literal::round_nanos;
 use syntax::pgvalue::unit_nanos;
 
-/// Converts a date or timestamp to nanoseconds. A time outside their range becomes the first or last finite one, which
-/// is good enough for a comparison.
-pub static CLAMP_TO_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    Arc::new(BatchFunction::immutable(
-        "pg_clamp_to_nanos",
-        TypeSignature::Any(1),
-        |fields| field_with_unit(fields, TimeUnit::Nanosecond),
-        |_, args, _, result| clamp_to_nanos(&args[0], result),
-    ))
+/// The type of [`EXACT_NANOS`].
+const EXACT_TYPE: DataType = DataType::Decimal128(38, 0);
+/// Its value for `infinity`, which is beyond that of any finite time.
+const EXACT_INFINITY: i128 = 10_i128.pow(30);
+
+/// Returns the last timestamp with nanoseconds that is not after a date or timestamp. That may be `-infinity`.
+pub static FLOOR_TO_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    define_function("pg_floor_to_nanos", nanos_field, |_, args, _, result| {
+        convert_times(&args[0], result, |nanos| nanos.clamp(i64::MIN.into(), (i64::MAX - 1).into()))
+    })
 });
 
-/// Rounds a timestamp with nanoseconds to one with microseconds.
+/// Returns the first timestamp with nanoseconds that is not before a date or timestamp. That may be `infinity`.
+pub static CEIL_TO_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    define_function("pg_ceil_to_nanos", nanos_field, |_, args, _, result| {
+        convert_times(&args[0], result, |nanos| nanos.clamp((i64::MIN + 1).into(), i64::MAX.into()))
+    })
+});
+
+/// Returns a date or timestamp as a number of nanoseconds, which compares exactly with that of any other.
+pub static EXACT_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    define_function(
+        "pg_exact_nanos",
+        |_| plain_field(EXACT_TYPE),
+        |_, args, _, _| Ok(Arc::new(to_exact_nanos(&args[0])?)),
+    )
+});
+
+/// Rounds a timestamp to microseconds.
 pub static ROUND_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    Arc::new(BatchFunction::immutable(
-        "pg_round_to_micros",
-        TypeSignature::Any(1),
-        |fields| field_with_unit(fields, TimeUnit::Microsecond),
-        |_, args, _, result| map_finite_ticks(&args[0], result, to_micros),
-    ))
+    define_function("pg_round_to_micros", micros_field, |_, args, _, result| {
+        convert_times(&args[0], result, |nanos| round_nanos(nanos, 6) / 1000)
+    })
+});
+
+/// Rounds a timestamp down to microseconds.
+pub static FLOOR_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    define_function("pg_floor_to_micros", micros_field, |_, args, _, result| {
+        convert_times(&args[0], result, |nanos| nanos.div_euclid(1000))
+    })
 });
 
 /// Rounds a time with nanoseconds to microseconds, as INSERT does.
 pub fn round_to_micros(value: &mut ScalarValue) {
     if let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value {
-        *value = ScalarValue::TimestampMicrosecond(Some(to_micros(*nanos)), zone.take());
+        let micros = if is_infinite(*nanos) { *nanos } else { (round_nanos(i128::from(*nanos), 6) / 1000) as i64 };
+        *value = ScalarValue::TimestampMicrosecond(Some(micros), zone.take());
     }
 }
 
-fn to_micros(nanos: i64) -> i64 {
-    (round_nanos(nanos.into(), 6) / 1000) as i64
+fn to_exact_nanos(times: &ArrayRef) -> Result<Decimal128Array> {
+    let DataType::Timestamp(unit, _) = times.data_type() else {
+        return to_exact_nanos(&infinity::cast(times, &DataType::Timestamp(TimeUnit::Second, None))?);
+    };
+    let to_nanos = |ticks: i64| {
+        if is_infinite(ticks) {
+            EXACT_INFINITY * i128::from(ticks.signum())
+        } else {
+            i128::from(ticks) * i128::from(unit_nanos(*unit))
+        }
+    };
+    let nanos: Decimal128Array = cast(times, &DataType::Int64)?.as_primitive::<Int64Type>().unary(to_nanos);
+    Ok(nanos.with_data_type(EXACT_TYPE))
+}
+
+/// Converts times to the type of `result`. `to_ticks` receives each finite one in nanoseconds.
+fn convert_times(times: &ArrayRef, result: &FieldRef, to_ticks: fn(i128) -> i128) -> Result<ArrayRef> {
+    let convert = |nanos: i128| match nanos {
+        EXACT_INFINITY => i64::MAX,
+        _ if nanos == -EXACT_INFINITY => i64::MIN,
+        _ => to_ticks(nanos) as i64,
+    };
+    Ok(cast(&to_exact_nanos(times)?.unary::<_, Int64Type>(convert), result.data_type())?)
+}
+
+fn define_function(name: &'static str, returns: ReturnFieldFn, body: Body) -> Arc<ScalarUDF> {
+    Arc::new(BatchFunction::immutable(name, TypeSignature::Any(1), returns, body))
+}
+
+fn nanos_field(fields: &[FieldRef]) -> Result<FieldRef> {
+    field_with_unit(fields, TimeUnit::Nanosecond)
+}
+
+fn micros_field(fields: &[FieldRef]) -> Result<FieldRef> {
+    field_with_unit(fields, TimeUnit::Microsecond)
 }
 
 fn field_with_unit(fields: &[FieldRef], unit: TimeUnit) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
         Some(DataType::Timestamp(_, zone)) => plain_field(DataType::Timestamp(unit, zone.clone())),
         Some(DataType::Date32) => plain_field(DataType::Timestamp(unit, None)),
-        _ => plan_err!("the argument must be a date or a timestamp"),
+        _ => internal_err!("the argument must be a date or a timestamp"),
     }
-}
-
-fn clamp_to_nanos(times: &ArrayRef, result: &FieldRef) -> Result<ArrayRef> {
-    let DataType::Timestamp(unit, _) = times.data_type() else {
-        return clamp_to_nanos(&infinity::cast(times, &DataType::Timestamp(TimeUnit::Second, None))?, result);
-    };
-    map_finite_ticks(times, result, |ticks| ticks.saturating_mul(unit_nanos(*unit)).clamp(i64::MIN + 1, i64::MAX - 1))
-}
-
-fn map_finite_ticks(times: &ArrayRef, result: &FieldRef, convert: impl Fn(i64) -> i64) -> Result<ArrayRef> {
-    let ticks = cast(times, &DataType::Int64)?;
-    let convert_finite = |ticks| if is_infinite(ticks) { ticks } else { convert(ticks) };
-    let converted = ticks.as_primitive::<Int64Type>().unary::<_, Int64Type>(convert_finite);
-    Ok(cast(&converted, result.data_type())?)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int8Array, Int64Array, StructArray};
 use arrow::buffer::NullBuffer;
 use arrow::compute::{cast, nullif};
-use arrow::datatypes::{DataType, FieldRef, Int8Type, Int64Type, TimeUnit};
+use arrow::datatypes::{DataType, Decimal128Type, FieldRef, Int8Type, Int64Type, TimeUnit};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 use model::{error, fail};
@@ -252,7 +252,12 @@ fn extract_bound(ranges: &ArrayRef, side: usize) -> Result<ArrayRef> {
 }
 
 fn test_periods(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let times = args.iter().map(to_numbers).collect::<Result<Vec<_>>>()?;
+    // Beside nanoseconds, the planner has converted the times to wide numbers.
+    let widen = |times: &ArrayRef| match times.as_primitive_opt::<Decimal128Type>() {
+        Some(numbers) => Ok(numbers.clone()),
+        None => Ok(to_numbers(times)?.unary(i128::from)),
+    };
+    let times = args.iter().map(widen).collect::<Result<Vec<_>>>()?;
     let results = (0..args[0].len()).map(|row| {
         let time = |at: usize| times[at].is_valid(row).then(|| times[at].value(row));
         // The earlier time is the start. If only one is known, it is the start too.

@@ -9,7 +9,7 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
-use super::distant_times::has_nanos;
+use super::distant_times::{has_nanos, is_in_nanos};
 use super::operators::call;
 use super::times::INFINITY_NANOS;
 use super::{Coercer, cast_to, parse_instant};
@@ -270,7 +270,12 @@ impl Coercer<'_> {
             return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
-        Ok(self.cast_temporal(cast))
+        let converted = self.cast_temporal(cast);
+        // A change of the zone keeps the unit, and DataFusion's cast to the finer one would fail for `infinity`.
+        if has_nanos(&to.arrow) && !is_in_nanos(self, &converted) {
+            return Ok(cast_keeping_infinity(self, converted, to.arrow.clone()));
+        }
+        Ok(converted)
     }
 
     /// Gives a literal or parameter of unknown type the type `to`. A literal is parsed immediately.

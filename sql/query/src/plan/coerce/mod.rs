@@ -28,6 +28,7 @@ mod bytea;
 pub(super) mod canonical_text;
 mod casts;
 mod dialect;
+pub(super) mod distant_comparisons;
 pub(super) mod distant_times;
 mod elements;
 mod fields;

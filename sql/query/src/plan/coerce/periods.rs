@@ -7,11 +7,13 @@ use datafusion::functions::string::{lower, upper};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{Expr, Operator};
+use sql_functions::pg::time::nanos::EXACT_NANOS;
 use sql_functions::pg::time::ranges::{self, CONTAINS, INTERSECTS, OVERLAPS, find_range_constructor};
 use sqlparser::ast::BinaryOperator;
 use syntax::pgtype::{PgType, RANGE_FIELDS, bound_type};
 
 use super::Coercer;
+use super::distant_times::is_in_nanos;
 use super::lists::varies_by_row;
 use super::operators::undefined_operator;
 use crate::compat::periods::is_range_constructor;
@@ -58,6 +60,7 @@ pub(super) fn plan_range_operator(coercer: &Coercer<'_>, raw: &RawBinaryExpr) ->
 /// Converts the arguments of a function of this module. Returns `None` for other calls.
 pub(super) fn coerce_period_call(coercer: &Coercer<'_>, call: &ScalarFunction) -> Result<Option<Expr>> {
     let args = match (call.name(), call.args.as_slice()) {
+        (OVERLAPS, [Expr::ScalarFunction(first), ..]) if first.func == *EXACT_NANOS => return Ok(None),
         (OVERLAPS, [_, _, _, _]) => unify_periods(coercer, call.args.clone())?,
         (CONTAINS, [range, other]) => vec![range.clone(), convert_to_bound(coercer, other, range)?],
         (name, [lower, upper, brackets @ ..]) if is_range_constructor(name) => {
@@ -108,5 +111,16 @@ fn unify_periods(coercer: &Coercer<'_>, mut times: Vec<Expr>) -> Result<Vec<Expr
             times[start + 1] = coercer.coerce_binary(times[start].clone(), Operator::Plus, length)?;
         }
     }
-    coercer.unify_exprs("OVERLAPS", times)
+    if !times.iter().any(|time| is_in_nanos(coercer, time)) {
+        return coercer.unify_exprs("OVERLAPS", times);
+    }
+
+    // Nanoseconds cannot hold every time, so the times are compared as numbers.
+    let has_zone = types.iter().any(|time_type| time_type.pg == PgType::TIMESTAMPTZ);
+    let common = ExprType::from_arrow(if has_zone { PgType::TIMESTAMPTZ } else { PgType::TIMESTAMP }.arrow());
+    let to_number = |time: Expr| {
+        let time_type = coercer.expr_type(&time).unwrap_or_else(ExprType::unknown);
+        Ok(EXACT_NANOS.call(vec![coercer.convert(time, &time_type, &common)?]))
+    };
+    times.into_iter().map(to_number).collect()
 }

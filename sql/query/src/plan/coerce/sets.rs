@@ -9,7 +9,7 @@ use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Values};
 
-use super::distant_times::{fit_selected_constants, round_time};
+use super::distant_times::{drop_nanos, fit_constant};
 use super::{Coercer, narrow_literal};
 use crate::lower::sets::SIDE_MARKERS;
 use crate::plan::types::{ExprType, common_type};
@@ -51,6 +51,8 @@ pub(super) fn coerce_union(union: Union, context: &PlanContext) -> Result<Logica
         let open = column_types(&next).iter().any(ExprType::is_unknown);
         let opened = merged.len() == 1 && common.types.iter().any(ExprType::is_unknown);
         common.add_input(&next)?;
+        common.fit_constants(&merged[0], context);
+        common.fit_constants(&next, context);
         // A literal takes the common type of its own pair, regardless of later inputs.
         if opened && let Some(first) = merged.pop() {
             merged.push(convert_columns(first, &common.types, context)?);
@@ -58,9 +60,7 @@ pub(super) fn coerce_union(union: Union, context: &PlanContext) -> Result<Logica
         merged.push(if open { convert_columns(next, &common.types, context)? } else { next });
     }
 
-    for (at, column_type) in common.types.iter_mut().enumerate() {
-        fit_selected_constants(column_type, &merged, at, context);
-    }
+    merged.iter().for_each(|plan| common.fit_constants(plan, context));
     let merged = merged.into_iter().map(|plan| convert_columns(plan, &common.types, context).map(Arc::new));
     Ok(LogicalPlan::Union(Union::try_new(merged.collect::<Result<_>>()?)?))
 }
@@ -87,6 +87,13 @@ impl UnionTypes<'_> {
         }
         self.selects += count_selects(next);
         Ok(())
+    }
+
+    /// Gives each timestamp type a unit that holds the constant which `input` selects in that column.
+    fn fit_constants(&mut self, input: &LogicalPlan, context: &PlanContext) {
+        if let LogicalPlan::Projection(list) = input {
+            self.types.iter_mut().zip(&list.expr).for_each(|(common, value)| fit_constant(common, value, context));
+        }
     }
 }
 
@@ -190,7 +197,7 @@ impl Pipe for Expr {}
 fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Expr> {
     let mut expr = narrow_literal(expr.unalias());
     if matches!(to.arrow, DataType::Timestamp(TimeUnit::Microsecond, _)) {
-        expr = round_time(rewriter, expr);
+        expr = drop_nanos(rewriter, expr);
     }
     let Some(from) = rewriter.expr_type(&expr) else { return Ok(expr) };
     let expr = rewriter.convert(expr, &from, to)?;

@@ -14,13 +14,14 @@ use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Error, error};
 
-use super::distant_times::{has_nanos, is_distant, round_beside_distant, round_silently};
+use super::distant_times::{drop_nanos_beside_distant, fit_constant, has_nanos, is_distant, is_in_nanos};
 use super::operators::{call, undefined_operator};
 use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
 use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
+use sql_functions::pg::time::nanos::ROUND_TO_MICROS;
 use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
 use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
@@ -167,8 +168,7 @@ impl Coercer<'_> {
         let Some(mut types) = exprs.iter().map(|expr| self.expr_type(expr)).collect::<Option<Vec<_>>>() else {
             return Ok(exprs);
         };
-        if types.iter().any(|expr_type| has_nanos(&expr_type.arrow)) {
-            round_beside_distant(self, &mut exprs);
+        if types.iter().any(|expr_type| has_nanos(&expr_type.arrow)) && drop_nanos_beside_distant(self, &mut exprs) {
             types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
         }
 
@@ -177,6 +177,9 @@ impl Coercer<'_> {
         if matches!(to.arrow, DataType::Duration(_)) && types.iter().any(ExprType::is_unknown) {
             // A literal may have days and months, which a difference of times lacks.
             to.arrow = PgType::INTERVAL.arrow();
+        }
+        if !has_nanos(&to.arrow) {
+            exprs.iter().for_each(|expr| fit_constant(&mut to, expr, self.context));
         }
         if [to.pg.oid, to.pg.element].contains(&PgType::NUMERIC.oid) && types.iter().any(ExprType::is_unknown) {
             // Each literal has its own scale, which the common type must be able to hold.
@@ -250,6 +253,11 @@ impl Coercer<'_> {
         let (mut whens, thens): (Vec<Expr>, Vec<Expr>) = when_then_expr.into_iter().map(|(w, t)| (*w, *t)).unzip();
         let mut operand = expr.map(|expr| *expr);
         match operand.take() {
+            // These have no common type, but can be compared.
+            Some(subject) if is_in_nanos(self, &subject) && whens.iter().any(|when| is_distant(when, self.context)) => {
+                let compare = |when| self.coerce_binary(subject.clone(), Operator::Eq, when);
+                whens = whens.into_iter().map(compare).collect::<Result<_>>()?;
+            }
             Some(subject) => {
                 let operands = std::iter::once(subject.clone()).chain(whens.iter().cloned()).collect();
                 match self.unify_exprs("CASE", operands) {
@@ -290,10 +298,12 @@ impl Coercer<'_> {
     pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, mut args } = call;
         match (func.name(), args.as_mut_slice()) {
-            ("date_bin" | "time_bucket", [_, times @ ..]) | ("pg_series", times) => round_beside_distant(self, times),
+            ("date_bin" | "time_bucket", [_, times @ ..]) | ("pg_series", times) => {
+                drop_nanos_beside_distant(self, times);
+            }
             // As in PostgreSQL, a cast with a precision gives microseconds.
-            ("pg_precision", [time, digits]) if as_integer_literal(digits).is_some_and(|digits| digits <= 6) => {
-                *time = round_silently(self, std::mem::take(time));
+            ("pg_precision", [time, digits]) if is_in_nanos(self, time) && as_integer_literal(digits) <= Some(6) => {
+                *time = ROUND_TO_MICROS.call(vec![std::mem::take(time)]);
             }
             _ => {}
         }

@@ -29,7 +29,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::operator_statistics::StatisticsRegistry;
 use datafusion::prelude::SessionConfig;
 
-use crate::plan::coerce::distant_times::clamp_compared_times;
+use crate::plan::coerce::distant_comparisons::compare_distant_times;
 use crate::plan::runtime::tuning::MeasuredRows;
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
@@ -186,7 +186,7 @@ impl QueryState {
     pub(crate) fn compile_value(&self, expr: Expr, schema: &DFSchemaRef) -> Result<Arc<dyn PhysicalExpr>> {
         let simplifier = self.simplifier(Arc::clone(schema));
         let expr = simplifier.coerce(expr.unalias_nested().data, schema)?;
-        let expr = simplifier.simplify(expr.transform_up(|part| clamp_compared_times(part, schema))?.data)?;
+        let expr = simplifier.simplify(expr.transform_up(|part| compare_distant_times(part, schema))?.data)?;
         let expr = crate::plan::semantics::guards::guard_value(expr, schema, &self.props)?.data;
         create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
     }

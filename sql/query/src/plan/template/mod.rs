@@ -168,8 +168,8 @@ impl PlanTemplate {
         if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
-        // Only planning from scratch rounds such times, keeps their nanoseconds through a change of zone, or clamps
-        // them to the range of nanoseconds.
+        // Only planning from scratch rounds such times, keeps their nanoseconds through a change of zone, or compares
+        // them with nanoseconds, which cannot hold them.
         let keeps_nanos = self.planned.context.precision() == model::Precision::Nano;
         let needs_coercion = |value: &ScalarValue| match value {
             ScalarValue::TimestampNanosecond(_, zone) => !keeps_nanos || zone.is_none(),

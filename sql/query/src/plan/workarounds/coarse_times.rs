@@ -18,7 +18,7 @@ use sql_functions::pg::{conversion, is_conversion};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
-use crate::plan::coerce::distant_times::clamp_compared_times;
+use crate::plan::coerce::distant_comparisons::compare_distant_times;
 use crate::plan::coerce::times::compare_in_ticks;
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree, rewrite_expressions};
@@ -39,7 +39,7 @@ pub(in crate::plan) fn keep_comparisons_exact(rule: Rule) -> Rule {
         let rewriter = ComparisonRewriter { schema, config };
         let rewrite_part = |part: Expr| match rewriter.rewrite(&part) {
             Some(exact) => Ok(Transformed::yes(exact)),
-            None => clamp_compared_times(part, &rewriter.schema),
+            None => compare_distant_times(part, &rewriter.schema),
         };
         let rewritten = rewrite_expressions(plan, is_time_cast, |expr| expr.transform_up(rewrite_part))?;
         rewritten.transform_data(|plan| rule.rewrite(plan, config))

@@ -15,6 +15,7 @@ use datafusion::logical_expr::expr::{InSubquery, ScalarFunction};
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility};
 use model::error;
 
+use super::distant_comparisons::convert_in_subquery;
 use super::sets::convert_columns;
 use super::{Coercer, as_integer_literal, cast_to, distant_times, narrow_literal, times};
 use crate::plan::types::{ExprType, category, common_type};
@@ -320,7 +321,7 @@ impl Coercer<'_> {
     }
 
     fn coerce_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
-        let [(left, left_type), (right, right_type)] = distant_times::round_arithmetic_operands(self, [left, right]);
+        let [(left, left_type), (right, right_type)] = distant_times::prepare_arithmetic(self, [left, right]);
         match (left_type.is_unknown(), right_type.is_unknown()) {
             (true, true) => self.untyped_arithmetic(left, op, right),
             (true, false) => {
@@ -573,14 +574,13 @@ impl Coercer<'_> {
             if differ && known {
                 let Ok(to) = common_type("", &types) else { return Err(undefined_operator(&expr_type, "=", &given)) };
                 let plan = Arc::unwrap_or_clone(subquery.subquery);
-                let plan = if distant_times::has_nanos(&to.arrow) && !distant_times::has_nanos(&given.arrow) {
-                    distant_times::clamp_subquery(plan, &to, self.context)?
+                let (expr, plan) = if distant_times::has_nanos(&to.arrow) && !expr_type.is_unknown() {
+                    convert_in_subquery(self, *expr, &expr_type, plan, &to)?
                 } else {
-                    convert_columns(plan, std::slice::from_ref(&to), self.context)?
+                    (self.convert(*expr, &expr_type, &to)?, convert_columns(plan, &[to], self.context)?)
                 };
                 subquery.subquery = Arc::new(plan);
-                let expr = Box::new(distant_times::convert_compared(self, *expr, &expr_type, &to)?);
-                return Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }));
+                return Ok(Expr::InSubquery(InSubquery { expr: Box::new(expr), subquery, negated }));
             }
         }
         Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }))
