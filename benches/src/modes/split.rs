@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::dnodes::Cluster;
 use crate::arguments::Arguments;
+use crate::data::START_MS;
 use crate::report::{Report, format_count};
 use crate::servers::{BenchSubject, DATABASE};
 
@@ -43,7 +44,11 @@ async fn measure(arguments: &Arguments, tables: usize) -> Vec<String> {
     };
     let (duration, (writes, longest_write), (_, longest_read)) = tokio::join!(
         split,
-        repeat_statement(&writer, &is_done, |n| format!("INSERT INTO d{} VALUES ({}, 1)", n % tables, n + 1)),
+        repeat_statement(&writer, &is_done, |n| format!(
+            "INSERT INTO d{} VALUES ({}, 1)",
+            n % tables,
+            START_MS + 1 + n as i64
+        )),
         repeat_statement(&reader, &is_done, |n| format!("SELECT last(v) FROM d{}", n % tables)),
     );
     assert_eq!(admin.query_number("SELECT count(*) FROM readings").await as usize, tables + writes);
@@ -51,12 +56,13 @@ async fn measure(arguments: &Arguments, tables: usize) -> Vec<String> {
     std::iter::once(format_count(tables as f64)).chain(times).collect()
 }
 
-/// Creates the child tables, each with one row at time 0.
+/// Creates the child tables, each with one row at [`START_MS`].
 async fn load_tables(subject: &BenchSubject, tables: usize) {
     subject.run("CREATE STABLE readings (ts TIMESTAMP, v INT) TAGS (device INT)").await;
     for first in (0..tables).step_by(TABLES_PER_INSERT) {
         let last = tables.min(first + TABLES_PER_INSERT) - 1;
-        let rows = format!("SELECT 'd' || n, to_timestamp(0), 1, n FROM generate_series({first}, {last}) AS g (n)");
+        let rows =
+            format!("SELECT 'd' || n, {START_MS}::timestamp, 1, n FROM generate_series({first}, {last}) AS g (n)");
         subject.run(&format!("INSERT INTO readings (tbname, ts, v, device) {rows}")).await;
     }
     subject.run(&format!("FLUSH DATABASE {DATABASE}")).await;
