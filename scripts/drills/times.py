@@ -92,7 +92,7 @@ def upset(cluster, admin, event):
 def any_time(site):
     """ten random moments of an hour of writes and DDL, with a move, a split and three leaders killed"""
     cluster, admin = site.cluster()
-    admin.execute(f"CREATE DATABASE d VGROUPS 2 WAL_ARCHIVE '{URL}' ARCHIVE_INTERVAL {1 if site.small else 10}; {SCHEMA}")
+    admin.execute(f"CREATE DATABASE d VGROUPS 2 REPLICA 1 WAL_ARCHIVE '{URL}' ARCHIVE_INTERVAL {1 if site.small else 10}; {SCHEMA}")
     archived(admin)
     steps, pause, chance = (280, 0, random.Random(1)) if site.small else (7_000, 3_600 / 7_000, random.Random())
     events = ["a move", "more replicas", "a vgroup's leader dies", "a split", "the metadata's leader dies", "a vgroup's leader dies"]
