@@ -340,7 +340,7 @@ fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampCo
         _ => return Err(type_mismatch(values, column)),
     };
     let convert = |ticks: i64| {
-        if ticks.saturating_abs() >= infinity {
+        if !(-infinity..infinity).contains(&ticks) {
             fail!(DatetimeFieldOverflow, "timestamps cannot be infinite");
         }
         converter.convert(i128::from(ticks) * i128::from(unit_nanos), has_zone)

@@ -75,7 +75,7 @@ pub(super) fn parse_timestamp(text: &str, settings: &ValueSettings, zoned: bool)
     // The extreme values are reserved for infinity.
     let is_finite = |ticks: &i64| !matches!(*ticks, i64::MIN | i64::MAX);
     if fields.nanos % 1000 != 0 {
-        let nanos = seconds.checked_mul(1_000_000_000).and_then(|nanos| nanos.checked_add(fields.nanos));
+        let nanos = i64::try_from(i128::from(seconds) * 1_000_000_000 + i128::from(fields.nanos)).ok();
         if let Some(nanos) = nanos.filter(is_finite) {
             return Ok(ScalarValue::TimestampNanosecond(Some(nanos), zone_name));
         }
