@@ -150,7 +150,7 @@ partitions:           ## Cuts links, closes a port and fills a disk of dnodes in
 
 test-clients:         ## Runs pg_dump, pgbench, drivers, ORMs, dbt and SQLAlchemy's dialect suite, each against PostgreSQL 15 too.
 	@scripts/setup clients
-	$(CARGO_TEST) --test cli --test clients --test slow_clients -- --show-output $(TEST)
+	$(CARGO_TEST) --workspace --test cli --test clients --test slow_clients -- --show-output $(TEST)
 
 test-kafka: setup-test ## Tests the takeover of a remote WAL in the Kafka topic marigraph-drill of BROKER (host:port), or of a mock broker.
 	$(CARGO_TEST) --workspace --test cli --test extended -- drills::kafka
