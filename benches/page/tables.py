@@ -85,6 +85,39 @@ def tabulate_dashboards() -> str:
     return format_table(head, rows)
 
 
+def tabulate_selective() -> str:
+    selective = Output("selective")
+    queries = selective.table("query")
+    batches = selective.table("batch")
+    descriptions = {
+        "newest with names, hypertable": "The newest 50 readings with their devices' names",
+        "device by join, hypertable": "Six hours of a device that a join chooses",
+        "latest by join, hypertable": "The latest reading of each of 20 devices, by a join",
+        "last five of each, hypertable": "The last five readings of each of 20 devices",
+        "reading before each event, hypertable": "The reading before each of ten events",
+        "panel of a series, hypertable": "The peak in each of 145 windows from `generate_series`",
+        "sum of each batch, hypertable": "The sum of each batch, by a join of 500,000 readings on a range of time",
+        "order details": "A join of four tables by key",
+        "page by an indexed text": "A page ordered by an indexed text",
+        "UPDATE FROM": "UPDATE … FROM of 100 rows in a million",
+    }
+
+    columns = ["Marigraph, ms", "PostgreSQL, ms", "growth"]
+    rows = [[text, *(show(queries.figure(query, column)) for column in columns)] for query, text in descriptions.items()]
+    # Microseconds for each row are also milliseconds for a thousand rows.
+    for batch in batches.rows:
+        times = (show(batches.figure(batch, f"{engine}, µs a row")) for engine in ("Marigraph", "PostgreSQL"))
+        rows.append([f"A batch of 1,000 {batch}", *times, ""])
+    table = format_table(["query", "Marigraph, ms", "PostgreSQL, ms", "our time over that on a tenth of the history"], rows)
+
+    mean = selective.figure("few rows: a geometric mean of #")
+    worst = selective.figure(r"few rows: .*, and # at worst")
+    return (
+        f"{table}\n\nWith 1 ms added to both sides for a network, the geometric mean of the ratios is {mean:.2f} for the queries that need\n"
+        f"few rows, and the worst is {worst:.2f}."
+    )
+
+
 def tabulate_refresh() -> str:
     table = Output("live").table("90 days")
     rows = [compare_times(panel, time, table.figure(panel, "first run")) for panel, time in table.column("refresh, CPU ms").items()]
@@ -106,6 +139,30 @@ def tabulate_failover() -> str:
     faults = {"crash (kill -9)": "SIGKILL", "planned restart": "SIGTERM", "hang": HANG}
     rows = [[name, *(show(find_longest_wait(fault, client)) for client in CLIENTS)] for name, fault in faults.items()]
     return format_table(["longest wait, s", *CLIENTS], rows)
+
+
+def tabulate_partitions() -> str:
+    faults = {
+        "a closed port": "The cluster port of a dnode drops all packets",
+        "lost large packets": "A wrong MTU drops the large packets of a dnode",
+        "a cut link": "The link between two of three dnodes is cut",
+        "a cut link beside an arbitrator": "The same with two replicas and an arbitrator",
+        "a full disk": "The disk of a dnode is full",
+    }
+    rows = [[text, Output("partitions").find(rf"{fault}: the longest wait was ([\d.]+) s")] for fault, text in faults.items()]
+    return format_table(["fault", "longest wait, s"], rows)
+
+
+def tabulate_healing() -> str:
+    healing = Output("healing")
+    steps = {
+        "rolling restart": "Restart of each dnode in turn, which stays down for 15 s",
+        "rebuild of a wiped dnode": "Rebuild of the replica on a dnode whose disk was wiped",
+        "rebalancing to a fourth dnode": "Move of a replica to a fourth dnode",
+    }
+    rows = [[text, healing.find(rf"{step}: (\d+) s"), healing.find(rf"{step}: .* was ([\d.]+) s")] for step, text in steps.items()]
+    table = format_table(["operation", "seconds", "longest wait of a write, s"], rows)
+    return f"{table}\n\nBy the end, the vnode had grown to {show(healing.figure('vnodes of # MiB') / 1024)} GiB."
 
 
 def tabulate_recovery() -> str:
@@ -184,9 +241,12 @@ PARTS: dict[str, Callable[[], str]] = {
     "sizes": tabulate_sizes,
     "tsbs": tabulate_tsbs,
     "dashboards": tabulate_dashboards,
+    "selective": tabulate_selective,
     "refresh": tabulate_refresh,
     "series": tabulate_series,
     "failover": tabulate_failover,
+    "partitions": tabulate_partitions,
+    "healing": tabulate_healing,
     "recovery": tabulate_recovery,
     "statements": tabulate_statements,
     "slow-queries": tabulate_slow_queries,
