@@ -89,9 +89,6 @@ async fn latest_ttl_change_wins_on_both_sides() {
     assert!(query_lines(&both[1], "SHOW CREATE STABLE m").await[0].ends_with("KEEP 576000m"));
     two.run_on_both("stop");
     run(&both[0], "ALTER TABLE n TTL 9").await;
-    // Changes are ordered by the millisecond, and an optimized server makes both within one.
-    let changed_at = column(&both[0], "SELECT clock_timestamp()").await.remove(0);
-    wait_for(&both[1], &format!("SELECT clock_timestamp() > timestamptz '{changed_at}' + interval '1 ms'"), "t").await;
     run(&both[1], "ALTER TABLE n TTL 0").await;
     two.run_on_both("restart");
     wait_for(&both[0], ttl, 0).await;

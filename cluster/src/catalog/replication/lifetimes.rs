@@ -58,9 +58,14 @@ pub(super) fn apply_newer(catalog: &mut Catalog, id: DatabaseId, lifetimes: &[Da
 /// dropped relations.
 pub(in crate::catalog) fn after_change(catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     match change {
-        CatalogChange::Preset(PresetChange::Lifetime(suid, _)) if catalog.level >= feature_level::PAIR_CHECKS => {
+        CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime))
+            if catalog.level >= feature_level::PAIR_CHECKS =>
+        {
+            // A removal keeps the data longest, but would lose a tie. Partners of all versions must agree on the rule
+            // for ties, so the removal counts as a millisecond later instead.
+            let wins_ties = lifetime.is_none() && catalog.level >= feature_level::RELEASE_1_2;
             let time_ms = catalog.lifetimes_ms.entry(*suid).or_default();
-            *time_ms = stamp_ms.max(*time_ms + 1);
+            *time_ms = stamp_ms.max(*time_ms + 1) + i64::from(wins_ties);
         }
         CatalogChange::DropDatabase { .. } if !catalog.lifetimes_ms.is_empty() => {
             let relations = catalog.databases.values().flat_map(|database| database.relations.values());
@@ -68,5 +73,30 @@ pub(in crate::catalog) fn after_change(catalog: &mut Catalog, change: &CatalogCh
             catalog.lifetimes_ms.retain(|suid, _| suids.contains(suid));
         }
         _ => change.dropped_relations().iter().for_each(|suid| _ = catalog.lifetimes_ms.remove(suid)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::catalog::presets::Ttl;
+
+    use super::*;
+
+    #[test]
+    fn removal_wins_over_a_lifetime_set_in_the_same_millisecond() {
+        let id = DatabaseId(1);
+        let suid = Suid(7);
+        let change_at_once = |lifetime: Option<Lifetime>| {
+            let mut catalog = Catalog { level: feature_level::NEWEST, ..Catalog::default() };
+            catalog.presets.databases.entry(id).or_default().lifetimes.extend(lifetime.map(|set| (suid, set)));
+            after_change(&mut catalog, &CatalogChange::Preset(PresetChange::Lifetime(suid, lifetime)), 1000);
+            catalog
+        };
+        let removed = change_at_once(None);
+        for lifetime in [Ttl::new(9, 1000).map(Lifetime::Ttl), Some(Lifetime::KeepMinutes(60))] {
+            let set = change_at_once(lifetime);
+            assert!(is_later(&set, id, &local_lifetime(&removed, id, suid)));
+            assert!(!is_later(&removed, id, &local_lifetime(&set, id, suid)));
+        }
     }
 }
