@@ -18,7 +18,7 @@ use crate::vnodes::compaction::already_compacting;
 impl MaintenanceService {
     /// Runs FLUSH or TRIM on this dnode's replica of a vgroup.
     pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
-        let Some(replica) = self.vnodes.replica(vgroup) else { return Ok(()) };
+        let Some(replica) = self.vnodes.await_caught_up_replica(vgroup).await else { return Ok(()) };
         let deadline = self.context.deadline();
         let may_pass = |error: &Error| {
             error.state() == SqlState::CannotConnectNow && replica.group.is_running() && Instant::now() < deadline

@@ -17,8 +17,9 @@ use model::{DataPlane, DatabaseId, DnodeId, SqlState, TimeRange, VgroupId};
 use tokio::time::{Instant, timeout};
 
 use super::cluster::Cluster;
-use super::dnode::{create, create_database, read, rows, scan, settings, start, stop, write};
+use super::dnode::{create, create_database, read, read_vnode, rows, scan, settings, start, stop, write};
 use crate::Settings;
+use crate::peers::Maintenance;
 use crate::peers::local::LocalNetwork;
 
 fn one_vgroup(replica: u8) -> DatabaseOptions {
@@ -292,5 +293,31 @@ async fn compact_can_be_killed_despite_unreachable_dnode() {
         assert_eq!(ended.state(), SqlState::QueryCanceled);
     }
     network.heal(&cluster.settings[1].endpoint);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flush_and_compact_wait_for_a_follower_to_catch_up() {
+    let network = LocalNetwork::new();
+    let cluster = Cluster::start_with(Some(network.clone()), |_| {}).await;
+    let (database, vgroup, meters) = create_meters(&*cluster.plane(0), "d", 3).await;
+    let follower = (cluster.leader(vgroup).await + 1) % 3;
+    let endpoint = &cluster.settings[follower].endpoint;
+    wait_until("the follower has its vnode", async || cluster.node(follower).replica(vgroup).is_some()).await;
+
+    let node = cluster.node(follower);
+    for (round, compacts) in [false, true].into_iter().enumerate() {
+        network.set_starved(endpoint, true);
+        write(&*cluster.plane(0), database, rows(&meters, &["a"], 10 * round as i64, 10)).await.expect("written");
+        network.set_starved(endpoint, false);
+        match compacts {
+            true => node.vnodes.compact(1, vgroup, TimeRange::ALL).await.expect("compacted"),
+            false => node.maintenance.maintain(vgroup, Maintenance::Flush).await.expect("flushed"),
+        }
+
+        let vnode = node.replica(vgroup).expect("running").shard.vnode().expect("open");
+        assert_eq!(read_vnode(&vnode, &meters).expect("readable").len(), 10 * (round + 1));
+        assert_eq!(vnode.memtable_rows(), 0);
+    }
     cluster.shutdown().await;
 }

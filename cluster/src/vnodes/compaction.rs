@@ -139,14 +139,14 @@ impl VnodeManager {
     /// Compacts this dnode's replica of a vgroup as part of COMPACT `id`.
     pub(crate) async fn compact(&self, id: u64, vgroup: VgroupId, range: TimeRange) -> Result<()> {
         let catalog = self.context.catalog();
-        let (Some(replica), Some(placement)) = (self.replica(vgroup), catalog.vgroups.get(&vgroup)) else {
-            return Ok(());
-        };
+        let Some(placement) = catalog.vgroups.get(&vgroup) else { return Ok(()) };
         let hold =
             self.compactions.register((id, vgroup), placement.database, range, self.context.world.clock.now_ms())?;
         if let Some(running) = self.compactions.running.lock().get_mut(&(id, vgroup)) {
             running.started = true;
         }
+
+        let Some(replica) = self.await_caught_up_replica(vgroup).await else { return Ok(()) };
         let compaction = Arc::clone(&hold.compaction);
         let stopped = || error!(QueryCanceled, "compaction {id} was canceled").with_detail("Completed work is kept");
         if compaction.is_stopped() {

@@ -1,5 +1,6 @@
 //! Manages the vnodes and witnesses of this dnode. Start reading at [`VnodeManager::reconcile`].
 
+mod catch_up;
 pub(crate) mod compaction;
 pub(crate) mod files;
 mod follower_read;
