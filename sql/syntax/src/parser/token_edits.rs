@@ -1,5 +1,5 @@
 //! Rewrites the tokens of standard syntax that sqlparser lacks: joins that are nested without parentheses, nested
-//! GROUPING SETS, and window frames with EXCLUDE or with a cast of a string.
+//! GROUPING SETS, window frames with EXCLUDE or with a cast of a string, and `t.*` before an operator.
 
 use std::ops::Range;
 
@@ -15,13 +15,15 @@ pub const FRAME_EXCLUSION: &str = "__exclude";
 
 /// Applies all rewrites of this module.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    if !tokens
-        .iter()
-        .any(|token| matches!(keyword(token), Keyword::JOIN | Keyword::SETS | Keyword::OVER | Keyword::WINDOW))
-    {
+    let starts_clause =
+        |token| matches!(keyword(token), Keyword::JOIN | Keyword::SETS | Keyword::OVER | Keyword::WINDOW);
+    let row_operands: Vec<_> = (0..tokens.len()).filter_map(|at| find_row_operand(&tokens, at)).collect();
+    if row_operands.is_empty() && !tokens.iter().any(starts_clause) {
         return tokens;
     }
+
     let mut editor = TokenEditor { closes: match_parentheses(&tokens), tokens: &tokens, edits: Vec::new() };
+    row_operands.into_iter().for_each(|operand| editor.parenthesize(operand));
     editor.nest_joins(&editor.list_level(0..tokens.len()));
     for open in (1..tokens.len()).filter(|at| tokens[*at].token == Token::LParen) {
         if editor.closes[open] < tokens.len() {
@@ -35,6 +37,20 @@ pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     if editor.edits.is_empty() { tokens } else { editor.apply() }
+}
+
+/// Returns the tokens of a `t.*` that ends at `star` and has an operator after it. In a select list, sqlparser would
+/// take it for the whole item.
+fn find_row_operand(tokens: &[TokenWithSpan], star: usize) -> Option<Range<usize>> {
+    use Token::{DoubleColon, Eq, Gt, GtEq, Lt, LtEq, Neq};
+    let next = tokens.get(star + 1).filter(|_| tokens[star].token == Token::Mul)?;
+    if !matches!(next.token, Eq | Neq | Lt | LtEq | Gt | GtEq | DoubleColon) && keyword(next) != Keyword::IS {
+        return None;
+    }
+    let is_qualifier =
+        |pair: &&[TokenWithSpan]| matches!((&pair[0].token, &pair[1].token), (Token::Word(_), Token::Period));
+    let qualifiers = tokens[..star].rchunks_exact(2).take_while(is_qualifier).count();
+    (qualifiers > 0).then(|| star - 2 * qualifiers..star + 1)
 }
 
 fn keyword(token: &TokenWithSpan) -> Keyword {
