@@ -516,75 +516,75 @@ mod tests {
     }
 
     proptest! {
-            #![proptest_config(ProptestConfig::with_cases(3000))]
+        #![proptest_config(ProptestConfig::with_cases(3000))]
 
-            /// Every instant is in a window, and window starts ascend. Without SLIDING, windows have no gaps and do not
-            /// overlap.
-            #[test]
-            fn windows_cover_every_instant(
-                zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
-                (width, offset, sliding) in lengths(),
-                second in -2_000_000_000i64..2_200_000_000,
-            ) {
-                let tiled = sliding.is_empty();
-                let windows = windows(&width, &offset, &sliding, zone);
-                let mut tick = second * 1000;
-                for _ in 0..12 {
-                    let window = windows.floor(tick).expect("inside the calendar");
-                    let next = windows.next(window).expect("inside");
-    let end = windows.end(window).expect("inside");
-                    prop_assert!(window <= tick && tick < next && tick < end, "{window} {tick} {next} {end}");
-                    prop_assert_eq!(windows.floor(window), Some(window));
-                    prop_assert_eq!(windows.floor(next), Some(next));
-                    prop_assert_eq!(windows.floor(next - 1), Some(window));
-                    prop_assert!(!tiled || end == next, "{end} {next}");
-                    let mut all = Vec::new();
-                    windows.starts_containing(tick, &mut all).expect("few windows");
-                    prop_assert!(all.is_sorted_by(|a, b| a < b) && all.last() == Some(&window));
-                    prop_assert!(all.iter().all(|start| windows.end(*start).is_some_and(|end| end > tick)));
-                    prop_assert_eq!(windows.earliest_start(tick), all.first().copied());
-                    let before = windows.floor(all[0] - 1).expect("inside");
-                    prop_assert!(windows.end(before).expect("inside") <= tick, "{before} {tick}");
-                    tick = next;
-                }
-            }
-
-            /// The grid sent to storage defines the same windows as `Windows` does.
-            #[test]
-            fn storage_has_the_same_windows(
-                zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
-                (width, offset, sliding) in lengths(),
-                second in -2_000_000_000i64..2_200_000_000,
-                days in prop::collection::vec(0i64..400, 1..8),
-            ) {
-                let windows = windows(&width, &offset, &sliding, zone);
-                let min = second * 1000;
-                let max = min + 400 * 86_400_000;
-                if let Some(grid) = windows.storage_windows(TimeRange { min, max }) {
-                    for tick in days.into_iter().map(|day| min + day * 86_400_000) {
-                        let (start, last) = grid.bounds_of(tick);
-                        prop_assert_eq!(Some(start), windows.floor(tick));
-                        prop_assert!(last == i64::MAX || Some(last + 1) == windows.next(start));
-                    }
-                } else {
-                    prop_assert!(!sliding.is_empty(), "{width} {offset} {sliding}");
-                }
-            }
-
-            /// A local day starts at the first instant that has its date or a later one.
-            #[test]
-            fn day_windows_match_local_dates(
-                zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
-                second in -2_000_000_000i64..2_200_000_000,
-            ) {
-                let windows = windows("1d", "", "", zone);
-                let start = windows.floor(second * 1000).expect("inside the calendar");
-                let zone = TimeZone::Named(zone);
-                let date = |tick: i64|
-                    DateTime::from_timestamp_millis(tick).expect("a time").with_timezone(&zone).date_naive();
-                prop_assert!(date(start - 1) < date(start));
-                prop_assert!(date(second * 1000) <= date(start), "rows of a later date");
-                prop_assert!(date(windows.end(start).expect("inside") - 1) <= date(start));
+        /// Every instant is in a window, and window starts ascend. Without SLIDING, windows have no gaps and do not
+        /// overlap.
+        #[test]
+        fn windows_cover_every_instant(
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
+            (width, offset, sliding) in lengths(),
+            second in -2_000_000_000i64..2_200_000_000,
+        ) {
+            let tiled = sliding.is_empty();
+            let windows = windows(&width, &offset, &sliding, zone);
+            let mut tick = second * 1000;
+            for _ in 0..12 {
+                let window = windows.floor(tick).expect("inside the calendar");
+                let next = windows.next(window).expect("inside");
+                let end = windows.end(window).expect("inside");
+                prop_assert!(window <= tick && tick < next && tick < end, "{window} {tick} {next} {end}");
+                prop_assert_eq!(windows.floor(window), Some(window));
+                prop_assert_eq!(windows.floor(next), Some(next));
+                prop_assert_eq!(windows.floor(next - 1), Some(window));
+                prop_assert!(!tiled || end == next, "{end} {next}");
+                let mut all = Vec::new();
+                windows.starts_containing(tick, &mut all).expect("few windows");
+                prop_assert!(all.is_sorted_by(|a, b| a < b) && all.last() == Some(&window));
+                prop_assert!(all.iter().all(|start| windows.end(*start).is_some_and(|end| end > tick)));
+                prop_assert_eq!(windows.earliest_start(tick), all.first().copied());
+                let before = windows.floor(all[0] - 1).expect("inside");
+                prop_assert!(windows.end(before).expect("inside") <= tick, "{before} {tick}");
+                tick = next;
             }
         }
+
+        /// The grid sent to storage defines the same windows as `Windows` does.
+        #[test]
+        fn storage_has_the_same_windows(
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
+            (width, offset, sliding) in lengths(),
+            second in -2_000_000_000i64..2_200_000_000,
+            days in prop::collection::vec(0i64..400, 1..8),
+        ) {
+            let windows = windows(&width, &offset, &sliding, zone);
+            let min = second * 1000;
+            let max = min + 400 * 86_400_000;
+            if let Some(grid) = windows.storage_windows(TimeRange { min, max }) {
+                for tick in days.into_iter().map(|day| min + day * 86_400_000) {
+                    let (start, last) = grid.bounds_of(tick);
+                    prop_assert_eq!(Some(start), windows.floor(tick));
+                    prop_assert!(last == i64::MAX || Some(last + 1) == windows.next(start));
+                }
+            } else {
+                prop_assert!(!sliding.is_empty(), "{width} {offset} {sliding}");
+            }
+        }
+
+        /// A local day starts at the first instant that has its date or a later one.
+        #[test]
+        fn day_windows_match_local_dates(
+            zone in prop::sample::select(Vec::from_iter(NamedZone::all())),
+            second in -2_000_000_000i64..2_200_000_000,
+        ) {
+            let windows = windows("1d", "", "", zone);
+            let start = windows.floor(second * 1000).expect("inside the calendar");
+            let zone = TimeZone::Named(zone);
+            let date = |tick: i64|
+                DateTime::from_timestamp_millis(tick).expect("a time").with_timezone(&zone).date_naive();
+            prop_assert!(date(start - 1) < date(start));
+            prop_assert!(date(second * 1000) <= date(start), "rows of a later date");
+            prop_assert!(date(windows.end(start).expect("inside") - 1) <= date(start));
+        }
+    }
 }

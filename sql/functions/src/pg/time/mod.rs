@@ -97,12 +97,11 @@ fn local_now(call: &Call<'_>) -> Result<(i64, i64)> {
 /// function.
 fn parse_literal(call: &Call<'_>, args: &[Cell], pg_type: PgType) -> Result<Cell> {
     let settings = super::casts::text::value_settings(call)?;
-    match syntax::pgvalue::decode(pg_type, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)? {
+    let mut time =
+        syntax::pgvalue::decode(pg_type, false, text(&args[0])?.as_bytes(), &settings).map_err(to_datafusion)?;
+    nanos::round_to_micros(&mut time);
+    match time {
         datafusion::scalar::ScalarValue::TimestampMicrosecond(micros, _) => Ok(micros.into()),
-        // More than six fractional digits are rounded, as in PostgreSQL.
-        datafusion::scalar::ScalarValue::TimestampNanosecond(nanos, _) => {
-            Ok(nanos.map(|nanos| nanos.saturating_add(500).div_euclid(1000)).into())
-        }
         other => exec_err!("timestamp text was decoded to an unexpected value: {other:?}"),
     }
 }
