@@ -1,4 +1,4 @@
-//! Warns about numbers beside times that were probably not meant as ticks. PostgreSQL refuses all such expressions.
+//! Warns about numbers that were probably not meant as ticks or as conditions. PostgreSQL refuses all such expressions.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::logical_expr::Expr;
@@ -36,6 +36,14 @@ pub(super) fn check_compared_number(coercer: &Coercer<'_>, time: &Expr, number: 
         ),
         Some(DataType::Timestamp(unit, _)) => check_compared_ticks(coercer, number, coercer.tick_unit(time, unit)),
         _ => {}
+    }
+}
+
+/// Warns about `count(*) FILTER (WHERE errors)`.
+pub(super) fn check_filter(coercer: &Coercer<'_>, condition: Option<&Expr>) {
+    if condition.and_then(|condition| coercer.arrow_type(condition)).is_some_and(|given| given.is_numeric()) {
+        let message = "a number in FILTER counts as true unless it is 0; write a comparison";
+        coercer.context.warn_of_mistake(message.to_owned());
     }
 }
 

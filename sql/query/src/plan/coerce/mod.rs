@@ -316,6 +316,7 @@ impl Coercer<'_> {
                 }
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
+                    mistakes::check_filter(self, call.params.filter.as_deref());
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
                     if let Some(function) =
@@ -388,6 +389,7 @@ impl Coercer<'_> {
     }
 
     fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
+        mistakes::check_filter(self, call.params.filter.as_deref());
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
