@@ -52,6 +52,7 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         &nanos::FLOOR_TO_NANOS,
         &nanos::CEIL_TO_NANOS,
         &nanos::EXACT_NANOS,
+        &nanos::EXACT_MICROS,
         &nanos::FLOOR_TO_MICROS,
         &nanos::ROUND_TO_MICROS,
     ];

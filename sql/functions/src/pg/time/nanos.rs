@@ -8,9 +8,11 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ScalarUDF, TypeSignature};
+use model::error;
 
 use super::{infinity, is_infinite};
 use crate::pg::batch_function::{BatchFunction, Body, ReturnFieldFn, plain_field};
+use sql_context::error::to_datafusion;
 use syntax::literal::round_nanos;
 use syntax::pgvalue::unit_nanos;
 
@@ -53,6 +55,21 @@ pub static ROUND_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 pub static FLOOR_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_floor_to_micros", micros_field, |_, args, _, result| {
         convert_times(&args[0], result, |nanos| nanos.div_euclid(1000))
+    })
+});
+
+/// Converts a timestamp to microseconds, and fails with 22008 if that would change it.
+pub static EXACT_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    define_function("pg_exact_micros", micros_field, |_, args, _, result| {
+        if to_exact_nanos(&args[0])?.iter().flatten().any(|nanos| nanos % 1000 != 0) {
+            let error = error!(
+                DatetimeFieldOverflow,
+                "a result cannot have both nanoseconds and times before 1677 or after 2262"
+            );
+            let hint = "For an open end, write 'infinity' or '-infinity'. To round a time, cast it to timestamptz(6).";
+            return Err(to_datafusion(error.with_hint(hint)));
+        }
+        convert_times(&args[0], result, |nanos| nanos / 1000)
     })
 });
 

@@ -9,7 +9,8 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr};
 use model::error;
 
-use super::distant_times::{has_nanos, is_in_nanos};
+use super::distant_times::{find_origin, has_nanos, is_in_nanos};
+use super::nanos_origin::{Origin, cast_keeping_nanos, keeps_nanos};
 use super::operators::call;
 use super::times::INFINITY_NANOS;
 use super::{Coercer, cast_to, parse_instant};
@@ -19,7 +20,7 @@ use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::numeric::parse_literal;
-use sql_functions::pg::time::nanos::round_to_micros;
+use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, round_to_micros};
 use sql_functions::pg::time::ranges::find_range_constructor;
 use sql_functions::pg::{
     as_timestamp, conversion, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
@@ -33,7 +34,9 @@ impl Coercer<'_> {
     /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
     pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
         let to = ExprType::from_field(&cast.field);
-        let Some(from) = self.expr_type(&cast.expr) else { return Ok(Expr::Cast(cast)) };
+        let Some(from) = self.expr_type(&cast.expr).filter(|_| !keeps_nanos(&cast)) else {
+            return Ok(Expr::Cast(cast));
+        };
 
         if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !to.pg.is_oid_alias() {
             if matches!(cast.expr.as_ref(), Expr::Literal(..)) && to.arrow.is_string() {
@@ -87,6 +90,10 @@ impl Coercer<'_> {
         if to.arrow.is_integer() && self.has_coarser_ticks(&cast.expr) {
             let tick_type = self.tick_type(&cast.expr, from.arrow);
             return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
+        }
+        if to.arrow.is_integer() && find_origin(self, &cast.expr).is_some_and(|origin| origin != Origin::Native) {
+            // The number has the unit of the type that was named, whichever digits the time has.
+            return Ok(cast_to(call(&FLOOR_TO_MICROS, vec![*cast.expr]), to.arrow));
         }
 
         // Arrow's casts differ from PostgreSQL's in the following cases, so they use our own conversion.
@@ -188,12 +195,8 @@ impl Coercer<'_> {
 
     /// Rewrites a cast between date and time types. Conversions between types with and without a time zone use the
     /// session's zone.
-    fn cast_temporal(&self, mut cast: Cast) -> Expr {
+    fn cast_temporal(&self, cast: Cast) -> Expr {
         let from = self.arrow_type(&cast.expr);
-        if let Some(exact_type) = find_type_with_nanos(self, &cast.expr, cast.field.data_type()) {
-            cast = Cast::new(cast.expr, exact_type);
-        }
-
         let to = cast.field.data_type().clone();
         if matches!(to, DataType::Timestamp(..)) && from.as_ref().is_some_and(DataType::is_integer) {
             // A number counts ticks in the database's precision, as it does in INSERT.
@@ -214,12 +217,12 @@ impl Coercer<'_> {
             let session_zone = self.context.timezone.arrow_name();
             if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != session_zone {
                 // A plain cast would only drop the zone, and leave the time in UTC.
-                return cast_keeping_infinity(self, self.at_session_zone(*cast.expr), to);
+                return cast_time(self, self.at_session_zone(*cast.expr), to);
             }
         }
         let of_time = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
         if from.as_ref().is_some_and(of_time) && (of_time(&to) || matches!(to, DataType::Time64(_))) {
-            return cast_keeping_infinity(self, *cast.expr, to);
+            return cast_time(self, *cast.expr, to);
         }
         Expr::Cast(cast)
     }
@@ -383,8 +386,16 @@ fn find_type_with_nanos(coercer: &Coercer<'_>, time: &Expr, target: &DataType) -
 pub(super) fn coerce_conversion(coercer: &Coercer<'_>, mut call: ScalarFunction) -> Expr {
     let target = call.func.return_type(&[]).ok();
     match target.and_then(|target| find_type_with_nanos(coercer, call.args.first()?, &target)) {
-        Some(exact_type) => conversion(call.args.swap_remove(0), PgType::from_arrow(&exact_type), exact_type),
+        Some(exact_type) => cast_keeping_nanos(call.args.swap_remove(0), exact_type),
         None => Expr::ScalarFunction(call),
+    }
+}
+
+/// Casts a date or timestamp to another date or time type, preserving `infinity` and nanoseconds.
+fn cast_time(coercer: &Coercer<'_>, time: Expr, target: DataType) -> Expr {
+    match find_type_with_nanos(coercer, &time, &target) {
+        Some(exact_type) => cast_keeping_nanos(time, exact_type),
+        None => cast_keeping_infinity(coercer, time, target),
     }
 }
 

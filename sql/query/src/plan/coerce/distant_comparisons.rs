@@ -4,17 +4,22 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::InList;
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, ScalarUDF};
+use datafusion::logical_expr::{
+    BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, ScalarUDF,
+};
 use sql_functions::pg::time::nanos::{CEIL_TO_NANOS, EXACT_NANOS, FLOOR_TO_NANOS};
 
-use super::distant_times::{find_widened, has_nanos};
+use super::distant_times::{find_narrowed, find_widened, has_nanos};
 use super::operators::{binary, call, is_comparison};
 use super::sets::convert_columns;
 use super::{Coercer, cast_to};
 use crate::plan::types::ExprType;
-use crate::tree::Tree;
+use crate::tree::{Tree, has_subquery};
+
+/// BETWEEN has this many operands.
+const EXPANDED_OPERANDS_MAX: usize = 3;
 
 /// Replaces the casts to nanoseconds among the operands of a comparison. This runs after DataFusion's analyzer, which
 /// adds most of them.
@@ -23,12 +28,7 @@ use crate::tree::Tree;
 /// For other times the two are equal. The other operand stays as it is, so that scans and joins can use the predicate.
 pub(in crate::plan) fn compare_distant_times(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     use Operator::{Gt, GtEq, IsDistinctFrom, Lt, LtEq, NotEq};
-    let operands: Vec<&Expr> = match &expr {
-        Expr::BinaryExpr(binary) if is_comparison(binary.op) => vec![&binary.left, &binary.right],
-        Expr::Between(between) => vec![&between.expr, &between.low, &between.high],
-        Expr::InList(list) => std::iter::once(&*list.expr).chain(&list.list).collect(),
-        _ => return Ok(Transformed::no(expr)),
-    };
+    let Some(operands) = list_operands(&expr) else { return Ok(Transformed::no(expr)) };
 
     let compares_columns = operands.iter().filter(|operand| operand.any_column_refs()).count() > 1;
     let find_time =
@@ -70,6 +70,56 @@ pub(in crate::plan) fn compare_distant_times(expr: Expr, schema: &DFSchema) -> R
         _ => compare_with(&FLOOR_TO_NANOS)?.and(compare_with(&CEIL_TO_NANOS)?),
     };
     Ok(Transformed::yes(exact))
+}
+
+/// Lists the operands of a comparison, or returns `None` for another expression.
+fn list_operands(expr: &Expr) -> Option<Vec<&Expr>> {
+    match expr {
+        Expr::BinaryExpr(binary) if is_comparison(binary.op) => Some(vec![&binary.left, &binary.right]),
+        Expr::Between(between) => Some(vec![&between.expr, &between.low, &between.high]),
+        Expr::InList(list) => Some(std::iter::once(&*list.expr).chain(&list.list).collect()),
+        _ => None,
+    }
+}
+
+/// Moves a comparison into the branches of a CASE or `coalesce` that has had to drop nanoseconds. Each branch is then
+/// compared in its own unit.
+pub(super) fn compare_branches(coercer: &Coercer<'_>, comparison: Expr) -> Result<Expr> {
+    // Each operand that is expanded multiplies the size of the comparison.
+    let mut operands = list_operands(&comparison).into_iter().flatten().take(EXPANDED_OPERANDS_MAX);
+    let Some(choice) = operands.find(|operand| has_narrowed_branch(operand)) else { return Ok(comparison) };
+    if comparison.is_volatile() || has_subquery(&comparison) {
+        return Ok(comparison);
+    }
+
+    let restore_nanos = |branch: &Expr| find_narrowed(branch).unwrap_or(branch).clone();
+    let compare = |branch: &Expr| -> Result<Box<Expr>> {
+        let replace = |operand| Ok(Transformed::yes(if operand == *choice { restore_nanos(branch) } else { operand }));
+        Ok(Box::new(coercer.rewrite(comparison.clone().map_children(replace)?.data)?.data))
+    };
+    let (subject, branches, otherwise) = match choice {
+        Expr::Case(case) => (case.expr.clone(), case.when_then_expr.clone(), case.else_expr.as_deref()),
+        Expr::ScalarFunction(coalesce) if let Some((last, first)) = coalesce.args.split_last() => {
+            let to_branch = |value: &Expr| (Box::new(restore_nanos(value).is_not_null()), Box::new(value.clone()));
+            (None, first.iter().map(to_branch).collect(), Some(last))
+        }
+        _ => return Ok(comparison),
+    };
+
+    let null = Expr::Literal(ScalarValue::try_from(choice.get_type(coercer.schema)?)?, None);
+    let branches = branches.into_iter().map(|(when, then)| Ok((when, compare(&then)?))).collect::<Result<_>>()?;
+    Ok(Expr::Case(Case::new(subject, branches, Some(compare(otherwise.unwrap_or(&null))?))))
+}
+
+fn has_narrowed_branch(expr: &Expr) -> bool {
+    let is_narrowed = |branch: &Expr| find_narrowed(branch).is_some() || has_narrowed_branch(branch);
+    match expr {
+        Expr::Case(case) => {
+            case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).any(|branch| is_narrowed(branch))
+        }
+        Expr::ScalarFunction(call) => call.name() == "coalesce" && call.args.iter().any(is_narrowed),
+        _ => false,
+    }
 }
 
 /// Returns whether the cast of `time` to nanoseconds will be evaluated as it is.

@@ -1,19 +1,24 @@
 //! Combines timestamps with nanoseconds and *distant* times: those before 1677 or after 2262, which nanoseconds cannot
 //! hold. `'9999-12-31'` is a common stand-in for "no end".
 //!
-//! A result that must hold a distant constant has microseconds, with a warning.
-//! [Comparisons](super::distant_comparisons) stay exact.
+//! A result that must hold a distant constant has microseconds, and fails rather than lose digits. Only
+//! [a cast](super::nanos_origin) drops them, with a warning. [Comparisons](super::distant_comparisons) stay exact.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, ExprSchemable};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use model::Precision;
 use sql_functions::pg::is_conversion;
-use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS};
+use sql_functions::pg::time::nanos::{EXACT_MICROS, FLOOR_TO_MICROS};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, parse_infinity};
 
-use super::Coercer;
+use super::lists::varies_by_row;
+use super::nanos_origin::Origin;
 use super::operators::call;
+use super::{Coercer, parse_instant};
 use crate::plan::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::Tree;
@@ -31,24 +36,32 @@ pub(super) fn is_in_nanos(coercer: &Coercer<'_>, time: &Expr) -> bool {
     coercer.arrow_type(time).as_ref().is_some_and(has_nanos)
 }
 
-/// Converts the timestamps with nanoseconds among `operands` to microseconds, if another operand is a distant constant.
-/// Returns whether it has done so.
+/// Returns the origin of the nanoseconds of `time`, or `None` if it has none.
+pub(super) fn find_origin(coercer: &Coercer<'_>, time: &Expr) -> Option<Origin> {
+    is_in_nanos(coercer, time).then(|| coercer.origins.find(time, coercer.schema))
+}
+
+/// Returns whether a value of this type can be a distant time, or lead to one.
+pub(super) fn may_exceed_nanos(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_)) && !has_nanos(data_type)
+}
+
+/// Returns whether the timestamps with nanoseconds among `operands` need microseconds to be combined with the others.
+pub(super) fn needs_micros(coercer: &Coercer<'_>, operands: &[Expr]) -> bool {
+    let Some(origin) = operands.iter().filter_map(|operand| find_origin(coercer, operand)).max() else { return false };
+    let may_be_distant =
+        |operand: &Expr| varies_by_row(operand) && coercer.arrow_type(operand).as_ref().is_some_and(may_exceed_nanos);
+    operands
+        .iter()
+        .any(|operand| is_distant(operand, coercer.context) || origin == Origin::Cast && may_be_distant(operand))
+}
+
+/// Converts the timestamps with nanoseconds among `operands` to microseconds if they [need them](needs_micros). Returns
+/// whether it has done so.
 pub(super) fn drop_nanos_beside_distant(coercer: &Coercer<'_>, operands: &mut [Expr]) -> bool {
-    let mut fine_times = operands.iter().filter(|operand| is_in_nanos(coercer, operand)).peekable();
-    if fine_times.peek().is_none() || !operands.iter().any(|operand| is_distant(operand, coercer.context)) {
+    if !needs_micros(coercer, operands) {
         return false;
     }
-
-    // A write fails rather than change stored times. Statements with a cast have always written microseconds here.
-    let is_cast_or_literal = |part: &Expr| match part {
-        Expr::ScalarFunction(call) => Ok(is_conversion(&call.func)),
-        _ => Ok(matches!(part, Expr::Cast(_) | Expr::Literal(ScalarValue::TimestampNanosecond(..), _))),
-    };
-    let is_write = !coercer.context.assigned_outputs.is_empty();
-    if is_write && !fine_times.all(|time| time.exists(is_cast_or_literal).unwrap_or(false)) {
-        return false;
-    }
-
     for operand in operands {
         *operand = drop_nanos(coercer, std::mem::take(operand));
     }
@@ -68,50 +81,86 @@ pub(super) fn prepare_arithmetic(coercer: &Coercer<'_>, operands: [(Expr, ExprTy
     })
 }
 
-/// Converts a timestamp with nanoseconds to microseconds, and warns about it. Returns other values unchanged.
+/// Converts a timestamp with nanoseconds to microseconds. Returns other values unchanged.
 pub(super) fn drop_nanos(coercer: &Coercer<'_>, time: Expr) -> Expr {
     // An earlier round of coercion has widened the time, perhaps when it was still a parameter.
     if let Some(coarser) = find_widened(&time, coercer.schema) {
         return coarser.clone();
     }
-    if !is_in_nanos(coercer, &time) {
-        return time;
+    match find_origin(coercer, &time) {
+        None => time,
+        Some(Origin::Constant | Origin::Native) => call(&EXACT_MICROS, vec![time]),
+        Some(Origin::Cast) => {
+            coercer.context.warn_of_mistake(
+                "a cast drops the nanoseconds of a time, because the result can be before 1677 or after 2262; \
+                 to keep them, remove the cast, and write 'infinity' or '-infinity' for an open end"
+                    .to_owned(),
+            );
+            // Rounding up could move a row's time into the next day.
+            call(&FLOOR_TO_MICROS, vec![time])
+        }
     }
-
-    coercer.context.warn_of_mistake(
-        "a result that can be before 1677 or after 2262 has microseconds instead of nanoseconds; \
-         for an open end, write 'infinity' or '-infinity'"
-            .to_owned(),
-    );
-    // A literal is rounded as in PostgreSQL. Rounding up a row's time could move it into the next day.
-    call(if time.as_literal().is_some() { &ROUND_TO_MICROS } else { &FLOOR_TO_MICROS }, vec![time])
 }
 
-/// Changes the unit of `common`, the type of several values, to microseconds if it cannot hold `value`, one of them.
+/// Returns the time that [`drop_nanos`] has turned into `expr`.
+pub(super) fn find_narrowed(expr: &Expr) -> Option<&Expr> {
+    match expr {
+        Expr::ScalarFunction(call) if [EXACT_MICROS.name(), FLOOR_TO_MICROS.name()].contains(&call.name()) => {
+            call.args.first()
+        }
+        _ => None,
+    }
+}
+
+/// Changes the unit of `common`, the type of several values, if it cannot hold `value`, one of them.
 pub(super) fn fit_constant(common: &mut ExprType, value: &Expr, context: &PlanContext) {
     let DataType::Timestamp(unit, _) = &mut common.arrow else { return };
-    let needs_micros = match unit {
-        TimeUnit::Nanosecond => is_distant(value, context),
-        _ => is_quoted_infinity(value),
+    *unit = match *unit {
+        TimeUnit::Nanosecond if is_distant(value, context) => TimeUnit::Microsecond,
+        TimeUnit::Nanosecond => return,
+        _ if is_quoted_infinity(value) => TimeUnit::Microsecond,
+        _ if is_quoted_with_nanos(value, context) => TimeUnit::Nanosecond,
+        _ => return,
     };
-    if needs_micros {
-        *unit = TimeUnit::Microsecond;
+}
+
+/// Returns whether `value` is the text of a time with nanoseconds, in a database that keeps them.
+fn is_quoted_with_nanos(value: &Expr, context: &PlanContext) -> bool {
+    let has_fine_digits =
+        |text| parse_instant(text, context).is_ok_and(|nanos| nanos % 1000 != 0 && i64::try_from(nanos).is_ok());
+    context.precision() == Precision::Nano && as_text(value).is_some_and(has_fine_digits)
+}
+
+/// Parses `value` as a time of the type `common` but with nanoseconds, if its text has them. Leaves other values alone.
+pub(super) fn parse_with_nanos(coercer: &Coercer<'_>, value: Expr, common: &ExprType) -> Result<Expr> {
+    match &common.arrow {
+        DataType::Timestamp(_, zone) if is_quoted_with_nanos(&value, coercer.context) => {
+            let exact_type = ExprType::from_arrow(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()));
+            coercer.convert(value, &ExprType::unknown(), &exact_type)
+        }
+        _ => Ok(value),
+    }
+}
+
+fn as_text(value: &Expr) -> Option<&str> {
+    match value {
+        Expr::Alias(alias) => as_text(&alias.expr),
+        other => other.as_literal()?.try_as_str()?,
     }
 }
 
 /// Returns whether `value` is `'infinity'` or `'-infinity'`. In milliseconds, these would overflow in later casts.
 fn is_quoted_infinity(value: &Expr) -> bool {
-    match value {
-        Expr::Alias(alias) => is_quoted_infinity(&alias.expr),
-        Expr::Literal(value, _) => value.try_as_str().flatten().and_then(parse_infinity).is_some(),
-        _ => false,
-    }
+    as_text(value).and_then(parse_infinity).is_some()
 }
 
-/// Returns whether `expr` is a constant that is computed from a distant time, or from an interval that leads to one.
+/// Returns whether `expr` is a constant that is or contains a distant time, or an interval that leads to one.
 pub(super) fn is_distant(expr: &Expr, context: &PlanContext) -> bool {
-    let is_distant_literal = |part: &Expr| Ok(part.as_literal().is_some_and(|value| is_distant_value(value, context)));
-    !expr.any_column_refs() && expr.exists(is_distant_literal).unwrap_or(false)
+    let is_distant_literal = |part: &Expr| part.as_literal().is_some_and(|value| is_distant_value(value, context));
+    let evaluate = || ExprSimplifier::new(SimplifyContext::default()).simplify(expr.clone());
+    !expr.any_column_refs()
+        && (expr.exists(|part| Ok(is_distant_literal(part))).unwrap_or(false)
+            || expr.as_literal().is_none() && evaluate().is_ok_and(|value| is_distant_literal(&value)))
 }
 
 /// Returns whether `value` is a distant time, the text of one, or an interval that leads to one.

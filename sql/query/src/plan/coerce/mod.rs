@@ -38,6 +38,7 @@ mod labels;
 mod lists;
 mod local_buckets;
 mod mistakes;
+mod nanos_origin;
 mod operators;
 mod ordered_text;
 mod padding;
@@ -71,6 +72,8 @@ use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::{PlanTree, Tree};
+use nanos_origin::Origins;
+pub(super) use operators::is_comparison;
 pub(super) use sets::strip_values_casts;
 use sql_functions::chain;
 use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
@@ -112,7 +115,7 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let is_limit = matches!(node, LogicalPlan::Limit(_));
     let is_projection = matches!(node, LogicalPlan::Projection(_));
     let is_filter = matches!(node, LogicalPlan::Filter(_));
-    let rewriter = Coercer { schema: &schema, context };
+    let rewriter = Coercer { schema: &schema, origins: Origins::trace(&node.inputs()), context };
     let names = NamePreserver::new(&node);
     let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
@@ -156,7 +159,8 @@ impl ExprPlanner for EarlyCoercion {
 
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         check_planning_cancelled()?;
-        if let Some(test) = (Coercer { schema, context: &self.0 }).plan_subnet_test(&raw) {
+        let rewriter = Coercer { schema, origins: Origins::default(), context: &self.0 };
+        if let Some(test) = rewriter.plan_subnet_test(&raw) {
             return Ok(PlannerResult::Planned(test));
         }
 
@@ -176,7 +180,6 @@ impl ExprPlanner for EarlyCoercion {
             BinaryOperator::And => Operator::And,
             BinaryOperator::Or => Operator::Or,
             BinaryOperator::AtArrow | BinaryOperator::ArrowAt | BinaryOperator::PGOverlap => {
-                let rewriter = Coercer { schema, context: &self.0 };
                 return match periods::plan_range_operator(&rewriter, &raw)? {
                     Some(test) => Ok(PlannerResult::Planned(test)),
                     None => rewriter.plan_containment(raw),
@@ -184,7 +187,6 @@ impl ExprPlanner for EarlyCoercion {
             }
             _ => return Ok(PlannerResult::Original(raw)),
         };
-        let rewriter = Coercer { schema, context: &self.0 };
 
         // Array concatenation is left to DataFusion.
         let is_array = |expr: &Expr| matches!(rewriter.arrow_type(expr), Some(DataType::List(_)));
@@ -275,6 +277,7 @@ fn type_limit_parameters(expr: Expr) -> Result<Transformed<Expr>> {
 /// Coerces the expressions of one plan node, whose input has the given schema.
 struct Coercer<'a> {
     schema: &'a DFSchema,
+    origins: Origins,
     context: &'a PlanContext,
 }
 
@@ -283,7 +286,8 @@ impl Coercer<'_> {
         expr.transform_up(|expr| {
             // These rewrites depend on the types of the operands. They come first, because they can change the kind of
             // the expression.
-            let expr = self.compare_by_keys(reveal_strings(expr))?;
+            let expr = distant_comparisons::compare_branches(self, reveal_strings(expr))?;
+            let expr = self.compare_by_keys(expr)?;
             let expr = self.canonicalize_operands(self.decode_hex_operands(expr)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {

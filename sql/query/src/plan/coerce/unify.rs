@@ -12,16 +12,19 @@ use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFuncti
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Case, Expr, Operator, ScalarUDF};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use model::{Error, error};
+use model::{Error, Precision, error};
 
-use super::distant_times::{drop_nanos_beside_distant, fit_constant, has_nanos, is_distant, is_in_nanos};
+use super::distant_times::{
+    drop_nanos_beside_distant, find_widened, fit_constant, has_nanos, is_distant, is_in_nanos, needs_micros,
+    parse_with_nanos,
+};
 use super::operators::{call, undefined_operator};
 use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
 use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
-use sql_functions::pg::time::nanos::ROUND_TO_MICROS;
+use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS};
 use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
 use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
@@ -168,12 +171,17 @@ impl Coercer<'_> {
         let Some(mut types) = exprs.iter().map(|expr| self.expr_type(expr)).collect::<Option<Vec<_>>>() else {
             return Ok(exprs);
         };
-        if types.iter().any(|expr_type| has_nanos(&expr_type.arrow)) && drop_nanos_beside_distant(self, &mut exprs) {
-            types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
-        }
-
         let fault = |(error, at): (Error, usize)| located_error(error, construct, at, 0);
         let mut to = common_type(construct, &types).map_err(fault)?;
+
+        // A literal can add nanoseconds to a timestamp type, and a distant time takes them away.
+        if has_nanos(&to.arrow) || to.arrow.is_temporal() && self.context.precision() == Precision::Nano {
+            exprs = exprs.into_iter().map(|expr| parse_with_nanos(self, expr, &to)).collect::<Result<_>>()?;
+            drop_nanos_beside_distant(self, &mut exprs);
+            types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
+            to = common_type(construct, &types).map_err(fault)?;
+        }
+
         if matches!(to.arrow, DataType::Duration(_)) && types.iter().any(ExprType::is_unknown) {
             // A literal may have days and months, which a difference of times lacks.
             to.arrow = PgType::INTERVAL.arrow();
@@ -298,8 +306,14 @@ impl Coercer<'_> {
     pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, mut args } = call;
         match (func.name(), args.as_mut_slice()) {
-            ("date_bin" | "time_bucket", [_, times @ ..]) | ("pg_series", times) => {
-                drop_nanos_beside_distant(self, times);
+            ("pg_series", times) => _ = drop_nanos_beside_distant(self, times),
+            // A time is in the same bucket as its microsecond.
+            ("date_bin" | "time_bucket", [_, times @ ..]) if needs_micros(self, times) => {
+                for time in times.iter_mut().filter(|time| is_in_nanos(self, time)) {
+                    *time = find_widened(time, self.schema)
+                        .cloned()
+                        .unwrap_or_else(|| FLOOR_TO_MICROS.call(vec![time.clone()]));
+                }
             }
             // As in PostgreSQL, a cast with a precision gives microseconds.
             ("pg_precision", [time, digits]) if is_in_nanos(self, time) && as_integer_literal(digits) <= Some(6) => {

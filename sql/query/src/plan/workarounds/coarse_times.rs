@@ -19,6 +19,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
 use crate::plan::coerce::distant_comparisons::compare_distant_times;
+use crate::plan::coerce::is_comparison;
 use crate::plan::coerce::times::compare_in_ticks;
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::tree::{PlanTree, Tree, rewrite_expressions};
@@ -130,11 +131,6 @@ impl ComparisonRewriter<'_> {
         let is_infinite = matches!(ticks, i64::MIN | i64::MAX);
         (!is_infinite && ticks % (unit_nanos(unit) / unit_nanos(value_unit)).max(1) != 0).then_some(value)
     }
-}
-
-const fn is_comparison(op: Operator) -> bool {
-    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
-    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
 /// Replaces a cast with a call that does the same, and that DataFusion does not remove.

@@ -99,7 +99,7 @@ pub(super) fn undefined_operator(left: &ExprType, op: &str, right: &ExprType) ->
 }
 
 /// Returns whether `op` is a comparison, including `IS [NOT] DISTINCT FROM`.
-pub(super) fn is_comparison(op: Operator) -> bool {
+pub(in crate::plan) fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
