@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{ArrayRef, AsArray, Decimal128Array};
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, ListArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue, internal_err};
@@ -24,14 +24,14 @@ const EXACT_INFINITY: i128 = 10_i128.pow(30);
 /// Returns the last timestamp with nanoseconds that is not after a date or timestamp. That may be `-infinity`.
 pub static FLOOR_TO_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_floor_to_nanos", nanos_field, |_, args, _, result| {
-        convert_times(&args[0], result, |nanos| nanos.clamp(i64::MIN.into(), (i64::MAX - 1).into()))
+        convert_times(&args[0], result, |nanos| Ok(nanos.clamp(i64::MIN.into(), (i64::MAX - 1).into())))
     })
 });
 
 /// Returns the first timestamp with nanoseconds that is not before a date or timestamp. That may be `infinity`.
 pub static CEIL_TO_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_ceil_to_nanos", nanos_field, |_, args, _, result| {
-        convert_times(&args[0], result, |nanos| nanos.clamp((i64::MIN + 1).into(), i64::MAX.into()))
+        convert_times(&args[0], result, |nanos| Ok(nanos.clamp((i64::MIN + 1).into(), i64::MAX.into())))
     })
 });
 
@@ -47,31 +47,33 @@ pub static EXACT_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 /// Rounds a timestamp to microseconds.
 pub static ROUND_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_round_to_micros", micros_field, |_, args, _, result| {
-        convert_times(&args[0], result, |nanos| round_nanos(nanos, 6) / 1000)
+        convert_times(&args[0], result, |nanos| Ok(round_nanos(nanos, 6) / 1000))
     })
 });
 
 /// Rounds a timestamp down to microseconds.
 pub static FLOOR_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_floor_to_micros", micros_field, |_, args, _, result| {
-        convert_times(&args[0], result, |nanos| nanos.div_euclid(1000))
+        convert_times(&args[0], result, |nanos| Ok(nanos.div_euclid(1000)))
     })
 });
 
 /// Converts a timestamp to microseconds, and fails with 22008 if that would change it.
 pub static EXACT_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_exact_micros", micros_field, |_, args, _, result| {
-        if to_exact_nanos(&args[0])?.iter().flatten().any(|nanos| nanos % 1000 != 0) {
-            let error = error!(
-                DatetimeFieldOverflow,
-                "a result cannot have both nanoseconds and times before 1677 or after 2262"
-            );
-            let hint = "For an open end, write 'infinity' or '-infinity'. To round a time, cast it to timestamptz(6).";
-            return Err(to_datafusion(error.with_hint(hint)));
-        }
-        convert_times(&args[0], result, |nanos| nanos / 1000)
+        convert_times(&args[0], result, to_whole_micros)
     })
 });
+
+fn to_whole_micros(nanos: i128) -> Result<i128> {
+    if nanos % 1000 == 0 {
+        return Ok(nanos / 1000);
+    }
+    let error =
+        error!(DatetimeFieldOverflow, "a result cannot have both nanoseconds and times before 1677 or after 2262");
+    let hint = "For an open end, write 'infinity' or '-infinity'. To round a time, cast it to timestamptz(6).";
+    Err(to_datafusion(error.with_hint(hint)))
+}
 
 /// Rounds a time with nanoseconds to microseconds, as INSERT does.
 pub fn round_to_micros(value: &mut ScalarValue) {
@@ -96,14 +98,23 @@ fn to_exact_nanos(times: &ArrayRef) -> Result<Decimal128Array> {
     Ok(nanos.with_data_type(EXACT_TYPE))
 }
 
-/// Converts times to the type of `result`. `to_ticks` receives each finite one in nanoseconds.
-fn convert_times(times: &ArrayRef, result: &FieldRef, to_ticks: fn(i128) -> i128) -> Result<ArrayRef> {
+/// Converts times, or arrays of them, to the type of `result`. `to_ticks` receives each finite one in nanoseconds.
+fn convert_times(times: &ArrayRef, result: &FieldRef, to_ticks: fn(i128) -> Result<i128>) -> Result<ArrayRef> {
+    if let (Some(lists), DataType::List(item)) = (times.as_list_opt::<i32>(), result.data_type()) {
+        let elements = convert_times(lists.values(), item, to_ticks)?;
+        return Ok(Arc::new(ListArray::try_new(
+            Arc::clone(item),
+            lists.offsets().clone(),
+            elements,
+            lists.nulls().cloned(),
+        )?));
+    }
     let convert = |nanos: i128| match nanos {
-        EXACT_INFINITY => i64::MAX,
-        _ if nanos == -EXACT_INFINITY => i64::MIN,
-        _ => to_ticks(nanos) as i64,
+        EXACT_INFINITY => Ok(i64::MAX),
+        _ if nanos == -EXACT_INFINITY => Ok(i64::MIN),
+        _ => to_ticks(nanos).map(|ticks| ticks as i64),
     };
-    Ok(cast(&to_exact_nanos(times)?.unary::<_, Int64Type>(convert), result.data_type())?)
+    Ok(cast(&to_exact_nanos(times)?.try_unary::<_, Int64Type, _>(convert)?, result.data_type())?)
 }
 
 fn define_function(name: &'static str, returns: ReturnFieldFn, body: Body) -> Arc<ScalarUDF> {
@@ -122,6 +133,10 @@ fn field_with_unit(fields: &[FieldRef], unit: TimeUnit) -> Result<FieldRef> {
     match fields.first().map(|field| field.data_type()) {
         Some(DataType::Timestamp(_, zone)) => plain_field(DataType::Timestamp(unit, zone.clone())),
         Some(DataType::Date32) => plain_field(DataType::Timestamp(unit, None)),
+        Some(DataType::List(item)) => plain_field(DataType::new_list(
+            field_with_unit(std::slice::from_ref(item), unit)?.data_type().clone(),
+            true,
+        )),
         _ => internal_err!("the argument must be a date or a timestamp"),
     }
 }

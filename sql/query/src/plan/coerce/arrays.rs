@@ -71,6 +71,7 @@ impl Coercer<'_> {
     /// numerics.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let mut args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
+        super::distant_times::drop_nanos_beside_distant(self, &mut args);
         let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
             return Ok(args);
         };

@@ -5,6 +5,7 @@
 //! [a cast](super::nanos_origin) drops them, with a warning. [Comparisons](super::distant_comparisons) stay exact.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::utils::base_type;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, ExprSchemable};
@@ -16,7 +17,7 @@ use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, parse_infinity};
 
 use super::lists::varies_by_row;
-use super::nanos_origin::Origin;
+use super::nanos_origin::{Origin, holds_nanos};
 use super::operators::call;
 use super::{Coercer, parse_instant};
 use crate::plan::types::ExprType;
@@ -36,14 +37,15 @@ pub(super) fn is_in_nanos(coercer: &Coercer<'_>, time: &Expr) -> bool {
     coercer.arrow_type(time).as_ref().is_some_and(has_nanos)
 }
 
-/// Returns the origin of the nanoseconds of `time`, or `None` if it has none.
+/// Returns the origin of the nanoseconds of a time or an array, or `None` if it has none.
 pub(super) fn find_origin(coercer: &Coercer<'_>, time: &Expr) -> Option<Origin> {
-    is_in_nanos(coercer, time).then(|| coercer.origins.find(time, coercer.schema))
+    coercer.arrow_type(time).filter(holds_nanos).map(|_| coercer.origins.find(time, coercer.schema))
 }
 
-/// Returns whether a value of this type can be a distant time, or lead to one.
+/// Returns whether a value of this type can hold a distant time, or lead to one.
 pub(super) fn may_exceed_nanos(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_)) && !has_nanos(data_type)
+    let element = base_type(data_type);
+    matches!(element, DataType::Date32 | DataType::Timestamp(..) | DataType::Interval(_)) && !has_nanos(&element)
 }
 
 /// Returns whether the timestamps with nanoseconds among `operands` need microseconds to be combined with the others.

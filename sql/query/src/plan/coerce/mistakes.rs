@@ -1,6 +1,8 @@
-//! Warns about numbers that were probably not meant as ticks or as conditions. PostgreSQL refuses all such expressions.
+//! Warns about numbers that were probably not meant as ticks or as conditions, which PostgreSQL refuses, and about
+//! casts of text that lose nanoseconds.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
@@ -10,6 +12,7 @@ use syntax::pgvalue::unit_nanos;
 
 use super::lists::varies_by_row;
 use super::{Coercer, as_integer_literal};
+use crate::tree::Tree;
 
 /// A larger shift is too long for days, and for the seconds of a day.
 const SUSPECT_TICKS_MAX: u64 = 100_000;
@@ -45,6 +48,33 @@ pub(super) fn check_filter(coercer: &Coercer<'_>, condition: Option<&Expr>) {
         let message = "a number in FILTER counts as true unless it is 0; write a comparison";
         coercer.context.warn_of_mistake(message.to_owned());
     }
+}
+
+/// Warns about each `label::timestamptz` in an expression that has yet to be coerced, if the database has nanoseconds.
+/// The result of that cast has microseconds, because any row's text may be a time after 2262.
+pub(super) fn check_text_casts(coercer: &Coercer<'_>, expr: &Expr) {
+    if coercer.context.precision() != Precision::Nano {
+        return;
+    }
+    let is_computed_text = |text: &Expr| {
+        !matches!(text, Expr::Literal(..) | Expr::Placeholder(_))
+            && coercer.arrow_type(text).is_some_and(|given| given.is_string())
+    };
+    let _ = expr.apply(|part| {
+        match part {
+            // A precision asks for the rounding.
+            Expr::ScalarFunction(call) if call.name() == "pg_precision" => return Ok(TreeNodeRecursion::Jump),
+            Expr::Cast(cast)
+                if matches!(cast.field.data_type(), DataType::Timestamp(..)) && is_computed_text(&cast.expr) =>
+            {
+                let message = "a cast of computed text rounds a time to microseconds; \
+                               cast each literal to keep its nanoseconds, or write timestamptz(6)";
+                coercer.context.warn_of_mistake(message.to_owned());
+            }
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
 }
 
 fn check_compared_ticks(coercer: &Coercer<'_>, number: &Expr, unit: TimeUnit) {

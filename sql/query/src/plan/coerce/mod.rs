@@ -119,6 +119,7 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let names = NamePreserver::new(&node);
     let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
+        mistakes::check_text_casts(&rewriter, &expr);
         let expr = if is_limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
         let expr = if is_projection { expr.transform_data(narrow_integers)? } else { expr };
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan};
 
 use super::as_aggregate_call;
 use super::distant_times::{find_widened, has_nanos};
+use super::lists::varies_by_row;
 use crate::tree::Tree;
 
 /// The name of the target field of a cast that has kept nanoseconds.
@@ -49,16 +51,16 @@ impl Origins {
         for input in inputs {
             let outputs = input.schema().iter().zip(trace_outputs(input));
             let traced =
-                outputs.filter(|((_, field), origin)| has_nanos(field.data_type()) && *origin != Origin::Native);
+                outputs.filter(|((_, field), origin)| holds_nanos(field.data_type()) && *origin != Origin::Native);
             columns.extend(traced.map(|(column, origin)| (Column::from(column), origin)));
         }
         Self(columns)
     }
 
-    /// Returns the origin of `time`, a timestamp with nanoseconds.
+    /// Returns the origin of `time`, which [holds nanoseconds](holds_nanos).
     pub(super) fn find(&self, time: &Expr, schema: &DFSchema) -> Origin {
         match time {
-            Expr::Cast(cast) if keeps_nanos(cast) && time.any_column_refs() => Origin::Cast,
+            Expr::Cast(cast) if keeps_nanos(cast) && varies_by_row(time) => Origin::Cast,
             Expr::Cast(cast) if keeps_nanos(cast) => Origin::Constant,
             Expr::Literal(..) => Origin::Constant,
             Expr::Column(column) => self.find_column(column),
@@ -76,8 +78,13 @@ impl Origins {
     }
 }
 
+/// Returns whether a type is a timestamp with nanoseconds, or an array of them.
+pub(super) fn holds_nanos(data_type: &DataType) -> bool {
+    has_nanos(data_type) || data_type.is_nested() && has_nanos(&base_type(data_type))
+}
+
 fn is_in_nanos(expr: &Expr, schema: &DFSchema) -> bool {
-    expr.get_type(schema).is_ok_and(|data_type| has_nanos(&data_type))
+    expr.get_type(schema).is_ok_and(|data_type| holds_nanos(&data_type))
 }
 
 /// Lists the operands from which `expr` can take its value. The other times of an aggregate only order its rows.
@@ -97,7 +104,7 @@ fn list_sources(expr: &Expr) -> Vec<&Expr> {
 pub(super) fn trace_outputs(plan: &LogicalPlan) -> Vec<Origin> {
     let outputs = plan.schema();
     let mut origins = vec![Origin::Constant; outputs.fields().len()];
-    if matches!(plan, LogicalPlan::Values(_)) || !outputs.fields().iter().any(|field| has_nanos(field.data_type())) {
+    if matches!(plan, LogicalPlan::Values(_)) || !outputs.fields().iter().any(|field| holds_nanos(field.data_type())) {
         return origins;
     }
 
@@ -116,7 +123,7 @@ pub(super) fn trace_outputs(plan: &LogicalPlan) -> Vec<Origin> {
     let mut times = plan.expressions();
     times.retain(|expr| is_in_nanos(expr, &schema));
     for (origin, (relation, field)) in origins.iter_mut().zip(outputs.iter()) {
-        if has_nanos(field.data_type()) {
+        if holds_nanos(field.data_type()) {
             let name = (relation.cloned(), field.name().clone());
             *origin = match times.iter().find(|time| time.qualified_name() == name) {
                 Some(time) => traced.find(time, &schema),

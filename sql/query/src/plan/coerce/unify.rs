@@ -15,9 +15,10 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Error, Precision, error};
 
 use super::distant_times::{
-    drop_nanos_beside_distant, find_widened, fit_constant, has_nanos, is_distant, is_in_nanos, needs_micros,
-    parse_with_nanos,
+    drop_nanos_beside_distant, find_widened, fit_constant, has_nanos, is_distant, is_in_nanos, may_exceed_nanos,
+    needs_micros, parse_with_nanos,
 };
+use super::nanos_origin::holds_nanos;
 use super::operators::{call, undefined_operator};
 use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
 use crate::compat::signatures::{Parameter, Signature};
@@ -175,7 +176,7 @@ impl Coercer<'_> {
         let mut to = common_type(construct, &types).map_err(fault)?;
 
         // A literal can add nanoseconds to a timestamp type, and a distant time takes them away.
-        if has_nanos(&to.arrow) || to.arrow.is_temporal() && self.context.precision() == Precision::Nano {
+        if holds_nanos(&to.arrow) || to.arrow.is_temporal() && self.context.precision() == Precision::Nano {
             exprs = exprs.into_iter().map(|expr| parse_with_nanos(self, expr, &to)).collect::<Result<_>>()?;
             drop_nanos_beside_distant(self, &mut exprs);
             types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
@@ -387,6 +388,7 @@ impl Coercer<'_> {
         let keeps_type = |time_type: &DataType, other: &Expr| {
             matches!(time_type, DataType::Date32 | DataType::Timestamp(_, None))
                 && self.arrow_type(other).is_some_and(|other| other.is_temporal() && other != *time_type)
+                || has_nanos(time_type) && self.arrow_type(other).is_some_and(|other| may_exceed_nanos(&other))
                 || has_nanos(time_type) && is_distant(other, self.context)
         };
         if let (Some(time_type), [time, other]) = (&value_type, &args[..])
