@@ -1,7 +1,8 @@
 //! Corrects the routing of a hash join's dynamic filter to the scans below it.
 //!
 //! DataFusion follows the filter's columns by name, so it can apply a filter on `b.id` to `a.id`. Here they are
-//! followed by position.
+//! followed by position. It also evaluates the filter below a sort, where it tells 0 from -0, unlike the join. Here
+//! only scans receive it.
 //!
 //! Without this module, the SQL case `query/join_filter_columns` fails at:
 //!
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{JoinSide, JoinType, Result};
 use datafusion::config::ConfigOptions;
-use datafusion::physical_expr::PhysicalExprRef;
-use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
+use datafusion::physical_expr::{PhysicalExprRef, split_conjunction};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_plan::aggregates::AggregateExec;
@@ -53,6 +54,12 @@ fn route_filters(plan: Arc<dyn ExecutionPlan>, filters: Vec<PhysicalExprRef>) ->
     if let Some(groups) = plan.downcast_ref::<VgroupAggregateExec>().filter(|_| !filters.is_empty()) {
         return Ok(Arc::new(groups.with_dynamic_filters(filters)));
     }
+    if let Some(filter) = plan.downcast_ref::<FilterExec>()
+        && split_conjunction(filter.predicate()).iter().all(|part| part.is::<DynamicFilterPhysicalExpr>())
+    {
+        return route_filters(Arc::clone(filter.input()), filters);
+    }
+
     let mut children = Vec::new();
     for (input, child) in plan.children().into_iter().enumerate() {
         let mut passed: Vec<_> = filters.iter().filter_map(|filter| rewrite_filter(&plan, input, filter)).collect();
