@@ -140,6 +140,9 @@ fn from_engine_message(state: SqlState, message: &str) -> Error {
         return error!(DatetimeFieldOverflow, "timestamp out of range")
             .with_detail("A timestamp with nanoseconds cannot be before 1677 or after 2262.");
     }
+    if message.contains("Nested comparison") {
+        return error!(FeatureNotSupported, "searching an array of rows is not supported");
+    }
     if !ENGINE_WORDS.iter().any(|word| message.contains(word)) {
         return Error::new(state, clean_message(message));
     }

@@ -1,8 +1,9 @@
-//! Makes floats, intervals and arrays of them identical if they are equal in SQL, so that Arrow can compare them.
+//! Makes floats, intervals, and arrays and records of them identical if they are equal in SQL, so that Arrow can
+//! compare them.
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, ListArray};
+use arrow::array::{ArrayRef, AsArray, ListArray, StructArray};
 use arrow::datatypes::{IntervalMonthDayNano, IntervalMonthDayNanoType};
 use datafusion::common::utils::normalize_float_zero;
 use model::types::interval::length_nanos;
@@ -15,6 +16,10 @@ pub(crate) fn normalize_values(values: &ArrayRef) -> ArrayRef {
     if let Some(lists) = values.as_list_opt::<i32>() {
         let (item, offsets, elements, nulls) = lists.clone().into_parts();
         return Arc::new(ListArray::new(item, offsets, normalize_values(&elements), nulls));
+    }
+    if let Some(records) = values.as_struct_opt().filter(|records| records.num_columns() > 0) {
+        let (fields, columns, nulls) = records.clone().into_parts();
+        return Arc::new(StructArray::new(fields, columns.iter().map(normalize_values).collect(), nulls));
     }
     match values.as_primitive_opt::<IntervalMonthDayNanoType>() {
         Some(intervals) => Arc::new(intervals.unary::<_, IntervalMonthDayNanoType>(normalize_interval)),

@@ -49,6 +49,8 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         interval_compare::length_function(),
         datetime_ops::negation(),
         &concatenation::TEXTCAT,
+        &pg::nested_order::COMPARE,
+        &pg::nested_order::GREATER,
         &nanos::FLOOR_TO_NANOS,
         &nanos::CEIL_TO_NANOS,
         &nanos::EXACT_NANOS,

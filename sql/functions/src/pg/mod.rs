@@ -16,6 +16,7 @@ pub mod inet;
 mod json;
 mod lag_lead;
 pub(crate) mod math;
+pub mod nested_order;
 pub mod numeric;
 mod payloads;
 mod percentile;

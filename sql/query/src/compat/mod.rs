@@ -17,7 +17,7 @@ mod json;
 mod patterns;
 pub(crate) mod periods;
 mod role_recursion;
-mod rows;
+pub(crate) mod rows;
 mod series;
 pub mod signatures;
 mod subqueries;

@@ -14,7 +14,7 @@ use syntax::parser::chains::build_balanced;
 use syntax::visit::{any_expr, any_table, has_subquery};
 
 /// Returns the field-by-field form of a row comparison, or `None` if `expr` is not a row comparison.
-pub(super) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
+pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     let negate = |expr: Expr, negated: bool| match negated {
         true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
         false => expr,
@@ -100,7 +100,7 @@ fn compare_with_subquery(row: &[&Expr], op: &BinaryOperator, query: &Query) -> R
 }
 
 /// Rewrites `(a, b) IN (SELECT c, d …)` so that the subquery returns a single struct column.
-pub(super) fn rewrite_in_subquery(expr: &mut Expr) {
+pub(crate) fn rewrite_in_subquery(expr: &mut Expr) {
     let Expr::InSubquery { expr: row, subquery, .. } = expr else { return };
     let Some(fields) = row_fields(row) else { return };
     let names: Vec<Ident> = (0..fields.len()).map(|at| Ident::with_quote('"', format!("_f{at}"))).collect();

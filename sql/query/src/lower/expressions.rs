@@ -12,6 +12,7 @@ use sqlparser::ast::{
 
 use super::scope::{ColumnRole, FromItem, Scope};
 use super::{Env, Lowering, Recursion};
+use crate::compat::rows;
 use syntax::build;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::markers::position_of;
@@ -59,7 +60,7 @@ impl<'w> ExprLowerer<'w, '_> {
     }
 
     /// Returns the record for `t.*`, or for the name of a table of an enclosing query.
-    fn build_named_record(&self, expr: &Expr) -> Option<Expr> {
+    fn build_named_record(&mut self, expr: &Expr) -> Option<Expr> {
         let name = match expr {
             Expr::QualifiedWildcard(name, _) => fold_name_parts(name).pop()?,
             Expr::Identifier(name) if !self.env.outer_tables.is_empty() => {
@@ -70,27 +71,45 @@ impl<'w> ExprLowerer<'w, '_> {
         self.scope.item(&name).map(|table| self.scope.build_record(table)).or_else(|| self.build_outer_record(&name))
     }
 
-    fn build_outer_record(&self, name: &str) -> Option<Expr> {
+    fn build_outer_record(&mut self, name: &str) -> Option<Expr> {
         let table = self.env.outer_tables.iter().rfind(|table| table.qualifier == name)?;
-        let mut record = Scope::from_item(table.clone()).build_record(table);
-        syntax::visit::for_each_expr_mut(&mut record, |part| {
-            if let Expr::Identifier(column) = part {
-                *part = build::qualified(name, &column.value);
-            }
-        });
-        Some(record)
+        let record = Scope::from_item(table.clone()).build_record(table);
+        Some(self.refer_to_outer_table(record, name))
     }
 
-    /// Replaces each argument `t.*` of a call with a record, if `t` is a table of an enclosing query.
-    fn expand_outer_rows(&self, call: &mut Function) {
+    fn list_outer_columns(&mut self, name: &str) -> Option<Vec<Expr>> {
+        let table = self.env.outer_tables.iter().rfind(|table| table.qualifier == name)?;
+        let columns = Scope::from_item(table.clone()).expand_table_star(table, false);
+        Some(columns.into_iter().map(|(column, _)| self.refer_to_outer_table(column, name)).collect())
+    }
+
+    /// Qualifies the columns in `expr` with the name of a table of an enclosing query.
+    fn refer_to_outer_table(&mut self, mut expr: Expr, table: &str) -> Expr {
+        syntax::visit::for_each_expr_mut(&mut expr, |part| {
+            if let Expr::Identifier(column) = part {
+                *part = build::qualified(table, &column.value);
+            }
+            self.lowering.aliases.add_reference(part, self.scope);
+        });
+        expr
+    }
+
+    /// Replaces each argument `t.*` of a call with a record, if `t` is a table of an enclosing query. The arguments of
+    /// `row` are the columns themselves.
+    fn expand_outer_rows(&mut self, call: &mut Function) {
+        let is_row = function_name(call).as_deref() == Some("row");
         let FunctionArguments::List(list) = &mut call.args else { return };
-        for argument in &mut list.args {
-            if let FunctionArg::Unnamed(value) = argument
-                && let FunctionArgExpr::QualifiedWildcard(name) = value
+        for argument in std::mem::take(&mut list.args) {
+            if let FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) = &argument
                 && let Some(table) = fold_name_parts(name).pop().filter(|table| self.scope.item(table).is_none())
-                && let Some(record) = self.build_outer_record(&table)
+                && let Some(values) = match is_row {
+                    true => self.list_outer_columns(&table),
+                    false => self.build_outer_record(&table).map(|record| vec![record]),
+                }
             {
-                *value = FunctionArgExpr::Expr(record);
+                list.args.extend(values.into_iter().map(|value| FunctionArg::Unnamed(FunctionArgExpr::Expr(value))));
+            } else {
+                list.args.push(argument);
             }
         }
     }
@@ -160,10 +179,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         {
             *expr = build::call("today", Vec::new());
         }
-        // The arguments of `row` are the columns themselves.
-        if let Expr::Function(call) = expr
-            && function_name(call).as_deref() != Some("row")
-        {
+        if let Expr::Function(call) = expr {
             self.expand_outer_rows(call);
         }
         if let Some(item) = self.find_whole_row(expr) {
@@ -175,7 +191,10 @@ impl VisitorMut for ExprLowerer<'_, '_> {
             super::json::read_fields_as_numbers(expr, self.scope);
         }
         self.lowering.aliases.add_reference(expr, self.scope);
-        match rewrite_expr(expr, self.scope) {
+
+        // Only now are the fields of `ROW(t.*)` known.
+        rows::rewrite_in_subquery(expr);
+        match rows::rewrite(expr).transpose().or_else(|| rewrite_expr(expr, self.scope).transpose()).transpose() {
             Ok(Some(new)) => *expr = new,
             Ok(None) => {}
             Err(error) => return ControlFlow::Break(error),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray, StructArray};
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, TimeUnit, i256};
 use datafusion::common::utils::list_ndims;
@@ -93,6 +93,19 @@ impl Conversion {
             let offsets = lists.offsets().clone();
             let values = element.convert(call, lists.values())?;
             return Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, values, lists.nulls().cloned())?));
+        }
+
+        // A record only changes the names of its fields, which Arrow's cast would use to match them.
+        if let (Some(records), DataType::Struct(fields)) = (array.as_struct_opt(), &self.arrow) {
+            let rename =
+                |(column, field): (_, &FieldRef)| Self::new(self.to, field.data_type().clone()).convert(call, column);
+            let columns = records.columns().iter().zip(fields).map(rename).collect::<Result<_>>()?;
+            return Ok(Arc::new(StructArray::try_new_with_length(
+                fields.clone(),
+                columns,
+                records.nulls().cloned(),
+                array.len(),
+            )?));
         }
 
         // JSON, UUID and INET values are stored as text, so they must be parsed even if the Arrow types are equal.

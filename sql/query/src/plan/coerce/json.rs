@@ -16,7 +16,9 @@ use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::{as_nullable, conversion, json_field, json_operators, jsonb_scalar, ordering_key};
+use sql_functions::pg::{
+    NORMALIZE_FLOAT, as_nullable, conversion, json_field, json_operators, jsonb_scalar, ordering_key,
+};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 use syntax::pgvalue::numeric::NumericShape;
@@ -33,6 +35,9 @@ impl Coercer<'_> {
     pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<TypeLabel> {
         let label = match expr {
             Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
+            Expr::ScalarFunction(call) if call.name() == NORMALIZE_FLOAT => {
+                return self.jsonb_label(call.args.first()?);
+            }
             Expr::Column(_) => TypeLabel::from_field(field_of(expr, self.schema).ok()?.as_ref()),
             _ => TypeLabel::from_expr(expr).cloned(),
         };

@@ -37,6 +37,7 @@ impl Coercer<'_> {
     /// 24 hours and one day, are identical.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
         match self.jsonb_label(&expr) {
+            Some(label) if self.needs_normal_form(&expr) => to_normal_form(build_ordering_key(expr.unalias(), &label)),
             Some(label) => build_ordering_key(expr.unalias(), &label),
             None if let Some(order) = self.text_order(&expr) => order.encode_key(expr.unalias()),
             None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
@@ -161,6 +162,9 @@ impl Coercer<'_> {
 fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
     match TypeLabel::from_field(field).filter(TypeLabel::contains_jsonb) {
+        Some(label) if needs_normal_form(field.data_type()) => {
+            Some(to_normal_form(build_ordering_key(value(), &label)))
+        }
         Some(label) => Some(build_ordering_key(value(), &label)),
         None if needs_normal_form(field.data_type()) => Some(to_normal_form(value())).filter(|key| *key != value()),
         None if is_padded(field) => Some(unpad(value())),

@@ -12,7 +12,7 @@
 //! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
 //! - Sums and averages of integers divide and round as numerics: [`totals`].
 //! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
-//! - Arrays compare by the values of their [`elements`].
+//! - Arrays and records compare by the values of their [`elements`], and [`records`] by position.
 //! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
 //! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
 //!   [`dialect`].
@@ -44,6 +44,7 @@ mod ordered_text;
 mod padding;
 mod periods;
 mod provisional_times;
+mod records;
 mod recursion;
 mod scopes;
 mod sets;
@@ -288,7 +289,7 @@ impl Coercer<'_> {
             // These rewrites depend on the types of the operands. They come first, because they can change the kind of
             // the expression.
             let expr = distant_comparisons::compare_branches(self, reveal_strings(expr))?;
-            let expr = self.compare_by_keys(expr)?;
+            let expr = self.compare_by_keys(records::match_fields(self, expr)?)?;
             let expr = self.canonicalize_operands(self.decode_hex_operands(expr)?)?;
             let coerced = match self.apply_dialect(self.ignore_padding(self.compare_jsonb(expr)?)?)? {
                 Expr::BinaryExpr(binary) => {
@@ -339,7 +340,7 @@ impl Coercer<'_> {
                 other => Transformed::no(other),
             };
 
-            coerced.map_data(|expr| self.compare_elements(expr))
+            coerced.map_data(|expr| self.compare_elements(expr).map(|expr| elements::order_nulls_last(self, expr)))
         })
     }
 

@@ -10,7 +10,7 @@ use model::schema::definition::EnumType;
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::enums;
 use sql_functions::pg::casts::type_label::TypeLabel;
-use sql_functions::pg::{ctid_from_sort_key, ctid_to_sort_key, inet};
+use sql_functions::pg::{NORMALIZE_FLOAT, ctid_from_sort_key, ctid_to_sort_key, inet};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
@@ -58,6 +58,7 @@ impl Coercer<'_> {
         match expr {
             Expr::Alias(alias) => self.text_order(&alias.expr),
             Expr::Cast(cast) => self.text_order(&cast.expr),
+            Expr::ScalarFunction(call) if call.name() == NORMALIZE_FLOAT => self.text_order(call.args.first()?),
             Expr::Column(column) => TextOrder::from_label(&TypeLabel::from_field(
                 self.schema.field(self.schema.maybe_index_of_column(column)?),
             )?),

@@ -20,6 +20,7 @@ use super::distant_times::{
 };
 use super::nanos_origin::holds_nanos;
 use super::operators::{call, undefined_operator};
+use super::records::rename_fields;
 use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
 use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
@@ -207,6 +208,9 @@ impl Coercer<'_> {
     /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric or a CHAR(n).
     pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
         for (left, right) in keys {
+            if let Some(model) = self.arrow_type(left) {
+                *right = rename_fields(self, std::mem::take(right), &model)?;
+            }
             if self.expr_type(left) != self.expr_type(right)
                 && let Expr::BinaryExpr(equal) = self.ignore_padding(left.clone().eq(right.clone()))?
             {

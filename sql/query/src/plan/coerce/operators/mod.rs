@@ -16,6 +16,7 @@ use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, Scalar
 use model::error;
 
 use super::distant_comparisons::convert_in_subquery;
+use super::elements::order_nulls_last;
 use super::sets::convert_columns;
 use super::{Coercer, as_integer_literal, cast_to, distant_times, narrow_literal, times};
 use crate::plan::types::{ExprType, category, common_type};
@@ -556,8 +557,8 @@ impl Coercer<'_> {
             return Ok(Expr::Between(Between::new(expr, negated, low, high)));
         }
 
-        let at_least = self.coerce_binary((*expr).clone(), Operator::GtEq, *low)?;
-        let at_most = self.coerce_binary(*expr, Operator::LtEq, *high)?;
+        let at_least = order_nulls_last(self, self.coerce_binary((*expr).clone(), Operator::GtEq, *low)?);
+        let at_most = order_nulls_last(self, self.coerce_binary(*expr, Operator::LtEq, *high)?);
         let both = binary(at_least, Operator::And, at_most);
         Ok(if negated { Expr::Not(Box::new(both)) } else { both })
     }
