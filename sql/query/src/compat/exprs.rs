@@ -8,6 +8,7 @@ use sqlparser::ast::{
     ObjectName, OrderByExpr, SelectItem, UnaryOperator, Value, ValueWithSpan, Values,
 };
 
+use super::rows::to_record;
 use super::{aggregates, casts, datetime, json, system_name, tables};
 use sql_functions::pg::{COMPARED_ARRAY, parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
@@ -25,6 +26,13 @@ pub(super) fn rewrite(expr: &mut Expr) {
             let args = [take(inner), take(pattern)].into_iter().chain(escape).collect();
             let matches = call("pg_similar", args);
             Some(if *negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) } } else { matches })
+        }
+        // A string takes the type of the other operand, so DataFusion must not see it as text.
+        Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right) => {
+            if let Some(string) = [right, left].into_iter().find(|operand| as_string_literal(operand).is_some()) {
+                **string = call(values_marker::NAME, vec![take(string), number(0)]);
+            }
+            None
         }
         Expr::RLike { negated, expr: inner, pattern, .. } => Some(rewrite_regexp(*negated, inner, pattern)),
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
@@ -208,7 +216,7 @@ fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr>
     };
     // An IN list would round fractions to the type of a real, which ANY does not.
     if let Some(list) = list.filter(|list| !list.is_empty() && !list.iter().any(is_fraction)) {
-        return Some(Expr::InList { expr, list, negated });
+        return Some(Expr::InList { expr: Box::new(to_record(*expr)), list, negated });
     }
     let any = call("pg_any", vec![*expr, right]);
     Some(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(any) } } else { any })
@@ -253,7 +261,7 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
     let Expr::Array(array) = right else { return None };
     let compare = |member: &Expr| {
         Expr::Nested(Box::new(Expr::BinaryOp {
-            left: Box::new(left.clone()),
+            left: Box::new(to_record(left.clone())),
             op: op.clone(),
             right: Box::new(member.clone()),
         }))

@@ -123,6 +123,11 @@ pub(super) fn row_fields(expr: &Expr) -> Option<Vec<&Expr>> {
     }
 }
 
+/// Hides a row constructor from [`rewrite`], so that it is compared as a record. Other expressions stay as they are.
+pub(super) fn to_record(expr: Expr) -> Expr {
+    if row_fields(&expr).is_some() { call("coalesce", vec![expr]) } else { expr }
+}
+
 fn is_comparison(op: &BinaryOperator) -> bool {
     use BinaryOperator as Op;
     matches!(op, Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq)
@@ -167,9 +172,14 @@ fn compare_pairwise(left: &[&Expr], op: &BinaryOperator, right: &[&Expr], betwee
     Ok(combine_balanced(fields.collect::<Result<_>>()?, between))
 }
 
-/// Builds the comparison of two fields, which may be rows themselves.
+/// Builds the comparison of two fields. If they are rows themselves, the NULLs in them are ordinary values.
 fn compare_fields(left: Expr, op: &BinaryOperator, right: Expr) -> Result<Expr> {
-    let comparison = Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
+    let are_rows = row_fields(&left).is_some() && row_fields(&right).is_some();
+    let comparison = match op {
+        BinaryOperator::Eq if are_rows => Expr::IsNotDistinctFrom(Box::new(left), Box::new(right)),
+        BinaryOperator::NotEq if are_rows => Expr::IsDistinctFrom(Box::new(left), Box::new(right)),
+        _ => Expr::BinaryOp { left: Box::new(to_record(left)), op: op.clone(), right: Box::new(right) },
+    };
     Ok(parenthesize(rewrite(&comparison)?.unwrap_or(comparison)))
 }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
 use datafusion::common::utils::{base_type, list_ndims};
 use model::{Error, Result, error};
 
@@ -208,6 +208,10 @@ fn common_arrow_type(pg: PgType, types: &[ExprType]) -> DataType {
             DataType::Timestamp(unit, (pg == PgType::TIMESTAMPTZ).then(|| Arc::from("UTC")))
         }
         PgType::TIME => DataType::Time64(TimeUnit::Nanosecond),
+        PgType::RECORD => {
+            let common = known().try_fold(first, |common, next| unite_records(&common, &next.arrow));
+            common.unwrap_or_else(|| pg.arrow())
+        }
         pg_type if pg_type.element == PgType::RECORD.oid => first,
         pg_type if let Some(element) = PgType::from_oid(pg_type.element) => {
             let elements: Vec<ExprType> =
@@ -220,6 +224,22 @@ fn common_arrow_type(pg: PgType, types: &[ExprType]) -> DataType {
         }
         _ => pg.arrow(),
     }
+}
+
+/// Returns the type that holds two records, if their fields have the same names and are easy to convert.
+fn unite_records(left: &DataType, right: &DataType) -> Option<DataType> {
+    let (DataType::Struct(left), DataType::Struct(right)) = (left, right) else { return None };
+    let unite_fields = |(left, right): (&FieldRef, &FieldRef)| {
+        let types = [ExprType::from_field(left), ExprType::from_field(right)];
+        let common = common_type("", &types).ok()?;
+        // Arrow's cast of a record knows neither the session's time zone nor the names in an inner record.
+        let is_plain_cast =
+            |field: &ExprType| field.arrow == common.arrow || !field.arrow.is_temporal() && !field.arrow.is_nested();
+        (left.name() == right.name() && types.iter().all(is_plain_cast))
+            .then(|| Field::new(left.name(), common.arrow, true))
+    };
+    let fields = left.iter().zip(right).map(unite_fields).collect::<Option<Fields>>()?;
+    (left.len() == right.len()).then_some(DataType::Struct(fields))
 }
 
 /// Returns the unit of a timestamp type. For dates and all other types, returns PostgreSQL's unit, microseconds.

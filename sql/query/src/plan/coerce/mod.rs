@@ -228,12 +228,18 @@ impl ExprPlanner for EarlyCoercion {
     }
 }
 
-/// Removes the markers that have hidden the strings in `greatest` or `least` from DataFusion.
+/// Removes the markers that have hidden the strings in `greatest`, `least` or IS DISTINCT FROM from DataFusion.
 fn reveal_strings(mut expr: Expr) -> Expr {
-    if let Expr::ScalarFunction(call) = &mut expr
-        && crate::compat::signatures::is_extreme(call.name())
-    {
-        call.args = std::mem::take(&mut call.args).into_iter().map(sets::remove_marker).collect();
+    let reveal = |operand: &mut Expr| *operand = sets::remove_marker(std::mem::take(operand));
+    match &mut expr {
+        Expr::ScalarFunction(call) if crate::compat::signatures::is_extreme(call.name()) => {
+            call.args.iter_mut().for_each(reveal);
+        }
+        Expr::BinaryExpr(test) if matches!(test.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom) => {
+            reveal(&mut test.left);
+            reveal(&mut test.right);
+        }
+        _ => {}
     }
     expr
 }
