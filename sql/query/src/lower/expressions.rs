@@ -194,7 +194,11 @@ impl VisitorMut for ExprLowerer<'_, '_> {
 
         // Only now are the fields of `ROW(t.*)` known.
         rows::rewrite_in_subquery(expr);
-        match rows::rewrite(expr).transpose().or_else(|| rewrite_expr(expr, self.scope).transpose()).transpose() {
+        let replacement = match rows::rewrite(expr) {
+            Ok(None) => rewrite_expr(expr, self.scope),
+            comparison => comparison,
+        };
+        match replacement {
             Ok(Some(new)) => *expr = new,
             Ok(None) => {}
             Err(error) => return ControlFlow::Break(error),

@@ -104,7 +104,17 @@ fn list_sources(expr: &Expr) -> Vec<&Expr> {
 pub(super) fn trace_outputs(plan: &LogicalPlan) -> Vec<Origin> {
     let outputs = plan.schema();
     let mut origins = vec![Origin::Constant; outputs.fields().len()];
-    if matches!(plan, LogicalPlan::Values(_)) || !outputs.fields().iter().any(|field| holds_nanos(field.data_type())) {
+    if !outputs.fields().iter().any(|field| holds_nanos(field.data_type())) {
+        return origins;
+    }
+
+    if let LogicalPlan::Values(list) = plan {
+        let no_columns = DFSchema::empty();
+        for row in &list.values {
+            for (origin, item) in origins.iter_mut().zip(row).filter(|(_, item)| is_in_nanos(item, &no_columns)) {
+                *origin = Origins::default().find(item, &no_columns).max(*origin);
+            }
+        }
         return origins;
     }
 
