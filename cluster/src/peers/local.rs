@@ -86,6 +86,11 @@ impl LocalNetwork {
         self.0.write().held_writes = Some(Vec::new());
     }
 
+    /// Returns whether a write is being held back.
+    pub fn has_held_writes(&self) -> bool {
+        self.0.read().held_writes.as_ref().is_some_and(|writes| !writes.is_empty())
+    }
+
     /// Delivers the writes that were held back, and lets later ones pass. Returns their number.
     pub async fn release_writes(&self) -> usize {
         let writes = self.0.write().held_writes.take().unwrap_or_default();

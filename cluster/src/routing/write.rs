@@ -352,8 +352,10 @@ impl Router {
                     return self.reroute_after_split(placement, part).await;
                 }
                 Attempt::Applied(ApplyOutcome::Rejected(rejection)) => return Err(rejection_error(vgroup, rejection)),
-                // A leader refuses a guard only if no earlier attempt was applied.
+                // A leader refuses a guard only if no earlier attempt was applied. An attempt that is still on its way
+                // has the same guard, so there is no need to wait until it expires.
                 Attempt::Rejected(error) if part.lease.is_some() && error.state() == SqlState::SerializationFailure => {
+                    limits.last_expiry = None;
                     return Err(error);
                 }
                 Attempt::Rejected(error) => return Err(doubt.map_or(error, |why| outcome_unknown(vgroup, &why))),
