@@ -131,6 +131,28 @@ async fn row_locks_of_a_crashed_dnode_end_before_their_lease() {
 }
 
 #[tokio::test]
+async fn waiter_of_a_crashed_dnode_leaves_the_queue_before_its_lease_ends() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = find_leader(&cluster).await;
+    cluster.servers.rotate_left(leader);
+    let holder = cluster.servers[0].connect("postgres").await;
+    let rival = cluster.servers[0].connect("postgres").await;
+    let waiter = cluster.servers[1].connect("postgres").await;
+    run(&holder, "CREATE TABLE p (id int PRIMARY KEY, v int); INSERT INTO p VALUES (1, 0)").await;
+    run(&holder, "BEGIN; SELECT * FROM p FOR SHARE").await;
+
+    // A shared lock is refused only once the writer is in the queue.
+    let update = tokio::spawn(async move { waiter.batch_execute("UPDATE p SET v = 7 WHERE id = 1").await });
+    let is_queued = async || rival.batch_execute("SELECT * FROM p FOR SHARE NOWAIT").await.is_err();
+    wait_until("the writer is queued", is_queued).await;
+    cluster.servers[1].kill();
+    assert!(update.await.unwrap().is_err());
+
+    run(&rival, "SET lock_timeout = '8s'").await;
+    assert_eq!(column(&rival, "SELECT v FROM p FOR SHARE").await, ["0"]);
+}
+
+#[tokio::test]
 async fn server_fails_its_health_check_before_it_refuses_clients() {
     let mut cluster = Cluster::start_with(1, |_| Options::default().set("stop_delay_ms=4000")).await;
     let server = &mut cluster.servers[0];

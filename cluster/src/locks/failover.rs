@@ -1,4 +1,4 @@
-//! Shortens the waits for locks after a leader has changed, or the dnode of a holder has crashed.
+//! Shortens the waits for locks after a leader has changed, or the dnode of an owner has crashed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::vgroup::lock_table::LockTable;
 
 /// The time that a new leader waits for the locks of its predecessor, which may hang.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(250);
-/// The interval at which a waiting request looks for crashed holders.
+/// The interval at which a waiting request looks for crashed owners.
 const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Asks other dnodes about locks and their holders.
@@ -59,14 +59,14 @@ impl LockFailover {
         }
     }
 
-    /// Keeps ending the leases of those holders of `lock` whose process is gone. A mistake is safe, because a write
-    /// without its lease is refused.
-    pub(super) async fn expire_crashed_holders(&self, table: &LockTable, waiter: LockOwner, lock: &Lock) -> ! {
+    /// Keeps ending the leases of owners that stand between `waiter` and `lock`, and whose process is gone. A mistake
+    /// is safe, because a write without its lease is refused.
+    pub(super) async fn expire_crashed_blockers(&self, table: &LockTable, waiter: LockOwner, lock: &Lock) -> ! {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            for holder in table.find_silent_holders(waiter, lock, 2 * RENEWAL_INTERVAL) {
-                if self.has_crashed(holder.session.0).await {
-                    table.expire(holder);
+            for blocker in table.find_silent_blockers(waiter, lock, 2 * RENEWAL_INTERVAL) {
+                if self.has_crashed(blocker.session.0).await {
+                    table.expire(blocker);
                 }
             }
         }

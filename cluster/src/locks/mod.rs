@@ -141,7 +141,7 @@ impl LockService {
                 tokio::select! {
                     biased;
                     outcome = granter.acquire(*number, lock, *policy) => outcome?,
-                    never = self.failover.expire_crashed_holders(table, owner, lock) => never,
+                    never = self.failover.expire_crashed_blockers(table, owner, lock) => never,
                 }
             }
             LockAction::Reclaim(locks) => granter.reclaim(locks).await?,

@@ -136,16 +136,17 @@ impl LockTable {
         self.state.lock().is_handed_over
     }
 
-    /// Returns the holders of `lock` that have sent nothing for `silence`. Holders of advisory locks are left out,
-    /// because only the full lease protects what they do outside the database.
-    pub(crate) fn find_silent_holders(&self, waiter: LockOwner, lock: &Lock, silence: Duration) -> Vec<LockOwner> {
+    /// Returns the owners that hold `lock` or are queued for it before `waiter`, and have sent nothing for `silence`.
+    /// Holders of advisory locks are left out, because only the full lease protects what they do outside the database.
+    pub(crate) fn find_silent_blockers(&self, waiter: LockOwner, lock: &Lock, silence: Duration) -> Vec<LockOwner> {
         let mut state = self.state.lock();
         self.remove_ended_owners(&mut state);
         let is_silent = |held: &OwnerLocks| {
             held.expires + silence <= Instant::now() + LEASE_DURATION
                 && !held.ids.keys().any(|(target, _)| matches!(target, LockTarget::Advisory { .. }))
         };
-        state.holders(waiter, lock).filter(|owner| is_silent(&state.owners[owner])).collect()
+        let blockers = state.holders(waiter, lock).chain(state.earlier_waiters(waiter, lock));
+        blockers.filter(|owner| is_silent(&state.owners[owner])).collect()
     }
 
     /// Lets an owner's lease expire now.
