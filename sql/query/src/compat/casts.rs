@@ -28,7 +28,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     }
 
     if let Some((function, length)) = text_cast_function(data_type)
-        && (function != "pg_varchar" || length.is_some() || !is_placeholder(inner))
+        && (!matches!(function, "pg_varchar" | "pg_bpchar") || length.is_some() || !is_placeholder(inner))
     {
         let value = if is_placeholder(inner) { cast(take(inner), DataType::Text) } else { take(inner) };
         let length = length.map(|length| syntax::build::number(i64::try_from(length).unwrap_or(i64::MAX)));
@@ -163,6 +163,9 @@ pub fn text_cast_function(data_type: &DataType) -> Option<(&'static str, Option<
         | DataType::CharVarying(limit)
         | DataType::Nvarchar(limit) => ("pg_varchar", length(limit)),
         DataType::Char(limit) | DataType::Character(limit) => ("pg_bpchar", length(limit).or(Some(1))),
+        DataType::Custom(name, length) if system_name(name).as_deref() == Some("bpchar") => {
+            ("pg_bpchar", length.first().map(|length| length.parse()).transpose().ok()?)
+        }
         // TDengine's names for text types.
         DataType::Binary(length) => ("pg_varchar", *length),
         DataType::Custom(name, length) if system_name(name).as_deref() == Some("nchar") => {

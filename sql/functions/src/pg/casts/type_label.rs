@@ -1,4 +1,4 @@
-//! Type labels, which record that a text value is JSON, a UUID or an IP address.
+//! Type labels, which record that a text value is JSON, a UUID, an IP address or a CHAR(n).
 //!
 //! A label is stored in the metadata of the value's own field. It is never part of the Arrow type, because DataFusion's
 //! array and row functions would not preserve it there. The planner inserts [`attach_label`], which cannot be called by
@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
 };
 use serde_json::{Value, json};
 
-use syntax::pgtype::{PG_OID, PgType};
+use syntax::pgtype::{PG_OID, PG_TYPMOD, PgType};
 
 use super::enums::{self, PG_ENUM};
 
@@ -24,6 +24,8 @@ use super::enums::{self, PG_ENUM};
 const PG_FIELDS: &str = "pg.fields";
 /// The Arrow metadata key that marks a `ctid`.
 const PG_CTID: &str = "pg.ctid";
+/// The Arrow metadata key that marks a computed CHAR(n). Its value is the length, or empty if that is unknown.
+const PG_CHAR: &str = "pg.char";
 
 /// Records a value's PostgreSQL type where the Arrow type is ambiguous, as for `jsonb` stored as a string. For an
 /// array, the label describes the elements.
@@ -35,6 +37,8 @@ pub enum TypeLabel {
     Enum(Arc<model::schema::definition::EnumType>),
     /// A `ctid`. Clients receive it as text, but it sorts by its numbers.
     Ctid,
+    /// A CHAR(n), with the length to which it is padded for printing, if all its values have the same.
+    Char(Option<u32>),
     /// A composite value.
     Row {
         /// The type label of each field that has one.
@@ -54,7 +58,7 @@ impl TypeLabel {
     pub const TEXT: Self = Self::Scalar(PgType::TEXT);
 
     /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
-    /// json, jsonb, uuid, inet or a composite value with recorded field types.
+    /// json, jsonb, uuid, inet, a computed CHAR(n) or a composite value with recorded field types.
     pub fn from_field(field: &Field) -> Option<Self> {
         if let Some(fields) = field.metadata().get(PG_FIELDS) {
             return Self::decode(&serde_json::from_str(fields).ok()?);
@@ -64,6 +68,9 @@ impl TypeLabel {
         }
         if field.metadata().contains_key(PG_CTID) && base_type(field.data_type()).is_string() {
             return Some(Self::Ctid);
+        }
+        if let Some(length) = field.metadata().get(PG_CHAR).filter(|_| base_type(field.data_type()).is_string()) {
+            return Some(Self::Char(length.parse().ok()));
         }
         let pg = PgType::from_field(field);
         let scalar = [PgType::JSON, PgType::JSONB, PgType::UUID, PgType::INET]
@@ -89,7 +96,7 @@ impl TypeLabel {
     pub fn contains_jsonb(&self) -> bool {
         match self {
             Self::Scalar(pg) => *pg == PgType::JSONB,
-            Self::Enum(_) | Self::Ctid => false,
+            Self::Enum(_) | Self::Ctid | Self::Char(_) => false,
             Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
         }
     }
@@ -98,7 +105,7 @@ impl TypeLabel {
     /// or if the value is not composite.
     pub fn field(&self, at: usize) -> Option<&Self> {
         match self {
-            Self::Scalar(_) | Self::Enum(_) | Self::Ctid => None,
+            Self::Scalar(_) | Self::Enum(_) | Self::Ctid | Self::Char(_) => None,
             Self::Row { fields, .. } => fields.get(at)?.as_ref(),
         }
     }
@@ -108,6 +115,7 @@ impl TypeLabel {
             Self::Scalar(pg) => pg.oid.into(),
             Self::Enum(enum_type) => enums::encode(enum_type).into(),
             Self::Ctid => Value::Bool(true),
+            Self::Char(length) => json!({ "length": length }),
             Self::Row { fields, is_anonymous } => {
                 let fields: Vec<_> = fields.iter().map(|field| field.as_ref().map(Self::encode)).collect();
                 json!([fields, is_anonymous])
@@ -121,6 +129,9 @@ impl TypeLabel {
         }
         if value.is_boolean() {
             return Some(Self::Ctid);
+        }
+        if let Some(length) = value.get("length") {
+            return Some(Self::Char(length.as_u64().and_then(|length| length.try_into().ok())));
         }
         if let Some(oid) = value.as_u64() {
             return PgType::from_oid(oid.try_into().ok()?).map(Self::Scalar);
@@ -149,6 +160,11 @@ pub fn attach_label(expr: Expr, label: TypeLabel) -> Expr {
     label_function(label).call(args)
 }
 
+/// Returns whether `function` is one that [`attach_label`] calls.
+pub fn is_label(function: &ScalarUDF) -> bool {
+    function.inner().downcast_ref::<LabelFunction>().is_some()
+}
+
 fn label_function(label: TypeLabel) -> ScalarUDF {
     ScalarUDF::from(LabelFunction { label, signature: Signature::any(1, Volatility::Immutable) })
 }
@@ -169,6 +185,7 @@ impl ScalarUDFImpl for LabelFunction {
             TypeLabel::Scalar(pg) => pg.name,
             TypeLabel::Enum(_) => "anyenum",
             TypeLabel::Ctid => "tid",
+            TypeLabel::Char(_) => PgType::BPCHAR.name,
             TypeLabel::Row { .. } => PgType::RECORD.name,
         }
     }
@@ -183,14 +200,21 @@ impl ScalarUDFImpl for LabelFunction {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         let data_type = args.arg_fields[0].data_type();
-        let (key, value) = match (&self.label, data_type) {
-            (TypeLabel::Scalar(pg), DataType::List(_)) => (PG_OID, pg.array.to_string()),
-            (TypeLabel::Scalar(pg), _) => (PG_OID, pg.oid.to_string()),
-            (TypeLabel::Enum(enum_type), _) => (PG_ENUM, enums::encode(enum_type)),
-            (TypeLabel::Ctid, _) => (PG_CTID, String::new()),
-            (row, _) => (PG_FIELDS, row.encode().to_string()),
+        let is_array = matches!(data_type, DataType::List(_));
+        let declare_type = |pg: PgType| (PG_OID, if is_array { pg.array } else { pg.oid }.to_string());
+        let entries = match &self.label {
+            TypeLabel::Scalar(pg) => vec![declare_type(*pg)],
+            TypeLabel::Enum(enum_type) => vec![(PG_ENUM, enums::encode(enum_type))],
+            TypeLabel::Ctid => vec![(PG_CTID, String::new())],
+            TypeLabel::Char(None) => vec![declare_type(PgType::BPCHAR), (PG_CHAR, String::new())],
+            TypeLabel::Char(Some(length)) => {
+                // A type modifier exceeds the length by four.
+                let typmod = (PG_TYPMOD, (length + 4).to_string());
+                vec![declare_type(PgType::BPCHAR), (PG_CHAR, length.to_string()), typmod]
+            }
+            row @ TypeLabel::Row { .. } => vec![(PG_FIELDS, row.encode().to_string())],
         };
-        let metadata = HashMap::from([(key.to_owned(), value)]);
+        let metadata: HashMap<_, _> = entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         Ok(Arc::new(Field::new(self.name(), data_type.clone(), true).with_metadata(metadata)))
     }
 

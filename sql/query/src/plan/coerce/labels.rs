@@ -1,4 +1,4 @@
-//! Tracks which text values are `json`, `jsonb`, `uuid` or `inet`, so that they do not decay to `text`.
+//! Tracks which text values are `json`, `jsonb`, `uuid`, `inet` or CHAR(n), so that they do not decay to `text`.
 //!
 //! Only a [`TypeLabel`] distinguishes these types, and DataFusion drops it in CASE, rows, arrays, aggregates, unnest
 //! and elsewhere. Before coercion, one pass therefore infers the labels from the tables upwards, and attaches them
@@ -6,10 +6,10 @@
 //!
 //! Start reading at [`infer`].
 
-use datafusion::arrow::datatypes::DataType;
+use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::base_type;
-use datafusion::common::{Column, DFSchema, Result};
+use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
@@ -17,6 +17,7 @@ use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
+use super::padding::{find_cast_label, find_char_label, is_char_cast};
 use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
 use crate::compat::signatures::Signature;
 use crate::tree::{PlanTree, Tree};
@@ -29,25 +30,13 @@ use syntax::pgtype::PgType;
 type Labels = Vec<Option<TypeLabel>>;
 
 /// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
-/// unchanged.
-pub(super) fn infer(plan: LogicalPlan) -> Result<LogicalPlan> {
-    if !has_labels(&plan) {
+/// unchanged. A CHAR(n) is labelled only with `tracks_chars`.
+pub(super) fn infer(plan: LogicalPlan, tracks_chars: bool) -> Result<LogicalPlan> {
+    let mut inference = LabelInference { scopes: Scopes::new(), tracks_chars };
+    if !inference.has_labels(&plan) {
         return Ok(plan);
     }
-    Ok(LabelInference { scopes: Scopes::new() }.rewrite_plan(plan)?.0)
-}
-
-fn has_labels(plan: &LogicalPlan) -> bool {
-    let is_labelled = |expr: &Expr| match expr {
-        _ if find_collected_alias(expr).is_some() => true,
-        Expr::ScalarFunction(call) => declares_label(call),
-        Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
-        _ => false,
-    };
-    plan.any_node(|node| match node {
-        LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|field| TypeLabel::from_field(field).is_some()),
-        _ => node.any_expr(is_labelled),
-    })
+    Ok(inference.rewrite_plan(plan)?.0)
 }
 
 /// Returns whether the result field of a call may have a label of its own.
@@ -87,6 +76,7 @@ fn is_json_function(call: &ScalarFunction) -> bool {
 /// The pass that infers the type label of each column.
 struct LabelInference {
     scopes: Scopes<Option<TypeLabel>>,
+    tracks_chars: bool,
 }
 
 /// The facts that JSON type inference needs about the plan node whose expressions it is visiting.
@@ -118,11 +108,29 @@ impl ColumnInference for LabelInference {
 }
 
 impl LabelInference {
+    fn has_labels(&self, plan: &LogicalPlan) -> bool {
+        let is_labelled = |expr: &Expr| match expr {
+            _ if find_collected_alias(expr).is_some() || self.tracks_chars && is_char_cast(expr) => true,
+            Expr::ScalarFunction(call) => declares_label(call),
+            Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
+            _ => false,
+        };
+        plan.any_node(|node| match node {
+            LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|field| self.read_label(field).is_some()),
+            _ => node.any_expr(is_labelled),
+        })
+    }
+
+    /// Returns the label that the metadata of a field declares.
+    fn read_label(&self, field: &Field) -> Option<TypeLabel> {
+        TypeLabel::from_field(field).or_else(|| self.tracks_chars.then(|| find_char_label(field))?)
+    }
+
     fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
         let inputs = &self.scopes.inputs[site.first_input..];
         let fields = plan.schema().fields();
         let expr_label = |expr: &Expr| self.existing_label(expr, site);
-        let input_label = |at: usize| inputs.iter().find_map(|input| input.facts.get(at)?.clone());
+        let input_label = |at: usize| merge_labels(inputs.iter().filter_map(|input| input.facts.get(at).cloned()));
         Ok(match plan {
             LogicalPlan::Projection(node) => node.expr.iter().map(expr_label).collect(),
             LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(expr_label).collect(),
@@ -137,10 +145,10 @@ impl LabelInference {
                 inputs[0].facts.iter().cloned().chain(node.window_expr.iter().map(expr_label)).collect()
             }
             LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(input_label).collect(),
-            LogicalPlan::Values(node) => {
-                (0..fields.len()).map(|at| node.values.iter().find_map(|row| expr_label(row.get(at)?))).collect()
-            }
-            LogicalPlan::TableScan(_) => fields.iter().map(|field| TypeLabel::from_field(field)).collect(),
+            LogicalPlan::Values(node) => (0..fields.len())
+                .map(|at| self.common_label(node.values.iter().filter_map(|row| row.get(at)), site))
+                .collect(),
+            LogicalPlan::TableScan(_) => fields.iter().map(|field| self.read_label(field)).collect(),
             LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
                 plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
             }
@@ -195,7 +203,9 @@ impl LabelInference {
         let can_hold_json = || type_of(expr, &site.schema).is_ok_and(|data_type| can_hold_json(&data_type));
         match expr {
             Expr::Column(column) => find_label(&self.scopes.inputs[site.first_input..], column),
+            Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
             Expr::Alias(alias) => self.existing_label(&alias.expr, site),
+            _ if is_char_cast(expr) => find_cast_label(expr).filter(|_| self.tracks_chars),
             // Explicit casts to text have already been rewritten to function calls.
             Expr::Cast(cast) => self.existing_label(&cast.expr, site).filter(|_| can_hold_json()),
             Expr::ScalarFunction(call) if call.name() == values_marker::NAME => {
@@ -215,15 +225,20 @@ impl LabelInference {
 
     /// Derives the type label that must be attached to `expr`. Returns `None` if it needs none.
     fn derive_label(&self, expr: &Expr, site: &NodeContext) -> Option<TypeLabel> {
-        let declared = || TypeLabel::from_field(field_of(expr, &site.schema).ok()?.as_ref());
+        let declared = || self.read_label(field_of(expr, &site.schema).ok()?.as_ref());
         match expr {
+            // A label would keep the column from serving as the key of a lookup.
+            Expr::OuterReferenceColumn(..) if matches!(declared(), Some(TypeLabel::Char(_))) => None,
             Expr::Column(_) if site.reads_tables => None,
             Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
             Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
-            Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => declared(),
+            Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => {
+                TypeLabel::from_field(field_of(expr, &site.schema).ok()?.as_ref())
+            }
             Expr::Case(case) => {
-                let mut results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
-                results.find_map(|result| self.existing_label(result, site))
+                // As in PostgreSQL, ELSE decides first.
+                let branches = case.when_then_expr.iter().map(|(_, then)| &**then);
+                self.common_label(case.else_expr.as_deref().into_iter().chain(branches), site)
             }
             Expr::BinaryExpr(binary) if binary.op == Operator::StringConcat => {
                 self.concatenation_label([&*binary.left, &*binary.right].into_iter(), site)
@@ -240,10 +255,12 @@ impl LabelInference {
     /// `jsonb` values is `jsonb`.
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
+        let needs_new_label = |label: &TypeLabel| !matches!(label, TypeLabel::Char(_));
         match call.name() {
-            // The optimizer removes these casts if the argument is already stored as text.
-            "pg_text" => args.next()?.map(|_| TypeLabel::TEXT),
-            "pg_varchar" => args.next()?.map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            // The optimizer removes these casts if the argument is already stored as text. A CHAR(n) loses its label
+            // together with its padding.
+            "pg_text" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::TEXT),
+            "pg_varchar" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
             "pg_ctid" => Some(TypeLabel::Ctid),
             enums::CAST | enums::LABEL => {
                 enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
@@ -260,9 +277,29 @@ impl LabelInference {
         }
     }
 
-    /// Returns the label of the first argument that has one and gives the result its type.
+    /// Returns the label of the arguments that give the result its type.
     fn shared_label(&self, signature: &Signature, arguments: &[Expr], site: &NodeContext) -> Option<TypeLabel> {
-        signature.select_result_arguments(arguments).find_map(|argument| self.existing_label(argument, site))
+        self.common_label(signature.select_result_arguments(arguments), site)
+    }
+
+    /// Returns the label of a value that is one of `choices`.
+    fn common_label<'a>(&self, choices: impl Iterator<Item = &'a Expr>, site: &NodeContext) -> Option<TypeLabel> {
+        let mut has_untyped_text = false;
+        let mut labels = Vec::new();
+        for choice in choices {
+            match self.existing_label(choice, site) {
+                None if is_untyped(choice) => {
+                    has_untyped_text |= !choice.as_literal().is_some_and(ScalarValue::is_null)
+                }
+                label => labels.push(label),
+            }
+        }
+
+        // An untyped string becomes a CHAR(n) of its own length.
+        match merge_labels(labels.into_iter())? {
+            TypeLabel::Char(_) if has_untyped_text => Some(TypeLabel::Char(None)),
+            label => Some(label),
+        }
     }
 
     /// Returns the `jsonb` type label if `||` on these operands concatenates JSON rather than text: at least one is
@@ -272,17 +309,32 @@ impl LabelInference {
         operands: impl Iterator<Item = &'a Expr>,
         site: &NodeContext,
     ) -> Option<TypeLabel> {
-        let is_untyped = |operand: &Expr| match operand {
-            // A parameter becomes a literal before the query runs.
-            Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|field| field.data_type().is_string()),
-            other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
-        };
         let mut typed = operands.filter(|operand| !is_untyped(operand)).peekable();
         typed.peek()?;
         typed
             .all(|operand| self.existing_label(operand, site).is_some_and(|label| label.is_json()))
             .then_some(TypeLabel::JSONB)
     }
+}
+
+fn is_untyped(operand: &Expr) -> bool {
+    match operand {
+        // A parameter becomes a literal before the query runs.
+        Expr::Placeholder(parameter) => parameter.field.as_ref().is_none_or(|field| field.data_type().is_string()),
+        Expr::ScalarFunction(call) if call.name() == values_marker::NAME => call.args.first().is_some_and(is_untyped),
+        other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
+    }
+}
+
+/// Returns the label of a value that has one of several types. That is the first label, except that a CHAR(n) becomes
+/// text after other text, and loses its length beside any other type.
+fn merge_labels(labels: impl Iterator<Item = Option<TypeLabel>>) -> Option<TypeLabel> {
+    let labels: Labels = labels.collect();
+    let first = labels.iter().flatten().next()?;
+    if !matches!(first, TypeLabel::Char(_)) || labels.iter().all(|label| label.as_ref() == Some(first)) {
+        return Some(first.clone());
+    }
+    labels[0].is_some().then_some(TypeLabel::Char(None))
 }
 
 /// Attaches `label` to an expression, or returns the expression unchanged if there is no label.

@@ -90,7 +90,7 @@ pub use times::parse_instant;
 pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
     // The non-recursive term determines the types of a recursive query, so it must be coerced before the recursive
     // term.
-    let plan = labels::infer(plan)?.rewrite_nodes_down(|node| match node {
+    let plan = labels::infer(plan, padding::follows_postgres(context))?.rewrite_nodes_down(|node| match node {
         LogicalPlan::RecursiveQuery(query) => {
             Ok(Transformed::new(recursion::coerce_recursive_query(query, context)?, true, TreeNodeRecursion::Jump))
         }
@@ -331,6 +331,7 @@ impl Coercer<'_> {
                     mistakes::check_filter(self, call.params.filter.as_deref());
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
+                    padding::trim_joined_texts(self, &name, &mut call.params.args);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -404,6 +405,7 @@ impl Coercer<'_> {
         mistakes::check_filter(self, call.params.filter.as_deref());
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
+        padding::trim_joined_texts(self, call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
@@ -505,6 +507,7 @@ impl Coercer<'_> {
         }
 
         // A call may stand for an operator, or for a chain of operators.
+        let call = padding::convert_arguments(self, call);
         let steps = match chain::steps_of(&call) {
             Some(steps) => steps,
             None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],

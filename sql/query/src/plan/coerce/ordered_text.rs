@@ -31,7 +31,7 @@ impl TextOrder {
             TypeLabel::Row { fields, .. } => {
                 fields.iter().flatten().filter(|field| **field != TypeLabel::Ctid).find_map(Self::from_label)
             }
-            TypeLabel::Scalar(_) => (*label == TypeLabel::INET).then_some(Self::Inet),
+            TypeLabel::Scalar(_) | TypeLabel::Char(_) => (*label == TypeLabel::INET).then_some(Self::Inet),
         }
     }
 

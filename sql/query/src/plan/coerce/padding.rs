@@ -1,5 +1,5 @@
 //! Makes comparisons ignore the spaces that pad a CHAR(n). Table columns are stored without padding, but casts add it,
-//! so a union can contain both forms.
+//! so a union can contain both forms. A computed CHAR(n) is recognized by its [label](super::labels).
 
 use std::sync::Arc;
 
@@ -8,24 +8,60 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::functions::unicode::expr_fn::rpad;
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Case, Expr, LogicalPlan, Projection, lit};
 
 use super::Coercer;
-use super::bytea::any_operand;
+use super::bytea::{any_operand, compares_operands};
 use super::fields::field_of;
 use super::operators::is_comparison;
+use crate::compat::signatures::Signature;
 use crate::plan::types::ExprType;
+use crate::tables::PlanContext;
 use crate::tables::layout::ATTNUM;
 use crate::tree::Tree;
-use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::text_function;
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
+use sql_functions::pg::{text_function, values_marker};
 use syntax::pgtype::{PG_TYPMOD, PgType};
+
+/// Returns whether a CHAR(n) keeps its type in expressions. It does not in the definitions of tables, whose stored
+/// results must not change.
+pub(super) fn follows_postgres(context: &PlanContext) -> bool {
+    context.postgres_values && !context.tdengine_functions
+}
+
+/// Returns whether `expr` is a cast to CHAR(n).
+pub(super) fn is_char_cast(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.name() == "pg_bpchar")
+}
+
+/// Returns the label of a cast to CHAR(n).
+pub(super) fn find_cast_label(expr: &Expr) -> Option<TypeLabel> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let length = match call.args.get(1).and_then(Expr::as_literal) {
+        Some(ScalarValue::Int64(Some(length))) => u32::try_from(*length).ok(),
+        _ => None,
+    };
+    is_char_cast(expr).then_some(TypeLabel::Char(length))
+}
+
+/// Returns the label of a field that is a CHAR(n).
+pub(super) fn find_char_label(field: &Field) -> Option<TypeLabel> {
+    is_char(field).then(|| TypeLabel::Char(find_length(field)))
+}
+
+fn is_char(field: &Field) -> bool {
+    field.data_type().is_string() && PgType::from_field(field) == PgType::BPCHAR
+}
+
+fn find_length(field: &Field) -> Option<u32> {
+    // A type modifier exceeds the length by four.
+    field.metadata().get(PG_TYPMOD)?.parse::<u32>().ok()?.checked_sub(4).filter(|length| *length > 0)
+}
 
 /// Returns whether a field is a CHAR(n) that may have padding.
 pub(super) fn is_padded(field: &Field) -> bool {
-    field.data_type().is_string()
-        && PgType::from_field(field) == PgType::BPCHAR
-        && !field.metadata().contains_key(ATTNUM)
+    is_char(field) && !field.metadata().contains_key(ATTNUM)
 }
 
 /// Converts a CHAR(n) to text by removing its padding.
@@ -33,14 +69,68 @@ pub(super) fn unpad(value: Expr) -> Expr {
     attach_label(rtrim(vec![value]), TypeLabel::TEXT)
 }
 
+/// Gives each CHAR(n) argument of a function the form that it takes there: printed with its padding, passed on as it
+/// is, or converted to text.
+pub(super) fn convert_arguments(coercer: &Coercer<'_>, mut call: ScalarFunction) -> ScalarFunction {
+    if !follows_postgres(coercer.context) || takes_chars(&call) {
+        return call;
+    }
+    let first_printed = match call.name() {
+        "concat" => 0,
+        "concat_ws" | "format" => 1,
+        _ => call.args.len(),
+    };
+    for (at, argument) in call.args.iter_mut().enumerate() {
+        let value = std::mem::take(argument);
+        *argument = if at >= first_printed { coercer.with_padding(value) } else { trim_deeply(coercer, value) };
+    }
+    call
+}
+
+/// Returns whether a function passes its arguments on, or reads their padding.
+fn takes_chars(call: &ScalarFunction) -> bool {
+    let name = call.name();
+    if name.contains("json") {
+        return name.contains("to_json") || name.contains("_build_");
+    }
+    let passes_type = |signature: &Signature| signature.select_result_arguments(&call.args).next().is_some();
+    is_label(&call.func)
+        || name.starts_with("__")
+        || is_constructor(name)
+        || matches!(name, "array_to_string" | "octet_length" | "pg_column_size" | "pg_like_any" | "regexp_like")
+        || matches!(name, "pg_text" | values_marker::NAME)
+        || Signature::find(name, call.args.len()).is_some_and(passes_type)
+}
+
+fn is_constructor(function: &str) -> bool {
+    matches!(function, "make_array" | "named_struct" | "struct")
+}
+
+/// Removes the padding from a CHAR(n), or from those that `value` puts into an array or a row.
+fn trim_deeply(coercer: &Coercer<'_>, value: Expr) -> Expr {
+    let is_labelled = TypeLabel::from_expr(&value).is_some() && coercer.char_field(&value).is_none();
+    match value {
+        Expr::ScalarFunction(mut call) if is_labelled || is_constructor(call.name()) => {
+            call.args = call.args.into_iter().map(|part| trim_deeply(coercer, part)).collect();
+            Expr::ScalarFunction(call)
+        }
+        other => coercer.without_padding(other),
+    }
+}
+
+/// Removes the padding from the arguments of `string_agg`.
+pub(super) fn trim_joined_texts(coercer: &Coercer<'_>, aggregate: &str, arguments: &mut [Expr]) {
+    if aggregate == "string_agg" && follows_postgres(coercer.context) {
+        arguments.iter_mut().for_each(|text| *text = coercer.without_padding(std::mem::take(text)));
+    }
+}
+
 impl Coercer<'_> {
     fn char_field(&self, expr: &Expr) -> Option<FieldRef> {
-        let may_be_char = match expr {
-            Expr::ScalarFunction(call) => call.name() == "pg_bpchar",
-            other => matches!(other, Expr::Column(_) | Expr::OuterReferenceColumn(..)),
-        };
-        let field = may_be_char.then(|| field_of(expr, self.schema))?.ok()?;
-        (field.data_type().is_string() && PgType::from_field(&field) == PgType::BPCHAR).then_some(field)
+        let may_be_char = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..))
+            || matches!(TypeLabel::from_expr(expr), Some(TypeLabel::Char(_)))
+            || is_char_cast(expr);
+        may_be_char.then(|| field_of(expr, self.schema))?.ok().filter(|field| is_char(field))
     }
 
     /// Removes the trailing spaces of `value` if it is a CHAR(n) that may be padded. Returns other expressions
@@ -51,11 +141,9 @@ impl Coercer<'_> {
 
     /// Pads a stored CHAR(n) to its length, because patterns match the padding. Returns other expressions unchanged.
     pub(super) fn with_padding(&self, value: Expr) -> Expr {
-        let typmod = self.char_field(&value).and_then(|field| field.metadata().get(PG_TYPMOD)?.parse::<i64>().ok());
-        // A type modifier exceeds the length by four.
-        match typmod {
-            Some(typmod @ 5..) => rpad(vec![value, lit(typmod - 4)]),
-            _ => value,
+        match self.char_field(&value).and_then(|field| find_length(&field)) {
+            Some(length) => rpad(vec![value, lit(i64::from(length))]),
+            None => value,
         }
     }
 
@@ -65,9 +153,14 @@ impl Coercer<'_> {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}
             Expr::ScalarFunction(call) if matches!(call.name(), "pg_text" | "length" | "character_length") => {}
             // Unlike the other lengths, this one counts the padding.
-            Expr::ScalarFunction(call) if call.name() == "octet_length" && self.context.postgres_values => {
-                if !self.context.tdengine_functions {
-                    call.args = call.args.drain(..).map(|text| self.with_padding(text)).collect();
+            Expr::ScalarFunction(call) if call.name() == "octet_length" && follows_postgres(self.context) => {
+                call.args = call.args.drain(..).map(|text| self.with_padding(text)).collect();
+                return Ok(expr);
+            }
+            Expr::Case(Case { expr: Some(subject), when_then_expr, .. }) if follows_postgres(self.context) => {
+                let mut compared: Vec<_> = when_then_expr.iter_mut().map(|(when, _)| when).chain([subject]).collect();
+                if compared.iter().any(|operand| self.char_field(operand).is_some()) {
+                    compared.iter_mut().for_each(|operand| ***operand = self.trim_operand(std::mem::take(operand)));
                 }
                 return Ok(expr);
             }
@@ -87,10 +180,13 @@ impl Coercer<'_> {
             }
             _ => return Ok(expr),
         }
-        if !any_operand(&expr, |operand| self.char_field(operand).is_some())? {
-            return Ok(expr);
+        if any_operand(&expr, |operand| self.char_field(operand).is_some())? {
+            return expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data();
         }
-        expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data()
+        if compares_operands(&expr) && follows_postgres(self.context) {
+            return expr.map_children(|operand| Ok(Transformed::yes(trim_deeply(self, operand)))).data();
+        }
+        Ok(expr)
     }
 
     /// Converts an operand for a comparison in which one side is a CHAR(n).
