@@ -54,9 +54,13 @@ pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
             // Both tests must hold for all fields, so a row with some NULL fields satisfies neither.
             let Some(fields) = row_fields(row) else { return Ok(None) };
             let is_null_test = matches!(expr, Expr::IsNull(_));
-            let test_field = |field: &&Expr| match is_null_test {
-                true => Expr::IsNull(Box::new((*field).clone())),
-                false => Expr::IsNotNull(Box::new((*field).clone())),
+            let test_field = |&field: &&Expr| {
+                // A nested row is tested as one value, so it is hidden from this rewrite.
+                let value = Box::new(match row_fields(field) {
+                    Some(nested) => call("coalesce", vec![call("row", nested.into_iter().cloned().collect())]),
+                    None => field.clone(),
+                });
+                if is_null_test { Expr::IsNull(value) } else { Expr::IsNotNull(value) }
             };
             combine_balanced(fields.iter().map(test_field).collect(), &BinaryOperator::And)
         }
