@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
@@ -18,6 +19,7 @@ use super::json::build_ordering_key;
 use super::operators::call;
 use super::ordered_text::TextOrder;
 use super::padding::{is_padded, unpad};
+use crate::tree::{PlanTree, Tree};
 use sql_functions::aggregate::irreversible;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::jsonb_extreme;
@@ -172,15 +174,19 @@ fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     }
 }
 
+fn is_grouping_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::AggregateFunction(call) if call.func.name() == "grouping")
+}
+
 /// Rewrites GROUP BY and DISTINCT to group by normalized keys, so that values such as 24 hours and one day form one
-/// group. Each group returns one of its original values.
+/// group. Each group returns one of its original values. The arguments of `grouping` become the keys as they are now.
 pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
     let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
         LogicalPlan::Distinct(Distinct::All(input)) => {
             (input, input.schema().columns().into_iter().map(Expr::Column).collect(), Vec::new())
         }
-        LogicalPlan::Aggregate(aggregate) if !matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
+        LogicalPlan::Aggregate(aggregate) => {
             // A repeated key appears only once in the schema.
             (
                 &aggregate.input,
@@ -193,7 +199,12 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
 
     let keys: Vec<_> = groups.iter().zip(schema.fields()).map(|(group, field)| group_key(group, field)).collect();
     let normalized_positions: Vec<usize> = (0..keys.len()).filter(|at| keys[*at].is_some()).collect();
-    if normalized_positions.is_empty() {
+    let grouping_set = match &node {
+        LogicalPlan::Aggregate(aggregate) if let [set @ Expr::GroupingSet(_)] = &aggregate.group_expr[..] => Some(set),
+        _ => None,
+    };
+    let has_renamed_key = groups.iter().any(|group| matches!(group, Expr::Alias(_)));
+    if normalized_positions.is_empty() && !(has_renamed_key && node.any_expr(is_grouping_call)) {
         return Ok(node);
     }
 
@@ -214,20 +225,53 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
     let to_group_expr = |(at, key): (usize, Option<Expr>)| {
         key.map_or_else(|| groups[at].clone(), |key| key.alias(format!("__key_{at}")))
     };
-    let keys = keys.into_iter().enumerate().map(to_group_expr).collect();
-    let aggregate = Aggregate::try_new(Arc::clone(input), keys, aggregates)?;
+    let keys: Vec<Expr> = keys.into_iter().enumerate().map(to_group_expr).collect();
+
+    let aggregate = build_aggregate(input, &groups, &keys, grouping_set, aggregates)?;
 
     // Restore the original columns. The extra aggregates follow all of them.
-    let columns = schema.iter().enumerate().map(|(at, (qualifier, field))| {
-        let source = match normalized_positions.iter().position(|place| *place == at) {
-            Some(nth) => schema.fields().len() + nth,
-            None => at,
+    let read_column = |at: usize| Expr::Column(Column::from(aggregate.schema.qualified_field(at)));
+    let visible = schema.iter().enumerate().filter(|(_, (_, field))| field.name() != Aggregate::INTERNAL_GROUPING_ID);
+    let columns = visible.map(|(at, (qualifier, field))| {
+        let column = match normalized_positions.iter().position(|place| *place == at) {
+            // A key is NULL in the sets that leave it out.
+            Some(nth) if grouping_set.is_some() => {
+                let branch =
+                    (Box::new(read_column(at).is_not_null()), Box::new(read_column(schema.fields().len() + nth)));
+                Expr::Case(Case::new(None, vec![branch], None))
+            }
+            Some(nth) => read_column(schema.fields().len() + nth),
+            None => read_column(at),
         };
-        let column = Expr::Column(Column::from(aggregate.schema.qualified_field(source)));
         let label =
             TypeLabel::from_field(field).or_else(|| is_padded(field).then_some(TypeLabel::Scalar(PgType::BPCHAR)));
         super::labels::with_label(column, label).alias_qualified(qualifier.cloned(), field.name())
     });
     let columns = columns.collect();
     Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(LogicalPlan::Aggregate(aggregate)))?))
+}
+
+/// Builds an aggregate in which each of `keys` replaces the group at its position, also in a grouping set and in calls
+/// of `grouping`.
+fn build_aggregate(
+    input: &Arc<LogicalPlan>,
+    groups: &[Expr],
+    keys: &[Expr],
+    grouping_set: Option<&Expr>,
+    calls: Vec<Expr>,
+) -> Result<Aggregate> {
+    let replace_key = |expr: Expr| {
+        let find_renamed = || groups.iter().position(|group| group.clone().unalias() == expr);
+        let position = groups.iter().position(|group| *group == expr).or_else(find_renamed);
+        Ok(Transformed::yes(position.map_or(expr, |at| keys[at].clone())))
+    };
+    let replace_arguments =
+        |expr: Expr| if is_grouping_call(&expr) { expr.map_children(replace_key) } else { Ok(Transformed::no(expr)) };
+
+    let calls = calls.into_iter().map(|call| call.transform_down(replace_arguments).data()).collect::<Result<_>>()?;
+    let group_by = match grouping_set {
+        Some(set) => vec![set.clone().map_children(replace_key).data()?],
+        None => keys.to_vec(),
+    };
+    Aggregate::try_new(Arc::clone(input), group_by, calls)
 }
