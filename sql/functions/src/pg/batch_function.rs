@@ -15,6 +15,7 @@ use datafusion::logical_expr::{
 };
 use model::error;
 
+use super::casts::type_label::TypeLabel;
 use super::scalar::Call;
 use crate::invoke_on_arrays;
 use sql_context::catalogs::relations::field;
@@ -91,10 +92,8 @@ impl ScalarUDFImpl for BatchFunction {
     fn simplify(&self, mut args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let text = matches!(self.name, "pg_text" | "pg_varchar");
         if text && args.len() == 1 && info.get_data_type(&args[0])? == DataType::Utf8 {
-            let padded = match &args[0] {
-                Expr::ScalarFunction(call) => call.name() == "pg_bpchar",
-                _ => false,
-            };
+            let padded = matches!(&args[0], Expr::ScalarFunction(call) if call.name() == "pg_bpchar")
+                || matches!(TypeLabel::from_expr(&args[0]), Some(TypeLabel::Char(_)));
             if !padded {
                 return Ok(ExprSimplifyResult::Simplified(args.swap_remove(0)));
             }

@@ -17,7 +17,7 @@ use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
 use super::fields::{field_of, type_of};
-use super::padding::{find_cast_label, find_char_label, is_char_cast};
+use super::padding::{find_cast_label, find_char_label, is_char_cast, pad_operands};
 use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
 use crate::compat::signatures::Signature;
 use crate::tree::{PlanTree, Tree};
@@ -165,11 +165,26 @@ impl LabelInference {
             return Ok(attach_label(call.args.swap_remove(0), label));
         }
 
+        // A cast to `bpchar` does not change a CHAR(n), and would keep a column from serving as the key of a lookup.
+        if is_char_cast(&expr)
+            && let Expr::ScalarFunction(cast) = &mut expr
+            && let [value] = cast.args.as_mut_slice()
+            && matches!(self.existing_label(value, site), Some(TypeLabel::Char(_)))
+        {
+            return Ok(std::mem::take(value));
+        }
+
         let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
         let label = match find_subquery(&mut expr) {
             Some(subquery) => self.rewrite_subquery(subquery)?.flatten().filter(|_| is_scalar_subquery),
             None => self.derive_label(&expr, site),
         };
+
+        if self.tracks_chars
+            && label.clone().or_else(|| self.existing_label(&expr, site)) == Some(TypeLabel::Char(None))
+        {
+            pad_operands(&mut expr, |operand| self.existing_label(operand, site));
+        }
 
         // An address is stored without its full mask, which its text has.
         if converts_to_text(&expr) {
@@ -229,6 +244,7 @@ impl LabelInference {
         match expr {
             // A label would keep the column from serving as the key of a lookup.
             Expr::OuterReferenceColumn(..) if matches!(declared(), Some(TypeLabel::Char(_))) => None,
+            _ if is_char_cast(expr) => self.existing_label(expr, site),
             Expr::Column(_) if site.reads_tables => None,
             Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
             Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
@@ -262,6 +278,9 @@ impl LabelInference {
             "pg_text" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::TEXT),
             "pg_varchar" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
             "pg_ctid" => Some(TypeLabel::Ctid),
+            "nullif" if let Some(label @ TypeLabel::Char(_)) = self.existing_label(call.args.first()?, site) => {
+                Some(label)
+            }
             enums::CAST | enums::LABEL => {
                 enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
             }

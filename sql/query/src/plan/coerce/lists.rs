@@ -67,7 +67,7 @@ impl Coercer<'_> {
 
         // The rest applies only to a constant array.
         let (Some(array), Some(operand_type)) = (literal_value(array), self.expr_type(expr)) else {
-            return self.coerce_arguments(call);
+            return super::padding::search_array(self, &call).map_or_else(|| self.coerce_arguments(call), Ok);
         };
         let (values, item_type): (ArrayRef, _) = match &array {
             _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),

@@ -8,7 +8,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::functions::unicode::expr_fn::rpad;
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr::{ScalarFunction, Sort};
 use datafusion::logical_expr::{Case, Expr, LogicalPlan, Projection, lit};
 
 use super::Coercer;
@@ -69,20 +69,22 @@ pub(super) fn unpad(value: Expr) -> Expr {
     attach_label(rtrim(vec![value]), TypeLabel::TEXT)
 }
 
-/// Gives each CHAR(n) argument of a function the form that it takes there: printed with its padding, passed on as it
-/// is, or converted to text.
+/// Gives each CHAR(n) argument of a function the form that it takes there: padded, passed on as it is, or
+/// converted to text.
 pub(super) fn convert_arguments(coercer: &Coercer<'_>, mut call: ScalarFunction) -> ScalarFunction {
     if !follows_postgres(coercer.context) || takes_chars(&call) {
         return call;
     }
-    let first_printed = match call.name() {
-        "concat" => 0,
-        "concat_ws" | "format" => 1,
-        _ => call.args.len(),
+    let padded_positions = match call.name() {
+        "concat" => 0..call.args.len(),
+        "concat_ws" | "format" => 1..call.args.len(),
+        "pg_similar" => 0..1,
+        _ => 0..0,
     };
     for (at, argument) in call.args.iter_mut().enumerate() {
         let value = std::mem::take(argument);
-        *argument = if at >= first_printed { coercer.with_padding(value) } else { trim_deeply(coercer, value) };
+        *argument =
+            if padded_positions.contains(&at) { coercer.with_padding(value) } else { trim_deeply(coercer, value) };
     }
     call
 }
@@ -118,17 +120,54 @@ fn trim_deeply(coercer: &Coercer<'_>, value: Expr) -> Expr {
     }
 }
 
-/// Removes the padding from the arguments of `string_agg`.
-pub(super) fn trim_joined_texts(coercer: &Coercer<'_>, aggregate: &str, arguments: &mut [Expr]) {
+/// Removes the padding from the arguments of `string_agg`, and from its sort keys, which DISTINCT requires to be equal.
+pub(super) fn trim_joined_texts(coercer: &Coercer<'_>, aggregate: &str, arguments: &mut [Expr], order: &mut [Sort]) {
     if aggregate == "string_agg" && follows_postgres(coercer.context) {
-        arguments.iter_mut().for_each(|text| *text = coercer.without_padding(std::mem::take(text)));
+        for text in arguments.iter_mut().chain(order.iter_mut().map(|key| &mut key.expr)) {
+            *text = coercer.without_padding(std::mem::take(text));
+        }
     }
+}
+
+/// Builds `value = ANY(array)` for a CHAR(n) and an array that is not constant. Returns `None` for other types.
+pub(super) fn search_array(coercer: &Coercer<'_>, search: &ScalarFunction) -> Option<Expr> {
+    let [value, array] = search.args.as_slice() else { return None };
+    coercer.char_field(value).filter(|_| follows_postgres(coercer.context))?;
+    let find = |value: Expr| search.func.call(vec![value, trim_deeply(coercer, array.clone())]);
+    let found = find(coercer.without_padding(value.clone()));
+
+    // The elements are padded if they come from casts.
+    let has_chars = coercer.expr_type(array).is_some_and(|array| array.pg.oid == PgType::BPCHAR.array);
+    Some(if has_chars { found.or(find(coercer.with_padding(value.clone()))) } else { found })
+}
+
+/// Pads the CHAR(n) operands of `expr`, whose result has no length to which it could be padded later.
+pub(super) fn pad_operands(expr: &mut Expr, find_label: impl Fn(&Expr) -> Option<TypeLabel>) {
+    let operands: Vec<&mut Expr> = match expr {
+        Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
+        Expr::WindowFunction(call) => call.params.args.iter_mut().collect(),
+        Expr::Case(case) => {
+            let branches = case.when_then_expr.iter_mut().map(|(_, then)| &mut **then);
+            branches.chain(case.else_expr.as_deref_mut()).collect()
+        }
+        _ => Vec::new(),
+    };
+    for operand in operands {
+        if let Some(TypeLabel::Char(Some(length))) = find_label(operand) {
+            *operand = attach_label(pad(std::mem::take(operand), length), TypeLabel::Char(None));
+        }
+    }
+}
+
+fn pad(value: Expr, length: u32) -> Expr {
+    rpad(vec![value, lit(i64::from(length))])
 }
 
 impl Coercer<'_> {
     fn char_field(&self, expr: &Expr) -> Option<FieldRef> {
         let may_be_char = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..))
             || matches!(TypeLabel::from_expr(expr), Some(TypeLabel::Char(_)))
+            || matches!(expr, Expr::Placeholder(_)) && follows_postgres(self.context)
             || is_char_cast(expr);
         may_be_char.then(|| field_of(expr, self.schema))?.ok().filter(|field| is_char(field))
     }
@@ -142,7 +181,7 @@ impl Coercer<'_> {
     /// Pads a stored CHAR(n) to its length, because patterns match the padding. Returns other expressions unchanged.
     pub(super) fn with_padding(&self, value: Expr) -> Expr {
         match self.char_field(&value).and_then(|field| find_length(&field)) {
-            Some(length) => rpad(vec![value, lit(i64::from(length))]),
+            Some(length) => pad(value, length),
             None => value,
         }
     }

@@ -191,7 +191,7 @@ impl Coercer<'_> {
                 binary(call(ordering_key(), vec![first]), op, call(ordering_key(), vec![second]))
             }
             Operator::StringConcat if both => call(concat, vec![first, second]),
-            Operator::Minus if json(left.1) => call(without, vec![first, second]),
+            Operator::Minus if json(left.1) => call(without, vec![first, self.without_padding(second)]),
             Operator::AtArrow if both => call(contains, vec![first, second]),
             Operator::ArrowAt if both => call(contains, vec![second, first]),
             _ => return None,
