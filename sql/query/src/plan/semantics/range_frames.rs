@@ -52,7 +52,7 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
     let frame = &mut window.window_frame;
     let key_type = key.get_type(schema)?;
     let offsets: Vec<_> = [&mut frame.start_bound, &mut frame.end_bound].into_iter().filter_map(offset_text).collect();
-    let is_time = matches!(key_type, DataType::Time32(_) | DataType::Time64(_));
+    let is_time = matches!(key_type, DataType::Time32(_) | DataType::Time64(_) | DataType::Duration(_));
 
     if offsets.is_empty() {
         let is_unsupported = is_time || matches!(key_type, DataType::Binary | DataType::Struct(_));
@@ -63,7 +63,7 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         return Ok(is_unsupported);
     }
 
-    // Times of day and intervals are ordered by their length, so the offsets become nanoseconds too.
+    // Times of day, durations and intervals are ordered by their length, so the offsets become nanoseconds too.
     if is_time {
         *key = length_function().call(vec![key.clone()]);
     }
