@@ -331,7 +331,7 @@ impl Coercer<'_> {
                     mistakes::check_filter(self, call.params.filter.as_deref());
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
-                    padding::trim_joined_texts(self, &name, &mut call.params.args, &mut call.params.order_by);
+                    padding::trim_collected(self, &name, &mut call.params.args, &mut call.params.order_by);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -405,7 +405,7 @@ impl Coercer<'_> {
         mistakes::check_filter(self, call.params.filter.as_deref());
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
-        padding::trim_joined_texts(self, call.fun.name(), &mut call.params.args, &mut []);
+        padding::trim_collected(self, call.fun.name(), &mut call.params.args, &mut []);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {

@@ -8,8 +8,9 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions::string::expr_fn::rtrim;
 use datafusion::functions::unicode::expr_fn::rpad;
+use datafusion::logical_expr::Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
 use datafusion::logical_expr::expr::{ScalarFunction, Sort};
-use datafusion::logical_expr::{Case, Expr, LogicalPlan, Projection, lit};
+use datafusion::logical_expr::{BinaryExpr, Case, Expr, Like, LogicalPlan, Projection, lit};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
@@ -21,7 +22,7 @@ use crate::tables::PlanContext;
 use crate::tables::layout::ATTNUM;
 use crate::tree::Tree;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
-use sql_functions::pg::{text_function, values_marker};
+use sql_functions::pg::{regexp_like_function, text_function, values_marker};
 use syntax::pgtype::{PG_TYPMOD, PgType};
 
 /// Returns whether a CHAR(n) keeps its type in expressions. It does not in the definitions of tables, whose stored
@@ -72,13 +73,19 @@ pub(super) fn unpad(value: Expr) -> Expr {
 /// Gives each CHAR(n) argument of a function the form that it takes there: padded, passed on as it is, or
 /// converted to text.
 pub(super) fn convert_arguments(coercer: &Coercer<'_>, mut call: ScalarFunction) -> ScalarFunction {
+    if is_constructor(call.name()) {
+        call.args.iter_mut().for_each(|element| trim_element(coercer, element));
+    }
     if !follows_postgres(coercer.context) || takes_chars(&call) {
         return call;
     }
+
     let padded_positions = match call.name() {
         "concat" => 0..call.args.len(),
         "concat_ws" | "format" => 1..call.args.len(),
-        "pg_similar" => 0..1,
+        "pg_like_any" | "pg_similar" => 0..1,
+        // This instance stands for the operator `~`. A call by name takes text.
+        "regexp_like" if Arc::ptr_eq(&call.func, regexp_like_function()) => 0..1,
         _ => 0..0,
     };
     for (at, argument) in call.args.iter_mut().enumerate() {
@@ -99,8 +106,7 @@ fn takes_chars(call: &ScalarFunction) -> bool {
     is_label(&call.func)
         || name.starts_with("__")
         || is_constructor(name)
-        || matches!(name, "array_to_string" | "octet_length" | "pg_column_size" | "pg_like_any" | "regexp_like")
-        || matches!(name, "pg_text" | values_marker::NAME)
+        || matches!(name, "array_to_string" | "octet_length" | "pg_column_size" | "pg_text" | values_marker::NAME)
         || Signature::find(name, call.args.len()).is_some_and(passes_type)
 }
 
@@ -120,11 +126,24 @@ fn trim_deeply(coercer: &Coercer<'_>, value: Expr) -> Expr {
     }
 }
 
-/// Removes the padding from the arguments of `string_agg`, and from its sort keys, which DISTINCT requires to be equal.
-pub(super) fn trim_joined_texts(coercer: &Coercer<'_>, aggregate: &str, arguments: &mut [Expr], order: &mut [Sort]) {
-    if aggregate == "string_agg" && follows_postgres(coercer.context) {
-        for text in arguments.iter_mut().chain(order.iter_mut().map(|key| &mut key.expr)) {
-            *text = coercer.without_padding(std::mem::take(text));
+/// Undoes [`pad_operands`] for a value that goes into an array or a row, which is searched without regard to its type.
+fn trim_element(coercer: &Coercer<'_>, element: &mut Expr) {
+    let has_no_length = |field: FieldRef| TypeLabel::from_field(&field) == Some(TypeLabel::Char(None));
+    if coercer.char_field(element).is_some_and(has_no_length) {
+        *element = unpad(std::mem::take(element));
+    }
+}
+
+/// Removes the padding from the arguments of `string_agg` and `array_agg`, and from their sort keys, which DISTINCT
+/// requires to be equal.
+pub(super) fn trim_collected(coercer: &Coercer<'_>, aggregate: &str, arguments: &mut [Expr], order: &mut [Sort]) {
+    for value in arguments.iter_mut().chain(order.iter_mut().map(|key| &mut key.expr)) {
+        match aggregate {
+            "string_agg" if follows_postgres(coercer.context) => {
+                *value = coercer.without_padding(std::mem::take(value))
+            }
+            "array_agg" => trim_element(coercer, value),
+            _ => {}
         }
     }
 }
@@ -201,6 +220,16 @@ impl Coercer<'_> {
                 if compared.iter().any(|operand| self.char_field(operand).is_some()) {
                     compared.iter_mut().for_each(|operand| ***operand = self.trim_operand(std::mem::take(operand)));
                 }
+                return Ok(expr);
+            }
+            // A pattern is text.
+            Expr::Like(Like { pattern, .. })
+            | Expr::BinaryExpr(BinaryExpr {
+                op: RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch,
+                right: pattern,
+                ..
+            }) if follows_postgres(self.context) => {
+                **pattern = self.without_padding(std::mem::take(pattern));
                 return Ok(expr);
             }
             Expr::Between(_) | Expr::InList(_) => {}
