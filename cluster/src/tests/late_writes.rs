@@ -13,6 +13,15 @@ use super::cluster::Cluster;
 use super::dnode::{create, create_database, read, rows, write};
 use crate::peers::local::LocalNetwork;
 
+/// Returns another dnode than `leader`, once it knows that one's clock and can set deadlines by it.
+async fn find_sender(cluster: &Cluster, leader: usize) -> usize {
+    let sender = (leader + 1) % 3;
+    let clocks = &cluster.node(sender).context.process_clocks;
+    let knows_clock = async || clocks.predict(&cluster.settings[leader].endpoint, Duration::ZERO).is_some();
+    wait_until("the leader has reported its clock", knows_clock).await;
+    sender
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_that_was_given_up_expires_on_its_way() {
     let network = LocalNetwork::new();
@@ -21,10 +30,7 @@ async fn write_that_was_given_up_expires_on_its_way() {
     let database = create_database(&*cluster.plane(0), "d", options).await;
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     let leader = cluster.leader(cluster.plane(0).catalog().databases["d"].vgroups[0]).await;
-    let sender = (leader + 1) % 3;
-    let clocks = &cluster.node(sender).context.process_clocks;
-    let knows_clock = async || clocks.predict(&cluster.settings[leader].endpoint, Duration::ZERO).is_some();
-    wait_until("the leader has reported its clock", knows_clock).await;
+    let sender = find_sender(&cluster, leader).await;
 
     let plane = cluster.plane(sender);
     network.hold_writes();
@@ -48,10 +54,7 @@ async fn write_without_its_locks_fails_before_a_lost_attempt_expires() {
     let meters = create(&*cluster.plane(0), database, "s", RelationKind::Super).await;
     let vgroup = cluster.plane(0).catalog().databases["d"].vgroups[0];
     let leader = cluster.leader(vgroup).await;
-    let sender = (leader + 1) % 3;
-    let clocks = &cluster.node(sender).context.process_clocks;
-    let knows_clock = async || clocks.predict(&cluster.settings[leader].endpoint, Duration::ZERO).is_some();
-    wait_until("the leader has reported its clock", knows_clock).await;
+    let sender = find_sender(&cluster, leader).await;
 
     // The leader does not know this lease, as after a failover.
     let guards = [WriteGuard { database, vgroup, lease: LeaseId(1) }];
