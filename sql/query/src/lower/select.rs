@@ -82,6 +82,20 @@ impl Clauses<'_> {
             _ => Vec::new(),
         }
     }
+
+    /// Returns the GROUP BY keys that all groups have, and then those inside grouping sets.
+    pub(super) fn split_group_keys(&self, list: &[SelectColumn], scope: &Scope) -> (Vec<Expr>, Vec<Expr>) {
+        let GroupByExpr::Expressions(keys, _) = &self.select.group_by else { return Default::default() };
+        let mut common = Vec::new();
+        let mut in_sets = Vec::new();
+        for key in keys {
+            match key {
+                Expr::GroupingSets(sets) | Expr::Rollup(sets) | Expr::Cube(sets) => in_sets.extend(sets.concat()),
+                _ => common.push(resolve_group_key(key, list, scope)),
+            }
+        }
+        (common, in_sets)
+    }
 }
 
 impl Lowering<'_> {
@@ -156,6 +170,7 @@ impl Lowering<'_> {
 
         // This is a plain or grouped SELECT.
         super::subquery_order::inherit_order(&mut list, &mut parts, &windowing, &scope);
+        super::json::read_grouped_fields(&mut list, &mut parts, &scope);
         super::group::dependent_columns::add_to_group_by(&list, &mut parts, &scope);
         self.lower_grouping(&mut list, &mut parts, &windowing, &scope)?;
         self.lower_partition_limits(&list, &mut parts, &windowing, &scope)?;

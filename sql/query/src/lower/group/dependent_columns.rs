@@ -11,7 +11,7 @@ use crate::lower::window::replace_exprs;
 
 /// Adds the ungrouped columns that a grouped primary key determines to GROUP BY, which does not change the groups.
 pub(crate) fn add_to_group_by(list: &[SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
-    let keys = parts.group_keys(list, scope);
+    let (keys, keys_in_sets) = parts.split_group_keys(list, scope);
     let qualify = |key: &Expr| scope.resolve(key).map(|(item, column)| build::qualified(&item.qualifier, &column.name));
     let mut grouped: Vec<Expr> = keys.iter().filter_map(qualify).collect();
     let is_determined = |item: &&FromItem| {
@@ -22,10 +22,11 @@ pub(crate) fn add_to_group_by(list: &[SelectColumn], parts: &mut Clauses<'_>, sc
     if determined.is_empty() {
         return;
     }
+    grouped.extend(keys_in_sets.iter().filter_map(qualify));
     let written = grouped.len();
     let clauses = parts.output_exprs().into_iter().map(|expr| expr.clone());
     for mut output in list.iter().map(|listed| listed.expr.clone()).chain(clauses) {
-        replace_exprs(&mut output, &|part| is_aggregate(part).then(build::null));
+        replace_exprs(&mut output, &|part| (is_aggregate(part) || keys_in_sets.contains(part)).then(build::null));
         for_each_expr(&output, |part| {
             if scope.resolve(part).is_some_and(|(item, _)| determined.contains(&&item.qualifier)) {
                 let column = qualify(part).filter(|column| !grouped.contains(column));

@@ -11,9 +11,15 @@ use sqlparser::ast::{
 };
 
 use super::expressions::{function_name, plain_args};
+use super::group::is_aggregate;
+use super::select::{Clauses, SelectColumn};
+use super::window::replace_exprs;
 use crate::lower::scope::{ColumnRole, Scope};
 use syntax::build;
 use syntax::build::strip_parentheses;
+
+/// The functions that extract a field for a comparison.
+const EXTRACTORS: [&str; 4] = ["__json_string", "__json_number", "__json_bool", "__json_operand"];
 
 /// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
 /// must be lowered already.
@@ -86,6 +92,31 @@ fn extract_field(expr: &Expr, with: &str) -> Option<Expr> {
     };
     (function_name(inner)? == "__json_get").then_some(())?;
     Some(build::call(with, plain_args(inner)?.into_iter().cloned().collect()))
+}
+
+/// Makes a comparison after `GROUP BY j->'key'` read that key. It would otherwise read `j`, which is not grouped.
+pub(super) fn read_grouped_fields(list: &mut [SelectColumn], parts: &mut Clauses<'_>, scope: &Scope) {
+    let (mut keys, keys_in_sets) = parts.split_group_keys(list, scope);
+    keys.extend(keys_in_sets);
+    let read_key = |part: &Expr| {
+        if is_aggregate(part) || keys.contains(part) {
+            return Some(part.clone());
+        }
+        let Expr::Function(call) = part else { return None };
+        let extractor = function_name(call).filter(|name| EXTRACTORS.contains(&name.as_str()))?;
+        let field = build::call("__json_get", plain_args(call)?.into_iter().cloned().collect());
+        let key = keys.iter().find(|key| *strip_parentheses(key) == field)?;
+
+        // The extractor needs a container, so the key becomes the only field of an object.
+        let concatenate = |left, right| build::binary(left, BinaryOperator::StringConcat, right);
+        let value = build::call("pg_text", vec![key.clone()]);
+        let object = concatenate(concatenate(build::text(r#"{"key":"#), value), build::text("}"));
+        Some(build::call(&extractor, vec![build::call("pg_jsonb", vec![object]), build::text("key")]))
+    };
+    if keys.iter().any(|key| extract_field(key, "__json_get").is_some()) {
+        let outputs = list.iter_mut().map(|listed| &mut listed.expr).chain(parts.output_exprs());
+        outputs.for_each(|output| replace_exprs(output, &read_key));
+    }
 }
 
 fn with_operand(expr: &Expr, operand: Expr) -> Option<Expr> {
