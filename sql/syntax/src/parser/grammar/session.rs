@@ -342,7 +342,8 @@ pub(super) fn prepare(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("AS")?;
     let position = cursor.position();
     let text = cursor.rest().to_owned();
-    let preparable = cursor.is_any(&["SELECT", "WITH", "VALUES", "TABLE", "INSERT", "UPDATE", "DELETE", "EXPLAIN"]);
+    let preparable =
+        cursor.is_any(&["SELECT", "WITH", "VALUES", "TABLE", "INSERT", "UPDATE", "DELETE", "MERGE", "EXPLAIN"]);
     if !preparable && !cursor.is_token(&Token::LParen) {
         return Err(cursor.unexpected());
     }
