@@ -161,7 +161,10 @@ fn parameter_to_literal(
     };
     let text = syntax::pgvalue::scalar_text(&value?, settings)?;
     let literal = text.as_deref().map_or_else(build::null, build::text);
+    let has_padding = settings.postgres_values && text.as_ref().is_some_and(|text| text.ends_with(' '));
     Ok(match (pg_type, text.and_then(|text| text.parse::<i64>().ok())) {
+        // Beside a `char(n)`, a bare literal would lose its spaces.
+        (PgType::TEXT, _) if has_padding => build::cast(literal, ast::DataType::Text),
         (PgType::TEXT | PgType::VARCHAR | PgType::UNKNOWN, _) => literal,
         // These numbers have the right type without a cast, and can then count as ticks.
         (PgType::INT4, Some(number @ 0..)) | (PgType::INT8, Some(number @ 0x8000_0000..)) => build::number(number),

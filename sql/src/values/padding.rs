@@ -1,10 +1,9 @@
 //! Pads the `char(n)` columns of a result, which are stored without trailing spaces.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::{AsArray, RecordBatch, StringArray};
+use datafusion::arrow::array::RecordBatch;
 use futures::StreamExt;
 use model::{Error, Result};
+use sql_functions::pg::resize_elements;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::ValueSettings;
 
@@ -16,14 +15,12 @@ const MODIFIER_OFFSET: i32 = 4;
 const BATCH_PADDING_BYTES: usize = 1 << 20;
 
 impl Rows {
-    /// Pads the values of `char(n)` columns to n characters, if `postgres_values` is on.
+    /// Pads the values of `char(n)` and `char(n)[]` columns to n characters, if `postgres_values` is on.
     #[must_use]
     pub fn with_padding(self, settings: &ValueSettings) -> Self {
-        let padded = self
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(_, column)| settings.postgres_values && column.pg_type == PgType::BPCHAR);
+        let padded = self.columns.iter().enumerate().filter(|(_, column)| {
+            settings.postgres_values && [column.pg_type.oid, column.pg_type.element].contains(&PgType::BPCHAR.oid)
+        });
         let widths: Vec<(usize, usize)> =
             padded.filter_map(|(at, column)| Some((at, (column.typmod - MODIFIER_OFFSET).try_into().ok()?))).collect();
         let Some(rows) = BATCH_PADDING_BYTES.checked_div(widths.iter().map(|(_, width)| width).sum()) else {
@@ -45,9 +42,7 @@ fn split_batch(batch: Result<RecordBatch>, rows: usize) -> Vec<Result<RecordBatc
 fn pad_batch(batch: RecordBatch, widths: &[(usize, usize)]) -> Result<RecordBatch> {
     let (schema, mut columns, _) = batch.into_parts();
     for &(at, width) in widths {
-        let Some(texts) = columns[at].as_string_opt::<i32>() else { continue };
-        let pad = |text: &str| text.to_owned() + &" ".repeat(width.saturating_sub(text.chars().count()));
-        columns[at] = Arc::new(texts.iter().map(|text| text.map(pad)).collect::<StringArray>());
+        columns[at] = resize_elements(&columns[at], width).map_err(Error::internal)?;
     }
     RecordBatch::try_new(schema, columns).map_err(Error::internal)
 }

@@ -44,6 +44,9 @@ impl<'a> BoundParameters<'a> {
     ) -> Result<BoundValue<'a>> {
         let parameter = self.values.get(at);
         match parameter.and_then(|parameter| Some((parameter.binary, parameter.value.as_ref()?))) {
+            Some(_) if self.loses_padding(at, column, settings) => {
+                self.cell(at + 1, column, settings).map(BoundValue::Cell)
+            }
             Some((false, bytes)) if !self.needs_conversion(at, column) => template::text_parameter(bytes),
             Some((true, bytes)) if self.types.get(at) == Some(&column_type(column.data_type)) => {
                 Ok(BoundValue::Literal(Literal::Binary(bytes)))
@@ -77,6 +80,10 @@ impl BoundParameters<'_> {
             fail!(UndefinedParameter, "there is no parameter ${n}");
         };
         let Some(bytes) = &parameter.value else { return Ok(CellValue::Null) };
+        if self.loses_padding(n - 1, column, settings) {
+            let length = bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
+            return Ok(CellValue::Text(bytes[..length].to_vec()));
+        }
         if !parameter.binary && !self.needs_conversion(n - 1, column) {
             return Ok(CellValue::Text(bytes.to_vec()));
         }
@@ -93,6 +100,13 @@ impl BoundParameters<'_> {
             return Ok(CellValue::Text(format!("{:#}", Inet::parse(address)?).into_bytes()));
         }
         scalar_to_cell(&value, column, settings)
+    }
+
+    /// Returns whether the parameter with index `at` is a `char(n)` that `column` stores as text.
+    fn loses_padding(&self, at: usize, column: &model::schema::Column, settings: &pgvalue::ValueSettings) -> bool {
+        self.types.get(at) == Some(&PgType::BPCHAR)
+            && settings.postgres_values
+            && matches!(column_type(column.data_type), PgType::VARCHAR | PgType::TEXT)
     }
 
     /// Returns whether the text parameter with index `at` must be parsed as its declared type and then cast, rather

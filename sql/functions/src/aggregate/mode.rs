@@ -2,6 +2,7 @@
 //! deterministic.
 
 use crate::pg::casts::type_label::TypeLabel;
+use crate::pg::keyed_values::build_keys;
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -59,6 +60,23 @@ struct ModeAccumulator {
 }
 
 impl ModeAccumulator {
+    /// Returns a key that compares as `value` does in SQL.
+    fn build_key(&self, value: &ScalarValue) -> Result<ScalarValue> {
+        match (&self.label, value.try_as_str().flatten()) {
+            (Some(TypeLabel::Enum(enum_type)), Some(text)) => {
+                Ok(ScalarValue::UInt64(enum_type.position(text).ok().map(|position| position as u64)))
+            }
+            (label, _)
+                if label.is_some()
+                    || value.data_type().is_nested()
+                    || matches!(value, ScalarValue::IntervalMonthDayNano(_)) =>
+            {
+                ScalarValue::try_from_array(&build_keys(&value.to_array()?, label.as_ref())?, 0)
+            }
+            _ => Ok(value.clone()),
+        }
+    }
+
     fn add(&mut self, values: &ArrayRef, counts: impl Iterator<Item = i64>) -> Result<()> {
         for (row, count) in (0..values.len()).zip(counts).filter(|(row, _)| values.is_valid(*row)) {
             let entry = self.counts.entry(ScalarValue::try_from_array(values, row)?.compacted());
@@ -94,16 +112,19 @@ impl Accumulator for ModeAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let position = |value: &ScalarValue| match &self.label {
-            Some(TypeLabel::Enum(enum_type)) => enum_type.position(value.try_as_str()??).ok(),
-            _ => None,
-        };
-        let best = self.counts.iter().max_by(|(value, times), (other, others)| {
-            times.cmp(others).then_with(|| {
-                (position(other), other).partial_cmp(&(position(value), value)).unwrap_or(Ordering::Equal)
-            })
+        // Values that differ only in their form, such as a CHAR(n) with and without padding, count together.
+        let mut totals: HashMap<ScalarValue, (i64, &ScalarValue)> = HashMap::new();
+        for (value, count) in &self.counts {
+            let (total, shown) = totals.entry(self.build_key(value)?).or_insert((0, value));
+            *total += count;
+            if value < *shown {
+                *shown = value;
+            }
+        }
+        let best = totals.iter().max_by(|(key, (times, _)), (other, (others, _))| {
+            times.cmp(others).then_with(|| other.partial_cmp(key).unwrap_or(Ordering::Equal))
         });
-        best.map_or_else(|| ScalarValue::try_from(&self.data_type), |(value, _)| Ok(value.clone()))
+        best.map_or_else(|| ScalarValue::try_from(&self.data_type), |(_, (_, value))| Ok((*value).clone()))
     }
 
     fn size(&self) -> usize {

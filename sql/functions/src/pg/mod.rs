@@ -14,6 +14,7 @@ pub mod format;
 mod hashtext;
 pub mod inet;
 mod json;
+pub mod keyed_values;
 mod lag_lead;
 pub(crate) mod math;
 pub mod nested_order;
@@ -34,11 +35,13 @@ use std::sync::Arc;
 
 use arrays::any;
 pub use arrays::{
-    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, INTEGER_ARGUMENT, as_nullable, flatten_function,
-    parse_array, single_element_function, text_function, values_marker, vector_to_array, with_element_type,
+    AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, INTEGER_ARGUMENT, QUANTIFIED, UNIQUE_KEY, as_nullable,
+    flatten_function, parse_array, single_element_function, text_function, values_marker, vector_to_array,
+    with_element_type,
 };
 pub use casts::convert::{conversion, is_conversion};
 use casts::text_casts;
+pub use casts::text_casts::{BPCHAR_ARRAY_CAST, BPCHAR_CAST, resize_elements};
 use datafusion::common::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::ScalarUDF;
@@ -96,6 +99,7 @@ fn all() -> Vec<ScalarUDF> {
         series::functions(),
         precision::functions(),
         text_casts::functions(),
+        keyed_values::functions(),
         regexp::functions(),
         percentile::functions(),
         jsonb::functions(),

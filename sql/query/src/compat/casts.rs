@@ -3,10 +3,10 @@
 //! These are casts to types that it lacks (`name`, `"char"`, `oid`, `regclass` and the other OID aliases,
 //! and arrays of them), and casts to types with a length or precision, such as `varchar(n)` and `timestamp(n)`.
 
-use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, Expr, TimezoneInfo};
+use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, Expr, Ident, TimezoneInfo};
 
 use super::system_name;
-use syntax::build::{as_string_literal, call, cast, is_placeholder, take};
+use syntax::build::{arguments, as_string_literal, call, cast, is_placeholder, take};
 
 /// Returns a function call to replace the cast `inner::data_type`, such as `pg_regclass(x)` for `x::regclass`. Returns
 /// `None` if the cast should stay. In that case, `data_type` may have been changed in place to a type that DataFusion
@@ -27,9 +27,15 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         return Some(call("pg_numeric", std::iter::once(take(inner)).chain(modifier).collect()));
     }
 
-    if let Some((function, length)) = text_cast_function(data_type)
-        && (!matches!(function, "pg_varchar" | "pg_bpchar") || length.is_some() || !is_placeholder(inner))
-    {
+    if text_cast_function(data_type) == Some(("pg_bpchar", None)) {
+        return Some(call("pg_bpchar", vec![take(inner)]));
+    }
+    if text_cast_function(data_type) == Some(("pg_varchar", None)) && is_placeholder(inner) {
+        // Keep the cast, because it determines the type of the parameter.
+        *data_type = DataType::Varchar(None);
+        return None;
+    }
+    if let Some((function, length)) = text_cast_function(data_type) {
         let value = if is_placeholder(inner) { cast(take(inner), DataType::Text) } else { take(inner) };
         let length = length.map(|length| syntax::build::number(i64::try_from(length).unwrap_or(i64::MAX)));
         return Some(call(function, std::iter::once(value).chain(length).collect()));
@@ -52,7 +58,7 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         "oidvector" => "pg_oidvector",
         "oid" | "xid" | "cid" => return rewrite_oid_cast(inner, data_type),
         "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner)])),
-        "text" | "varchar" | "name" | "char" | "bpchar" | "cstring" | "unknown" => {
+        "text" | "name" | "char" | "cstring" | "unknown" => {
             return rewrite_text_cast(inner, data_type);
         }
         _ => {
@@ -61,6 +67,32 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         }
     };
     Some(call(function, vec![take(inner)]))
+}
+
+/// Rewrites `bpchar(x)` and `char 'ab'` as casts to `bpchar`. Unlike a cast to `char`, they do not cut the value off.
+pub(super) fn spell_out_char_cast(expr: &mut Expr) {
+    let value = match expr {
+        Expr::TypedString(typed) if matches!(typed.data_type, DataType::Char(None) | DataType::Character(None)) => {
+            Expr::Value(typed.value.clone())
+        }
+        Expr::Function(function)
+            if system_name(&function.name).as_deref() == Some("bpchar")
+                && let Some([value]) = arguments(function).as_deref() =>
+        {
+            (*value).clone()
+        }
+        _ => return,
+    };
+    *expr = cast(value, DataType::Custom(vec![Ident::new("bpchar")].into(), Vec::new()));
+}
+
+/// Turns a cast to `bpchar` without a length into a cast to text, which it is without `postgres_values`.
+pub(super) fn read_bpchar_as_text(expr: &mut Expr) {
+    if let Expr::Cast { data_type, .. } = expr
+        && text_cast_function(data_type) == Some(("pg_bpchar", None))
+    {
+        *data_type = DataType::Text;
+    }
 }
 
 /// Rewrites the first cast of `x::bit(n)::integer`, `::bigint` and `::text`. Bit strings exist only between two casts.
@@ -186,6 +218,8 @@ fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<E
     let name = type_name(element)?;
     match name.as_str() {
         _ if is_oid_alias(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
+        // The type of strings decides how they are compared with a CHAR(n).
+        "text" | "varchar" | "bpchar" if is_placeholder(inner) => None,
         // An array that is given as a literal or a parameter stays text, and is parsed where it is used.
         _ if is_placeholder(inner) => Some(take(inner)),
         "text" | "varchar" if as_string_literal(inner).is_none() => {
@@ -193,7 +227,8 @@ fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<E
         }
         _ => {
             **element = match name.as_str() {
-                "text" | "varchar" | "name" | "char" | "bpchar" => DataType::Text,
+                "varchar" | "bpchar" => return None,
+                "text" | "name" | "char" => DataType::Text,
                 "oid" | "xid" => DataType::BigInt(None),
                 other => builtin_type(other)?,
             };

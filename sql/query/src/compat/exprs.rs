@@ -10,8 +10,8 @@ use sqlparser::ast::{
 
 use super::rows::to_record;
 use super::{aggregates, casts, datetime, json, system_name, tables};
-use sql_functions::pg::{COMPARED_ARRAY, parse_number, values_marker};
-use syntax::build::{arguments, as_string_literal, call, cast, number, take, text};
+use sql_functions::pg::{COMPARED_ARRAY, QUANTIFIED, parse_number, values_marker};
+use syntax::build::{arguments, as_string_literal, call, cast, is_placeholder, number, take, text};
 
 /// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
 /// subexpressions must have been rewritten already.
@@ -19,7 +19,8 @@ pub(super) fn rewrite(expr: &mut Expr) {
     let replacement = match expr {
         Expr::BinaryOp { left, op, right } => {
             unqualify_operator(op);
-            operator_function(op).map(|function| call(function, vec![take(left), take(right)]))
+            let function_call = operator_function(op).map(|function| call(function, vec![take(left), take(right)]));
+            function_call.or_else(|| super::patterns::restore_similar(left, op, right))
         }
         Expr::SimilarTo { negated, expr: inner, pattern, escape_char } => {
             let escape = escape_char.take().map(Expr::Value);
@@ -40,6 +41,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
         }
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_position") => {
+            mark_searched_array(function);
             Some(cast(take(expr), DataType::Int(None)))
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
@@ -216,7 +218,8 @@ fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr>
     };
     // An IN list would round fractions to the type of a real, which ANY does not.
     if let Some(list) = list.filter(|list| !list.is_empty() && !list.iter().any(is_fraction)) {
-        return Some(Expr::InList { expr: Box::new(to_record(*expr)), list, negated });
+        let test = Expr::InList { expr: Box::new(to_record(*expr)), list: list.clone(), negated };
+        return Some(mark_quantified(test, &list));
     }
     let any = call("pg_any", vec![*expr, right]);
     Some(if negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(any) } } else { any })
@@ -247,6 +250,19 @@ fn mark_untyped_array(member: &Expr, array: &mut Expr) {
     }
 }
 
+/// Makes the literal or parameter in `array_position('{a,b}', member)` take its type from `member`.
+fn mark_searched_array(search: &mut Function) {
+    if let FunctionArguments::List(list) = &mut search.args
+        && let [
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(array)),
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(member)),
+            ..,
+        ] = list.args.as_mut_slice()
+    {
+        mark_untyped_array(member, array);
+    }
+}
+
 /// Flattens a possibly nested `ARRAY[…]` expression into the list of its innermost elements.
 fn flatten_elements(array: &sqlparser::ast::Array) -> Vec<Expr> {
     array
@@ -269,7 +285,17 @@ fn expand_comparison(left: &Expr, op: &BinaryOperator, right: &Expr, joined: Bin
     let elements = flatten_elements(array);
     let comparisons = elements.iter().map(compare);
     let join = |left, right| Expr::BinaryOp { left: Box::new(left), op: joined.clone(), right: Box::new(right) };
-    comparisons.reduce(join).map(|condition| Expr::Nested(Box::new(condition)))
+    let test = Expr::Nested(Box::new(comparisons.reduce(join)?));
+    Some(mark_quantified(test, &elements))
+}
+
+/// Marks a test of each of an array's elements, unless those are literals that mean the same in every string type.
+pub(super) fn mark_quantified(test: Expr, elements: &[Expr]) -> Expr {
+    let is_plain_literal = |element: &Expr| match as_string_literal(element) {
+        Some(text) => !text.ends_with(' '),
+        None => matches!(element, Expr::Value(_)) && !is_placeholder(element),
+    };
+    if elements.iter().all(is_plain_literal) { test } else { call(QUANTIFIED, vec![test]) }
 }
 
 /// Replaces `array_cat` with `||` if one operand is untyped, because the operator gives it the type of the other.
@@ -337,8 +363,7 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
             Some(Expr::Nested(Box::new(Expr::BinaryOp { left, op: BinaryOperator::Modulo, right })))
         }
         // A type name that is called as a function is a cast.
-        "text" | "name" | "bpchar" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "oid" | "date"
-        | "timestamptz" => {
+        "text" | "name" | "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "oid" | "date" | "timestamptz" => {
             let [value] = <[Expr; 1]>::try_from(args()?).ok()?;
             let to = DataType::Custom(ObjectName::from(vec![Ident::new(name)]), Vec::new());
             let mut cast = cast(value, to);

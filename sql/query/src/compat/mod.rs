@@ -42,8 +42,8 @@ pub use ties::tied_count;
 /// # Errors
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
-pub fn rewrite(query: &mut Query) -> model::Result<()> {
-    let mut rewriter = CompatRewriter { has_arrays: false };
+pub fn rewrite(query: &mut Query, postgres_values: bool) -> model::Result<()> {
+    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
     }
@@ -56,6 +56,7 @@ pub fn rewrite(query: &mut Query) -> model::Result<()> {
 /// The AST visitor that applies the rewrites of this module to each node.
 struct CompatRewriter {
     has_arrays: bool,
+    postgres_values: bool,
 }
 
 impl VisitorMut for CompatRewriter {
@@ -105,6 +106,10 @@ impl VisitorMut for CompatRewriter {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         if let Expr::Function(call) = expr {
             timescale::unqualify_function(&mut call.name);
+        }
+        casts::spell_out_char_cast(expr);
+        if !self.postgres_values {
+            casts::read_bpchar_as_text(expr);
         }
         signatures::type_literals(expr);
         patterns::rewrite(expr);

@@ -1,6 +1,7 @@
-//! Rewrites `x LIKE ANY (…)` and `x LIKE ALL (…)`, whose patterns may be an array or a subquery.
+//! Rewrites `x LIKE ANY (…)` and `x LIKE ALL (…)`, whose patterns may be an array or a subquery, and the dumped form
+//! of SIMILAR TO.
 
-use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArguments};
+use sqlparser::ast::{BinaryOperator, Expr, Function, FunctionArguments, UnaryOperator};
 use syntax::build::{self, arguments, boolean, call, strip_parentheses};
 use syntax::parser::chains::build_balanced;
 
@@ -59,5 +60,18 @@ pub(super) fn expand(like: &Expr) -> Option<Expr> {
         Expr::Nested(Box::new(like))
     });
     let operator = if needs_all { BinaryOperator::And } else { BinaryOperator::Or };
-    build_balanced(tests.collect(), |left, right| Expr::Nested(Box::new(build::binary(left, operator.clone(), right))))
+    let join = |left, right| Expr::Nested(Box::new(build::binary(left, operator.clone(), right)));
+    Some(super::exprs::mark_quantified(build_balanced(tests.collect(), join)?, elements))
+}
+
+/// Rewrites `text ~ similar_to_escape(pattern)`, which is how PostgreSQL dumps SIMILAR TO.
+pub(super) fn restore_similar(text: &Expr, op: &BinaryOperator, pattern: &Expr) -> Option<Expr> {
+    let Expr::Function(translation) = strip_parentheses(pattern) else { return None };
+    system_name(&translation.name).filter(|name| name == "similar_to_escape")?;
+    let matches = call("pg_similar", [text].into_iter().chain(arguments(translation)?).cloned().collect());
+    match op {
+        BinaryOperator::PGRegexMatch => Some(matches),
+        BinaryOperator::PGRegexNotMatch => Some(Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(matches) }),
+        _ => None,
+    }
 }

@@ -115,7 +115,7 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
         user_objects::expand_query(query, database, path, context)?;
     }
     calls::lower_unit_arguments(query)?;
-    crate::compat::rewrite(query)
+    crate::compat::rewrite(query, context.postgres_values)
 }
 
 /// One output column of a query.

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, SchemaRef, TimeUnit};
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef, SchemaRef, TimeUnit};
 use datafusion::catalog::Session;
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::{DFSchema, Result, TableReference, plan_datafusion_err};
@@ -158,9 +158,12 @@ fn makes_range(expr: &ast::Expr) -> bool {
 struct SqlTypePlanner;
 
 impl TypePlanner for SqlTypePlanner {
-    fn plan_type(&self, written: &ast::DataType) -> Result<Option<DataType>> {
+    fn plan_type_field(&self, written: &ast::DataType) -> Result<Option<FieldRef>> {
+        if let Some(field) = plan_string_type(written) {
+            return Ok(Some(Arc::new(field)));
+        }
         let utc = || Some(Arc::from("UTC"));
-        Ok(match written {
+        let data_type = match written {
             ast::DataType::Timestamp(_, ast::TimezoneInfo::Tz | ast::TimezoneInfo::WithTimeZone) => {
                 Some(DataType::Timestamp(TimeUnit::Microsecond, utc()))
             }
@@ -170,6 +173,24 @@ impl TypePlanner for SqlTypePlanner {
             ast::DataType::Bytea | ast::DataType::Varbinary(_) => Some(DataType::Binary),
             ast::DataType::Float(_) => Some(DataType::Float64),
             _ => None,
-        })
+        };
+        Ok(data_type.map(|data_type| Arc::new(Field::new("", data_type, true))))
     }
+}
+
+/// Returns the field for a cast to a string type, or to an array of one. Arrow has one type for all of them, so the
+/// name of the field tells them apart: `text`, `varchar`, or `bpchar` with its length, if it has one.
+fn plan_string_type(written: &ast::DataType) -> Option<Field> {
+    if let ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, None)) = written {
+        let element = plan_string_type(element)?;
+        return Some(Field::new(element.name(), DataType::new_list(element.data_type().clone(), true), true));
+    }
+    let name = match crate::compat::text_cast_function(written) {
+        Some(("pg_varchar", _)) => "varchar".to_owned(),
+        Some(("pg_bpchar", None)) => "bpchar".to_owned(),
+        Some(("pg_bpchar", Some(length))) => format!("bpchar{length}"),
+        _ if *written == ast::DataType::Text => "text".to_owned(),
+        _ => return None,
+    };
+    Some(Field::new(name, DataType::Utf8, true))
 }

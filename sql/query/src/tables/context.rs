@@ -164,6 +164,8 @@ pub struct PlanContext {
     pub(crate) integer_outputs: Vec<usize>,
     /// The indexes of the query's outputs that will be written to columns of any type.
     pub(crate) assigned_outputs: Vec<usize>,
+    /// Those of them whose columns are known to be no arrays.
+    pub(crate) scalar_outputs: Vec<usize>,
     /// The timestamp precision of the database into which the query's rows are inserted.
     pub(crate) target_precision: Option<Precision>,
     /// The value of `search_path`. `pg_catalog` is always searched.
@@ -237,6 +239,7 @@ impl PlanContext {
             table_precision: TablePrecision::default(),
             integer_outputs: Vec::new(),
             assigned_outputs: Vec::new(),
+            scalar_outputs: Vec::new(),
             target_precision: None,
             search_path: SearchPath::default(),
             timezone: TimeZone::UTC,
@@ -394,9 +397,11 @@ impl PlanContext {
         let context = Arc::make_mut(&mut self);
         context.integer_outputs.clear();
         context.assigned_outputs.clear();
+        context.scalar_outputs.clear();
         for (at, column) in columns.enumerate().filter_map(|(at, column)| Some((at, column?))) {
             context.integer_outputs.extend(is_integer(column).then_some(at));
             context.assigned_outputs.push(at);
+            context.scalar_outputs.extend((!matches!(column.data_type, model::DataType::Array(_))).then_some(at));
         }
         self
     }
@@ -472,6 +477,7 @@ impl PlanContext {
             integer_outputs,
             assigned_outputs,
             target_precision,
+            scalar_outputs,
             embeds_now: _,
             findings: _,
             warnings: _,
@@ -500,6 +506,7 @@ impl PlanContext {
             && *integer_outputs == other.integer_outputs
             && *assigned_outputs == other.assigned_outputs
             && *target_precision == other.target_precision
+            && *scalar_outputs == other.scalar_outputs
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order

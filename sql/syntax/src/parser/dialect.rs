@@ -317,7 +317,8 @@ fn parse_interval_with_precision(parser: &mut Parser) -> Option<Expr> {
 fn parse_typed_literal(parser: &mut Parser) -> Option<Expr> {
     let [name, next] = parser.peek_tokens_ref();
     let Token::SingleQuotedString(text) = &next.token else { return None };
-    let type_name = ["inet", "tstzrange", "tsrange", "daterange"].into_iter().find(|known| is_word(name, known))?;
+    let type_name =
+        ["bpchar", "inet", "tstzrange", "tsrange", "daterange"].into_iter().find(|known| is_word(name, known))?;
     let data_type = sqlparser::ast::DataType::Custom(vec![sqlparser::ast::Ident::new(type_name)].into(), Vec::new());
     let value = crate::build::cast(crate::build::text(text), data_type);
     (0..2).for_each(|_| parser.advance_token());

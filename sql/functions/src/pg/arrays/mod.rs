@@ -54,6 +54,11 @@ pub const AS_NULLABLE: &str = "pg_maybe";
 pub const EXACT_DIVISOR: &str = "__divisor";
 /// Marks the argument for an integer parameter. The planner checks its type, and removes the call.
 pub const INTEGER_ARGUMENT: &str = "__integer_argument";
+/// Marks the comparisons into which `x = ANY(ARRAY[a, b])` or a similar test was expanded, because the elements of the
+/// array share a type. The planner removes the call.
+pub const QUANTIFIED: &str = "__quantified";
+/// Marks the key of a unique index. The planner replaces the call with a value that is identical for equal keys.
+pub const UNIQUE_KEY: &str = "__unique_key";
 
 /// Returns an identity function whose result is declared nullable even if its argument is not.
 pub fn as_nullable() -> &'static Arc<ScalarUDF> {
@@ -109,6 +114,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
         BatchFunction::udf(INTEGER_ARGUMENT, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
+        BatchFunction::udf(
+            QUANTIFIED,
+            |_| super::batch_function::plain_field(DataType::Boolean),
+            |_, args, _, _| Ok(Arc::clone(&args[0])),
+        ),
+        BatchFunction::udf(UNIQUE_KEY, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(EXACT_DIVISOR, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         // As in PostgreSQL, an empty array has no dimensions, so its length and its bounds are NULL.
         BatchFunction::udf("array_length", int4_type, |_, args, count, _| {

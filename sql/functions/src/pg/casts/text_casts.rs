@@ -1,9 +1,9 @@
 //! Casts to the types that are stored as text: `varchar(n)`, `char(n)`, `"char"`, `json`, `uuid`, and arrays of some of
 //! them. `sql_query::compat` rewrites such casts into these functions.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use arrow::array::{ArrayRef, AsArray, StringBuilder};
+use arrow::array::{ArrayRef, AsArray, ListArray, StringArray, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Int64Type};
 use datafusion::common::{Result, plan_err};
@@ -11,13 +11,26 @@ use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
 use super::text::value_to_text;
-use crate::pg::arrays::with_element_type;
-use crate::pg::batch_function::BatchFunction;
+use crate::pg::arrays::{same_type, with_element_type};
+use crate::pg::batch_function::{BatchFunction, Body};
 use crate::pg::scalar::Call;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
+
+/// The cast to `char(n)`. Its second argument is the length, if there is one.
+pub static BPCHAR_CAST: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    let body: Body = |call, args, count, _| truncate_to_length(call, args, count, true);
+    Arc::new(BatchFunction::udf("pg_bpchar", |_| result_field(PgType::BPCHAR), body))
+});
+
+/// The cast of an array of text to `char(n)[]`. Its second argument is the length.
+pub static BPCHAR_ARRAY_CAST: LazyLock<ScalarUDF> = LazyLock::new(|| {
+    BatchFunction::udf("pg_bpchar_array", same_type, |_, args, _, _| {
+        resize_elements(&args[0], read_length(args)?.unwrap_or_default())
+    })
+});
 
 /// Returns the functions that cast to types stored as text.
 pub(crate) fn functions() -> Vec<ScalarUDF> {
@@ -27,11 +40,8 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             |_| result_field(PgType::VARCHAR),
             |call, args, count, _| truncate_to_length(call, args, count, false),
         ),
-        BatchFunction::udf(
-            "pg_bpchar",
-            |_| result_field(PgType::BPCHAR),
-            |call, args, count, _| truncate_to_length(call, args, count, true),
-        ),
+        BPCHAR_CAST.as_ref().clone(),
+        BPCHAR_ARRAY_CAST.clone(),
         BatchFunction::udf("pg_char", |_| result_field(PgType::CHAR), cast_to_char),
         BatchFunction::udf(
             "pg_name",
@@ -129,11 +139,7 @@ fn checked_type(fields: &[FieldRef], pg: PgType) -> Result<FieldRef> {
 /// Truncates each value's text to the given length, and pads it with spaces if `padded` is set. Unlike INSERT, a cast
 /// truncates without an error.
 fn truncate_to_length(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: bool) -> Result<ArrayRef> {
-    let length = match args.get(1) {
-        Some(length) => cast(length, &DataType::Int64)?.as_primitive::<Int64Type>().iter().next().flatten(),
-        None => None,
-    };
-    let length = length.map(|length| usize::try_from(length).unwrap_or(usize::MAX));
+    let length = read_length(args)?;
     let source = call.fields.first().map_or_else(|| Arc::new(Field::new("text", DataType::Utf8, true)), Arc::clone);
     let mut out = StringBuilder::with_capacity(count, count * 8);
     for row in 0..count {
@@ -145,17 +151,45 @@ fn truncate_to_length(call: &Call<'_>, args: &[ArrayRef], count: usize, padded: 
             text = if text == "t" { "true" } else { "false" }.to_owned();
         }
         if let Some(length) = length {
-            if let Some((end, _)) = text.char_indices().nth(length) {
-                text.truncate(end);
-            }
-            if padded {
-                let missing = length.saturating_sub(text.chars().count()).min(10_485_760);
-                text.extend(std::iter::repeat_n(' ', missing));
-            }
+            text = fit_to_length(text, length, padded);
         }
         out.append_value(text);
     }
     Ok(Arc::new(out.finish()))
+}
+
+/// Returns the length that a cast has as its second argument.
+fn read_length(args: &[ArrayRef]) -> Result<Option<usize>> {
+    let Some(lengths) = args.get(1) else { return Ok(None) };
+    let length = cast(lengths, &DataType::Int64)?.as_primitive::<Int64Type>().iter().next().flatten();
+    Ok(length.map(|length| usize::try_from(length).unwrap_or(usize::MAX)))
+}
+
+/// Cuts or pads strings to `length` characters, also those in arrays. Returns other values unchanged.
+///
+/// # Errors
+///
+/// Fails if Arrow cannot build the result.
+pub fn resize_elements(values: &ArrayRef, length: usize) -> Result<ArrayRef> {
+    if let Some(lists) = values.as_list_opt::<i32>() {
+        let (item, offsets, elements, nulls) = lists.clone().into_parts();
+        return Ok(Arc::new(ListArray::try_new(item, offsets, resize_elements(&elements, length)?, nulls)?));
+    }
+    let Some(texts) = values.as_string_opt::<i32>() else { return Ok(Arc::clone(values)) };
+    let resize = |text: &str| fit_to_length(text.to_owned(), length, true);
+    Ok(Arc::new(texts.iter().map(|text| text.map(resize)).collect::<StringArray>()))
+}
+
+/// Cuts a text off after `length` characters, and pads a shorter one if `padded` is set.
+fn fit_to_length(mut text: String, length: usize, padded: bool) -> String {
+    if let Some((end, _)) = text.char_indices().nth(length) {
+        text.truncate(end);
+    }
+    if padded {
+        let missing = length.saturating_sub(text.chars().count()).min(10_485_760);
+        text.extend(std::iter::repeat_n(' ', missing));
+    }
+    text
 }
 
 /// Validates each string as a value of type `pg` and returns it in the form that is stored, such

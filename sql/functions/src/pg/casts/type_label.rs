@@ -56,6 +56,8 @@ impl TypeLabel {
     pub const INET: Self = Self::Scalar(PgType::INET);
     /// The label of `text`.
     pub const TEXT: Self = Self::Scalar(PgType::TEXT);
+    /// The label of `varchar`.
+    pub const VARCHAR: Self = Self::Scalar(PgType::VARCHAR);
 
     /// Reads the PostgreSQL type recorded in the metadata of an Arrow field. Returns `None` unless the field holds
     /// json, jsonb, uuid, inet, a computed CHAR(n) or a composite value with recorded field types.
@@ -99,6 +101,20 @@ impl TypeLabel {
             Self::Enum(_) | Self::Ctid | Self::Char(_) => false,
             Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_jsonb),
         }
+    }
+
+    /// Returns whether this label is a CHAR(n), or a row with such a field at any depth.
+    pub fn contains_char(&self) -> bool {
+        match self {
+            Self::Char(_) => true,
+            Self::Scalar(_) | Self::Enum(_) | Self::Ctid => false,
+            Self::Row { fields, .. } => fields.iter().flatten().any(Self::contains_char),
+        }
+    }
+
+    /// Returns whether equal values of this type can differ in their text, so that they are compared by a key.
+    pub fn needs_key(&self) -> bool {
+        self.contains_jsonb() || self.contains_char()
     }
 
     /// Returns the type label of the field at index `at` of a composite value. Returns `None` if that field has none,

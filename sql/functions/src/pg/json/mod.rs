@@ -32,6 +32,7 @@ use super::scalar::{Call, Cell, RowFunction, text};
 pub use ordering::encode_key;
 pub use ordering::jsonb_extreme;
 pub use ordering::ordering_key;
+pub(super) use ordering::ordering_keys;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;

@@ -17,8 +17,8 @@ use sql_context::error::to_datafusion;
 use syntax::pgvalue::json::Json;
 
 /// Returns the function that converts jsonb to a sort key: a text whose bytes sort as PostgreSQL sorts the jsonb. It
-/// also converts jsonb inside arrays and records. A text argument is assumed to be jsonb even if its field metadata
-/// does not say so.
+/// also converts jsonb inside arrays and records, and drops the padding of a CHAR(n). A text argument without a label is
+/// assumed to be jsonb.
 pub fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_jsonb_key", key_type, |call, args, _, _| {
@@ -67,7 +67,7 @@ pub(super) fn distinct_elements() -> ScalarUDF {
 }
 
 fn label_of(call: &Call<'_>) -> TypeLabel {
-    TypeLabel::from_field(&call.fields[0]).filter(TypeLabel::contains_jsonb).unwrap_or(TypeLabel::JSONB)
+    TypeLabel::from_field(&call.fields[0]).filter(TypeLabel::needs_key).unwrap_or(TypeLabel::JSONB)
 }
 
 fn key_type(fields: &[FieldRef]) -> Result<FieldRef> {
@@ -75,7 +75,8 @@ fn key_type(fields: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(Field::new("key", nested.unwrap_or(DataType::Utf8), true)))
 }
 
-fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
+/// Returns the keys of values whose type is `label`.
+pub(in crate::pg) fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
     let nulls = values.nulls().cloned();
     Ok(match values.data_type() {
         DataType::List(item) => {
@@ -90,13 +91,21 @@ fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Result<ArrayRef> {
         DataType::Struct(fields) => {
             let key = |(at, column): (usize, &ArrayRef)| match label
                 .field(at)
-                .filter(|field_label| field_label.contains_jsonb())
+                .filter(|field_label| field_label.needs_key())
             {
                 Some(label) => ordering_keys(column, label),
                 None => Ok(Arc::clone(column)),
             };
             let columns = values.as_struct().columns().iter().enumerate().map(key).collect::<Result<_>>()?;
             Arc::new(StructArray::try_new(fields.clone(), columns, nulls)?)
+        }
+        // A row can be compared with one whose field is no string.
+        data_type if label.contains_char() && !data_type.is_string() => Arc::clone(values),
+        data_type if label.contains_char() => {
+            let texts = cast(values, &DataType::Utf8)?;
+            let keys: StringArray =
+                texts.as_string::<i32>().iter().map(|text| Some(text?.trim_end_matches(' '))).collect();
+            cast(&keys, data_type)?
         }
         _ => {
             let texts = cast(values, &DataType::Utf8)?;

@@ -212,8 +212,6 @@ struct JsonEncoder {
     /// The JSON key, with its quotes, under which these values are written if they are a field of a composite (row)
     /// value. Empty otherwise.
     name: String,
-    /// The length to which a CHAR(n) is padded.
-    char_length: Option<u32>,
     /// The encoders for the elements of an array, or for the fields of a row.
     children: Vec<JsonEncoder>,
     settings: Arc<ValueSettings>,
@@ -259,7 +257,6 @@ impl JsonEncoder {
             pg,
             is_json,
             name: String::new(),
-            char_length: if let Some(TypeLabel::Char(length)) = label { *length } else { None },
             children: parts,
             settings: Arc::clone(settings),
         }
@@ -303,10 +300,6 @@ impl JsonEncoder {
                 let (time, era) = text.strip_suffix(" BC").map_or((text.as_str(), ""), |time| (time, " BC"));
                 let hours_only = matches!(time.as_bytes(), [.., b'+' | b'-', _, _]);
                 format!("\"{}{}{era}\"", time.replacen(' ', "T", 1), if hours_only { ":00" } else { "" })
-            }
-            _ if let Some(length) = self.char_length => {
-                let padding = (length as usize).saturating_sub(text.chars().count());
-                Value::from(text + &" ".repeat(padding)).to_string()
             }
             _ => Value::from(text).to_string(),
         })

@@ -12,6 +12,8 @@ use sqlparser::ast::BinaryOperator;
 
 use super::Coercer;
 use super::bytea::compares_operands;
+use super::json::build_ordering_key;
+use super::padding::{pad_elements, unpad};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
@@ -103,8 +105,10 @@ pub(in crate::plan) fn cast_assigned_texts(plan: LogicalPlan, context: &PlanCont
         return Err(address_array_error());
     }
     let is_address = |at: &usize| find_type(at) == Some(PgType::INET);
-    let needs_cast =
-        |at: &usize| is_address(at) || fields.get(*at).is_some_and(|field| super::padding::is_padded(field));
+    let is_char_array =
+        |at: &usize| context.postgres_values && find_type(at).is_some_and(|given| given.element == PgType::BPCHAR.oid);
+    let is_padded = |at: &usize| fields.get(*at).is_some_and(|field| super::padding::is_padded(field));
+    let needs_cast = |at: &usize| is_address(at) || is_padded(at) || is_char_array(at);
     let cast: Vec<usize> = context.assigned_outputs.iter().copied().filter(needs_cast).collect();
     if cast.is_empty() {
         return Ok(plan);
@@ -113,11 +117,14 @@ pub(in crate::plan) fn cast_assigned_texts(plan: LogicalPlan, context: &PlanCont
         let relation = column.relation.clone();
         let name = column.name.clone();
         let output = Expr::Column(column);
-        match cast.contains(&at) {
-            true if !is_address(&at) => super::padding::unpad(output).alias_qualified(relation, name),
-            true => inet::to_text().call(vec![output]).alias_qualified(relation, name),
-            false => output,
-        }
+        let value = match fields[at].as_ref() {
+            _ if !cast.contains(&at) => return output,
+            _ if is_address(&at) => inet::to_text().call(vec![output]),
+            field if context.scalar_outputs.contains(&at) && is_char_array(&at) => pad_elements(output, field),
+            _ if is_char_array(&at) => build_ordering_key(output, &TypeLabel::Char(None)),
+            _ => unpad(output),
+        };
+        value.alias_qualified(relation, name)
     });
     let outputs = outputs.collect();
     Projection::try_new(outputs, Arc::new(plan)).map(LogicalPlan::Projection)

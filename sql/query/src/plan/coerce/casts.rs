@@ -12,6 +12,7 @@ use model::error;
 use super::distant_times::{find_origin, has_nanos, is_in_nanos};
 use super::nanos_origin::{Origin, cast_keeping_nanos, keeps_nanos};
 use super::operators::call;
+use super::string_types::find_named_type;
 use super::times::INFINITY_NANOS;
 use super::{Coercer, cast_to, parse_instant};
 use crate::plan::types::{ExprType, category, has_explicit_cast};
@@ -29,6 +30,12 @@ use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::decode;
 use syntax::pgvalue::numeric::NumericShape;
+
+/// Returns whether a cast changes nothing. The type of an array of strings has had its effect before coercion.
+fn keeps_value(cast: &Cast, from: &ExprType, to: &ExprType) -> bool {
+    let is_string_array = list_ndims(&to.arrow) > 0 && find_named_type(cast).is_some();
+    from.arrow == to.arrow && (from.pg == to.pg || is_string_array)
+}
 
 impl Coercer<'_> {
     /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
@@ -62,7 +69,7 @@ impl Coercer<'_> {
             return Err(to_datafusion(error));
         }
 
-        if matches!(*cast.expr, Expr::Placeholder(_)) && from.pg == to.pg && from.arrow == to.arrow {
+        if matches!(*cast.expr, Expr::Placeholder(_)) && keeps_value(&cast, &from, &to) {
             // Drivers add a cast to each parameter. Removing it lets a scan evaluate the predicate.
             return Ok(*cast.expr);
         }

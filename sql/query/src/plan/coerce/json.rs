@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, when};
 use model::error;
@@ -29,19 +29,21 @@ pub(super) fn build_ordering_key(value: Expr, label: &TypeLabel) -> Expr {
     call(ordering_key(), vec![attach_label(value, label.clone())])
 }
 
+/// Returns the label that inference has given a value.
+pub(super) fn read_label(expr: &Expr, schema: &DFSchema) -> Option<TypeLabel> {
+    match expr {
+        Expr::Alias(alias) => read_label(&alias.expr, schema),
+        Expr::ScalarFunction(call) if call.name() == NORMALIZE_FLOAT => read_label(call.args.first()?, schema),
+        Expr::Column(_) => TypeLabel::from_field(field_of(expr, schema).ok()?.as_ref()),
+        _ => TypeLabel::from_expr(expr).cloned(),
+    }
+}
+
 impl Coercer<'_> {
     /// Returns the annotation that tells which parts of `expr` are JSON, if `expr` is `jsonb` or an array or row that
     /// contains `jsonb`.
     pub(super) fn jsonb_label(&self, expr: &Expr) -> Option<TypeLabel> {
-        let label = match expr {
-            Expr::Alias(alias) => return self.jsonb_label(&alias.expr),
-            Expr::ScalarFunction(call) if call.name() == NORMALIZE_FLOAT => {
-                return self.jsonb_label(call.args.first()?);
-            }
-            Expr::Column(_) => TypeLabel::from_field(field_of(expr, self.schema).ok()?.as_ref()),
-            _ => TypeLabel::from_expr(expr).cloned(),
-        };
-        label.filter(TypeLabel::contains_jsonb)
+        read_label(expr, self.schema).filter(TypeLabel::contains_jsonb)
     }
 
     /// Makes a comparison of `jsonb` values compare their content rather than their text, by replacing each operand
@@ -49,6 +51,11 @@ impl Coercer<'_> {
     pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
+            Expr::ScalarFunction(call) if let Some(label) = find_searched_label(self, call) => {
+                for operand in &mut call.args[..2] {
+                    *operand = build_ordering_key(std::mem::take(operand), &label);
+                }
+            }
             Expr::ScalarFunction(call)
                 if matches!(
                     call.name(),
@@ -97,10 +104,7 @@ impl Coercer<'_> {
 
         // The comparison is one of `jsonb` only if each operand is `jsonb`, or a literal that can be read as such.
         let takes_array = matches!(comparison, Expr::ScalarFunction(_));
-        let is_json_literal = |value: &ScalarValue| {
-            let is_json = |text: &str| !takes_array && Json::parse(text).is_ok();
-            value.is_null() || value.try_as_str().flatten().is_some_and(is_json)
-        };
+        let is_json_literal = |value: &ScalarValue| value.is_null() || !takes_array && holds_json(value);
         let is_nested = |operand: &&Expr| self.arrow_type(operand).is_some_and(|data_type| data_type.is_nested());
         let has_literals = operands.iter().any(|operand| operand.as_literal().is_some());
         let is_jsonb =
@@ -162,7 +166,11 @@ impl Coercer<'_> {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
                 Some(self.coerce_binary(left.clone(), Operator::Minus, right.clone())?)
             }
-            ("pg_distinct_elements", [array, ..]) if self.jsonb_label(array).is_none() => Some(array.clone()),
+            ("pg_distinct_elements", [array, ..])
+                if !read_label(array, self.schema).is_some_and(|label| label.needs_key()) =>
+            {
+                Some(array.clone())
+            }
             ("pg_percentile_disc", [values, ..]) if self.jsonb_label(values).is_some() => {
                 return Err(to_datafusion(error!(FeatureNotSupported, "percentile_disc of jsonb is not supported")));
             }
@@ -174,6 +182,21 @@ impl Coercer<'_> {
             _ => None,
         })
     }
+}
+
+/// Returns the label of the array, if `search` looks for a `jsonb` among its elements.
+fn find_searched_label(coercer: &Coercer<'_>, search: &ScalarFunction) -> Option<TypeLabel> {
+    let (("pg_any", [element, array]) | ("array_position" | "array_positions", [array, element, ..])) =
+        (search.name(), search.args.as_slice())
+    else {
+        return None;
+    };
+    let is_jsonb = coercer.jsonb_label(element).is_some() || element.as_literal().is_some_and(holds_json);
+    coercer.jsonb_label(array).filter(|_| is_jsonb)
+}
+
+fn holds_json(literal: &ScalarValue) -> bool {
+    literal.try_as_str().flatten().is_some_and(|text| Json::parse(text).is_ok())
 }
 
 /// Returns `j` and `'key'` if `operand` is one of the internal calls that stand for `j->'key'` inside a comparison.

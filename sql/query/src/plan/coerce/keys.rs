@@ -7,23 +7,25 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::utils::list_ndims;
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
-use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection};
+use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection, ScalarUDF};
 
 use super::Coercer;
 use super::elements::{needs_normal_form, to_normal_form};
-use super::json::build_ordering_key;
+use super::json::{build_ordering_key, read_label};
 use super::operators::call;
 use super::ordered_text::TextOrder;
-use super::padding::{is_padded, unpad};
+use super::padding::{find_char_label, is_padded, unpad};
+use crate::plan::types::ExprType;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::aggregate::irreversible;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::jsonb_extreme;
 use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
+use sql_functions::pg::{conversion, jsonb_extreme, keyed_values};
 use syntax::pgtype::PgType;
 
 fn is_interval(data_type: &DataType) -> bool {
@@ -38,7 +40,7 @@ impl Coercer<'_> {
     /// Returns a normalized form of `expr` for sorting or grouping, in which values that SQL considers equal, such as
     /// 24 hours and one day, are identical.
     pub(super) fn sort_key(&self, expr: Expr) -> Expr {
-        match self.jsonb_label(&expr) {
+        match read_label(&expr, self.schema).filter(TypeLabel::needs_key) {
             Some(label) if self.needs_normal_form(&expr) => to_normal_form(build_ordering_key(expr.unalias(), &label)),
             Some(label) => build_ordering_key(expr.unalias(), &label),
             None if let Some(order) = self.text_order(&expr) => order.encode_key(expr.unalias()),
@@ -104,6 +106,9 @@ impl Coercer<'_> {
             ("mode", [value]) if let Some(TextOrder::Enum(enum_type)) = self.text_order(value) => {
                 *value = attach_label(std::mem::take(value), TypeLabel::Enum(enum_type));
             }
+            ("mode", [value]) if let Some(label) = read_label(value, self.schema).filter(TypeLabel::needs_key) => {
+                *value = attach_label(std::mem::take(value), label);
+            }
             // These two need no sorted input, so several calls can have different orders.
             ("nth_value", [_, position]) if super::as_integer_literal(position) == Some(1) => {
                 params.args.pop();
@@ -115,9 +120,10 @@ impl Coercer<'_> {
             _ => {}
         }
         let [arg] = params.args.as_slice() else { return call };
+        let holds_char = |value| read_label(value, self.schema).is_some_and(|label| label.contains_char());
         match call.func.name() {
             // Among intervals of equal length, the last one is returned.
-            "min" | "max" if self.returns_interval(arg) || self.text_order(arg).is_some() => {
+            "min" | "max" if self.returns_interval(arg) || self.text_order(arg).is_some() || holds_char(arg) => {
                 let asc = call.func.name() == "max";
                 params.order_by = vec![Sort { expr: self.sort_key(arg.clone()), asc, nulls_first: true }];
                 params.distinct = false;
@@ -159,11 +165,38 @@ impl Coercer<'_> {
     }
 }
 
+/// Returns the form in which a unique index compares a `jsonb` or a CHAR(n). Returns other values unchanged.
+pub(super) fn build_unique_key(coercer: &Coercer<'_>, value: Expr) -> Expr {
+    match read_label(&value, coercer.schema).filter(TypeLabel::needs_key) {
+        Some(label) => build_ordering_key(value, &label),
+        None => value,
+    }
+}
+
+/// Coerces `array_remove` or `array_replace`, so that it finds all elements that are equal in SQL.
+pub(super) fn coerce_replacement(coercer: &Coercer<'_>, general: &ScalarUDF, args: Vec<Expr>) -> Result<Expr> {
+    let mut args = coercer.unify_elements(args)?;
+    let label = args.first().and_then(|array| coercer.jsonb_label(array));
+    if let Some(label) = &label {
+        for argument in &mut args {
+            let value = match coercer.expr_type(argument).filter(ExprType::is_unknown) {
+                Some(_) if label.is_json() => conversion(std::mem::take(argument), PgType::JSONB, DataType::Utf8),
+                _ => std::mem::take(argument),
+            };
+            *argument = attach_label(value, label.clone());
+        }
+    }
+    let needs_keys = label.is_some() || args.first().is_some_and(|array| coercer.needs_normal_form(array));
+    let is_flat = args.first().and_then(|array| coercer.arrow_type(array)).is_some_and(|array| list_ndims(&array) == 1);
+    let replacement = keyed_values::find_replacement(general.name()).filter(|_| needs_keys && is_flat);
+    Ok(replacement.as_ref().unwrap_or(general).call(args))
+}
+
 /// Returns a grouping key that is identical for all equal values of `group`, whose type is `field`. Returns `None` if
 /// the expression needs no such normalization.
 fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
     let value = || group.clone().unalias();
-    match TypeLabel::from_field(field).filter(TypeLabel::contains_jsonb) {
+    match TypeLabel::from_field(field).filter(TypeLabel::needs_key) {
         Some(label) if needs_normal_form(field.data_type()) => {
             Some(to_normal_form(build_ordering_key(value(), &label)))
         }
@@ -243,8 +276,7 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
             Some(nth) => read_column(schema.fields().len() + nth),
             None => read_column(at),
         };
-        let label =
-            TypeLabel::from_field(field).or_else(|| is_padded(field).then_some(TypeLabel::Scalar(PgType::BPCHAR)));
+        let label = TypeLabel::from_field(field).or_else(|| find_char_label(field).filter(|_| is_padded(field)));
         super::labels::with_label(column, label).alias_qualified(qualifier.cloned(), field.name())
     });
     let columns = columns.collect();

@@ -6,37 +6,76 @@
 //!
 //! Start reading at [`infer`].
 
+use std::mem::take;
+use std::sync::Arc;
+
 use datafusion::arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::utils::base_type;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr::{Cast, ScalarFunction};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
 use sql_functions::pg::casts::enums;
 
 use super::as_aggregate_call;
+use super::chars::{CharResolver, cast_elements, convert_outputs, list_compared_pairs};
 use super::fields::{field_of, type_of};
-use super::padding::{find_cast_label, find_char_label, is_char_cast, pad_operands};
+use super::padding::{find_cast_label, find_char_label, is_char_cast};
 use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
+use super::string_types::{
+    Choice, find_named_type, forget_length, is_name, is_string_type, is_undeclared, is_unknown, merge_labels,
+};
 use crate::compat::signatures::Signature;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::values_marker;
+use sql_functions::pg::{COMPARED_ARRAY, QUANTIFIED, keyed_values, values_marker};
 use syntax::pgtype::PgType;
 
 /// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
 type Labels = Vec<Option<TypeLabel>>;
 
 /// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
-/// unchanged. A CHAR(n) is labelled only with `tracks_chars`.
-pub(super) fn infer(plan: LogicalPlan, tracks_chars: bool) -> Result<LogicalPlan> {
-    let mut inference = LabelInference { scopes: Scopes::new(), tracks_chars };
-    if !inference.has_labels(&plan) {
+/// unchanged. With `resolves_chars`, a plan with a CHAR(n) also has that type and VARCHAR tracked, and its expressions
+/// resolved by [`CharResolver`].
+pub(super) fn infer(plan: LogicalPlan, resolves_chars: bool) -> Result<LogicalPlan> {
+    let tracks_chars = resolves_chars && has_chars(&plan);
+    if !tracks_chars && !has_labels(&plan) {
         return Ok(plan);
     }
-    Ok(inference.rewrite_plan(plan)?.0)
+    Ok(LabelInference { scopes: Scopes::new(), tracks_chars }.rewrite_plan(plan)?.0)
+}
+
+fn has_labels(plan: &LogicalPlan) -> bool {
+    let is_labelled = |expr: &Expr| match expr {
+        _ if find_collected_alias(expr).is_some() => true,
+        Expr::ScalarFunction(call) => declares_label(call),
+        _ => false,
+    };
+    has_source(plan, |field| TypeLabel::from_field(field).is_some(), is_labelled)
+}
+
+/// Returns whether a plan has a value of the type CHAR(n).
+pub(in crate::plan) fn has_chars(plan: &LogicalPlan) -> bool {
+    let is_cast = |expr: &Expr| match expr {
+        Expr::Cast(cast) => matches!(find_named_type(cast), Some(TypeLabel::Char(_))),
+        other => is_char_cast(other),
+    };
+    has_source(plan, |field| find_char_label(field).is_some(), is_cast)
+}
+
+/// Returns whether a plan reads a column or a parameter that `accepts_field`, or has an expression that
+/// `accepts_expr`.
+fn has_source(plan: &LogicalPlan, accepts_field: fn(&Field) -> bool, accepts_expr: fn(&Expr) -> bool) -> bool {
+    let accepts = |expr: &Expr| match expr {
+        Expr::Placeholder(parameter) => parameter.field.as_deref().is_some_and(accepts_field),
+        other => accepts_expr(other),
+    };
+    plan.any_node(|node| match node {
+        LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|field| accepts_field(field)),
+        _ => node.any_expr(accepts),
+    })
 }
 
 /// Returns whether the result field of a call may have a label of its own.
@@ -99,38 +138,88 @@ impl ColumnInference for LabelInference {
     fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Labels)> {
         let reads_tables = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Aggregate(_));
         let site = NodeContext { schema: merge_schema(&node.inputs()), first_input, reads_tables };
-        let node = rewrite_keeping_names(node, |expr| {
-            expr.transform_up(|part| self.label_expr(part, &site).map(Transformed::yes)).data()
-        })?;
+        let mut node = rewrite_keeping_names(node, |expr| self.label_tree(expr, &site))?;
         let labels = self.output_labels(&node, &site)?;
+        if self.tracks_chars {
+            self.resolve_node(&mut node, &labels, &site)?;
+        }
         Ok((node, labels))
     }
 }
 
 impl LabelInference {
-    fn has_labels(&self, plan: &LogicalPlan) -> bool {
-        let is_labelled = |expr: &Expr| match expr {
-            _ if find_collected_alias(expr).is_some() || self.tracks_chars && is_char_cast(expr) => true,
-            Expr::ScalarFunction(call) => declares_label(call),
-            Expr::Placeholder(parameter) => parameter.field.as_deref().and_then(TypeLabel::from_field).is_some(),
-            _ => false,
+    fn label_tree(&mut self, expr: Expr, site: &NodeContext) -> Result<Expr> {
+        let expr = if self.tracks_chars { self.resolve_written_arrays(expr, site)? } else { expr };
+        expr.transform_up(|part| self.label_expr(part, site).map(Transformed::yes)).data()
+    }
+
+    /// Resolves the uses of `ARRAY[a, b]` that decide the types of its elements: a cast, ANY and ALL.
+    fn resolve_written_arrays(&mut self, expr: Expr, site: &NodeContext) -> Result<Expr> {
+        let resolve = |part: Expr| match part {
+            Expr::ScalarFunction(mut marker) if marker.name() == QUANTIFIED => {
+                let mut test = marker.args.swap_remove(0);
+                let operands: Vec<&mut Expr> = match &mut test {
+                    Expr::InList(list) => list.list.iter_mut().chain([&mut *list.expr]).collect(),
+                    other => {
+                        list_compared_pairs(other).into_iter().flat_map(|pair| [pair.subject, pair.element]).collect()
+                    }
+                };
+                for operand in operands {
+                    *operand = self.label_tree(take(operand), site)?;
+                }
+                let resolved = self.with_resolver(site, |resolver| resolver.resolve_quantified(test));
+                Ok(Transformed::new(resolved, true, TreeNodeRecursion::Jump))
+            }
+            other => Ok(Transformed::yes(cast_elements(other, &site.schema))),
         };
-        plan.any_node(|node| match node {
-            LogicalPlan::TableScan(_) => node.schema().fields().iter().any(|field| self.read_label(field).is_some()),
-            _ => node.any_expr(is_labelled),
-        })
+        expr.transform_down(resolve).data()
+    }
+
+    fn with_resolver<T>(&self, site: &NodeContext, resolve: impl FnOnce(CharResolver<'_>) -> T) -> T {
+        resolve(CharResolver { schema: &site.schema, find_label: &|value| self.existing_label(value, site) })
+    }
+
+    /// Resolves the CHAR(n) values that a node compares or combines. `labels` are those of its outputs.
+    fn resolve_node(&self, node: &mut LogicalPlan, labels: &Labels, site: &NodeContext) -> Result<()> {
+        let schema = Arc::clone(node.schema());
+        let inputs: Vec<&mut Arc<LogicalPlan>> = match node {
+            LogicalPlan::Union(union) => union.inputs.iter_mut().collect(),
+            LogicalPlan::RecursiveQuery(query) => vec![&mut query.static_term, &mut query.recursive_term],
+            other => {
+                self.with_resolver(site, |resolver| match other {
+                    LogicalPlan::Join(join) => {
+                        join.on.iter_mut().for_each(|(left, right)| resolver.compare_pair(left, right));
+                    }
+                    LogicalPlan::Values(list) => {
+                        let cells = list.values.iter_mut().flat_map(|row| row.iter_mut().zip(labels));
+                        cells.for_each(|(value, label)| resolver.convert_choice(value, label.as_ref()));
+                    }
+                    _ => {}
+                });
+                return Ok(());
+            }
+        };
+        for (input, known) in inputs.into_iter().zip(&self.scopes.inputs[site.first_input..]) {
+            convert_outputs(input, &known.facts, labels, &schema)?;
+        }
+        Ok(())
     }
 
     /// Returns the label that the metadata of a field declares.
     fn read_label(&self, field: &Field) -> Option<TypeLabel> {
-        TypeLabel::from_field(field).or_else(|| self.tracks_chars.then(|| find_char_label(field))?)
+        let string_label = || match PgType::from_field(field) {
+            pg_type if [pg_type.oid, pg_type.element].contains(&PgType::VARCHAR.oid) => Some(TypeLabel::VARCHAR),
+            _ => find_char_label(field),
+        };
+        TypeLabel::from_field(field).or_else(|| self.tracks_chars.then(string_label)?)
     }
 
     fn output_labels(&self, plan: &LogicalPlan, site: &NodeContext) -> Result<Labels> {
         let inputs = &self.scopes.inputs[site.first_input..];
         let fields = plan.schema().fields();
         let expr_label = |expr: &Expr| self.existing_label(expr, site);
-        let input_label = |at: usize| merge_labels(inputs.iter().filter_map(|input| input.facts.get(at).cloned()));
+        let input_label =
+            |at: usize| merge_labels(inputs.iter().filter_map(|input| input.facts.get(at).cloned()).map(Choice::Typed));
         Ok(match plan {
             LogicalPlan::Projection(node) => node.expr.iter().map(expr_label).collect(),
             LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(expr_label).collect(),
@@ -151,6 +240,14 @@ impl LabelInference {
             LogicalPlan::TableScan(_) => fields.iter().map(|field| self.read_label(field)).collect(),
             LogicalPlan::Join(_) | LogicalPlan::Extension(_) => {
                 plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
+            }
+            LogicalPlan::Union(union) if self.tracks_chars => {
+                let find_choice = |(plan, input): (&Arc<LogicalPlan>, &Input<_>), at: usize| match plan.as_ref() {
+                    LogicalPlan::Projection(list) if is_unknown(&list.expr[at]) => Choice::Untyped { is_null: false },
+                    _ => Choice::Typed(input.facts.get(at).cloned().flatten()),
+                };
+                let choices = |at| union.inputs.iter().zip(inputs).map(move |input| find_choice(input, at));
+                (0..fields.len()).map(|at| merge_labels(choices(at))).collect()
             }
             _ => (0..fields.len()).map(input_label).collect(),
         })
@@ -174,16 +271,19 @@ impl LabelInference {
             return Ok(std::mem::take(value));
         }
 
-        let is_scalar_subquery = matches!(expr, Expr::ScalarSubquery(_));
-        let label = match find_subquery(&mut expr) {
-            Some(subquery) => self.rewrite_subquery(subquery)?.flatten().filter(|_| is_scalar_subquery),
-            None => self.derive_label(&expr, site),
+        let subquery_label = find_subquery(&mut expr).map(|subquery| self.rewrite_subquery(subquery)).transpose()?;
+        let label = match (&mut expr, subquery_label.map(Option::flatten)) {
+            (Expr::ScalarSubquery(_), Some(label)) => label,
+            (Expr::InSubquery(test), Some(label)) if self.tracks_chars => {
+                self.with_resolver(site, |resolver| resolver.resolve_subquery(test, label))?;
+                None
+            }
+            (_, Some(_)) => None,
+            (_, None) => self.derive_label(&expr, site),
         };
-
-        if self.tracks_chars
-            && label.clone().or_else(|| self.existing_label(&expr, site)) == Some(TypeLabel::Char(None))
-        {
-            pad_operands(&mut expr, |operand| self.existing_label(operand, site));
+        if self.tracks_chars {
+            let result_label = label.clone().or_else(|| self.existing_label(&expr, site));
+            expr = self.with_resolver(site, |resolver| resolver.resolve(expr, result_label.as_ref()))?;
         }
 
         // An address is stored without its full mask, which its text has.
@@ -221,6 +321,11 @@ impl LabelInference {
             Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
             Expr::Alias(alias) => self.existing_label(&alias.expr, site),
             _ if is_char_cast(expr) => find_cast_label(expr).filter(|_| self.tracks_chars),
+            Expr::ScalarFunction(call) if matches!(call.name(), "pg_varchar" | "pg_varchar_array") => {
+                self.tracks_chars.then_some(TypeLabel::VARCHAR)
+            }
+            Expr::Placeholder(parameter) if !is_undeclared(parameter) => self.read_label(parameter.field.as_ref()?),
+            Expr::Cast(cast) if let Some(label) = self.find_cast_type(cast, site) => Some(label).filter(is_string_type),
             // Explicit casts to text have already been rewritten to function calls.
             Expr::Cast(cast) => self.existing_label(&cast.expr, site).filter(|_| can_hold_json()),
             Expr::ScalarFunction(call) if call.name() == values_marker::NAME => {
@@ -232,10 +337,19 @@ impl LabelInference {
                 Some((name, args)) if let Some(signature) = Signature::find(name, args.len()) => {
                     self.shared_label(signature, args, site).filter(|_| can_hold_json())
                 }
+                Some(("array_agg", args)) => self.existing_label(args.first()?, site).map(forget_length),
+                // There is no `min` or `max` of VARCHAR.
+                Some(("min" | "max", [value])) if self.existing_label(value, site) == Some(TypeLabel::VARCHAR) => None,
                 Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
                 None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
             },
         }
+    }
+
+    /// Returns the type that a cast names, if it gives or takes the type CHAR(n) or VARCHAR.
+    fn find_cast_type(&self, cast: &Cast, site: &NodeContext) -> Option<TypeLabel> {
+        let label = find_named_type(cast).filter(|_| self.tracks_chars)?;
+        self.existing_label(&cast.expr, site).is_none_or(|given| is_string_type(&given)).then_some(label)
     }
 
     /// Derives the type label that must be attached to `expr`. Returns `None` if it needs none.
@@ -245,7 +359,18 @@ impl LabelInference {
             // A label would keep the column from serving as the key of a lookup.
             Expr::OuterReferenceColumn(..) if matches!(declared(), Some(TypeLabel::Char(_))) => None,
             _ if is_char_cast(expr) => self.existing_label(expr, site),
+            Expr::Cast(cast) => self.find_cast_type(cast, site).filter(TypeLabel::contains_char),
+            // Only this pass needs to know a VARCHAR, and a label would keep it from serving in a lookup.
+            Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_)
+                if self.existing_label(expr, site) == Some(TypeLabel::VARCHAR) =>
+            {
+                None
+            }
             Expr::Column(_) if site.reads_tables => None,
+            Expr::Placeholder(_) if let Some(label @ TypeLabel::Char(_)) = self.existing_label(expr, site) => {
+                Some(label)
+            }
+            Expr::Placeholder(parameter) if self.tracks_chars && is_undeclared(parameter) => None,
             Expr::Column(_) => self.existing_label(expr, site).filter(|label| declared().as_ref() != Some(label)),
             Expr::OuterReferenceColumn(_, column) => find_label(&self.scopes.inputs[..site.first_input], column),
             Expr::Literal(_, Some(_)) | Expr::Placeholder(_) => {
@@ -271,28 +396,48 @@ impl LabelInference {
     /// `jsonb` values is `jsonb`.
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
-        let needs_new_label = |label: &TypeLabel| !matches!(label, TypeLabel::Char(_));
+        let needs_new_label = |label: &TypeLabel| !is_string_type(label);
         match call.name() {
             // The optimizer removes these casts if the argument is already stored as text. A CHAR(n) loses its label
             // together with its padding.
             "pg_text" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::TEXT),
-            "pg_varchar" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::Scalar(PgType::VARCHAR)),
+            "pg_varchar" => args.next()?.filter(needs_new_label).map(|_| TypeLabel::VARCHAR),
             "pg_ctid" => Some(TypeLabel::Ctid),
-            "nullif" if let Some(label @ TypeLabel::Char(_)) = self.existing_label(call.args.first()?, site) => {
-                Some(label)
+            "nullif"
+                if let [value, other] = call.args.as_slice()
+                    && [value, other].into_iter().any(|operand| {
+                        self.existing_label(operand, site).is_some_and(|label| is_string_type(&label))
+                    }) =>
+            {
+                // The result has the type in which the operands are compared.
+                let is_char = self.with_resolver(site, |resolver| resolver.compares_as_char(value, other));
+                is_char.then(|| args.next().flatten().filter(TypeLabel::contains_char).unwrap_or(TypeLabel::Char(None)))
             }
+            COMPARED_ARRAY if is_unknown(call.args.last()?) => args.next()?.filter(is_string_type).map(forget_length),
+            COMPARED_ARRAY => args.next_back()?.filter(is_string_type),
+            "array_min" | "array_max" => args.next()?.filter(is_string_type),
+            name if name.starts_with(keyed_values::PREFIX) || name == "pg_bpchar_array" => args.next()?,
             enums::CAST | enums::LABEL => {
                 enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
             }
-            "struct" => Some(TypeLabel::Row { fields: args.collect(), is_anonymous: true }),
-            "named_struct" => Some(TypeLabel::Row { fields: args.skip(1).step_by(2).collect(), is_anonymous: false }),
+            "struct" => Some(TypeLabel::Row {
+                fields: args.map(|field| field.map(forget_length)).collect(),
+                is_anonymous: true,
+            }),
+            "named_struct" => Some(TypeLabel::Row {
+                fields: args.skip(1).step_by(2).map(|field| field.map(forget_length)).collect(),
+                is_anonymous: false,
+            }),
             "get_field" => {
                 let (label, [row, name]) = (args.next()??, call.args.as_slice()) else { return None };
                 let DataType::Struct(fields) = type_of(row, &site.schema).ok()? else { return None };
                 label.field(fields.find(name.as_literal()?.try_as_str()??)?.0).cloned()
             }
             name if name.starts_with(TEXTCAT.name()) => self.concatenation_label(call.args.iter(), site),
-            name => self.shared_label(Signature::find(name, call.args.len())?, &call.args, site),
+            name => {
+                let label = self.shared_label(Signature::find(name, call.args.len())?, &call.args, site)?;
+                Some(if name.contains("array") { forget_length(label) } else { label })
+            }
         }
     }
 
@@ -303,22 +448,15 @@ impl LabelInference {
 
     /// Returns the label of a value that is one of `choices`.
     fn common_label<'a>(&self, choices: impl Iterator<Item = &'a Expr>, site: &NodeContext) -> Option<TypeLabel> {
-        let mut has_untyped_text = false;
-        let mut labels = Vec::new();
-        for choice in choices {
-            match self.existing_label(choice, site) {
-                None if is_untyped(choice) => {
-                    has_untyped_text |= !choice.as_literal().is_some_and(ScalarValue::is_null)
-                }
-                label => labels.push(label),
+        let describe = |choice: &Expr| match self.existing_label(choice, site) {
+            None if is_unknown(choice) => {
+                Choice::Untyped { is_null: choice.as_literal().is_some_and(ScalarValue::is_null) }
             }
-        }
-
-        // An untyped string becomes a CHAR(n) of its own length.
-        match merge_labels(labels.into_iter())? {
-            TypeLabel::Char(_) if has_untyped_text => Some(TypeLabel::Char(None)),
-            label => Some(label),
-        }
+            // Every string converts to a name, but a name does not convert back.
+            None if self.tracks_chars && is_name(choice, &site.schema) => Choice::Name,
+            label => Choice::Typed(label),
+        };
+        merge_labels(choices.map(describe))
     }
 
     /// Returns the `jsonb` type label if `||` on these operands concatenates JSON rather than text: at least one is
@@ -343,17 +481,6 @@ fn is_untyped(operand: &Expr) -> bool {
         Expr::ScalarFunction(call) if call.name() == values_marker::NAME => call.args.first().is_some_and(is_untyped),
         other => other.as_literal().is_some_and(|value| value.is_null() || value.data_type().is_string()),
     }
-}
-
-/// Returns the label of a value that has one of several types. That is the first label, except that a CHAR(n) becomes
-/// text after other text, and loses its length beside any other type.
-fn merge_labels(labels: impl Iterator<Item = Option<TypeLabel>>) -> Option<TypeLabel> {
-    let labels: Labels = labels.collect();
-    let first = labels.iter().flatten().next()?;
-    if !matches!(first, TypeLabel::Char(_)) || labels.iter().all(|label| label.as_ref() == Some(first)) {
-        return Some(first.clone());
-    }
-    labels[0].is_some().then_some(TypeLabel::Char(None))
 }
 
 /// Attaches `label` to an expression, or returns the expression unchanged if there is no label.

@@ -13,7 +13,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::expr::{InList, ScalarFunction};
+use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator};
+use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
 use super::operators::{binary, call, is_oid_name, undefined_operator};
 use super::{Coercer, times};
@@ -21,7 +23,8 @@ use crate::plan::coerce::cast_to;
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_functions::pg::arrays::any::in_set_expr;
-use sql_functions::pg::{as_nullable, flatten_function, parse_array};
+use sql_functions::pg::casts::type_label::TypeLabel;
+use sql_functions::pg::{as_nullable, flatten_function, ordering_key, parse_array};
 use syntax::pgtype::PgType;
 
 /// The maximum length of an IN list that is planned as one literal per value. Longer lists become a lookup in a set.
@@ -67,7 +70,7 @@ impl Coercer<'_> {
 
         // The rest applies only to a constant array.
         let (Some(array), Some(operand_type)) = (literal_value(array), self.expr_type(expr)) else {
-            return super::padding::search_array(self, &call).map_or_else(|| self.coerce_arguments(call), Ok);
+            return self.coerce_arguments(call);
         };
         let (values, item_type): (ArrayRef, _) = match &array {
             _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),
@@ -250,6 +253,14 @@ fn literal_value(expr: &Expr) -> Option<ScalarValue> {
         Expr::Literal(value, _) => Some(value.clone()),
         Expr::Alias(alias) => literal_value(&alias.expr),
         Expr::Cast(cast) => literal_value(&cast.expr)?.cast_to(cast.field.data_type()).ok(),
+        // This is an array that is compared with a CHAR(n).
+        Expr::ScalarFunction(key)
+            if key.func == *ordering_key()
+                && TypeLabel::from_expr(&key.args[0]).is_some_and(TypeLabel::contains_char) =>
+        {
+            let folded = ExprSimplifier::new(SimplifyContext::default()).simplify(expr.clone());
+            folded.ok()?.as_literal().cloned()
+        }
         _ => None,
     }
 }

@@ -11,7 +11,7 @@
 //! - Timestamps with nanoseconds can be combined with [`distant_times`], which they cannot hold.
 //! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
 //! - Sums and averages of integers divide and round as numerics: [`totals`].
-//! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`].
+//! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`]: [`chars`].
 //! - Arrays and records compare by the values of their [`elements`], and [`records`] by position.
 //! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
 //! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
@@ -27,6 +27,7 @@ pub(super) mod bigint_parameters;
 mod bytea;
 pub(super) mod canonical_text;
 mod casts;
+mod chars;
 mod dialect;
 pub(super) mod distant_comparisons;
 pub(super) mod distant_times;
@@ -48,6 +49,7 @@ mod records;
 mod recursion;
 mod scopes;
 mod sets;
+mod string_types;
 mod ticks;
 pub(super) mod times;
 pub(super) mod totals;
@@ -73,11 +75,12 @@ use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::{PlanTree, Tree};
+pub(super) use labels::has_chars;
 use nanos_origin::Origins;
 pub(super) use operators::is_comparison;
 pub(super) use sets::strip_values_casts;
 use sql_functions::chain;
-use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, as_nullable, is_conversion};
+use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, QUANTIFIED, UNIQUE_KEY, as_nullable, is_conversion};
 use syntax::pgtype::{PG_OID, PgType};
 use syntax::pgvalue::timestamp_scalar;
 pub use times::parse_instant;
@@ -220,8 +223,10 @@ impl ExprPlanner for EarlyCoercion {
         }
 
         // The numbers in a CASE or a UNION have no common type yet, and a cast added here would be permanent. Leave
-        // this to [`coerce`], which sees the final types.
-        if rewriter.casts_numbers(&raw.left, op, &raw.right) {
+        // this to [`coerce`], which sees the final types. The same goes for the strings beside a CHAR(n).
+        if rewriter.casts_numbers(&raw.left, op, &raw.right)
+            || padding::compares_char(&rewriter, &raw.left, op, &raw.right)
+        {
             return Ok(PlannerResult::Planned(operators::binary(raw.left, op, raw.right)));
         }
         Ok(PlannerResult::Planned(rewriter.coerce_binary(raw.left, op, raw.right)?))
@@ -331,7 +336,6 @@ impl Coercer<'_> {
                     mistakes::check_filter(self, call.params.filter.as_deref());
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
-                    padding::trim_collected(self, &name, &mut call.params.args, &mut call.params.order_by);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -405,7 +409,6 @@ impl Coercer<'_> {
         mistakes::check_filter(self, call.params.filter.as_deref());
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
-        padding::trim_collected(self, call.fun.name(), &mut call.params.args, &mut []);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
@@ -493,6 +496,12 @@ impl Coercer<'_> {
         if let Some(subtraction) = provisional_times::resume_time_subtraction(self, &call)? {
             return Ok(subtraction);
         }
+        if call.name() == QUANTIFIED {
+            return Ok(call.args.into_iter().next().unwrap_or_default());
+        }
+        if let (UNIQUE_KEY, [key]) = (call.name(), call.args.as_slice()) {
+            return Ok(keys::build_unique_key(self, key.clone()));
+        }
         if call.name() == COMPARED_ARRAY {
             return self.coerce_compared_array(call);
         }
@@ -507,7 +516,6 @@ impl Coercer<'_> {
         }
 
         // A call may stand for an operator, or for a chain of operators.
-        let call = padding::convert_arguments(self, call);
         let steps = match chain::steps_of(&call) {
             Some(steps) => steps,
             None if operators::operator_of(&call.func).is_some() => vec![Arc::clone(&call.func)],

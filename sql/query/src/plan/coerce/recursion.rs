@@ -14,6 +14,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use model::error;
 
 use super::labels::with_label;
+use super::padding::find_char_label;
 use super::sets::{column_types, convert_columns};
 use crate::exec::work_table::is_work_table;
 use crate::plan::types::{ExprType, common_type};
@@ -33,8 +34,10 @@ pub(super) fn coerce_recursive_query(query: RecursiveQuery, context: &PlanContex
     let first = super::coerce(Arc::unwrap_or_clone(static_term), context)?;
     let resolved: Vec<ExprType> = column_types(&first).iter().map(choose_column_type).collect();
     // Only the labels of scalar types are part of an `ExprType`.
-    let find_label =
-        |field: &Arc<Field>| TypeLabel::from_field(field).filter(|label| !matches!(label, TypeLabel::Scalar(_)));
+    let find_label = |field: &Arc<Field>| {
+        let label = TypeLabel::from_field(field).filter(|label| !matches!(label, TypeLabel::Scalar(_)));
+        label.or_else(|| find_char_label(field))
+    };
     let labels: Vec<_> = first.schema().fields().iter().map(find_label).collect();
     let first = strip_metadata(convert_columns(first, &resolved, context)?, &resolved, &labels)?;
 

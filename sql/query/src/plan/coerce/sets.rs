@@ -226,7 +226,7 @@ fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Exp
     let expr = rewriter.convert(expr, &from, to)?;
     let expr = match (from.pg == PgType::BPCHAR, to.pg == PgType::BPCHAR) {
         (true, false) => attach_label(super::padding::unpad(expr), TypeLabel::Scalar(to.pg)),
-        (false, true) => attach_label(expr, TypeLabel::Scalar(to.pg)),
+        (false, true) => attach_label(expr, TypeLabel::Char(None)),
         _ => expr,
     };
     match rewriter.arrow_type(&expr) {

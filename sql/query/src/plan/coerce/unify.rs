@@ -339,10 +339,11 @@ impl Coercer<'_> {
             "round" | "trunc" if let [value, digits] = args.as_slice() => {
                 return rebuild(vec![value.clone(), self.settle_digits(digits.clone())]);
             }
-            "array_position" | "array_positions" | "pg_array_remove" if args.len() == 2 => {
+            "pg_array_remove" | "array_replace_all" => return super::keys::coerce_replacement(self, &func, args),
+            "array_position" | "array_positions" if args.len() == 2 => {
                 return rebuild(self.unify_elements(args)?);
             }
-            "array_append" | "array_prepend" | "array_concat" | "array_replace_all" => {
+            "array_append" | "array_prepend" | "array_concat" => {
                 return rebuild(self.unify_elements(args)?);
             }
             "array_remove_all" | "array_position" => {

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::Field;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, Spans};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
@@ -18,11 +19,11 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprSchemable, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery,
-    binary_expr, lit, when,
+    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, when,
 };
 
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
+use crate::tables::layout::ATTNUM;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::single_element_function;
 use syntax::pgtype::PgType;
@@ -36,11 +37,12 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !has_subqueries(&plan)? {
         return Ok(plan);
     }
+    let has_chars = crate::plan::coerce::has_chars(&plan);
     let spelled = plan.rewrite_nodes_up(|node| {
         if !node_has_subqueries(&node) {
             return Ok(Transformed::no(node));
         }
-        let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()) };
+        let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()), has_chars };
         // Only these conditions end up in a filter, where DataFusion can turn IN and EXISTS into joins.
         let condition = match &node {
             LogicalPlan::Join(join) => {
@@ -87,6 +89,12 @@ pub(super) fn to_subquery(plan: LogicalPlan) -> Subquery {
     Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
 }
 
+/// Returns whether a field may be a VARCHAR. Only a table's columns have their final types yet.
+fn may_be_varchar(field: &Field) -> bool {
+    let is_stored = field.metadata().contains_key(ATTNUM);
+    field.data_type().is_string() && (!is_stored || PgType::from_field(field) == PgType::VARCHAR)
+}
+
 /// Returns the only output column of a subquery.
 fn only_column(query: &Subquery) -> Expr {
     Expr::Column(Column::from(query.subquery.schema().qualified_field(0)))
@@ -119,6 +127,8 @@ fn is_column(expr: &Expr) -> bool {
 /// Rewrites the IN, ANY, ALL and EXISTS subqueries of one plan node into forms that handle NULL as PostgreSQL does.
 struct SubqueryRewriter {
     schema: DFSchema,
+    /// Whether the plan has a value of the type CHAR(n).
+    has_chars: bool,
 }
 
 impl SubqueryRewriter {
@@ -258,8 +268,8 @@ impl SubqueryRewriter {
         let extreme = |aggregate: fn(Expr) -> Expr| {
             aggregate_subquery(query, vec![aggregate(only_column(query))], |columns| columns[0].clone())
         };
-        // The extreme of a VARCHAR is a TEXT, whose trailing spaces would count.
-        let has_extremes = !self.meets_char_with_varchar(&expr, query);
+        // The extreme of a VARCHAR is a TEXT, whose trailing spaces would count beside a CHAR(n).
+        let has_extremes = !(self.has_chars && may_be_varchar(query.subquery.schema().field(0)));
         let found = match op {
             Operator::Lt | Operator::LtEq if has_extremes => binary_expr(expr.clone(), op, extreme(max)?),
             Operator::Gt | Operator::GtEq if has_extremes => binary_expr(expr.clone(), op, extreme(min)?),
@@ -287,13 +297,6 @@ impl SubqueryRewriter {
             .when(state.eq(lit(0_i64)), lit(false))
             .when(unknown, Expr::Literal(ScalarValue::Boolean(None), None))
             .otherwise(lit(false))
-    }
-
-    /// Returns whether one of `expr` and the rows of `query` is a CHAR(n), and the other a VARCHAR.
-    fn meets_char_with_varchar(&self, expr: &Expr, query: &Subquery) -> bool {
-        let Ok((_, operand)) = expr.to_field(&self.schema) else { return false };
-        let types = [&operand, query.subquery.schema().field(0)].map(|field| PgType::from_field(field));
-        types.contains(&PgType::BPCHAR) && types.contains(&PgType::VARCHAR)
     }
 
     /// Builds `EXISTS (SELECT FROM (…) WHERE x op value)`.
