@@ -31,6 +31,7 @@ pub(crate) mod pipe;
 pub(crate) mod range_join;
 pub(crate) mod rank;
 pub(crate) mod rebatch;
+pub(crate) mod recursive_distinct;
 pub(crate) mod run_aggregate;
 pub mod scan;
 pub(crate) mod snapshot_plane;

@@ -263,6 +263,7 @@ impl RuleSet {
             (joins, node_rule("nested_loop_spills", nested_loops::guard_left_input)),
             (joins && optimizes, node_rule("sorted_ranks", rank::replace_ranking)),
             (optimizes, node_rule("run_aggregates", run_aggregates::aggregate_by_runs)),
+            (joins, node_rule("recursive_distinct", crate::exec::recursive_distinct::compare_keys)),
         ];
         let all = before.into_iter().chain(self.list_corrected_rules().map(|rule| (true, rule))).chain(after);
         all.filter_map(|(is_used, rule)| is_used.then_some(rule)).collect()
