@@ -25,7 +25,7 @@ use crate::statement::StatementContext;
 use crate::values::coerce::value_at;
 use sql_context::error::from_datafusion;
 use sql_context::plain_table::PlainTable;
-use sql_functions::pg::jsonb_ordering_key;
+use sql_functions::pg::{UNIQUE_KEY, jsonb_ordering_key};
 use syntax::build;
 use syntax::literal::to_query_array;
 use syntax::parser::parse_expression;
@@ -106,25 +106,37 @@ impl KeyConstraint {
             Some(predicate) => build::case(predicate.clone(), value, build::null()),
             None => value,
         };
+
+        // Each computed key comes with the form that is hashed. Older dnodes hash the value itself.
+        let hashes_keys = context.plane().catalog().level >= model::feature_level::RELEASE_1_2;
         let mut expressions = Vec::new();
         for key in &self.index.keys {
             if let IndexKey::Expression(text) = key {
-                expressions.push(restrict(parse_expression(text)?));
+                let value = restrict(parse_expression(text)?);
+                let hashed = if hashes_keys { build::call(UNIQUE_KEY, vec![value.clone()]) } else { value.clone() };
+                expressions.extend([value, hashed]);
             }
         }
         expressions.extend(predicate.is_some().then(|| restrict(build::boolean(true))));
         let mut computed = evaluate_for_rows(context, &self.table, expressions, rows).await?;
+
         let mut arrays = Vec::new();
         let mut hashers = vec![Some(SipHasher13::new()); rows.num_rows()];
         for key in &self.index.keys {
-            let position = if let IndexKey::Column(id) = key { Some(self.table.position(*id)?) } else { None };
-            let values = position.map_or_else(|| computed.remove(0), |position| Arc::clone(rows.column(position)));
-            let stored_as = position.map(|position| self.table.relation.columns[position].data_type);
-            let decoded = stored_as.map(|stored| to_query_array(&values, &stored.query_arrow(self.table.precision())));
-            hash_column(decoded.transpose()?.as_ref().unwrap_or(&values), stored_as, &mut hashers)?;
+            let IndexKey::Column(id) = key else {
+                arrays.push(computed.remove(0));
+                hash_column(&computed.remove(0), None, &mut hashers)?;
+                continue;
+            };
+            let position = self.table.position(*id)?;
+            let values = Arc::clone(rows.column(position));
+            let stored_as = self.table.relation.columns[position].data_type;
+            let decoded = to_query_array(&values, &stored_as.query_arrow(self.table.precision()))?;
+            hash_column(&decoded, Some(stored_as), &mut hashers)?;
             arrays.push(values);
         }
         computed.iter().for_each(|is_indexed| exclude_nulls(is_indexed, &mut hashers));
+
         let mut hashes: Vec<Option<u128>> =
             hashers.iter().map(|hasher| Some(hasher.as_ref()?.finish128().into())).collect();
         if self.table.relation.is_sharded() {
