@@ -162,6 +162,9 @@ impl Session {
         self.begin_statement(&parsed);
 
         crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
+        if matches!(parsed.statement, Statement::CreateTable(_) | Statement::AlterTable { .. }) {
+            crate::commands::defaults::check_unsized_char(&mut self.context, &parsed.text);
+        }
         if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
             let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
             self.context.warn("01000", &message);

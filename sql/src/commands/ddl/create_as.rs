@@ -62,9 +62,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
     let is_plain = relation_kind(context, &create)? == RelationKind::Plain;
     if is_plain && context.value_settings().postgres_values {
-        for (column, output) in create.columns.iter_mut().zip(planned.columns.iter()) {
-            keep_text_type(column, output);
-        }
+        keep_text_types(context, &mut create.columns, &planned.columns);
     }
 
     let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
@@ -107,14 +105,20 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     Ok(format!("SELECT {count}"))
 }
 
-/// Gives a column the type CHAR(n) or VARCHAR of its output, because those compare differently from TEXT. A VARCHAR
+/// Gives each column the type CHAR(n) or VARCHAR of its output, because those compare differently from TEXT. A VARCHAR
 /// does not keep its length, so it accepts all that TEXT would.
-fn keep_text_type(column: &mut Column, output: &OutputColumn) {
-    // A type modifier exceeds the length by four.
-    match (output.pg_type, u32::try_from(output.typmod - 4)) {
-        (PgType::BPCHAR, Ok(length @ 1..)) => column.data_type = DataType::Char(length),
-        (PgType::VARCHAR, _) => column.data_type = DataType::CharacterVarying(DataType::UNLIMITED),
-        _ => {}
+fn keep_text_types(context: &mut StatementContext, columns: &mut [Column], outputs: &[OutputColumn]) {
+    for (column, output) in columns.iter_mut().zip(outputs) {
+        // A type modifier exceeds the length by four.
+        match (output.pg_type, u32::try_from(output.typmod - 4)) {
+            (PgType::BPCHAR, Ok(length @ 1..)) => column.data_type = DataType::Char(length),
+            (PgType::VARCHAR, _) => column.data_type = DataType::CharacterVarying(DataType::UNLIMITED),
+            (pg_type, _) if [pg_type.oid, pg_type.element].contains(&PgType::BPCHAR.oid) => {
+                let message = format!("column \"{}\" stores its char(n) values as text, without padding", column.name);
+                context.warn("01000", &message);
+            }
+            _ => {}
+        }
     }
 }
 
