@@ -94,3 +94,26 @@ async fn clients_receive_padding_with_postgres_values() {
     assert_eq!(fixture.query("SET defaults = 1; SELECT * FROM c").await, ["é"]);
     assert_eq!(fixture.query("SET defaults = 1; SET postgres_values = on; SELECT * FROM c").await, ["é  "]);
 }
+
+#[tokio::test]
+async fn warnings_name_the_columns_and_checks_that_lose_padding() {
+    let server = Server::start_temporary(&tests::Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    client.query("SET defaults = 1; CREATE TABLE old (code char(4) CHECK (octet_length(code) = 2)); SET defaults = 2");
+    for (statement, warning) in [
+        ("CREATE TABLE a (code bpchar)", Some("is created as text")),
+        ("CREATE TABLE b (code bpchar(2) DEFAULT 'x'::bpchar)", None),
+        ("CREATE TABLE c AS SELECT coalesce(code, 'x') AS code FROM b", Some("without padding")),
+        ("ALTER TABLE b ADD CHECK (code <> '')", None),
+        ("ALTER TABLE old ADD CHECK (code <> '')", Some("the table has older expressions")),
+        // The older check keeps its meaning.
+        ("INSERT INTO old VALUES ('ab')", None),
+    ] {
+        let responses = client.query(statement).join("\n");
+        assert!(!responses.contains("error"), "{statement}: {responses}");
+        assert!(
+            warning.map_or(!responses.contains("01000"), |text| responses.contains(text)),
+            "{statement}: {responses}"
+        );
+    }
+}

@@ -69,6 +69,8 @@ pub enum Property {
     Widened,
     /// The zone in which this continuous aggregate converts times, if its query does so.
     TimeZone(String),
+    /// The checks, indexes and generated columns of this table are evaluated with `postgres_values` on.
+    PostgresValues,
 }
 
 impl Property {
@@ -85,7 +87,7 @@ impl Property {
             Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) | Self::Widened => {
                 feature_level::RELEASE_1_1
             }
-            Self::TimeZone(_) => feature_level::RELEASE_1_2,
+            Self::TimeZone(_) | Self::PostgresValues => feature_level::RELEASE_1_2,
             _ => feature_level::TABLE_PROPERTIES,
         }
     }
@@ -111,7 +113,8 @@ impl Property {
                 Vec::new()
             }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
-            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) | Self::TimeZone(_) => Vec::new(),
+            Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
+            Self::TimeZone(_) | Self::PostgresValues => Vec::new(),
         }
     }
 
@@ -364,6 +367,12 @@ impl Relation {
     #[must_use]
     pub fn is_widened(&self) -> bool {
         self.properties.contains(&Property::Widened)
+    }
+
+    /// Returns whether the table has [`Property::PostgresValues`].
+    #[must_use]
+    pub fn has_postgres_values(&self) -> bool {
+        self.properties.contains(&Property::PostgresValues)
     }
 
     /// Returns whether the table's CREATE TABLE is not committed yet.

@@ -434,12 +434,13 @@ impl PlanContext {
         self.findings.as_ref().map(|findings| std::mem::take(&mut *findings.lock())).unwrap_or_default()
     }
 
-    /// Prepares for a check, index or generated column of a table in `database`. The session's dialect does not affect
-    /// it.
-    pub fn enter_table_definition(&mut self, database: &str) {
+    /// Prepares for a check, index or generated column of `table`, which is in `database`. The session's dialect does
+    /// not affect it.
+    pub fn enter_table_definition(&mut self, database: &str, table: &model::schema::Relation) {
         database.clone_into(&mut self.database);
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
-        (self.postgres_values, self.has_safe_defaults) = (false, false);
+        self.postgres_values = table.has_postgres_values();
+        self.has_safe_defaults = false;
     }
 
     /// Returns the settings for parsing literals.
@@ -476,8 +477,8 @@ impl PlanContext {
             table_precision: _,
             integer_outputs,
             assigned_outputs,
-            target_precision,
             scalar_outputs,
+            target_precision,
             embeds_now: _,
             findings: _,
             warnings: _,
@@ -505,8 +506,8 @@ impl PlanContext {
         *database == other.database
             && *integer_outputs == other.integer_outputs
             && *assigned_outputs == other.assigned_outputs
-            && *target_precision == other.target_precision
             && *scalar_outputs == other.scalar_outputs
+            && *target_precision == other.target_precision
             && *search_path == other.search_path
             && *timezone == other.timezone
             && *date_order == other.date_order

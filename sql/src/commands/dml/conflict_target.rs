@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use model::schema::property::IndexKey;
 use model::{Result, error, fail};
 use sql_context::plain_table::PlainTable;
+use sql_query::compat::text_cast_function;
 use sqlparser::ast::Expr;
 use syntax::build;
 use syntax::parser::parse_expression;
@@ -85,11 +86,16 @@ fn matches_target(
         && conditions(required.as_ref()).is_subset(&conditions(predicate)))
 }
 
-/// Formats an expression without its differences in quoting, qualifiers, parentheses and casts to text.
+/// Formats an expression without its differences in quoting, qualifiers, parentheses and casts to string types.
 pub(super) fn normalize(expr: &Expr) -> String {
     let mut expr = expr.clone();
     for_each_expr_mut(&mut expr, |part| match part {
         Expr::Nested(inner) | Expr::Cast { expr: inner, data_type: sqlparser::ast::DataType::Text, .. } => {
+            *part = build::take(inner)
+        }
+        Expr::Cast { expr: inner, data_type, .. }
+            if matches!(text_cast_function(data_type), Some(("pg_bpchar" | "pg_varchar", None))) =>
+        {
             *part = build::take(inner)
         }
         Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),

@@ -57,13 +57,7 @@ async fn evaluate_expressions(
     }
     let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
     let items = numbered_items(expressions);
-    let list = SelectList {
-        items: &items,
-        types: &[],
-        rows: Some(&query),
-        defined_in: Some(&table.database.name),
-        is_assigned,
-    };
+    let list = SelectList { items: &items, types: &[], rows: Some(&query), defined_in: Some(table), is_assigned };
     if let Some(values) = Box::pin(evaluate_rows(context, list, &BoundParameters { values: &[], types: &[] })).await {
         return Ok(values);
     }

@@ -15,6 +15,7 @@ use syntax::pgtype::PgType;
 use crate::statement::StatementContext;
 use crate::statement::row_query::RowQuery;
 use crate::values::BoundParameters;
+use sql_context::plain_table::PlainTable;
 
 /// The most rows for which a list is evaluated on the connection's task.
 pub(crate) const COMPILED_ROWS_MAX: usize = 1024;
@@ -31,8 +32,8 @@ pub(crate) struct SelectList<'a> {
     pub(crate) types: &'a [PgType],
     /// The tables that it reads.
     pub(crate) rows: Option<&'a RowQuery>,
-    /// The database of the table, if the list is a part of its definition.
-    pub(crate) defined_in: Option<&'a str>,
+    /// The table, if the list is a part of its definition.
+    pub(crate) defined_in: Option<&'a PlainTable>,
     /// Whether its values are written to columns.
     pub(crate) is_assigned: bool,
 }
@@ -45,7 +46,9 @@ impl<'a> SelectList<'a> {
 
     pub(crate) fn build_context(&self, context: &StatementContext) -> PlanContext {
         let mut planning = context.committed_context();
-        self.defined_in.into_iter().for_each(|database| planning.enter_table_definition(database));
+        if let Some(table) = self.defined_in {
+            planning.enter_table_definition(&table.database.name, &table.relation);
+        }
         if self.is_assigned {
             planning.set_assigned_outputs(self.items.len());
         }

@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use model::catalog::CatalogChange;
 use model::catalog::relations::RelationEdit;
 use model::quote::double_quote;
-use model::schema::property::Property;
+use model::schema::property::{Check, Index, Property};
 use model::schema::{COLUMN_NAME_BYTES, Column, Compression, Relation, RelationKind};
 use model::{ColumnId, DataType, Result, error, fail};
 
@@ -19,7 +19,9 @@ use crate::commands::objects::columns::SequenceBinder;
 use crate::commands::timescale::declarations;
 use crate::statement::internal_queries::quoted_name;
 use crate::statement::txn::overlay::find_unchanged;
+use crate::values::column_type;
 use syntax::parser::table_expression;
+use syntax::pgtype::PgType;
 use syntax::statement::{AlterColumn, ColumnSequence, Constraint};
 
 /// Returns whether `new` is the same string or binary type as `old`, but longer.
@@ -255,6 +257,7 @@ impl TableEditor<'_> {
         }
         let from = old.data_type;
         let to = new.data_type;
+        self.keep_padding_rules(name, from, to)?;
         let keeps_cells = from == to || (from.is_plain_text() && (to == DataType::Text || is_longer(from, to)));
         let expression = match using {
             Some(text) => self.check_expression(&text, ExpressionRole::Conversion).await?,
@@ -283,6 +286,25 @@ impl TableEditor<'_> {
         self.replace_column(&old, new).await
     }
 
+    /// Makes the checks and the predicates of indexes compare a string column as they did, if it becomes a `char(n)`
+    /// or stops being one.
+    fn keep_padding_rules(&mut self, column: &str, from: DataType, to: DataType) -> Result<()> {
+        let is_string = |data_type| matches!(column_type(data_type), PgType::TEXT | PgType::VARCHAR);
+        let old_type = match (from, to) {
+            (DataType::Char(_), _) if is_string(to) && self.table.has_postgres_values() => "bpchar",
+            (_, DataType::Char(_)) if is_string(from) && self.context.value_settings().postgres_values => "text",
+            _ => return Ok(()),
+        };
+        for property in &mut self.table.properties {
+            if let Property::Check(Check { expression, .. })
+            | Property::Index(Index { predicate: Some(expression), .. }) = property
+            {
+                *expression = table_expression::cast_column(expression, column, old_type)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Puts the filled column `new` in the place of `old`, and marks everything that uses it as unchecked.
     async fn replace_column(&mut self, old: &Column, new: Column) -> Result<()> {
         self.table.remap_columns(|id| if id == old.id { new.id } else { id });
@@ -296,6 +318,9 @@ impl TableEditor<'_> {
                 ExpressionRole::Conversion
             };
             for text in property.expressions_mut() {
+                if role == ExpressionRole::Conversion {
+                    self.adopt_postgres_values(text);
+                }
                 self.check_expression(text, role).await?;
             }
             let connected: Vec<_> = match &property {

@@ -143,6 +143,16 @@ impl TableEditor<'_> {
             self.sequence_binder(&column.name)?.copy_from(&source, includes("IDENTITY"));
         }
         source.remap_columns(|id| ids.get(&id).copied().unwrap_or(id));
+
+        // The copied expressions keep their rules for `char(n)`, unless the session has the newer ones.
+        if ["CONSTRAINTS", "GENERATED", "INDEXES"].into_iter().any(includes) {
+            if source.has_postgres_values() {
+                self.table.replace_property(Property::PostgresValues);
+            }
+            let expressions = source.properties.iter_mut().flat_map(Property::expressions_mut);
+            expressions.for_each(|text| self.adopt_postgres_values(text));
+        }
+
         for property in source.properties {
             match property {
                 Property::Index(index) if includes("INDEXES") => {

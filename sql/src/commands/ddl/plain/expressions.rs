@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
 use futures::FutureExt;
+use model::feature_level::RELEASE_1_2;
 use model::schema::Column;
+use model::schema::Relation;
 use model::schema::property::Property;
 use model::{Result, error, fail};
 use sqlparser::ast::Expr;
@@ -15,10 +17,11 @@ use super::TableEditor;
 use crate::commands::defaults::warn_or_refuse;
 use crate::commands::objects::binding::bind_times;
 use crate::commands::objects::definitions::expand_functions;
+use crate::values::column_type;
 use syntax::build::is_placeholder;
 use syntax::parser::parse_expression;
 use syntax::parser::table_expression::{referenced_columns, unqualify_columns};
-use syntax::visit::visit_expressions;
+use syntax::visit::{any_expr, visit_expressions};
 
 /// The place of an expression in a table's definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +58,19 @@ fn is_always_refused(name: &str, class: FunctionClass) -> bool {
     }
 }
 
+/// Returns whether an expression over `table` reads a `char(n)` column, or casts to that type.
+fn may_use_char(table: &Relation, text: &str) -> bool {
+    let is_char = |pg_type: PgType| [pg_type.oid, pg_type.element].contains(&PgType::BPCHAR.oid);
+    let is_char_column =
+        |name: &String| table.column(name).is_some_and(|column| is_char(column_type(column.data_type)));
+    let is_char_cast = |expr: &Expr| match expr {
+        Expr::Cast { data_type, .. } => PgType::from_name(&data_type.to_string()).is_some_and(is_char),
+        _ => false,
+    };
+    referenced_columns(text).is_ok_and(|names| names.iter().any(is_char_column))
+        || parse_expression(text).is_ok_and(|expr| any_expr(&expr, is_char_cast))
+}
+
 /// Returns whether a property names `column`, by its id or in an expression.
 pub(in crate::commands::ddl) fn uses_column(property: &Property, column: &Column) -> bool {
     let mut property = property.clone();
@@ -73,6 +89,9 @@ impl TableEditor<'_> {
             ExpressionRole::Conversion => ("USING", false),
         };
         check_syntax(text, place)?;
+        if role != ExpressionRole::Conversion {
+            self.adopt_postgres_values(text);
+        }
         // The value of a generated column is converted to its type.
         let stored = match role {
             ExpressionRole::Generated(data_type)
@@ -102,6 +121,24 @@ impl TableEditor<'_> {
             warn_or_refuse(self.context, error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."))?;
         }
         unqualify_columns(&self.bind_times(text).await?)
+    }
+
+    /// Makes the table keep the session's rules for `char(n)`, if the new expression `text` is the first that depends
+    /// on them. The stored results of an earlier one must not change.
+    pub(super) fn adopt_postgres_values(&mut self, text: &str) {
+        let needs_rules = self.context.value_settings().postgres_values && may_use_char(&self.table, text);
+        if !needs_rules || self.table.has_postgres_values() {
+            return;
+        }
+        let mut stored = self.before.properties.clone();
+        let has_earlier =
+            stored.iter_mut().flat_map(Property::expressions_mut).any(|old| may_use_char(&self.before, old));
+        if !has_earlier && self.context.plane().catalog().database_level(self.database.id) >= RELEASE_1_2 {
+            return self.table.properties.push(Property::PostgresValues);
+        }
+        let reason =
+            if has_earlier { "the table has older expressions that do" } else { "not all dnodes are upgraded" };
+        self.context.warn("01000", &format!("{text} reads char(n) without postgres_values, because {reason}"));
     }
 
     async fn bind_times(&self, text: &str) -> Result<String> {

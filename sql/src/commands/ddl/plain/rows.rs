@@ -47,7 +47,7 @@ impl TableEditor<'_> {
 
     pub(super) fn definition_context(&self) -> Arc<PlanContext> {
         let mut planning = self.context.plan_context().with_findings();
-        Arc::make_mut(&mut planning).enter_table_definition(&self.database.name);
+        Arc::make_mut(&mut planning).enter_table_definition(&self.database.name, &self.table);
         planning
     }
 
@@ -91,8 +91,9 @@ impl TableEditor<'_> {
         tables.iter().try_for_each(|table| self.check_rows_committed(table))?;
         let mut planning = self.definition_context();
         // The keys of two tables are compared by the session's rules for padding.
-        Arc::make_mut(&mut planning).postgres_values =
-            tables.len() > 1 && self.context.value_settings().postgres_values;
+        if tables.len() > 1 {
+            Arc::make_mut(&mut planning).postgres_values = self.context.value_settings().postgres_values;
+        }
         let planned = self.plan_in(planning, &format!("{query} LIMIT 1"), tables).await?;
         let batches: Vec<_> = self.context.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
         let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
