@@ -83,3 +83,25 @@ async fn declared_and_untyped_parameters() {
     }
     report.finish();
 }
+
+#[tokio::test]
+async fn padded_strings() {
+    let server = Server::start_temporary(&with_partitions(2)).await;
+    let postgres = tests::postgres::Postgres::start().await;
+    let mut ours = RawClient::connect(server.port, "postgres");
+    let mut oracle = RawClient::connect(postgres.port, "postgres");
+    ours.query("SET defaults = 2");
+    for client in [&mut ours, &mut oracle] {
+        client.query(grammar::chars::SETUP);
+    }
+
+    let mut report = Report::default();
+    for seed in read_seeds(1000) {
+        let (sql, parameters) = grammar::chars::generate(seed);
+        let (types, values): (Vec<_>, Vec<_>) = parameters.into_iter().unzip();
+        let expected = run_statement(&mut oracle, &sql, &types, &values);
+        let verdict = compare_results(&run_statement(&mut ours, &sql, &types, &values), &expected);
+        report.record(&format!("SEED={seed}\n{sql}; -- {types:?} {values:?}"), vec![("postgres", verdict)]);
+    }
+    report.finish();
+}

@@ -4,6 +4,7 @@
 //! and the documented differences from PostgreSQL are avoided. Start reading at [`generate`].
 
 mod aggregates;
+pub mod chars;
 mod conditions;
 pub mod dashboards;
 mod edges;
