@@ -30,6 +30,9 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     if text_cast_function(data_type) == Some(("pg_bpchar", None)) {
         return Some(call("pg_bpchar", vec![take(inner)]));
     }
+    if type_name(data_type).as_deref() == Some("varchar") {
+        *data_type = DataType::Varchar(None);
+    }
     if text_cast_function(data_type) == Some(("pg_varchar", None)) && is_placeholder(inner) {
         // Keep the cast, because it determines the type of the parameter.
         *data_type = DataType::Varchar(None);
@@ -218,16 +221,16 @@ fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<E
     let name = type_name(element)?;
     match name.as_str() {
         _ if is_oid_alias(element) => Some(call("pg_names", vec![take(inner), syntax::build::text(&name)])),
-        // The type of strings decides how they are compared with a CHAR(n).
-        "text" | "varchar" | "bpchar" if is_placeholder(inner) => None,
-        // An array that is given as a literal or a parameter stays text, and is parsed where it is used.
-        _ if is_placeholder(inner) => Some(take(inner)),
-        "text" | "varchar" if as_string_literal(inner).is_none() => {
+        // An array that is given as a literal or a parameter stays text, and is parsed where it is used. Strings keep
+        // their cast, which decides how they are compared with a CHAR(n).
+        _ if is_placeholder(inner) && !matches!(name.as_str(), "text" | "varchar" | "bpchar") => Some(take(inner)),
+        "text" | "varchar" if as_string_literal(inner).is_none() && !is_placeholder(inner) => {
             Some(call(&format!("pg_{name}_array"), vec![take(inner)]))
         }
         _ => {
             **element = match name.as_str() {
-                "varchar" | "bpchar" => return None,
+                "bpchar" => return None,
+                "varchar" => DataType::Varchar(None),
                 "text" | "name" | "char" => DataType::Text,
                 "oid" | "xid" => DataType::BigInt(None),
                 other => builtin_type(other)?,
