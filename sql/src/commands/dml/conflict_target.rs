@@ -6,7 +6,7 @@ use model::schema::property::IndexKey;
 use model::{Result, error, fail};
 use sql_context::plain_table::PlainTable;
 use sql_query::compat::text_cast_function;
-use sqlparser::ast::Expr;
+use sqlparser::ast::{BinaryOperator, Expr};
 use syntax::build;
 use syntax::parser::parse_expression;
 use syntax::pgtype::PgType;
@@ -97,6 +97,15 @@ pub(super) fn normalize(expr: &Expr) -> String {
             if matches!(text_cast_function(data_type), Some(("pg_bpchar" | "pg_varchar", None))) =>
         {
             *part = build::take(inner)
+        }
+        // PostgreSQL's dumps write LIKE as an operator.
+        Expr::Like { negated, any: false, expr: text, pattern, escape_char: None } => {
+            let op = if *negated { BinaryOperator::PGNotLikeMatch } else { BinaryOperator::PGLikeMatch };
+            *part = build::binary(build::take(text), op, build::take(pattern))
+        }
+        Expr::ILike { negated, any: false, expr: text, pattern, escape_char: None } => {
+            let op = if *negated { BinaryOperator::PGNotILikeMatch } else { BinaryOperator::PGILikeMatch };
+            *part = build::binary(build::take(text), op, build::take(pattern))
         }
         Expr::Identifier(name) => *part = build::column(&build::fold_ident(name)),
         Expr::CompoundIdentifier(names) => *part = build::column(&build::fold_ident(&names[names.len() - 1])),

@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use model::catalog::CatalogChange;
 use model::catalog::relations::RelationEdit;
 use model::quote::double_quote;
-use model::schema::property::{Check, Index, Property};
+use model::schema::property::Property;
 use model::schema::{COLUMN_NAME_BYTES, Column, Compression, Relation, RelationKind};
 use model::{ColumnId, DataType, Result, error, fail};
 
@@ -286,7 +286,7 @@ impl TableEditor<'_> {
         self.replace_column(&old, new).await
     }
 
-    /// Makes the checks and the predicates of indexes compare a string column as they did, if it becomes a `char(n)`
+    /// Makes the checks and indexes compare a string column as they did, if it becomes a `char(n)`
     /// or stops being one.
     fn keep_padding_rules(&mut self, column: &str, from: DataType, to: DataType) -> Result<()> {
         let is_string = |data_type| matches!(column_type(data_type), PgType::TEXT | PgType::VARCHAR);
@@ -295,12 +295,8 @@ impl TableEditor<'_> {
             (_, DataType::Char(_)) if is_string(from) && self.context.value_settings().postgres_values => "text",
             _ => return Ok(()),
         };
-        for property in &mut self.table.properties {
-            if let Property::Check(Check { expression, .. })
-            | Property::Index(Index { predicate: Some(expression), .. }) = property
-            {
-                *expression = table_expression::cast_column(expression, column, old_type)?;
-            }
+        for expression in self.table.properties.iter_mut().flat_map(Property::expressions_mut) {
+            *expression = table_expression::cast_column(expression, column, old_type)?;
         }
         Ok(())
     }
