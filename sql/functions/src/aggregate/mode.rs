@@ -73,6 +73,9 @@ impl ModeAccumulator {
             {
                 ScalarValue::try_from_array(&build_keys(&value.to_array()?, label.as_ref())?, 0)
             }
+            // Adding zero turns -0 into 0.
+            _ if let ScalarValue::Float64(Some(number)) = value => Ok(ScalarValue::from(number + 0.0)),
+            _ if let ScalarValue::Float32(Some(number)) = value => Ok(ScalarValue::from(number + 0.0)),
             _ => Ok(value.clone()),
         }
     }

@@ -1,31 +1,36 @@
 //! The functions that compare values by a key, but return them in their own form. They serve the types whose equal
-//! values can differ, such as a CHAR(n) with and without padding. Their arguments need its [`TypeLabel`], if it has one.
+//! values can differ, such as a CHAR(n) with and without padding. An argument needs its [`TypeLabel`], if it has one.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, make_comparator};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray, UInt64Array, make_comparator};
 use arrow::buffer::OffsetBuffer;
-use arrow::compute::{SortOptions, cast, interleave};
+use arrow::compute::{SortOptions, cast, interleave, take};
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
 use super::arrays::{element_range, same_type};
-use super::batch_function::{BatchFunction, Body};
+use super::batch_function::{BatchFunction, Body, ReturnFieldFn, plain_field};
+use super::casts::enums::find_positions;
 use super::casts::type_label::TypeLabel;
 use super::json::ordering_keys;
 use super::scalar::Call;
 use crate::normal_form::normalize_values;
+use sql_context::error::to_datafusion;
+use syntax::pgvalue::inet::Inet;
 
 /// The start of the names of these functions.
 pub const PREFIX: &str = "pg_keyed_";
 
-/// The name of each general function, with the name and the body of its replacement.
-const REPLACEMENTS: [(&str, &str, Body); 4] = [
-    ("greatest", "pg_keyed_greatest", |call, args, _, result| choose_extreme(call, args, result, true)),
-    ("least", "pg_keyed_least", |call, args, _, result| choose_extreme(call, args, result, false)),
-    ("pg_array_remove", "pg_keyed_array_remove", replace_elements),
-    ("array_replace_all", "pg_keyed_array_replace", replace_elements),
+/// The name of each general function, with the name, the result type and the body of its replacement.
+const REPLACEMENTS: [(&str, &str, ReturnFieldFn, Body); 6] = [
+    ("greatest", "pg_keyed_greatest", first_typed, |call, args, _, result| choose_extreme(call, args, result, true)),
+    ("least", "pg_keyed_least", first_typed, |call, args, _, result| choose_extreme(call, args, result, false)),
+    ("array_max", "pg_keyed_array_max", element_type, |call, args, _, _| choose_element(call, &args[0], true)),
+    ("array_min", "pg_keyed_array_min", element_type, |call, args, _, _| choose_element(call, &args[0], false)),
+    ("pg_array_remove", "pg_keyed_array_remove", first_typed, replace_elements),
+    ("array_replace_all", "pg_keyed_array_replace", first_typed, replace_elements),
 ];
 
 /// Returns all functions of this module.
@@ -36,13 +41,20 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
 /// Returns the function that replaces the one named `general`.
 #[must_use]
 pub fn find_replacement(general: &str) -> Option<ScalarUDF> {
-    let (_, name, body) = REPLACEMENTS.iter().find(|(replaced, ..)| *replaced == general)?;
-    Some(BatchFunction::udf(name, first_typed, *body))
+    let (_, name, returns, body) = REPLACEMENTS.iter().find(|(replaced, ..)| *replaced == general)?;
+    Some(BatchFunction::udf(name, *returns, *body))
 }
 
 /// Returns the field of the first argument that is not an untyped NULL.
 fn first_typed(fields: &[FieldRef]) -> Result<FieldRef> {
     same_type(&fields[fields.iter().position(|field| !field.data_type().is_null()).unwrap_or_default()..])
+}
+
+fn element_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match same_type(fields)?.data_type() {
+        DataType::List(item) => plain_field(item.data_type().clone()),
+        _ => plan_err!("the argument must be an array"),
+    }
 }
 
 fn read_label(call: &Call<'_>) -> Option<TypeLabel> {
@@ -80,6 +92,27 @@ fn choose_extreme(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef, is_grea
         }
     }
     Ok(interleave(&values.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &chosen)?)
+}
+
+/// Returns the greatest or the least element of each array, or NULL if it has none.
+fn choose_element(call: &Call<'_>, arrays: &ArrayRef, is_greatest: bool) -> Result<ArrayRef> {
+    let lists = arrays.as_list::<i32>();
+    let keys: ArrayRef = match read_label(call) {
+        Some(TypeLabel::Enum(enum_type)) => {
+            Arc::new(find_positions(&enum_type, &cast(lists.values(), &DataType::Utf8)?).map_err(to_datafusion)?)
+        }
+        Some(label) if label == TypeLabel::INET => {
+            let addresses = cast(lists.values(), &DataType::Utf8)?;
+            let build_key = |text: &str| Inet::parse(text).map(|address| address.sort_key()).map_err(to_datafusion);
+            let keys = addresses.as_string::<i32>().iter().map(|text| text.map(build_key).transpose());
+            Arc::new(keys.collect::<Result<StringArray>>()?)
+        }
+        label => build_keys(lists.values(), label.as_ref())?,
+    };
+
+    let order = make_comparator(&keys, &keys, SortOptions { descending: is_greatest, nulls_first: false })?;
+    let choose = |row| Some(element_range(lists, row).min_by(|left, right| order(*left, *right))? as u64);
+    Ok(take(lists.values(), &(0..lists.len()).map(choose).collect::<UInt64Array>(), None)?)
 }
 
 /// Replaces the elements that equal the second argument with the third, or removes them if there is none.

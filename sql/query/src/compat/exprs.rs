@@ -41,7 +41,6 @@ pub(super) fn rewrite(expr: &mut Expr) {
             ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
         }
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_position") => {
-            mark_searched_array(function);
             Some(cast(take(expr), DataType::Int(None)))
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
@@ -250,9 +249,10 @@ fn mark_untyped_array(member: &Expr, array: &mut Expr) {
     }
 }
 
-/// Makes the literal or parameter in `array_position('{a,b}', member)` take its type from `member`.
-fn mark_searched_array(search: &mut Function) {
-    if let FunctionArguments::List(list) = &mut search.args
+/// Makes the literal or parameter in a call such as `array_position('{a,b}', member)` take its type from `member`.
+pub(super) fn mark_searched_array(search: &mut Function) {
+    if matches!(system_name(&search.name).as_deref(), Some("array_position" | "array_remove" | "array_replace"))
+        && let FunctionArguments::List(list) = &mut search.args
         && let [
             FunctionArg::Unnamed(FunctionArgExpr::Expr(array)),
             FunctionArg::Unnamed(FunctionArgExpr::Expr(member)),

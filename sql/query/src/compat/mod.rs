@@ -106,6 +106,7 @@ impl VisitorMut for CompatRewriter {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         if let Expr::Function(call) = expr {
             timescale::unqualify_function(&mut call.name);
+            exprs::mark_searched_array(call);
         }
         casts::spell_out_char_cast(expr);
         if !self.postgres_values {

@@ -1,5 +1,5 @@
-//! Removes the duplicates of a recursive UNION by SQL's equality. DataFusion compares the stored forms, which differ for
-//! 24 hours and one day, for `1` and `1.0` in `jsonb`, and for a CHAR(n) with and without padding.
+//! Removes the duplicates of a recursive UNION by SQL's equality. DataFusion compares the stored forms, which differ
+//! for 24 hours and one day, for `1` and `1.0` in `jsonb`, and for a CHAR(n) with and without padding.
 
 use std::fmt;
 use std::sync::Arc;

@@ -61,7 +61,11 @@ impl ScalarUDFImpl for MixedNumbers {
                 true,
             ))
         };
-        let fields = fields_with_udf(&given.iter().map(field).collect::<Vec<_>>(), self.inner.as_ref())?;
+        let mut fields: Vec<_> = given.iter().map(field).collect();
+        if let ("array_position", [_, _, start]) = (self.name(), fields.as_mut_slice()) {
+            *start = Arc::new(Field::new("", DataType::Int64, true));
+        }
+        let fields = fields_with_udf(&fields, self.inner.as_ref())?;
         Ok(fields.iter().map(|field| field.data_type().clone()).collect())
     }
 

@@ -12,13 +12,14 @@ use datafusion::logical_expr::ScalarUDF;
 use crate::pg::arrays::{element_range, same_type};
 use crate::pg::batch_function::BatchFunction;
 use crate::pg::casts::type_label::TypeLabel;
+use crate::pg::keyed_values::build_keys;
 use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::json::Json;
 
 /// Returns the function that converts jsonb to a sort key: a text whose bytes sort as PostgreSQL sorts the jsonb. It
-/// also converts jsonb inside arrays and records, and drops the padding of a CHAR(n). A text argument without a label is
-/// assumed to be jsonb.
+/// also converts jsonb inside arrays and records, and drops the padding of a CHAR(n). A text argument without a label
+/// is assumed to be jsonb.
 pub fn ordering_key() -> &'static Arc<ScalarUDF> {
     static KEY: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         Arc::new(BatchFunction::udf("pg_jsonb_key", key_type, |call, args, _, _| {
@@ -40,7 +41,7 @@ pub fn jsonb_extreme(greatest: bool) -> ScalarUDF {
     }
 }
 
-/// Returns the function `pg_distinct_elements(array, descending, nulls_first)`, which sorts an array of jsonb and
+/// Returns the function `pg_distinct_elements(array, descending, nulls_first)`, which sorts an array and
 /// removes equal values. It is applied after `array_agg(DISTINCT …)`, which compares only text and so keeps both `1.0`
 /// and `1`.
 pub(super) fn distinct_elements() -> ScalarUDF {
@@ -50,7 +51,7 @@ pub(super) fn distinct_elements() -> ScalarUDF {
         };
         let flag =
             |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|flags| flags.true_count() > 0);
-        let keys = ordering_keys(lists.values(), &label_of(call))?;
+        let keys = build_keys(lists.values(), TypeLabel::from_field(&call.fields[0]).as_ref())?;
         let order = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
         let distinct = |row| {
             let mut places: Vec<usize> = element_range(lists, row).collect();

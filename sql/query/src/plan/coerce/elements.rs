@@ -6,7 +6,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::logical_expr::{Between, BinaryExpr, Expr, LogicalPlan, Operator, Projection, lit};
+use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, LogicalPlan, Operator, Projection, lit};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
@@ -21,15 +21,20 @@ const COMPARING_FUNCTIONS: [&str; 6] =
 
 /// Returns whether a type is an array or a record whose equal elements can differ in their bits.
 pub(super) fn needs_normal_form(data_type: &DataType) -> bool {
-    let has_forms = |element: &FieldRef| match element.data_type() {
+    let varies = |element: &FieldRef| match element.data_type() {
         DataType::Float32 | DataType::Float64 | DataType::Interval(_) => true,
         other => needs_normal_form(other),
     };
     match data_type {
-        DataType::List(item) => has_forms(item),
-        DataType::Struct(fields) => fields.iter().any(has_forms),
+        DataType::List(item) => varies(item),
+        DataType::Struct(fields) => fields.iter().any(varies),
         _ => false,
     }
+}
+
+/// Returns whether equal values of a type can differ in their bits. Floats are left to [`super::zeros`].
+pub(super) fn has_forms(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Interval(_)) || needs_normal_form(data_type)
 }
 
 /// Rewrites an inequality, a BETWEEN or a `greatest` of arrays or records, so that a NULL inside them counts as the
@@ -73,12 +78,21 @@ impl Coercer<'_> {
 
     /// Normalizes the coerced operands of an expression that compares arrays or their elements.
     pub(super) fn compare_elements(&self, mut expr: Expr) -> Result<Expr> {
+        let needs_form = |value: &Expr| self.arrow_type(value).is_some_and(|data_type| has_forms(&data_type));
         match &mut expr {
             Expr::ScalarFunction(call) if COMPARING_FUNCTIONS.contains(&call.name()) => {}
-            Expr::InSubquery(test) if self.needs_normal_form(&test.expr) => {
+            Expr::InSubquery(test) if needs_form(&test.expr) => {
                 let rows = Arc::clone(&test.subquery.subquery);
                 let keys = rows.schema().columns().into_iter().map(Expr::Column).map(to_normal_form).collect();
                 test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
+                *test.expr = to_normal_form(std::mem::take(&mut test.expr));
+                return Ok(expr);
+            }
+            Expr::Case(Case { expr: Some(subject), when_then_expr, .. }) if needs_form(subject) => {
+                for compared in when_then_expr.iter_mut().map(|(when, _)| when).chain([subject]) {
+                    **compared = to_normal_form(std::mem::take(compared));
+                }
+                return Ok(expr);
             }
             other if compares_operands(other) => {}
             _ => return Ok(expr),

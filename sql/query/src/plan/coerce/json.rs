@@ -10,7 +10,9 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, whe
 use model::error;
 
 use super::Coercer;
+use super::elements::has_forms;
 use super::fields::field_of;
+use super::keys::order_elements;
 use super::operators::{call, is_comparison};
 use crate::plan::types::ExprType;
 use crate::tree::Tree;
@@ -26,7 +28,7 @@ use syntax::pgvalue::numeric::NumericShape;
 /// Wraps `value` in a call that computes its comparison key, so that `jsonb` compares by content and not as text.
 /// `label` tells which parts of the value are JSON.
 pub(super) fn build_ordering_key(value: Expr, label: &TypeLabel) -> Expr {
-    call(ordering_key(), vec![attach_label(value, label.clone())])
+    call(ordering_key(), vec![attach_label(order_elements(value, label), label.clone())])
 }
 
 /// Returns the label that inference has given a value.
@@ -166,10 +168,11 @@ impl Coercer<'_> {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
                 Some(self.coerce_binary(left.clone(), Operator::Minus, right.clone())?)
             }
-            ("pg_distinct_elements", [array, ..])
-                if !read_label(array, self.schema).is_some_and(|label| label.needs_key()) =>
-            {
-                Some(array.clone())
+            ("pg_distinct_elements", [array, ..]) => {
+                let has_keys = read_label(array, self.schema).is_some_and(|label| label.needs_key());
+                let has_forms =
+                    matches!(self.arrow_type(array), Some(DataType::List(item)) if has_forms(item.data_type()));
+                (!has_keys && !has_forms).then(|| array.clone())
             }
             ("pg_percentile_disc", [values, ..]) if self.jsonb_label(values).is_some() => {
                 return Err(to_datafusion(error!(FeatureNotSupported, "percentile_disc of jsonb is not supported")));

@@ -23,7 +23,7 @@ use super::padding::{find_char_label, is_padded, unpad};
 use crate::plan::types::ExprType;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::aggregate::irreversible;
-use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
 use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
 use sql_functions::pg::{conversion, jsonb_extreme, keyed_values};
 use syntax::pgtype::PgType;
@@ -163,6 +163,22 @@ impl Coercer<'_> {
         let when = vec![(Box::new(same), Box::new(null))];
         Ok(Some(Expr::Case(Case { expr: None, when_then_expr: when, else_expr: Some(Box::new(value.clone())) })))
     }
+}
+
+/// Makes `array_min` or `array_max` use the order of the type `label`, and returns other values unchanged. DataFusion
+/// evaluates `x < ALL(array)` with these functions.
+pub(super) fn order_elements(value: Expr, label: &TypeLabel) -> Expr {
+    let unlabelled = match &value {
+        Expr::ScalarFunction(wrapper) if is_label(&wrapper.func) => &wrapper.args[0],
+        other => other,
+    };
+    if let Expr::ScalarFunction(extreme) = unlabelled
+        && let ("array_min" | "array_max", [array]) = (extreme.name(), extreme.args.as_slice())
+        && let Some(replacement) = keyed_values::find_replacement(extreme.name())
+    {
+        return replacement.call(vec![attach_label(array.clone(), label.clone())]);
+    }
+    value
 }
 
 /// Returns the form in which a unique index compares a `jsonb` or a CHAR(n). Returns other values unchanged.

@@ -396,6 +396,7 @@ impl LabelInference {
     /// `jsonb` values is `jsonb`.
     fn call_label(&self, call: &ScalarFunction, site: &NodeContext) -> Option<TypeLabel> {
         let mut args = call.args.iter().map(|arg| self.existing_label(arg, site));
+        let is_compared_type = |label: &TypeLabel| is_string_type(label) || *label == TypeLabel::JSONB;
         let needs_new_label = |label: &TypeLabel| !is_string_type(label);
         match call.name() {
             // The optimizer removes these casts if the argument is already stored as text. A CHAR(n) loses its label
@@ -413,9 +414,9 @@ impl LabelInference {
                 let is_char = self.with_resolver(site, |resolver| resolver.compares_as_char(value, other));
                 is_char.then(|| args.next().flatten().filter(TypeLabel::contains_char).unwrap_or(TypeLabel::Char(None)))
             }
-            COMPARED_ARRAY if is_unknown(call.args.last()?) => args.next()?.filter(is_string_type).map(forget_length),
-            COMPARED_ARRAY => args.next_back()?.filter(is_string_type),
-            "array_min" | "array_max" => args.next()?.filter(is_string_type),
+            COMPARED_ARRAY if is_unknown(call.args.last()?) => args.next()?.filter(is_compared_type).map(forget_length),
+            COMPARED_ARRAY => args.next_back()?.filter(is_compared_type),
+            "array_min" | "array_max" => args.next()?.filter(is_compared_type),
             name if name.starts_with(keyed_values::PREFIX) || name == "pg_bpchar_array" => args.next()?,
             enums::CAST | enums::LABEL => {
                 enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)

@@ -14,6 +14,7 @@ use sql_functions::pg::{NORMALIZE_FLOAT, ctid_from_sort_key, ctid_to_sort_key, i
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
+use super::keys::order_elements;
 use crate::tree::Tree;
 
 /// A type with an order of its own.
@@ -37,8 +38,11 @@ impl TextOrder {
 
     pub(super) fn encode_key(&self, value: Expr) -> Expr {
         match self {
-            Self::Enum(enum_type) => enums::call(enums::POSITION, value, enum_type),
-            Self::Inet => inet::to_sort_key().call(vec![value]),
+            Self::Enum(enum_type) => {
+                let value = order_elements(value, &TypeLabel::Enum(Arc::clone(enum_type)));
+                enums::call(enums::POSITION, value, enum_type)
+            }
+            Self::Inet => inet::to_sort_key().call(vec![order_elements(value, &TypeLabel::INET)]),
             Self::Ctid => ctid_to_sort_key().call(vec![value]),
         }
     }

@@ -340,13 +340,14 @@ impl Coercer<'_> {
                 return rebuild(vec![value.clone(), self.settle_digits(digits.clone())]);
             }
             "pg_array_remove" | "array_replace_all" => return super::keys::coerce_replacement(self, &func, args),
-            "array_position" | "array_positions" if args.len() == 2 => {
-                return rebuild(self.unify_elements(args)?);
+            "array_position" | "array_positions" if args.len() >= 2 => {
+                let start = args.split_off(2).into_iter().map(narrow_literal);
+                return rebuild(self.unify_elements(args)?.into_iter().chain(start).collect());
             }
             "array_append" | "array_prepend" | "array_concat" => {
                 return rebuild(self.unify_elements(args)?);
             }
-            "array_remove_all" | "array_position" => {
+            "array_remove_all" => {
                 return rebuild(args.into_iter().map(narrow_literal).collect());
             }
             // A NULL element matches nothing.
