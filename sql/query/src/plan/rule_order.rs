@@ -261,9 +261,9 @@ impl RuleSet {
             (joins, node_rule("partition_windows", partition_window::replace_window)),
             (joins, node_rule("gather_cross_joins", coalesce::gather_cross_join)),
             (joins, node_rule("nested_loop_spills", nested_loops::guard_left_input)),
+            (joins, node_rule("recursive_distinct", crate::exec::recursive_distinct::compare_keys)),
             (joins && optimizes, node_rule("sorted_ranks", rank::replace_ranking)),
             (optimizes, node_rule("run_aggregates", run_aggregates::aggregate_by_runs)),
-            (joins, node_rule("recursive_distinct", crate::exec::recursive_distinct::compare_keys)),
         ];
         let all = before.into_iter().chain(self.list_corrected_rules().map(|rule| (true, rule))).chain(after);
         all.filter_map(|(is_used, rule)| is_used.then_some(rule)).collect()
@@ -299,7 +299,7 @@ mod tests {
     fn our_rules_keep_their_order() {
         let first = "pushdowns grouping_sets";
         let sorts = "separate_top_rows whole_merges large_limits";
-        let joins = format!("{sorts} feeds partition_windows gather_cross_joins nested_loop_spills");
+        let joins = format!("{sorts} feeds partition_windows gather_cross_joins nested_loop_spills recursive_distinct");
         for (set, expected) in [
             (
                 RuleSet::All,
