@@ -329,7 +329,7 @@ impl Planner {
             build::query(ast::Select { projection: vec![build::aliased_item(expr, "value")], ..build::empty_select() });
         let lowered = LoweredQuery { query, tables: HashMap::new(), fills: HashMap::new() };
         let plan = self.build_logical(state, &lowered, context, parameter_fields(types), &lowered.query)?;
-        let plan = plan.with_param_values(values.to_vec()).and_then(|plan| coerce::coerce(plan, context));
+        let plan = parameters::replace_with_values(plan, values).and_then(|plan| coerce::coerce(plan, context));
         match plan
             .and_then(|plan| state.simplify_constant(plan.expressions().swap_remove(0)))
             .map_err(from_datafusion)?

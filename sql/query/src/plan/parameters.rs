@@ -8,16 +8,18 @@
 use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
+use model::error;
+use sql_context::error::to_datafusion;
 use sqlparser::ast;
 
 use super::types::ExprType;
 use crate::compat::signatures::{Parameter, Signature};
-use crate::tree::{PlanTree, Tree};
+use crate::tree::{PlanTree, Tree, rewrite_expressions};
 use sql_functions::pg::json_operators;
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
@@ -29,6 +31,24 @@ pub(super) struct ParameterTypes(Vec<Option<PgType>>);
 /// Returns the zero-based index of the parameter `$n`.
 fn parse_index(id: &str) -> Option<usize> {
     id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// Replaces each parameter with its value. DataFusion's function for this also builds each VALUES list anew, and
+/// refuses one whose rows differ in their metadata, such as `('a'::varchar), ('b')`.
+pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> Result<LogicalPlan> {
+    let replace = |part: Expr| {
+        let Expr::Placeholder(Placeholder { id, .. }) = &part else { return Ok(Transformed::no(part)) };
+        match parse_index(id).and_then(|index| values.get(index)) {
+            Some(value) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
+            None => Err(to_datafusion(error!(UndefinedParameter, "there is no parameter {id}"))),
+        }
+    };
+    let is_parameter = |part: &Expr| matches!(part, Expr::Placeholder(_));
+    let bound = plan.rewrite_nodes_up(|node| {
+        rewrite_expressions(node, is_parameter, |expr| expr.transform_up(replace))?
+            .map_data(LogicalPlan::recompute_schema)
+    });
+    Ok(bound?.data)
 }
 
 impl ParameterTypes {

@@ -38,7 +38,7 @@ use super::workarounds::{
     coarse_times, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists,
     lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
 };
-use super::{asof_join, coerce, decorrelate, fill, latest};
+use super::{asof_join, coerce, decorrelate, fill, latest, parameters};
 use crate::exec::fill::FillSpec;
 use crate::exec::{grouping_sets, partition_window, rank};
 use crate::tables::PlanContext;
@@ -88,7 +88,7 @@ pub(super) fn bind_values(
         plan = coerce::bigint_parameters::cast_bigint_parameters(plan)?;
     }
     // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
-    coerce_with_references(plan.with_param_values(values)?, context)
+    coerce_with_references(parameters::replace_with_values(plan, &values)?, context)
 }
 
 /// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more
