@@ -73,6 +73,28 @@ pub fn build_keys(values: &ArrayRef, label: Option<&TypeLabel>) -> Result<ArrayR
     }
 }
 
+/// Like [`build_keys`], but the keys also have the order of an enum or of addresses.
+pub(crate) fn build_sort_keys(values: &ArrayRef, label: Option<&TypeLabel>) -> Result<ArrayRef> {
+    if let Some(lists) = values.as_list_opt::<i32>() {
+        let (item, offsets, elements, nulls) = lists.clone().into_parts();
+        let keys = build_sort_keys(&elements, label)?;
+        let item = Arc::unwrap_or_clone(item).with_data_type(keys.data_type().clone());
+        return Ok(Arc::new(ListArray::try_new(Arc::new(item), offsets, keys, nulls)?));
+    }
+    match label {
+        Some(TypeLabel::Enum(enum_type)) => {
+            Ok(Arc::new(find_positions(enum_type, &cast(values, &DataType::Utf8)?).map_err(to_datafusion)?))
+        }
+        Some(label) if *label == TypeLabel::INET => {
+            let addresses = cast(values, &DataType::Utf8)?;
+            let build_key = |text: &str| Inet::parse(text).map(|address| address.sort_key()).map_err(to_datafusion);
+            let keys = addresses.as_string::<i32>().iter().map(|text| text.map(build_key).transpose());
+            Ok(Arc::new(keys.collect::<Result<StringArray>>()?))
+        }
+        _ => build_keys(values, label),
+    }
+}
+
 /// Implements `greatest` or `least`. Of equal values, the first is returned.
 fn choose_extreme(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef, is_greatest: bool) -> Result<ArrayRef> {
     let label = read_label(call);
@@ -97,19 +119,7 @@ fn choose_extreme(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef, is_grea
 /// Returns the greatest or the least element of each array, or NULL if it has none.
 fn choose_element(call: &Call<'_>, arrays: &ArrayRef, is_greatest: bool) -> Result<ArrayRef> {
     let lists = arrays.as_list::<i32>();
-    let keys: ArrayRef = match read_label(call) {
-        Some(TypeLabel::Enum(enum_type)) => {
-            Arc::new(find_positions(&enum_type, &cast(lists.values(), &DataType::Utf8)?).map_err(to_datafusion)?)
-        }
-        Some(label) if label == TypeLabel::INET => {
-            let addresses = cast(lists.values(), &DataType::Utf8)?;
-            let build_key = |text: &str| Inet::parse(text).map(|address| address.sort_key()).map_err(to_datafusion);
-            let keys = addresses.as_string::<i32>().iter().map(|text| text.map(build_key).transpose());
-            Arc::new(keys.collect::<Result<StringArray>>()?)
-        }
-        label => build_keys(lists.values(), label.as_ref())?,
-    };
-
+    let keys = build_sort_keys(lists.values(), read_label(call).as_ref())?;
     let order = make_comparator(&keys, &keys, SortOptions { descending: is_greatest, nulls_first: false })?;
     let choose = |row| Some(element_range(lists, row).min_by(|left, right| order(*left, *right))? as u64);
     Ok(take(lists.values(), &(0..lists.len()).map(choose).collect::<UInt64Array>(), None)?)

@@ -7,14 +7,22 @@ use sqlparser::ast::{
 };
 
 use syntax::build::{boolean, call, ordered, text};
-use syntax::visit::any_expr;
+use syntax::visit::{any_expr, has_subquery};
 
 /// Rewrites an aggregate call into `array_agg` of its argument.
 pub(super) fn collect_values(function: &mut Function) -> Expr {
     function.name = ObjectName::from(vec![Ident::new("array_agg")]);
-    let order = distinct_order(function).map(|order| order.options);
+    let Some(OrderByExpr { expr: key, options: order, .. }) = distinct_order(function).cloned() else {
+        return Expr::Function(function.clone());
+    };
+    // The result is sorted below. Any other key stays, because only the planner can tell whether it is the argument.
+    if let FunctionArguments::List(list) = &mut function.args
+        && list.args == [FunctionArg::Unnamed(FunctionArgExpr::Expr(key))]
+        && matches!(list.clauses.as_slice(), [FunctionArgumentClause::OrderBy(keys)] if keys.len() == 1)
+    {
+        list.clauses.clear();
+    }
     let array = Expr::Function(function.clone());
-    let Some(order) = order else { return array };
     let descending = order.asc == Some(false);
     call("pg_distinct_elements", vec![array, boolean(descending), boolean(order.nulls_first.unwrap_or(descending))])
 }
@@ -33,16 +41,17 @@ pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
     Some(collect_values(function))
 }
 
-/// Rewrites `string_agg` if its separator varies or the start of its frame moves. DataFusion supports neither.
+/// Rewrites `string_agg` if its separator varies, the start of its frame moves, or it has DISTINCT on a subquery.
+/// DataFusion supports none of these.
 pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
-    distinct_order(function);
+    let sorts_subquery = distinct_order(function).is_some_and(|order| any_expr(&order.expr, has_subquery));
     let [_, separator] = two_arguments(function)?;
     let varies = any_expr(separator, |part| {
         matches!(part, Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_))
     });
     let slides = matches!(&function.over, Some(WindowType::WindowSpec(WindowSpec { window_frame: Some(frame), .. }))
         if frame.start_bound != WindowFrameBound::Preceding(None));
-    if !varies && !slides {
+    if !varies && !slides && !sorts_subquery {
         return None;
     }
     Some(call("pg_join_pairs", vec![collect_pairs(function)?]))

@@ -35,8 +35,9 @@ use super::semantics::{
     frame_exclusion, guards, lateral, nested, outer_aggregates, pinned_zone, range_frames, sequence_calls,
 };
 use super::workarounds::{
-    coarse_times, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters, in_lists,
-    lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters, top_k,
+    coarse_times, duplicates, dynamic_filters, empty_sorts, equal_literals, false_constants, false_orders, filters,
+    in_lists, lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters,
+    top_k,
 };
 use super::{asof_join, coerce, decorrelate, fill, latest, parameters};
 use crate::exec::fill::FillSpec;
@@ -143,6 +144,10 @@ pub(super) fn prepare_physical_planning<'a>(
         plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
     }
     // A guarded chain of AND is one function, whose terms no rule could move.
+    // The rules would remove this column again.
+    if empty_sorts::is_needed(&plan) {
+        plan = Cow::Owned(empty_sorts::add_columns(plan.into_owned())?);
+    }
     if guards::is_needed(&plan) {
         plan = Cow::Owned(guards::guard_plan(plan.into_owned(), props)?);
     }

@@ -12,7 +12,7 @@ use datafusion::logical_expr::ScalarUDF;
 use crate::pg::arrays::{element_range, same_type};
 use crate::pg::batch_function::BatchFunction;
 use crate::pg::casts::type_label::TypeLabel;
-use crate::pg::keyed_values::build_keys;
+use crate::pg::keyed_values::build_sort_keys;
 use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::json::Json;
@@ -42,8 +42,8 @@ pub fn jsonb_extreme(greatest: bool) -> ScalarUDF {
 }
 
 /// Returns the function `pg_distinct_elements(array, descending, nulls_first)`, which sorts an array and
-/// removes equal values. It is applied after `array_agg(DISTINCT …)`, which compares only text and so keeps both `1.0`
-/// and `1`.
+/// removes equal values. It is applied after `array_agg(DISTINCT …)`, which has no order, and keeps both `1.0` and
+/// `1` in `jsonb`.
 pub(super) fn distinct_elements() -> ScalarUDF {
     BatchFunction::udf("pg_distinct_elements", same_type, |call, args, count, result| {
         let (Some(lists), DataType::List(item)) = (args[0].as_list_opt::<i32>(), result.data_type()) else {
@@ -51,7 +51,7 @@ pub(super) fn distinct_elements() -> ScalarUDF {
         };
         let flag =
             |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|flags| flags.true_count() > 0);
-        let keys = build_keys(lists.values(), TypeLabel::from_field(&call.fields[0]).as_ref())?;
+        let keys = build_sort_keys(lists.values(), TypeLabel::from_field(&call.fields[0]).as_ref())?;
         let order = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
         let distinct = |row| {
             let mut places: Vec<usize> = element_range(lists, row).collect();

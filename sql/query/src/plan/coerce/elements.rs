@@ -33,7 +33,7 @@ pub(super) fn needs_normal_form(data_type: &DataType) -> bool {
 }
 
 /// Returns whether equal values of a type can differ in their bits. Floats are left to [`super::zeros`].
-pub(super) fn has_forms(data_type: &DataType) -> bool {
+fn has_forms(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_)) || needs_normal_form(data_type)
 }
 

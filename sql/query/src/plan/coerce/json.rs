@@ -10,7 +10,6 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, whe
 use model::error;
 
 use super::Coercer;
-use super::elements::has_forms;
 use super::fields::field_of;
 use super::keys::order_elements;
 use super::operators::{call, is_comparison};
@@ -167,12 +166,6 @@ impl Coercer<'_> {
         Ok(match (function.name(), function.args.as_slice()) {
             ("pg_jsonb_without", [left, right]) if left.as_literal().is_none() => {
                 Some(self.coerce_binary(left.clone(), Operator::Minus, right.clone())?)
-            }
-            ("pg_distinct_elements", [array, ..]) => {
-                let has_keys = read_label(array, self.schema).is_some_and(|label| label.needs_key());
-                let has_forms =
-                    matches!(self.arrow_type(array), Some(DataType::List(item)) if has_forms(item.data_type()));
-                (!has_keys && !has_forms).then(|| array.clone())
             }
             ("pg_percentile_disc", [values, ..]) if self.jsonb_label(values).is_some() => {
                 return Err(to_datafusion(error!(FeatureNotSupported, "percentile_disc of jsonb is not supported")));

@@ -14,6 +14,7 @@ use sql_functions::pg::{NORMALIZE_FLOAT, ctid_from_sort_key, ctid_to_sort_key, i
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
+use super::json::read_label;
 use super::keys::order_elements;
 use crate::tree::Tree;
 
@@ -116,6 +117,14 @@ impl Coercer<'_> {
                 "ANY or ALL with this operator"
             }
             Expr::ScalarFunction(call) if call.name().contains("percentile") => "a percentile",
+            // Its keys cover neither a `ctid` nor the fields of a row.
+            Expr::ScalarFunction(call)
+                if call.name() == "pg_distinct_elements"
+                    && (matches!(order, TextOrder::Ctid)
+                        || matches!(read_label(&call.args[0], self.schema), Some(TypeLabel::Row { .. }))) =>
+            {
+                "an aggregate with DISTINCT"
+            }
             Expr::AggregateFunction(call) if call.func.name() == "mode" && matches!(order, TextOrder::Inet) => "mode",
             Expr::WindowFunction(call)
                 if matches!(call.fun.name(), "min" | "max") && has_order(call.params.args.first()) =>

@@ -6,6 +6,7 @@
 pub(super) mod coarse_times;
 pub(crate) mod duplicates;
 pub(crate) mod dynamic_filters;
+pub(super) mod empty_sorts;
 pub(crate) mod equal_literals;
 pub(crate) mod false_constants;
 pub(crate) mod false_orders;
