@@ -49,6 +49,7 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         interval_compare::length_function(),
         datetime_ops::negation(),
         &concatenation::TEXTCAT,
+        &pg::NULL_FIELDS,
         &pg::nested_order::COMPARE,
         &pg::nested_order::GREATER,
         &nanos::FLOOR_TO_NANOS,

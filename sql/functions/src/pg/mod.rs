@@ -18,6 +18,7 @@ pub mod keyed_values;
 mod lag_lead;
 pub(crate) mod math;
 pub mod nested_order;
+mod null_fields;
 pub mod numeric;
 mod payloads;
 mod percentile;
@@ -52,6 +53,7 @@ pub use json::{encode_key as jsonb_ordering_key, json_field, jsonb_extreme, orde
 use json::{jsonb, to_json};
 pub use lag_lead::varying_lag_lead;
 pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation};
+pub use null_fields::NULL_FIELDS;
 pub use payloads::bytea_substring;
 pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;

@@ -36,6 +36,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             None
         }
         Expr::RLike { negated, expr: inner, pattern, .. } => Some(rewrite_regexp(*negated, inner, pattern)),
+        Expr::Tuple(fields) => super::rows::spell_out_row(fields),
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
         Expr::Function(function) if ranking_result_type(function).is_some() => {
             ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
@@ -76,10 +77,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             casts::rewrite(&mut inner, &mut typed.data_type.clone())
         }),
         Expr::Identifier(ident) => rewrite_keyword_function(ident),
-        Expr::Value(literal) => match &literal.value {
-            Value::Number(digits, _) => cast_oversized_number(digits),
-            _ => None,
-        },
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => cast_oversized_number(digits),
         _ => None,
     };
 

@@ -46,23 +46,9 @@ pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
             return Ok(None);
         }
         Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. }
-            if matches!((&**left, &**right), (Expr::Tuple(_), Expr::Subquery(_))) =>
+            if row_fields(left).is_some() && matches!(**right, Expr::Subquery(_)) =>
         {
             fail!(FeatureNotSupported, "a row can be compared with a subquery only by = ANY, <> ALL or IN")
-        }
-        Expr::IsNull(row) | Expr::IsNotNull(row) => {
-            // Both tests must hold for all fields, so a row with some NULL fields satisfies neither.
-            let Some(fields) = row_fields(row) else { return Ok(None) };
-            let is_null_test = matches!(expr, Expr::IsNull(_));
-            let test_field = |&field: &&Expr| {
-                // A nested row is tested as one value, so it is hidden from this rewrite.
-                let value = Box::new(match row_fields(field) {
-                    Some(nested) => call("coalesce", vec![call("row", nested.into_iter().cloned().collect())]),
-                    None => field.clone(),
-                });
-                if is_null_test { Expr::IsNull(value) } else { Expr::IsNotNull(value) }
-            };
-            combine_balanced(fields.iter().map(test_field).collect(), &BinaryOperator::And)
         }
         Expr::Between { expr: row, negated, low, high } => {
             let (Some(row), Some(low), Some(high)) = (row_fields(row), row_fields(low), row_fields(high)) else {
@@ -125,6 +111,12 @@ pub(super) fn row_fields(expr: &Expr) -> Option<Vec<&Expr>> {
         }
         _ => None,
     }
+}
+
+/// Returns `ROW(a + 1, b)` for `(a + 1, b)`. DataFusion accepts the latter only if it starts with a name or a literal.
+pub(super) fn spell_out_row(fields: &mut Vec<Expr>) -> Option<Expr> {
+    let is_accepted = matches!(fields.first()?, Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Value(_));
+    (!is_accepted).then(|| call("row", std::mem::take(fields)))
 }
 
 /// Hides a row constructor from [`rewrite`], so that it is compared as a record. Other expressions stay as they are.

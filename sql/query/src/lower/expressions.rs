@@ -158,9 +158,10 @@ impl VisitorMut for ExprLowerer<'_, '_> {
                 }
             }
             Expr::IsNull(row) | Expr::IsNotNull(row) if let Some(item) = self.find_whole_row(row) => {
-                let tests =
-                    self.scope.expand_table_star(item, false).into_iter().map(|(column, _)| test(Box::new(column)));
-                *expr = Expr::Nested(Box::new(build::all_of(tests.collect()).unwrap_or_else(|| build::boolean(true))));
+                let columns: Vec<_> =
+                    self.scope.expand_table_star(item, false).into_iter().map(|(column, _)| column).collect();
+                *expr =
+                    if columns.is_empty() { build::boolean(true) } else { test(Box::new(build::call("row", columns))) };
             }
             _ => {}
         }

@@ -32,7 +32,7 @@ use super::runtime::planner_pool::CancellableRule;
 use super::runtime::query_state::QueryState;
 use super::runtime::series;
 use super::semantics::{
-    frame_exclusion, guards, lateral, nested, outer_aggregates, pinned_zone, range_frames, sequence_calls,
+    frame_exclusion, guards, lateral, nested, null_rows, outer_aggregates, pinned_zone, range_frames, sequence_calls,
 };
 use super::workarounds::{
     coarse_times, duplicates, dynamic_filters, empty_sorts, equal_literals, false_constants, false_orders, filters,
@@ -46,7 +46,8 @@ use crate::tables::PlanContext;
 
 /// Rewrites the plan that DataFusion has built from the syntax, and coerces its types.
 pub(super) fn assign_types(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
-    // These two change what an expression means, so they precede the passes that infer types.
+    // These three change what an expression means, so they precede the passes that infer types.
+    let plan = null_rows::test_fields(plan)?;
     let plan = pinned_zone::apply(plan, context)?;
     let plan = outer_aggregates::lift(plan)?;
     // This must tell the user's casts from those that coercion adds.
@@ -143,11 +144,11 @@ pub(super) fn prepare_physical_planning<'a>(
     if may_have_joins && asof_join::has_asof_join(&plan) {
         plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
     }
-    // A guarded chain of AND is one function, whose terms no rule could move.
     // The rules would remove this column again.
     if empty_sorts::is_needed(&plan) {
         plan = Cow::Owned(empty_sorts::add_columns(plan.into_owned())?);
     }
+    // A guarded chain of AND is one function, whose terms no rule could move.
     if guards::is_needed(&plan) {
         plan = Cow::Owned(guards::guard_plan(plan.into_owned(), props)?);
     }

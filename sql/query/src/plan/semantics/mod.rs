@@ -6,6 +6,7 @@ pub(crate) mod guards;
 pub(crate) mod lateral;
 mod local_frames;
 pub(crate) mod nested;
+pub(crate) mod null_rows;
 pub(crate) mod outer_aggregates;
 pub(crate) mod pinned_zone;
 pub(super) mod range_frames;
