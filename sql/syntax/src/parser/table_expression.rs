@@ -64,15 +64,9 @@ pub fn unqualify_columns(text: &str) -> Result<String> {
     Ok(apply_edits(text, find_references(text)?.iter().map(edit).collect()))
 }
 
-/// Casts the references to a column to the type `type_name`.
-///
-/// # Errors
-///
-/// Fails if the text is not an expression.
-pub fn cast_column(text: &str, column: &str, type_name: &str) -> Result<String> {
-    let references = find_references(text)?.into_iter().filter(|(_, name)| fold_ident(name) == column);
-    let edit = |(_, name): (_, Ident)| (name.span.end.column - 1, name.span.end.column - 1, format!("::{type_name}"));
-    Ok(apply_edits(text, references.map(edit).collect()))
+/// Inserts casts. Each is given by the position after its operand, and the name of its type.
+pub fn insert_casts<'a>(text: &str, casts: impl IntoIterator<Item = (u64, &'a str)>) -> String {
+    apply_edits(text, casts.into_iter().map(|(end, type_name)| (end - 1, end - 1, format!("::{type_name}"))).collect())
 }
 
 /// Replaces the references to the column `old` with `new`.

@@ -13,6 +13,7 @@ use model::schema::{COLUMN_NAME_BYTES, Column, Compression, Relation, RelationKi
 use model::{ColumnId, DataType, Result, error, fail};
 
 use super::expressions::{ExpressionRole, uses_column};
+use super::string_casts::spell_out_casts;
 use super::{TableEditor, naming, with_explicit_properties};
 use crate::commands::ddl::column_types::{resolve_column_types, type_rules};
 use crate::commands::objects::columns::SequenceBinder;
@@ -257,7 +258,7 @@ impl TableEditor<'_> {
         }
         let from = old.data_type;
         let to = new.data_type;
-        self.keep_padding_rules(name, from, to)?;
+        self.keep_padding_rules(&old, to)?;
         let keeps_cells = from == to || (from.is_plain_text() && (to == DataType::Text || is_longer(from, to)));
         let expression = match using {
             Some(text) => self.check_expression(&text, ExpressionRole::Conversion).await?,
@@ -286,17 +287,19 @@ impl TableEditor<'_> {
         self.replace_column(&old, new).await
     }
 
-    /// Makes the checks and indexes compare a string column as they did, if it becomes a `char(n)`
-    /// or stops being one.
-    fn keep_padding_rules(&mut self, column: &str, from: DataType, to: DataType) -> Result<()> {
+    /// Makes the checks and indexes keep their casts, if a string column becomes a `char(n)` or stops being one.
+    fn keep_padding_rules(&mut self, column: &Column, to: DataType) -> Result<()> {
         let is_string = |data_type| matches!(column_type(data_type), PgType::TEXT | PgType::VARCHAR);
-        let old_type = match (from, to) {
-            (DataType::Char(_), _) if is_string(to) && self.table.has_postgres_values() => "bpchar",
-            (_, DataType::Char(_)) if is_string(from) && self.context.value_settings().postgres_values => "text",
-            _ => return Ok(()),
+        let changes_rules = match (column.data_type, to) {
+            (DataType::Char(_), _) => is_string(to) && self.table.has_postgres_values(),
+            (from, DataType::Char(_)) => is_string(from) && self.context.value_settings().postgres_values,
+            _ => false,
         };
-        for expression in self.table.properties.iter_mut().flat_map(Property::expressions_mut) {
-            *expression = table_expression::cast_column(expression, column, old_type)?;
+        if changes_rules {
+            let table = self.table.clone();
+            for expression in self.table.properties.iter_mut().flat_map(Property::expressions_mut) {
+                *expression = spell_out_casts(expression, &table, column, column_type(to))?;
+            }
         }
         Ok(())
     }

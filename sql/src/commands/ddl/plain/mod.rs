@@ -11,6 +11,7 @@ pub(crate) mod index;
 pub(crate) mod naming;
 mod rows;
 mod session_zone;
+mod string_casts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
