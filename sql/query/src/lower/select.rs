@@ -76,10 +76,8 @@ impl Clauses<'_> {
     /// grouping sets.
     pub(super) fn group_keys(&self, list: &[SelectColumn], scope: &Scope) -> Vec<Expr> {
         match &self.select.group_by {
-            GroupByExpr::Expressions(keys, _) if !keys.iter().any(is_grouping_set) => {
-                keys.iter().map(|key| resolve_group_key(key, list, scope)).collect()
-            }
-            _ => Vec::new(),
+            GroupByExpr::Expressions(keys, _) if keys.iter().any(is_grouping_set) => Vec::new(),
+            _ => self.split_group_keys(list, scope).0,
         }
     }
 
