@@ -30,13 +30,13 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
     if text_cast_function(data_type) == Some(("pg_bpchar", None)) {
         return Some(call("pg_bpchar", vec![take(inner)]));
     }
-    if type_name(data_type).as_deref() == Some("varchar") {
+    if type_name(data_type).as_deref() == Some("varchar") || text_cast_function(data_type) == Some(("pg_varchar", None))
+    {
         *data_type = DataType::Varchar(None);
-    }
-    if text_cast_function(data_type) == Some(("pg_varchar", None)) && is_placeholder(inner) {
         // Keep the cast, because it determines the type of the parameter.
-        *data_type = DataType::Varchar(None);
-        return None;
+        if is_placeholder(inner) {
+            return None;
+        }
     }
     if let Some((function, length)) = text_cast_function(data_type) {
         let value = if is_placeholder(inner) { cast(take(inner), DataType::Text) } else { take(inner) };
@@ -61,7 +61,12 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         "oidvector" => "pg_oidvector",
         "oid" | "xid" | "cid" => return rewrite_oid_cast(inner, data_type),
         "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner)])),
-        "text" | "name" | "char" | "cstring" | "unknown" => {
+        "name" => {
+            *inner = rewrite_text_cast(inner, data_type).unwrap_or_else(|| take(inner));
+            *data_type = name_type();
+            return None;
+        }
+        "text" | "char" | "cstring" | "unknown" => {
             return rewrite_text_cast(inner, data_type);
         }
         _ => {
@@ -70,6 +75,11 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         }
     };
     Some(call(function, vec![take(inner)]))
+}
+
+/// Returns the one spelling of the type `name` that the planner gets.
+pub(crate) fn name_type() -> DataType {
+    DataType::Custom(vec![Ident::new("name")].into(), Vec::new())
 }
 
 /// Rewrites `bpchar(x)` and `char 'ab'` as casts to `bpchar`. Unlike a cast to `char`, they do not cut the value off.
@@ -231,7 +241,8 @@ fn rewrite_array_cast(inner: &mut Expr, element: &mut Box<DataType>) -> Option<E
             **element = match name.as_str() {
                 "bpchar" => return None,
                 "varchar" => DataType::Varchar(None),
-                "text" | "name" | "char" => DataType::Text,
+                "name" => name_type(),
+                "text" | "char" => DataType::Text,
                 "oid" | "xid" => DataType::BigInt(None),
                 other => builtin_type(other)?,
             };

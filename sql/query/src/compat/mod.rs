@@ -28,6 +28,7 @@ pub(crate) mod windows;
 
 use std::ops::ControlFlow;
 
+pub(crate) use casts::name_type;
 pub use casts::text_cast_function;
 pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};

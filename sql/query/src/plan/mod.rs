@@ -610,7 +610,12 @@ fn parameter_fields(types: &[Option<PgType>]) -> Vec<Option<FieldRef>> {
 }
 
 fn parameter_field(n: usize, pg: PgType) -> FieldRef {
-    let field = Field::new(format!("${}", n + 1), pg.arrow(), true);
+    declare_field(&format!("${}", n + 1), pg)
+}
+
+/// Returns the field of a parameter that has this name and type.
+fn declare_field(name: &str, pg: PgType) -> FieldRef {
+    let field = Field::new(name, pg.arrow(), true);
     if PgType::from_field(&field) == pg {
         return Arc::new(field);
     }

@@ -179,7 +179,7 @@ impl TypePlanner for SqlTypePlanner {
 }
 
 /// Returns the field for a cast to a string type, or to an array of one. Arrow has one type for all of them, so the
-/// name of the field tells them apart: `text`, `varchar`, or `bpchar` with its length, if it has one.
+/// name of the field tells them apart: `text`, `varchar`, `name`, or `bpchar` with its length, if it has one.
 fn plan_string_type(written: &ast::DataType) -> Option<Field> {
     if let ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, None)) = written {
         let element = plan_string_type(element)?;
@@ -189,6 +189,7 @@ fn plan_string_type(written: &ast::DataType) -> Option<Field> {
         Some(("pg_varchar", _)) => "varchar".to_owned(),
         Some(("pg_bpchar", None)) => "bpchar".to_owned(),
         Some(("pg_bpchar", Some(length))) => format!("bpchar{length}"),
+        _ if *written == crate::compat::name_type() => "name".to_owned(),
         _ if *written == ast::DataType::Text => "text".to_owned(),
         _ => return None,
     };

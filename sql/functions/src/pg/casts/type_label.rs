@@ -56,6 +56,8 @@ impl TypeLabel {
     pub const INET: Self = Self::Scalar(PgType::INET);
     /// The label of `text`.
     pub const TEXT: Self = Self::Scalar(PgType::TEXT);
+    /// The label of `name`.
+    pub const NAME: Self = Self::Scalar(PgType::NAME);
     /// The label of `varchar`.
     pub const VARCHAR: Self = Self::Scalar(PgType::VARCHAR);
 

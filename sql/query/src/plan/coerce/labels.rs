@@ -24,7 +24,7 @@ use super::fields::{field_of, type_of};
 use super::padding::{find_cast_label, find_char_label, is_char_cast};
 use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
 use super::string_types::{
-    Choice, find_named_type, forget_length, is_name, is_string_type, is_undeclared, is_unknown, merge_labels,
+    Choice, find_named_type, forget_length, is_string_type, is_undeclared, is_unknown, merge_labels,
 };
 use crate::compat::signatures::Signature;
 use crate::tree::{PlanTree, Tree};
@@ -209,6 +209,7 @@ impl LabelInference {
     fn read_label(&self, field: &Field) -> Option<TypeLabel> {
         let string_label = || match PgType::from_field(field) {
             pg_type if [pg_type.oid, pg_type.element].contains(&PgType::VARCHAR.oid) => Some(TypeLabel::VARCHAR),
+            pg_type if [pg_type.oid, pg_type.element].contains(&PgType::NAME.oid) => Some(TypeLabel::NAME),
             _ => find_char_label(field),
         };
         TypeLabel::from_field(field).or_else(|| self.tracks_chars.then(string_label)?)
@@ -338,15 +339,19 @@ impl LabelInference {
                     self.shared_label(signature, args, site).filter(|_| can_hold_json())
                 }
                 Some(("array_agg", args)) => self.existing_label(args.first()?, site).map(forget_length),
-                // There is no `min` or `max` of VARCHAR.
-                Some(("min" | "max", [value])) if self.existing_label(value, site) == Some(TypeLabel::VARCHAR) => None,
+                // There is no `min` or `max` of these types.
+                Some(("min" | "max", [value])) if self.is_varchar_or_name(value, site) => None,
                 Some((_, args)) => self.existing_label(args.first()?, site).filter(|_| can_hold_json()),
                 None => TypeLabel::from_expr(expr).filter(|label| **label != TypeLabel::TEXT).cloned(),
             },
         }
     }
 
-    /// Returns the type that a cast names, if it gives or takes the type CHAR(n) or VARCHAR.
+    fn is_varchar_or_name(&self, value: &Expr, site: &NodeContext) -> bool {
+        self.existing_label(value, site).is_some_and(|label| is_string_type(&label) && !label.contains_char())
+    }
+
+    /// Returns the type that a cast names, if it gives or takes the type CHAR(n), VARCHAR or `name`.
     fn find_cast_type(&self, cast: &Cast, site: &NodeContext) -> Option<TypeLabel> {
         let label = find_named_type(cast).filter(|_| self.tracks_chars)?;
         self.existing_label(&cast.expr, site).is_none_or(|given| is_string_type(&given)).then_some(label)
@@ -360,9 +365,9 @@ impl LabelInference {
             Expr::OuterReferenceColumn(..) if matches!(declared(), Some(TypeLabel::Char(_))) => None,
             _ if is_char_cast(expr) => self.existing_label(expr, site),
             Expr::Cast(cast) => self.find_cast_type(cast, site).filter(TypeLabel::contains_char),
-            // Only this pass needs to know a VARCHAR, and a label would keep it from serving in a lookup.
+            // Only this pass needs to know these types, and a label would keep the value from serving in a lookup.
             Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_)
-                if self.existing_label(expr, site) == Some(TypeLabel::VARCHAR) =>
+                if self.is_varchar_or_name(expr, site) =>
             {
                 None
             }
@@ -387,7 +392,9 @@ impl LabelInference {
             Expr::ScalarFunction(call) => self
                 .call_label(call, site)
                 .or_else(|| find_collected_alias(expr))
-                .or_else(|| declares_label(call).then(declared)?),
+                .or_else(|| declares_label(call).then(declared)?)
+                // Some functions return a name, such as `current_user`.
+                .or_else(|| self.tracks_chars.then(declared)?.filter(|label| *label == TypeLabel::NAME)),
             _ => None,
         }
     }
@@ -411,8 +418,11 @@ impl LabelInference {
                     }) =>
             {
                 // The result has the type in which the operands are compared.
+                let is_name = self.existing_label(value, site) == Some(TypeLabel::NAME);
                 let is_char = self.with_resolver(site, |resolver| resolver.compares_as_char(value, other));
-                is_char.then(|| args.next().flatten().filter(TypeLabel::contains_char).unwrap_or(TypeLabel::Char(None)))
+                is_char
+                    .then(|| args.next().flatten().filter(TypeLabel::contains_char).unwrap_or(TypeLabel::Char(None)))
+                    .or(is_name.then_some(TypeLabel::NAME))
             }
             COMPARED_ARRAY if is_unknown(call.args.last()?) => args.next()?.filter(is_compared_type).map(forget_length),
             COMPARED_ARRAY => args.next_back()?.filter(is_compared_type),
@@ -453,8 +463,6 @@ impl LabelInference {
             None if is_unknown(choice) => {
                 Choice::Untyped { is_null: choice.as_literal().is_some_and(ScalarValue::is_null) }
             }
-            // Every string converts to a name, but a name does not convert back.
-            None if self.tracks_chars && is_name(choice, &site.schema) => Choice::Name,
             label => Choice::Typed(label),
         };
         merge_labels(choices.map(describe))

@@ -1,31 +1,28 @@
 //! Tells `text`, VARCHAR, CHAR(n) and untyped strings apart, which are all one type to Arrow, and finds the type that
 //! several values have in common.
 
-use std::sync::Arc;
-
-use arrow::datatypes::{Field, FieldRef};
-use datafusion::common::DFSchema;
 use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{Cast, Placeholder};
 
-use super::fields::field_of;
+use crate::plan::declare_field;
 use sql_functions::pg::casts::type_label::TypeLabel;
 use sql_functions::pg::values_marker;
-use syntax::pgtype::{PG_OID, PgType};
+use syntax::pgtype::PgType;
 
 /// Returns the string type that the user has named in a cast. The planner records it in the name of the cast's field.
 pub(super) fn find_named_type(cast: &Cast) -> Option<TypeLabel> {
     match cast.field.name().as_str() {
         "text" => Some(TypeLabel::TEXT),
         "varchar" => Some(TypeLabel::VARCHAR),
+        "name" => Some(TypeLabel::NAME),
         name => name.strip_prefix(PgType::BPCHAR.name).map(|length| TypeLabel::Char(length.parse().ok())),
     }
 }
 
-/// Returns whether a label only tells CHAR(n) or VARCHAR from text.
+/// Returns whether a label only tells CHAR(n), VARCHAR or `name` from text.
 pub(super) fn is_string_type(label: &TypeLabel) -> bool {
-    matches!(label, TypeLabel::Char(_)) || *label == TypeLabel::VARCHAR
+    matches!(label, TypeLabel::Char(_)) || [TypeLabel::VARCHAR, TypeLabel::NAME].contains(label)
 }
 
 /// One of the values that a result can have.
@@ -35,8 +32,6 @@ pub(super) enum Choice {
     Untyped {
         is_null: bool,
     },
-    /// A value of the type `name`.
-    Name,
     Typed(Option<TypeLabel>),
 }
 
@@ -46,18 +41,17 @@ pub(super) fn merge_labels(choices: impl Iterator<Item = Choice>) -> Option<Type
     let choices: Vec<Choice> = choices.filter(|choice| *choice != Choice::Untyped { is_null: true }).collect();
     let mut labels = choices.iter().filter_map(|choice| match choice {
         Choice::Typed(label) => Some(label),
-        Choice::Untyped { .. } | Choice::Name => None,
+        Choice::Untyped { .. } => None,
     });
     if let Some(label) = labels.clone().flatten().find(|label| !is_string_type(label)) {
         return Some(label.clone());
     }
-    let first = labels.next()?.clone().filter(|_| !choices.contains(&Choice::Name))?;
+    let first = labels.next()?.clone()?;
+    // A CHAR(n) or a VARCHAR converts to a name, but a name does not convert back.
+    if labels.any(|label| *label == Some(TypeLabel::NAME)) {
+        return Some(TypeLabel::NAME);
+    }
     Some(if choices.iter().all(|choice| *choice == choices[0]) { first } else { forget_length(first) })
-}
-
-/// Returns whether a value has the type `name`.
-pub(super) fn is_name(value: &Expr, schema: &DFSchema) -> bool {
-    field_of(value, schema).is_ok_and(|field| PgType::from_field(&field) == PgType::NAME)
 }
 
 /// Returns the label of a value that has been padded.
@@ -92,10 +86,4 @@ pub(super) fn declare_parameter(value: &mut Expr, is_char: bool) {
         let pg_type = element.array_type().filter(|_| is_array).unwrap_or(element);
         parameter.field = Some(declare_field(&parameter.id, pg_type));
     }
-}
-
-/// Returns the field of a parameter that has this name and type.
-pub(super) fn declare_field(name: &str, pg_type: PgType) -> FieldRef {
-    let field = Field::new(name, pg_type.arrow(), true);
-    Arc::new(field.with_metadata([(PG_OID.to_owned(), pg_type.oid.to_string())].into()))
 }

@@ -81,8 +81,8 @@ impl CharResolver<'_> {
     }
 
     /// Resolves an expression that compares one subject with several values.
-    pub(super) fn resolve_comparisons(&self, expr: Expr) -> Result<Expr> {
-        Ok(match expr {
+    pub(super) fn resolve_comparisons(&self, expr: Expr) -> Expr {
+        match expr {
             Expr::Between(Between { expr: subject, negated, low, high }) if self.has_char([&subject, &low, &high]) => {
                 let [(first, low), (second, high)] = [*low, *high].map(|bound| self.pair_with(&subject, bound, None));
                 match first == second {
@@ -104,7 +104,7 @@ impl CharResolver<'_> {
                 Expr::Case(Case { else_expr, ..self.resolve_case(*subject, when_then_expr) })
             }
             other => other,
-        })
+        }
     }
 
     fn has_char<'e>(&self, values: impl IntoIterator<Item = &'e Box<Expr>>) -> bool {

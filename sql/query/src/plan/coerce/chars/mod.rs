@@ -26,8 +26,9 @@ use super::labels::with_label;
 use super::operators::is_comparison;
 use super::padding::{is_char, is_padded, pad, resize_elements, unpad};
 use super::sets::remove_marker;
-use super::string_types::{declare_field, declare_parameter, find_named_type, is_undeclared, is_unknown};
+use super::string_types::{declare_parameter, find_named_type, is_undeclared, is_unknown};
 use crate::compat::signatures::{Parameter, Signature};
+use crate::plan::declare_field;
 pub(super) use comparisons::list_compared_pairs;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
 use sql_functions::pg::{BPCHAR_CAST, COMPARED_ARRAY, is_conversion, keyed_values, text_function, values_marker};
@@ -55,11 +56,11 @@ impl CharResolver<'_> {
     pub(super) fn resolve(&self, mut expr: Expr, label: Option<&TypeLabel>) -> Result<Expr> {
         match &mut expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => self.compare_pair(left, right),
-            Expr::Between(_) | Expr::InList(_) => return self.resolve_comparisons(expr),
+            Expr::Between(_) | Expr::InList(_) => return Ok(self.resolve_comparisons(expr)),
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter_mut().map(|(_, then)| then).chain(&mut case.else_expr);
                 self.convert_choices(results.map(AsMut::as_mut), label);
-                return self.resolve_comparisons(expr);
+                return Ok(self.resolve_comparisons(expr));
             }
             Expr::Like(Like { expr: value, pattern, .. }) => self.match_pattern(value, pattern),
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if takes_pattern(*op) => self.match_pattern(left, right),
@@ -208,8 +209,11 @@ impl CharResolver<'_> {
         }
     }
 
-    /// Returns the type to which PostgreSQL converts several strings: the first that is known.
-    fn find_common_type<'e>(&self, values: impl IntoIterator<Item = &'e Expr>) -> StringType {
+    /// Returns the type to which PostgreSQL converts several strings: the first that is known, unless one is a name.
+    fn find_common_type<'e>(&self, values: impl IntoIterator<Item = &'e Expr> + Clone) -> StringType {
+        if values.clone().into_iter().any(|value| (self.find_label)(value) == Some(TypeLabel::NAME)) {
+            return StringType::Text;
+        }
         let mut types = values.into_iter().map(|value| self.find_type(value));
         types.find(|known| *known != StringType::Unknown).unwrap_or(StringType::Unknown)
     }
@@ -289,7 +293,7 @@ const fn takes_pattern(op: Operator) -> bool {
         || matches!(op, RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch)
 }
 
-/// What a function does with a CHAR(n) argument.
+/// The form in which a function receives a CHAR(n) argument.
 enum ArgumentUse {
     Unchanged,
     /// It becomes the field of a row.
