@@ -383,6 +383,9 @@ impl<'a> Cursor<'a> {
             Some((what, column)) => (what, column.trim().parse::<u64>().ok()),
             None => (message.as_str(), None),
         };
+        if let Some((_, operator)) = what.split_once("as comparison operator, found: ") {
+            return Err(error!(FeatureNotSupported, "ANY and ALL are not supported with the operator {operator}"));
+        }
         let error = match column {
             Some(column) => syntax_error_between(self.text, column, self.token_end(column)),
             None if what.ends_with("found: EOF") => syntax_error_near(self.text, None),

@@ -241,7 +241,7 @@ pub(super) fn column_type(cursor: &mut Cursor<'_>) -> Result<(DataType, bool, Op
     };
     let (qualifier, name) =
         if cursor.eat_token(&Token::Period) { (vec![name], cursor.identifier()?) } else { (Vec::new(), name) };
-    if cursor.is_token(&Token::LBracket) {
+    if cursor.is_token(&Token::LBracket) || cursor.is(0, "ARRAY") {
         return Err(cursor.unsupported("an array of an enum").with_hint("Use text[]."));
     }
     Ok((DataType::Text, false, Some(crate::statement::TableName { qualifier, name, position })))
