@@ -14,7 +14,8 @@ use datafusion::logical_expr::{
 use super::with_element_type;
 
 /// The names of DataFusion's functions that take both an array and a single element. They are wrapped so that one of
-/// the two can be NUMERIC and the other an integer, or a quoted literal. `nullif` takes a literal beside an array.
+/// the two can be NUMERIC and the other an integer, or a quoted literal. `nullif` takes a literal beside an array or an
+/// interval.
 pub(crate) const ELEMENT_FUNCTIONS: [&str; 6] =
     ["nullif", "array_append", "array_prepend", "array_position", "array_positions", "array_replace_all"];
 
@@ -52,6 +53,7 @@ impl ScalarUDFImpl for MixedNumbers {
         let numeric = given.iter().map(base_type).find(DataType::is_decimal);
         let array = given.iter().find(|data_type| matches!(data_type, DataType::List(_)));
         let literal = array.map(|array| if self.name() == "nullif" { array.clone() } else { base_type(array) });
+        let literal = literal.or_else(|| given.iter().find(|given| matches!(given, DataType::Interval(_))).cloned());
         let field = |data_type: &DataType| {
             let data_type = literal.as_ref().filter(|to| data_type.is_string() && !to.is_null()).unwrap_or(data_type);
             let element = numeric.as_ref().filter(|_| array.is_some() && base_type(data_type).is_numeric());
