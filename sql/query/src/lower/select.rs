@@ -136,7 +136,6 @@ impl Lowering<'_> {
             self.lower_expr(&mut listed.expr, &scope, env)?;
         }
         self.column_names.extend(aliases);
-        super::group::subtotals::flatten_keys(&mut parts.select.group_by)?;
         check_clauses(&mut parts, list.len())?;
         self.lower_clauses(&list, &mut parts, &mut windowing, &scope, env)?;
         super::group::move_having_to_where(&list, &mut parts, &windowing, &scope);
