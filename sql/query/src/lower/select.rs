@@ -113,6 +113,7 @@ impl Lowering<'_> {
             check_clause_combination(windowing, has_group_by(select))?;
         }
         let mut scope = self.lower_from(&mut select.from, env)?;
+        super::scope::matched_rows::add_match_columns(select, order_by.as_ref(), &mut scope);
         if let (Some(scopes), 0) = (&mut self.scopes, self.view_owners.len()) {
             scopes.push((select.select_token.0.span.start.column, scope.clone()));
         }

@@ -4,6 +4,7 @@
 pub(crate) mod aliases;
 pub(crate) mod changed_rows;
 mod from;
+pub(super) mod matched_rows;
 pub(crate) mod privileges;
 pub(crate) mod sample;
 pub(crate) mod schemas;
@@ -19,6 +20,7 @@ use super::subquery_order::SortKey;
 use super::window::replace_exprs;
 use crate::lower::window::time_origin::TimeOrigin;
 pub(super) use from::named_table;
+use matched_rows::MATCH_COLUMN;
 use sql_context::error::strip_name_suffix;
 use syntax::build::{self, fold_ident};
 use syntax::visit::for_each_expr_mut;
@@ -154,10 +156,13 @@ impl Scope {
     }
 
     /// Returns an expression that is NULL where an outer join found no match in `item`. For a user table, it is the
-    /// timestamp key column. Otherwise it is an expression that is NULL if all columns of `item` are.
+    /// timestamp key column. A subquery gets [`MATCH_COLUMN`] after FROM is lowered. Until then, the expression is NULL if
+    /// all its columns are.
     fn presence_marker(&self, item: &FromItem) -> Expr {
         let hidden = |column: &&ScopeColumn| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden;
-        if let Some(column) = item.columns.iter().find(hidden).filter(|_| item.relation.is_some()) {
+        if let Some(column) =
+            item.columns.iter().find(hidden).filter(|_| item.relation.is_some()).or(item.column(MATCH_COLUMN))
+        {
             return self.reference(item, &column.name);
         }
         let references = item.columns.iter().map(|column| self.reference(item, &column.name));
