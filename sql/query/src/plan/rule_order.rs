@@ -35,7 +35,7 @@ use super::semantics::{
     frame_exclusion, guards, lateral, nested, null_rows, outer_aggregates, pinned_zone, range_frames, sequence_calls,
 };
 use super::workarounds::{
-    coarse_times, duplicates, dynamic_filters, empty_sorts, equal_literals, false_constants, false_orders, filters,
+    coarse_times, computed_keys, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters,
     in_lists, lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters,
     top_k,
 };
@@ -144,9 +144,9 @@ pub(super) fn prepare_physical_planning<'a>(
     if may_have_joins && asof_join::has_asof_join(&plan) {
         plan = Cow::Owned(asof_join::insert_nodes(plan.into_owned())?);
     }
-    // The rules would remove this column again.
-    if empty_sorts::is_needed(&plan) {
-        plan = Cow::Owned(empty_sorts::add_columns(plan.into_owned())?);
+    // The rules would put a constant back in the place of its column.
+    if computed_keys::is_needed(&plan) {
+        plan = Cow::Owned(computed_keys::move_keys_to_inputs(plan.into_owned())?);
     }
     // A guarded chain of AND is one function, whose terms no rule could move.
     if guards::is_needed(&plan) {

@@ -52,7 +52,10 @@ pub(super) fn distinct_elements() -> ScalarUDF {
         let flag =
             |at: usize| args.get(at).and_then(|arg| arg.as_boolean_opt()).is_some_and(|flags| flags.true_count() > 0);
         let keys = build_sort_keys(lists.values(), TypeLabel::from_field(&call.fields[0]).as_ref())?;
-        let order = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(2) })?;
+        let compare = make_comparator(&keys, &keys, SortOptions { descending: flag(1), nulls_first: flag(1) })?;
+        // NULLS FIRST does not apply inside an array or a row, where NULL is the greatest value.
+        let is_late = |at: usize| keys.is_null(at) != flag(2);
+        let order = |left, right| is_late(left).cmp(&is_late(right)).then_with(|| compare(left, right));
         let distinct = |row| {
             let mut places: Vec<usize> = element_range(lists, row).collect();
             places.sort_by(|left, right| order(*left, *right));

@@ -341,7 +341,7 @@ impl Coercer<'_> {
                     {
                         call.func = function;
                     }
-                    self.normalize_aggregate_zeros(&mut call.params);
+                    self.normalize_aggregate_zeros(&name, &mut call.params);
                     Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
                 }
                 Expr::WindowFunction(mut call) => {

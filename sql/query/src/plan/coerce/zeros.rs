@@ -38,9 +38,13 @@ impl Coercer<'_> {
 
     /// Turns -0 into 0 in the sort keys of an aggregate, and also in its arguments if it has DISTINCT, so that both
     /// count as one value.
-    pub(super) fn normalize_aggregate_zeros(&self, params: &mut AggregateFunctionParams) {
+    pub(super) fn normalize_aggregate_zeros(&self, name: &str, params: &mut AggregateFunctionParams) {
         if !params.distinct {
             return self.normalize_sort_zeros(&mut params.order_by);
+        }
+        // An array shows its values, and `pg_distinct_elements` removes the equal ones.
+        if name == "array_agg" {
+            return;
         }
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr);
         params.args.iter_mut().chain(keys).for_each(|expr| self.normalize_zero(expr));

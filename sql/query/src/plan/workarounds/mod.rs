@@ -4,9 +4,9 @@
 //! and delete it if the SQL cases and `make random` still pass.
 
 pub(super) mod coarse_times;
+pub(super) mod computed_keys;
 pub(crate) mod duplicates;
 pub(crate) mod dynamic_filters;
-pub(super) mod empty_sorts;
 pub(crate) mod equal_literals;
 pub(crate) mod false_constants;
 pub(crate) mod false_orders;
