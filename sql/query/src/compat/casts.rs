@@ -60,13 +60,13 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
         "int2vector" => "pg_int2vector",
         "oidvector" => "pg_oidvector",
         "oid" | "xid" | "cid" => return rewrite_oid_cast(inner, data_type),
-        "char" if !is_placeholder(inner) => return Some(call("pg_char", vec![take(inner)])),
+        "char" => "pg_char",
         "name" => {
             *inner = rewrite_text_cast(inner, data_type).unwrap_or_else(|| take(inner));
             *data_type = name_type();
             return None;
         }
-        "text" | "char" | "cstring" | "unknown" => {
+        "text" | "cstring" | "unknown" => {
             return rewrite_text_cast(inner, data_type);
         }
         _ => {
@@ -97,6 +97,15 @@ pub(super) fn spell_out_char_cast(expr: &mut Expr) {
         _ => return,
     };
     *expr = cast(value, DataType::Custom(vec![Ident::new("bpchar")].into(), Vec::new()));
+}
+
+/// Rewrites `CAST(x AS type ARRAY)` as a cast to `type[]`.
+pub(super) fn spell_out_array_cast(expr: &mut Expr) {
+    if let Expr::Cast { data_type, array, .. } = expr
+        && std::mem::take(array)
+    {
+        *data_type = DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(data_type.clone()), None));
+    }
 }
 
 /// Turns a cast to `bpchar` without a length into a cast to text, which it is without `postgres_values`.

@@ -112,6 +112,7 @@ impl VisitorMut for CompatRewriter {
             exprs::mark_searched_array(call);
         }
         casts::spell_out_char_cast(expr);
+        casts::spell_out_array_cast(expr);
         if !self.postgres_values {
             casts::read_bpchar_as_text(expr);
         }

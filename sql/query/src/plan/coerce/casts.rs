@@ -6,7 +6,7 @@ use datafusion::arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{ExprSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
-use datafusion::logical_expr::{Cast, Expr};
+use datafusion::logical_expr::{Cast, Expr, case, lit};
 use model::error;
 
 use super::distant_times::{find_origin, has_nanos, is_in_nanos};
@@ -19,12 +19,12 @@ use crate::plan::types::{ExprType, category, has_explicit_cast};
 use sql_context::catalogs::relations;
 use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
-use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
+use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
 use sql_functions::pg::numeric::parse_literal;
 use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, round_to_micros};
 use sql_functions::pg::time::ranges::find_range_constructor;
 use sql_functions::pg::{
-    as_timestamp, conversion, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
+    as_timestamp, conversion, inet, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
 };
 use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
@@ -33,8 +33,35 @@ use syntax::pgvalue::numeric::NumericShape;
 
 /// Returns whether a cast changes nothing. The type of an array of strings has had its effect before coercion.
 fn keeps_value(cast: &Cast, from: &ExprType, to: &ExprType) -> bool {
-    let is_string_array = list_ndims(&to.arrow) > 0 && find_named_type(cast).is_some();
-    from.arrow == to.arrow && (from.pg == to.pg || is_string_array)
+    let named = find_named_type(cast);
+    let is_string_array = list_ndims(&to.arrow) > 0 && named.is_some();
+    from.arrow == to.arrow && (from.pg == to.pg || named == Some(TypeLabel::Scalar(from.pg)) || is_string_array)
+}
+
+/// Makes a cast to `name` print its value. Returns other casts unchanged.
+pub(super) fn coerce_name_cast(coercer: &Coercer<'_>, mut cast: Cast) -> Result<Cast> {
+    if find_named_type(&cast) == Some(TypeLabel::NAME) {
+        *cast.expr = print_as_name(coercer, std::mem::take(&mut cast.expr))?;
+    }
+    Ok(cast)
+}
+
+/// Replaces the cast of a boolean or an address to text, which is longer than their printed form.
+fn print_as_name(coercer: &Coercer<'_>, text: Expr) -> Result<Expr> {
+    let Expr::ScalarFunction(mut conversion) = text else { return Ok(text) };
+    let is_label = is_label(&conversion.func);
+    let is_cast = conversion.func == *text_function();
+    match conversion.args.as_mut_slice() {
+        [inner] if is_label => *inner = print_as_name(coercer, std::mem::take(inner))?,
+        [Expr::ScalarFunction(address)] if is_cast && address.name() == inet::to_text().name() => {
+            conversion.args = std::mem::take(&mut address.args);
+        }
+        [value] if is_cast && coercer.arrow_type(value) == Some(DataType::Boolean) => {
+            return case(std::mem::take(value)).when(lit(true), lit("t")).when(lit(false), lit("f")).end();
+        }
+        _ => {}
+    }
+    Ok(Expr::ScalarFunction(conversion))
 }
 
 impl Coercer<'_> {

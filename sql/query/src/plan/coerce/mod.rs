@@ -315,7 +315,7 @@ impl Coercer<'_> {
                 Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
                 Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
                 Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
-                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(cast)?),
+                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(casts::coerce_name_cast(self, cast)?)?),
                 Expr::ScalarFunction(call) if call.name() == INTEGER_ARGUMENT => {
                     Transformed::yes(self.check_integer_argument(call)?)
                 }
