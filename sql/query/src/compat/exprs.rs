@@ -453,7 +453,7 @@ pub(super) fn mark_values(values: &mut Values) {
     for at in 0..width {
         let kinds: HashSet<char> =
             values.rows.iter().filter_map(|row| row.content.get(at)).map(kind).filter(|kind| *kind != '-').collect();
-        let plain = kinds.len() <= 1 && !kinds.contains(&'*') && !kinds.contains(&'n');
+        let plain = kinds.len() <= 1 && kinds.iter().all(|kind| "itb".contains(*kind));
         if plain {
             continue;
         }

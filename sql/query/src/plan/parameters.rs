@@ -11,6 +11,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 use model::error;
@@ -43,9 +44,17 @@ pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> 
             None => Err(to_datafusion(error!(UndefinedParameter, "there is no parameter {id}"))),
         }
     };
+    // The arguments of `grouping` find their keys by name, because several keys may get the same value.
+    let replace_in_grouping = |part: Expr| match &part {
+        Expr::AggregateFunction(call) if call.func.name() == "grouping" => part.map_children(|key| {
+            let name = NamePreserver::new_for_projection().save(&key);
+            Ok(key.transform_up(replace)?.update_data(|key| name.restore(key)))
+        }),
+        _ => replace(part),
+    };
     let is_parameter = |part: &Expr| matches!(part, Expr::Placeholder(_));
     let bound = plan.rewrite_nodes_up(|node| {
-        rewrite_expressions(node, is_parameter, |expr| expr.transform_up(replace))?
+        rewrite_expressions(node, is_parameter, |expr| expr.transform_down(replace_in_grouping))?
             .map_data(LogicalPlan::recompute_schema)
     });
     Ok(bound?.data)

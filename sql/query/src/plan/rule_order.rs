@@ -240,6 +240,7 @@ impl RuleSet {
             .map(coarse_times::keep_comparisons_exact)
             .map(null_keys::spell_out_null_equality)
             .map(lost_keys::keep_join_keys)
+            .map(duplicates::keep_equal_windows)
             .map(equal_literals::remove_metadata)
             .map(pinned_filters::pin_conditions)
             .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });

@@ -9,7 +9,7 @@
 //! SELECT DISTINCT ON (g) k FROM t ORDER BY g, g, k
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DataFusionError, Result};
@@ -122,6 +122,26 @@ pub(crate) fn remove_repeated_keys(rule: Rule) -> Rule {
         }
         _ => rule.rewrite(plan, config),
     })
+}
+
+/// Keeps the rule for common subexpressions away from equal window calls, which it would move into a select list. Calls
+/// such as `lag(x, $1)` and `lag(x, $2)` can become equal when they get their values.
+pub(crate) fn keep_equal_windows(rule: Rule) -> Rule {
+    wrap_rule(rule, "common_sub_expression_eliminate", |rule, plan, config| {
+        if plan.any_node(has_equal_windows) { Ok(Transformed::no(plan)) } else { rule.rewrite(plan, config) }
+    })
+}
+
+/// Returns whether a stack of windows that starts at `node` has the same call twice.
+fn has_equal_windows(mut node: &LogicalPlan) -> bool {
+    let mut calls = HashSet::new();
+    while let LogicalPlan::Window(window) = node {
+        if !window.window_expr.iter().all(|call| calls.insert(call.clone().unalias_nested().data)) {
+            return true;
+        }
+        node = &window.input;
+    }
+    false
 }
 
 /// Removes repeated keys from the ORDER BY of an aggregate, because its accumulator would panic on them.
