@@ -21,6 +21,7 @@ pub(crate) mod rows;
 mod series;
 pub mod signatures;
 mod subqueries;
+pub(crate) mod subtotals;
 pub(crate) mod tables;
 mod ties;
 mod timescale;
@@ -77,7 +78,7 @@ impl VisitorMut for CompatRewriter {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
         empty_catalogs::simplify_if_empty(select);
         // The lists in GROUP BY must not be taken for rows.
-        stop_on_error(crate::lower::flatten_keys(&mut select.group_by))?;
+        stop_on_error(subtotals::flatten_keys(&mut select.group_by))?;
         stop_on_error(windows::expand_named_windows(select, None))
     }
 

@@ -45,7 +45,6 @@ use crate::lower::window::time_origin::TimeOrigin;
 use crate::tables::PlanContext;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
-pub(crate) use group::subtotals::flatten_keys;
 use sql_context::catalogs::CatalogContext;
 use syntax::build::{self, fold_ident, fold_name_parts};
 

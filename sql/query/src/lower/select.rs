@@ -218,7 +218,7 @@ impl Lowering<'_> {
                 self.lower_expr(key, scope, env)?;
             }
         }
-        super::group::subtotals::resolve_positions(&mut select.group_by, list, scope)?;
+        super::group::resolve_positions(&mut select.group_by, list, scope)?;
 
         if let Some(Distinct::On(exprs)) = &mut select.distinct {
             for expr in exprs {

@@ -12,6 +12,7 @@ use model::{Result, error};
 use sqlparser::ast::{Expr, Query, Select, SetExpr, TableFactor};
 
 use super::names::ScopedName;
+use crate::compat::subtotals::CUBE_MAX;
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::visit::{Visit, Visitor, collect_own};
 
@@ -24,9 +25,6 @@ const LEVELS_MAX: u64 = 1024;
 /// The factor by which `x IN (SELECT …)` in a select list counts towards the query's size. The rewrite that gives it
 /// correct NULL handling repeats the subquery this many times.
 const IN_SUBQUERY_COPIES: u64 = 3;
-
-/// The maximum number of elements in a CUBE, as in PostgreSQL. Each element doubles the number of grouping sets.
-pub(crate) const CUBE_MAX: usize = 12;
 
 /// The number of expressions that take as long to plan as one table.
 const EXPRS_PER_TABLE: u64 = 16;

@@ -9,7 +9,6 @@
 pub(crate) mod dependent_columns;
 pub(crate) mod empty_groups;
 pub(crate) mod histogram;
-pub(crate) mod subtotals;
 
 use std::collections::HashSet;
 use std::sync::OnceLock;
@@ -398,6 +397,22 @@ pub(super) fn resolve_group_key(key: &Expr, list: &[SelectColumn], scope: &Scope
         _ => None,
     };
     found.map_or_else(|| key.clone(), |listed| listed.expr.clone())
+}
+
+/// Replaces the positions in ROLLUP, CUBE and GROUPING SETS with the expressions of the select list.
+pub(super) fn resolve_positions(group_by: &mut GroupByExpr, list: &[SelectColumn], scope: &Scope) -> Result<()> {
+    let GroupByExpr::Expressions(keys, _) = group_by else { return Ok(()) };
+    if !keys.iter().any(is_grouping_set) {
+        return Ok(());
+    }
+    for key in keys {
+        let (Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets)) = key else { continue };
+        for member in sets.iter_mut().flatten().filter(|member| matches!(member, Expr::Value(_))) {
+            super::select::check_position(member, list.len(), "GROUP BY")?;
+            *member = resolve_group_key(member, list, scope);
+        }
+    }
+    crate::compat::subtotals::flatten_keys(group_by)
 }
 
 /// Returns whether `name` is an aggregate function, either DataFusion's or ours.

@@ -156,8 +156,8 @@ impl Scope {
     }
 
     /// Returns an expression that is NULL where an outer join found no match in `item`. For a user table, it is the
-    /// timestamp key column. A subquery gets [`MATCH_COLUMN`] after FROM is lowered. Until then, the expression is NULL if
-    /// all its columns are.
+    /// timestamp key column. A subquery gets [`MATCH_COLUMN`] after FROM is lowered. Until then, the expression is NULL
+    /// if all its columns are.
     fn presence_marker(&self, item: &FromItem) -> Expr {
         let hidden = |column: &&ScopeColumn| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden;
         if let Some(column) =

@@ -1,12 +1,14 @@
 //! Rewrites the forms of GROUP BY that DataFusion rejects: lists in parentheses, ROLLUP and CUBE inside GROUPING SETS,
 //! and a ROLLUP or CUBE that repeats a column.
 
-use crate::lower::expressions::{function_name, plain_args};
-use crate::lower::scope::Scope;
-use crate::lower::select::{SelectColumn, check_position};
-use crate::tables::query_size::CUBE_MAX;
 use model::{Result, fail};
 use sqlparser::ast::{Expr, GroupByExpr};
+use syntax::build::arguments;
+
+use super::system_name;
+
+/// The maximum number of elements in a CUBE, as in PostgreSQL. Each element doubles the number of grouping sets.
+pub(crate) const CUBE_MAX: usize = 12;
 
 /// Rewrites the keys of GROUP BY into expressions and flat grouping sets.
 pub(crate) fn flatten_keys(group_by: &mut GroupByExpr) -> Result<()> {
@@ -38,26 +40,6 @@ pub(crate) fn flatten_keys(group_by: &mut GroupByExpr) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the positions in ROLLUP, CUBE and GROUPING SETS with the expressions of the select list.
-pub(in crate::lower) fn resolve_positions(
-    group_by: &mut GroupByExpr,
-    list: &[SelectColumn],
-    scope: &Scope,
-) -> Result<()> {
-    let GroupByExpr::Expressions(keys, _) = group_by else { return Ok(()) };
-    if !keys.iter().any(super::is_grouping_set) {
-        return Ok(());
-    }
-    for key in keys {
-        let (Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets)) = key else { continue };
-        for member in sets.iter_mut().flatten().filter(|member| matches!(member, Expr::Value(_))) {
-            check_position(member, list.len(), "GROUP BY")?;
-            *member = super::resolve_group_key(member, list, scope);
-        }
-    }
-    flatten_keys(group_by)
-}
-
 fn list_fields(key: &Expr) -> Vec<Expr> {
     match key {
         Expr::Tuple(fields) => fields.iter().flat_map(list_fields).collect(),
@@ -68,8 +50,8 @@ fn list_fields(key: &Expr) -> Vec<Expr> {
 /// Expands one member of GROUPING SETS, where the parser takes ROLLUP and CUBE for functions.
 fn expand_member(set: Vec<Expr>) -> Result<Vec<Vec<Expr>>> {
     let [Expr::Function(call)] = set.as_slice() else { return Ok(vec![set]) };
-    let groups: Vec<_> = plain_args(call).unwrap_or_default().into_iter().map(list_fields).collect();
-    match function_name(call).as_deref() {
+    let groups: Vec<_> = arguments(call).unwrap_or_default().into_iter().map(list_fields).collect();
+    match system_name(&call.name).as_deref() {
         Some("rollup") => Ok(expand_rollup(&groups)),
         Some("cube") => expand_cube(&groups),
         _ => Ok(vec![set]),
