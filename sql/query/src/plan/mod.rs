@@ -22,7 +22,7 @@ mod origin;
 mod output;
 mod parameters;
 mod planned_query;
-mod provider;
+pub(crate) mod provider;
 mod range_delete;
 mod rule_order;
 mod rule_wrapper;

@@ -155,7 +155,7 @@ fn makes_range(expr: &ast::Expr) -> bool {
 
 /// Maps the SQL types for which we use a different Arrow type than DataFusion does.
 #[derive(Debug)]
-struct SqlTypePlanner;
+pub(crate) struct SqlTypePlanner;
 
 impl TypePlanner for SqlTypePlanner {
     fn plan_type_field(&self, written: &ast::DataType) -> Result<Option<FieldRef>> {

@@ -24,6 +24,7 @@ use sqlparser::parser::Parser;
 
 use crate::plan::coerce::coerce;
 use crate::plan::decorrelate;
+use crate::plan::provider::SqlTypePlanner;
 use crate::tables::PlanContext;
 use sql_context::catalogs::{CatalogContext, names, table_provider};
 use syntax::pgtype::{OutputColumn, PgType};
@@ -303,7 +304,8 @@ pub(crate) async fn run(
             .register_schema(schema, Arc::new(FixtureSchema(schema, context.clone())))
             .map_err(|error| error.to_string())?;
     }
-    let mut state = SessionStateBuilder::new_with_default_features().with_config(config).build();
+    let builder = SessionStateBuilder::new_with_default_features().with_config(config);
+    let mut state = builder.with_type_planner(Arc::new(SqlTypePlanner)).build();
     sql_functions::pg::register(&mut state as &mut dyn FunctionRegistry).map_err(|error| error.to_string())?;
     let session = SessionContext::new_with_state(state);
     session.register_catalog("power", Arc::new(catalog));
