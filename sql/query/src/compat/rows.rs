@@ -46,7 +46,7 @@ pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
             return Ok(None);
         }
         Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. }
-            if row_fields(left).is_some() && matches!(**right, Expr::Subquery(_)) =>
+            if matches!((&**left, &**right), (Expr::Tuple(_), Expr::Subquery(_))) =>
         {
             fail!(FeatureNotSupported, "a row can be compared with a subquery only by = ANY, <> ALL or IN")
         }
