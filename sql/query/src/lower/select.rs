@@ -112,8 +112,8 @@ impl Lowering<'_> {
         if let Some(windowing) = &windowing {
             check_clause_combination(windowing, has_group_by(select))?;
         }
-        let mut scope = self.lower_from(&mut select.from, env)?;
-        super::scope::matched_rows::add_match_columns(select, order_by.as_ref(), &mut scope);
+        let row_names = super::scope::matched_rows::list_row_names(select, order_by.as_ref());
+        let mut scope = self.lower_from(&mut select.from, row_names, env)?;
         if let (Some(scopes), 0) = (&mut self.scopes, self.view_owners.len()) {
             scopes.push((select.select_token.0.span.start.column, scope.clone()));
         }

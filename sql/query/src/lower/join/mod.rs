@@ -98,7 +98,7 @@ impl Lowering<'_> {
 }
 
 /// Returns whether a join can fill its left side and its right side with NULLs.
-fn nullable_sides(kind: &JoinOperator) -> (bool, bool) {
+pub(super) fn nullable_sides(kind: &JoinOperator) -> (bool, bool) {
     match kind {
         JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => (false, true),
         JoinOperator::Right(_) | JoinOperator::RightOuter(_) => (true, false),

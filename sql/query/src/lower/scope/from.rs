@@ -1,5 +1,6 @@
 //! Lowers the items of a FROM clause, and adds them to its scope.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use model::access::{Object, TagCondition};
@@ -9,6 +10,7 @@ use sqlparser::ast::{
     Expr, Ident, ObjectName, ObjectNamePart, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins,
 };
 
+use super::matched_rows::add_match_column;
 use super::sample;
 use super::{ColumnRole, FromItem, LeftSide, Scope, ScopeColumn, StarEntry, StoredRelation};
 use crate::lower::window::time_origin::TimeOrigin;
@@ -23,8 +25,13 @@ const RESERVED_WORDS: [&str; 8] = ["from", "where", "select", "group", "order", 
 
 impl Lowering<'_> {
     /// Lowers a FROM clause in place and returns its scope.
-    pub(in crate::lower) fn lower_from(&mut self, from: &mut [TableWithJoins], env: &Env) -> Result<Scope> {
-        let mut scope = Scope::default();
+    pub(in crate::lower) fn lower_from(
+        &mut self,
+        from: &mut [TableWithJoins],
+        row_names: HashSet<String>,
+        env: &Env,
+    ) -> Result<Scope> {
+        let mut scope = Scope { row_names, ..Scope::default() };
         let before = self.time_series;
         for table in from.iter_mut() {
             self.lower_joins(table, env, &mut scope)?;
@@ -37,9 +44,11 @@ impl Lowering<'_> {
         let first = scope.items.len();
         let order = scope.order.len();
         self.lower_table_factor(&mut table.relation, env, scope)?;
+        add_match_column(&mut table.relation, scope);
         for join in &mut table.joins {
             let left = LeftSide { items: (first, scope.items.len()), order };
             self.lower_table_factor(&mut join.relation, env, scope)?;
+            add_match_column(&mut join.relation, scope);
             self.lower_join_constraint(join, env, scope, left)?;
         }
         Ok(())

@@ -9,6 +9,7 @@ pub(crate) mod privileges;
 pub(crate) mod sample;
 pub(crate) mod schemas;
 
+use std::collections::HashSet;
 use std::ops::Range;
 
 use model::schema::RelationKind;
@@ -129,6 +130,8 @@ pub(super) struct Scope {
     /// The tables that a SEMI or ANTI join only tests for matches. Their columns are not visible after the join.
     pub(super) hidden_tables: Vec<FromItem>,
     pub(super) has_natural_join: bool,
+    /// The names by which the query may read a whole row, if it has an outer join.
+    row_names: HashSet<String>,
     /// Whether the FROM clause reads a time series, directly or through a subquery.
     pub(super) reads_time_series: bool,
 }
@@ -156,8 +159,7 @@ impl Scope {
     }
 
     /// Returns an expression that is NULL where an outer join found no match in `item`. For a user table, it is the
-    /// timestamp key column. A subquery gets [`MATCH_COLUMN`] after FROM is lowered. Until then, the expression is NULL
-    /// if all its columns are.
+    /// timestamp key column. For a subquery, it is [`MATCH_COLUMN`]. For a function, it is NULL if all columns are.
     fn presence_marker(&self, item: &FromItem) -> Expr {
         let hidden = |column: &&ScopeColumn| column.role == ColumnRole::Key || column.role == ColumnRole::Hidden;
         if let Some(column) =
