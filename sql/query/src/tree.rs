@@ -116,6 +116,14 @@ const fn stop_if(is_found: bool) -> TreeNodeRecursion {
     if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }
 
+/// Returns `expr` without its outer aliases.
+pub(crate) fn strip_aliases(expr: &Expr) -> &Expr {
+    match expr {
+        Expr::Alias(alias) => strip_aliases(&alias.expr),
+        _ => expr,
+    }
+}
+
 /// Returns whether an expression contains a subquery.
 pub(crate) fn has_subquery(expr: &Expr) -> bool {
     let is = |expr: &Expr| {

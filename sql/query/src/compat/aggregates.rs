@@ -44,7 +44,7 @@ pub(super) fn collect_pairs(function: &mut Function) -> Option<Expr> {
 /// Rewrites `string_agg` if its separator varies, the start of its frame moves, or it has DISTINCT on a subquery.
 /// DataFusion supports none of these.
 pub(super) fn string_agg(function: &mut Function) -> Option<Expr> {
-    let sorts_subquery = distinct_order(function).is_some_and(|order| any_expr(&order.expr, has_subquery));
+    let sorts_subquery = distinct_order(function).is_some_and(|order| has_subquery(&order.expr));
     let [_, separator] = two_arguments(function)?;
     let varies = any_expr(separator, |part| {
         matches!(part, Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_))

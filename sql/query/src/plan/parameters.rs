@@ -34,8 +34,8 @@ fn parse_index(id: &str) -> Option<usize> {
     id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// Replaces each parameter with its value. DataFusion's function for this also builds each VALUES list anew, and
-/// refuses one whose rows differ in their metadata, such as `('a'::varchar), ('b')`.
+/// Replaces each parameter with its value. DataFusion's `with_param_values` also rebuilds VALUES lists, and fails if
+/// the rows of a list differ in their metadata, as in `('a'::varchar), ('b')`.
 pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> Result<LogicalPlan> {
     let replace = |part: Expr| {
         let Expr::Placeholder(Placeholder { id, .. }) = &part else { return Ok(Transformed::no(part)) };

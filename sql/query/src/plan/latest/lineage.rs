@@ -5,6 +5,7 @@ use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
 use model::scan::Output;
 
 use crate::plan::scans::table_of;
+use crate::tree::strip_aliases;
 use sql_functions::pg::is_conversion;
 
 /// The plan operator and output column that produce a value, found by following a column reference down through
@@ -110,14 +111,6 @@ pub(super) fn list_outputs(scan: &TableScan) -> Option<Vec<Output>> {
 /// satisfies them.
 pub(super) fn has_only_exact_filters(scan: &TableScan) -> bool {
     table_of(scan).is_some_and(|table| scan.filters.iter().all(|filter| table.is_exact_filter(filter)))
-}
-
-/// Returns `expr` without its outer aliases.
-pub(super) fn strip_aliases(expr: &Expr) -> &Expr {
-    match expr {
-        Expr::Alias(alias) => strip_aliases(&alias.expr),
-        _ => expr,
-    }
 }
 
 /// Returns the name and the parameters of an aggregate call without IGNORE NULLS.

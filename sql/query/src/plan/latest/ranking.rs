@@ -13,12 +13,11 @@ use model::aggregate::supports_grouping;
 use model::scan::{ColumnFilter, Output, ValueTest};
 use model::{ColumnId, DataType};
 
-use super::lineage::{
-    ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, list_positions, locate_column, strip_aliases,
-};
+use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_outputs, list_positions, locate_column};
 use crate::exec::end_rows::{EndRows, SeriesEnd};
 use crate::plan::scans::table_of;
 use crate::tables::table::RelationTable;
+use crate::tree::strip_aliases;
 
 /// The most columns of a plain table that are tried as its time, and as part of its device.
 const CANDIDATES_MAX: usize = 8;

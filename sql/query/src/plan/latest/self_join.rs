@@ -16,10 +16,11 @@ use model::ColumnId;
 use model::scan::Output;
 
 use super::Replacements;
-use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_positions, strip_aliases};
+use super::lineage::{ColumnOrigin, as_aggregate, has_only_exact_filters, list_positions};
 use crate::exec::end_rows::{EndRows, SeriesEnd};
 use crate::plan::scans::{table_of, with_table};
 use crate::tables::filter::without_qualifiers;
+use crate::tree::strip_aliases;
 
 const TIME: Output = Output::Column(ColumnId::KEY);
 

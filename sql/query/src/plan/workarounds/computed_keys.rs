@@ -18,7 +18,7 @@ use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ident};
 
-use crate::tree::{PlanTree, Tree};
+use crate::tree::{PlanTree, Tree, strip_aliases};
 
 /// Returns whether this optimized plan needs [`move_keys_to_inputs`].
 pub(in crate::plan) fn is_needed(plan: &LogicalPlan) -> bool {
@@ -65,10 +65,6 @@ fn list_sort_keys(call: &Expr) -> Vec<&Expr> {
         Expr::AggregateFunction(call) => call.params.order_by.iter().map(|key| &key.expr).collect(),
         _ => Vec::new(),
     }
-}
-
-fn strip_aliases(expr: &Expr) -> &Expr {
-    if let Expr::Alias(alias) = expr { strip_aliases(&alias.expr) } else { expr }
 }
 
 /// Returns a node with the same outputs, whose input computes `keys`.
