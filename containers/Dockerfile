@@ -1,5 +1,5 @@
 # Build from the root of the repository: docker build -f containers/Dockerfile -t marigraph .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY scripts/setup scripts/
 RUN scripts/setup

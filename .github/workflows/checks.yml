@@ -16,7 +16,7 @@ jobs:
   checks:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The full-disk tests mount a small file system.
       options: --init --privileged --shm-size 1g
     timeout-minutes: 180
@@ -29,7 +29,7 @@ jobs:
 
   licenses:
     runs-on: ubuntu-24.04
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5

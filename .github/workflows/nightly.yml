@@ -16,7 +16,7 @@ jobs:
         target: [chaos MINUTES=60, random STATEMENTS=10000, test-long, test-clients]
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The full-disk tests mount a small file system.
       options: --init --privileged --shm-size 1g
     timeout-minutes: 350
@@ -34,7 +34,7 @@ jobs:
     env:
       CARGO_BUILD_JOBS: "2"
       CARGO_INCREMENTAL: "0"
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5
         with:

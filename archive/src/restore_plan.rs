@@ -379,7 +379,7 @@ impl Archive {
         let Some(link) = plan.base.link else { return Ok(()) };
         let mut segments = match self.segments_after_base(link).await {
             Err(error) if error.state() == SqlState::DataCorrupted => {
-                plan.damage = Some(error).filter(|_| plan.time_ms != Some(plan.reached_ms()));
+                plan.damage = (plan.time_ms != Some(plan.reached_ms())).then_some(error);
                 return Ok(());
             }
             numbers => self.read_segments(link.timeline, numbers?),

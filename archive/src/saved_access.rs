@@ -11,7 +11,7 @@ pub(crate) fn is_empty(access: &SavedAccess) -> bool {
 
 /// Writes privileges as a string.
 pub(crate) fn serialize<S: Serializer>(access: &SavedAccess, serializer: S) -> Result<S::Ok, S::Error> {
-    let bytes = postcard::to_extend(access, Vec::new()).map_err(ser::Error::custom)?;
+    let bytes = postcard::to_vec(access).map_err(ser::Error::custom)?;
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     serializer.serialize_str(&digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect::<String>())
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// Never for this crate's types: postcard fails only on maps of unknown length.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
-    Bytes::from(postcard::to_stdvec(value).expect("our types have known lengths"))
+    Bytes::from(postcard::to_vec(value).expect("our types have known lengths"))
 }
 
 /// Decodes a value that [`encode`] wrote, and also returns the bytes after it.

@@ -8,7 +8,10 @@ use std::time::{Duration, SystemTime};
 use cluster::Node;
 use cluster::tls::{CA_CERTIFICATE, CERTIFICATE};
 use model::AlertKind;
-use x509_certificate::X509Certificate;
+use pgwire::tokio::tokio_rustls::rustls::pki_types::CertificateDer;
+use pgwire::tokio::tokio_rustls::rustls::pki_types::pem::PemObject;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
 
 use crate::config::{self, Config, ConfigLayers};
 use crate::{http, process};
@@ -86,8 +89,12 @@ fn report_expiries(node: &Node, config: &Config) {
 
 /// Returns the expiry of each certificate in a PEM file, the earliest first. An unreadable file has none.
 fn read_expiries(file: PathBuf) -> Vec<Expiry> {
-    let certificates = std::fs::read(&file).ok().and_then(|pem| X509Certificate::from_pem_multiple(pem).ok());
-    let mut times: Vec<_> = certificates.iter().flatten().map(X509Certificate::validity_not_after).collect();
+    let read_expiry = |encoded: CertificateDer<'_>| {
+        let time = Certificate::from_der(&encoded).ok()?.tbs_certificate().validity().not_after;
+        chrono::DateTime::from_timestamp_secs(time.to_unix_duration().as_secs().cast_signed())
+    };
+    let certificates = CertificateDer::pem_file_iter(&file).into_iter().flatten().map_while(|encoded| encoded.ok());
+    let mut times: Vec<_> = certificates.filter_map(read_expiry).collect();
     times.sort_unstable();
     times
         .into_iter()

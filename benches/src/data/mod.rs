@@ -5,7 +5,7 @@
 
 mod encode;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub(crate) use encode::{Batch, IngestForm, encode_csv, format_time, line_protocol, write_csv};

@@ -3,7 +3,7 @@
 //! all hosts for each timestamp.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::data::{Cell, Column, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table, sample_normal};
 

@@ -1,7 +1,7 @@
 //! Adds disorder to any source: a share of its rows is held back and arrives up to an hour late, at a random position.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::data::{HOUR_MS, RowSource, Rows, Table};
 

@@ -6,7 +6,7 @@
 //! otherwise arrives later. The suite also drops tags, but here they belong to the truck and not to the row.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::data::{Cell, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table};
 

@@ -2,7 +2,7 @@
 //! location. Rows arrive in time order, with all meters for each timestamp.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::data::{Cell, ColumnType, RowSource, Rows, START_MS, STEP_MS, Series, Table};
 

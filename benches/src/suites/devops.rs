@@ -1,6 +1,6 @@
 //! The fifteen queries of the devops suite, all of which read the cpu table.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{DataExtent, pick_distinct, pick_time_range, time_condition, time_literal};

@@ -3,7 +3,7 @@
 //! Two deviate from the suite's text to do what it intends. Its breakdown-frequency counts all rows instead of those
 //! with status 0, and its daily-activity uses integer division.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{DataExtent, pick_distinct, pick_time_range, time_condition};

@@ -74,7 +74,7 @@ fn time_literal(ms: i64, dialect: Dialect) -> String {
 
 /// Picks a random time range of at most `wanted` milliseconds within the data, as (from, to).
 fn pick_time_range(random: &mut StdRng, wanted: i64, hours: i64) -> (i64, i64) {
-    use rand::Rng;
+    use rand::RngExt;
     let length = wanted.min(hours * HOUR_MS);
     let latest = START_MS + hours * HOUR_MS - length;
     let from = if latest > START_MS { random.random_range(START_MS..latest) / 1000 * 1000 } else { START_MS };
@@ -89,7 +89,7 @@ fn time_condition((from, to): (i64, i64), dialect: Dialect) -> String {
 
 /// Picks `wanted` distinct numbers below `all`, or all of them if there are fewer.
 fn pick_distinct(random: &mut StdRng, all: usize, wanted: usize) -> Vec<usize> {
-    use rand::Rng;
+    use rand::RngExt;
     let mut picked: Vec<usize> = Vec::new();
     while picked.len() < wanted.min(all) {
         let one = random.random_range(0..all);

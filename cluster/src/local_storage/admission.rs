@@ -96,7 +96,7 @@ impl Admission {
             let is_alone = reserved_bytes == 0 && used_bytes <= memtables.flush_threshold();
             (fits || is_alone).then_some(reserved_bytes + bytes)
         };
-        let update = self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_if_room);
+        let update = self.reserved_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add_if_room);
         // Create the reservation only on success, because dropping one releases its bytes.
         update.is_ok().then(|| MemtableReservation { total: &self.reserved_bytes, bytes })
     }

@@ -85,7 +85,7 @@ impl ReplicationService {
             state.last_discovery = Some(Instant::now());
         }
 
-        state.client = Some(client).filter(|_| replica.users);
+        state.client = replica.users.then_some(client);
         Ok(())
     }
 }

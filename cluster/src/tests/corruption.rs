@@ -12,7 +12,7 @@ use model::plane::Command;
 use model::schema::{Relation, RelationKind};
 use model::{DataPlane, VgroupId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::timeout;
 
 use super::cluster::Cluster;

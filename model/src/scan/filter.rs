@@ -212,7 +212,7 @@ mod tests {
     use crate::aggregate::AggregateOptions;
 
     fn encode(value: impl Serialize) -> Vec<u8> {
-        postcard::to_stdvec(&value).unwrap()
+        postcard::to_vec(&value).unwrap()
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl ChildNaming {
             }
             return Ok(name.into());
         }
-        let bytes = postcard::to_stdvec(&(&self.seed, tags)).map_err(crate::Error::internal)?;
+        let bytes = postcard::to_vec(&(&self.seed, tags)).map_err(crate::Error::internal)?;
         let hash = murmur3::murmur3_x64_128(&mut bytes.as_slice(), 0).map_err(crate::Error::internal)?;
         Ok(format!("t_{hash:032x}").into())
     }

@@ -22,8 +22,7 @@ impl Catalog {
             Permission::Conditional(TagCondition::Any(parts)) => parts,
             Permission::Conditional(other) => vec![other],
         };
-        let encoded: BTreeSet<Vec<u8>> =
-            alternatives.iter().filter_map(|part| postcard::to_stdvec(part).ok()).collect();
+        let encoded: BTreeSet<Vec<u8>> = alternatives.iter().filter_map(|part| postcard::to_vec(part).ok()).collect();
         encoded.iter().try_fold(0, |digest, bytes| murmur3::murmur3_32(&mut bytes.as_slice(), digest).ok())
     }
 

@@ -21,7 +21,7 @@ use crate::{DataPlane, DatabaseId, Error, Result, error};
 ///
 /// If an item cannot be serialized, which does not happen with the types of this module.
 pub fn encode_items<T: Serialize>(items: &[T]) -> Vec<RecordBatch> {
-    let encode = |item: &T| postcard::to_stdvec(item).expect("watchers are serializable");
+    let encode = |item: &T| postcard::to_vec(item).expect("watchers are serializable");
     let batches = items.chunks(256).map(|items| {
         let column: ArrayRef = Arc::new(BinaryArray::from_iter_values(items.iter().map(encode)));
         RecordBatch::try_from_iter([("item", column)]).expect("one column makes a batch")

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use model::Result;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::client::transfer::TransferSession;
 use crate::import::{QueryRunner, file_error};

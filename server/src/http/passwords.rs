@@ -51,8 +51,9 @@ impl PasswordChecker {
         let iterations = verifier.iterations as usize;
         let hashing = tokio::task::spawn_blocking(move || (gen_salted_password(&password, &salt, iterations), permit));
         let (salted, _permit) = hashing.await.ok()?;
-        let key =
-            ClientKey::try_from(sign(&salted, "Client Key").as_ref()).ok().filter(|key| is_right(verifier, key))?;
+        let key = ClientKey::try_from(sign(&salted.ok()?, "Client Key").as_ref())
+            .ok()
+            .filter(|key| is_right(verifier, key))?;
         let mut remembered = self.remembered.lock();
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();

@@ -91,14 +91,14 @@ pub(crate) fn derive_verifier(password: &str) -> Result<ScramVerifier> {
         fail!(InvalidParameterValue, "a password must not be empty");
     }
     let salt: [u8; 16] = rand::random();
-    let salted_password = gen_salted_password(password, &salt, SCRAM_ITERATIONS);
+    let salted_password = gen_salted_password(password, &salt, SCRAM_ITERATIONS).map_err(model::Error::internal)?;
     Ok(ScramVerifier { iterations: SCRAM_ITERATIONS as u32, salt: salt.to_vec(), salted_password })
 }
 
 /// Returns a verifier for an unknown user, which no password matches.
 pub(crate) fn mock_verifier(name: &str) -> ScramVerifier {
     let key = hex::encode(MOCK_SALT_KEY.as_slice());
-    let salt = gen_salted_password(name, key.as_bytes(), 1);
+    let salt = gen_salted_password(name, key.as_bytes(), 1).expect("one iteration is allowed");
     ScramVerifier {
         iterations: SCRAM_ITERATIONS as u32,
         salt: salt[..16].to_vec(),

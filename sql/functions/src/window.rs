@@ -303,9 +303,9 @@ fn window_start_lists(ticks: &Int64Array, windows: &IntervalWindows, time: &Data
 fn query_bound(lower: bool, args: &[ColumnarValue], unit: TimeUnit) -> Result<Option<i64>> {
     let tick = i128::from(unit_nanos(unit));
     let mut tightest: Option<i64> = None;
-    for pair in args.chunks_exact(2) {
-        let correction = constant_argument(&pair[0])?;
-        let value = constant_argument(&pair[1])?;
+    for [correction, value] in args.as_chunks().0 {
+        let correction = constant_argument(correction)?;
+        let value = constant_argument(value)?;
         let correction = correction.cast_to(&DataType::Int64)?;
         let ScalarValue::Int64(Some(correction)) = correction else { continue };
         let number = value.cast_to(&DataType::Int64);

@@ -489,7 +489,7 @@ fn put_type(out: &mut Vec<u8>, data_type: DataType) {
         | DataType::CharacterVarying(_)
         | DataType::WideNumeric
         | DataType::Array(_) => {
-            let encoded = postcard::to_stdvec(&data_type).expect("a type can be serialized");
+            let encoded = postcard::to_vec(&data_type).expect("a type can be serialized");
             out.extend_from_slice(&[20, encoded.len() as u8]);
             out.extend_from_slice(&encoded);
             return;

@@ -7,7 +7,7 @@ use arrow::buffer::NullBuffer;
 use model::Value;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::Corrupt;

@@ -145,7 +145,7 @@ pub fn encode_items(stamp: Stamp, database: DatabaseId, epoch: u64, items: &[Ite
     let size: usize = head.operations.iter().map(size_of_operation).sum();
     let mut out = Vec::with_capacity(PREFIX_BYTES + 1024 + size);
     out.extend_from_slice(&[items.iter().map(Item::format).fold(FORMAT_PLAIN, u8::max), 0, 0, 0, 0, 0, 0, 0]);
-    let mut out = postcard::to_extend(&head, out).expect("an entry head is always serializable");
+    postcard::to_extend(&head, &mut out).expect("an entry head is always serializable");
     let length = u32::try_from(out.len() - PREFIX_BYTES).expect("an entry is at most 8 MiB");
     out[4..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
     let mut target = BufferWriter::new(out);

@@ -213,7 +213,7 @@ fn entries_of_the_first_format_are_read() {
     let chunk = (Suid(8), 2_u32, &targets, true, (0_u32, 3_u64), vec![column]);
     // The variants are Write and DropTables.
     let operations = (2_u8, (0_u32, chunk), (2_u32, (Suid(4), vec!["a"])));
-    let head = postcard::to_stdvec(&(stamp, DatabaseId(3), 5_u64, operations)).unwrap();
+    let head = postcard::to_vec(&(stamp, DatabaseId(3), 5_u64, operations)).unwrap();
     let mut bytes = [&[1, 0, 0, 0][..], &(head.len() as u32).to_le_bytes(), &head].concat();
     let pad = |bytes: &mut Vec<u8>| bytes.resize(bytes.len().next_multiple_of(8), 0);
     pad(&mut bytes);
@@ -245,7 +245,7 @@ fn entries_of_the_second_format_are_read() {
     let column = (ColumnId(1), DataType::BigInt, Precision::Milli, false, false, 0_u64, 1_u8);
     let keys = (0_u32, 2_u64, 1000_i64, 1_u8);
     let chunk = (Suid(8), 2_u32, &targets, 0_u8, keys, vec![column]);
-    let head = postcard::to_stdvec(&(stamp, DatabaseId(3), 5_u64, (1_u8, (0_u32, chunk)))).unwrap();
+    let head = postcard::to_vec(&(stamp, DatabaseId(3), 5_u64, (1_u8, (0_u32, chunk)))).unwrap();
     let mut bytes = [&[2, 0, 0, 0][..], &(head.len() as u32).to_le_bytes(), &head].concat();
     for buffer in [[0, 5], [7, 0xff]] {
         bytes.resize(bytes.len().next_multiple_of(8), 0);

@@ -278,7 +278,7 @@ mod tests {
 
     impl LogFile for FullDiskFile {
         fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
-            let left = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1));
+            let left = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1));
             left.map_or(
                 Ok(()),
                 |left| Err([ErrorKind::QuotaExceeded, ErrorKind::StorageFull][left as usize % 2].into()),

@@ -265,7 +265,7 @@ impl BlockStore for MemoryStore {
         let mut copy = self.content.lock().clone();
         copy.pending.clear();
         if self.stores.in_directories {
-            let bytes = postcard::to_stdvec(&copy).expect("a map of bytes is always serializable");
+            let bytes = postcard::to_vec(&copy).expect("a map of bytes is always serializable");
             let written = fs::create_dir_all(dir).and_then(|()| fs::write(dir.join(CHECKPOINT), bytes));
             return written.map_err(Halt::disk_at(format!("write {}", dir.display())));
         }
@@ -278,7 +278,7 @@ impl BlockStore for MemoryStore {
         for (name, keys) in &self.content.lock().files {
             let Some(key) = keys.keys().next().filter(|key| wanted(key)) else { continue };
             let path = dir.join(name);
-            let bytes = postcard::to_stdvec(keys).expect("a map of bytes is always serializable");
+            let bytes = postcard::to_vec(keys).expect("a map of bytes is always serializable");
             fs::write(&path, bytes).map_err(Halt::disk_at(format!("write {}", path.display())))?;
             linked.push(LinkedFile { key: key.clone(), path, origin: None });
         }

@@ -95,7 +95,7 @@ struct Counters {
 }
 
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("vnode metadata is always serializable")
+    postcard::to_vec(value).expect("vnode metadata is always serializable")
 }
 
 fn decode<T: DeserializeOwned>(place: &str, key: &[u8], bytes: &[u8]) -> Result<T, Halt> {

@@ -323,7 +323,8 @@ impl BatchRecord {
         if payload.len() < 16 {
             return None;
         }
-        let groups = payload[16..].chunks_exact(4).map(|group| u32_at(group, 0)).filter(|group| *group != NO_GROUP);
+        let groups =
+            payload[16..].as_chunks::<4>().0.iter().map(|group| u32_at(group, 0)).filter(|group| *group != NO_GROUP);
         let groups = (header.tag == 0).then(|| groups.map(VgroupId).collect());
         Some(Self { synced: u64_at(payload, 0), bytes: u64_at(payload, 8), groups })
     }
@@ -342,7 +343,7 @@ pub(crate) struct StateRecord {
 impl StateRecord {
     /// Encodes the payload of a `State` record.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a group state is always serializable")
+        postcard::to_vec(self).expect("a group state is always serializable")
     }
 
     /// Decodes the payload of a `State` record. Returns `None` if it is invalid.

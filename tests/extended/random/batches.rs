@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tests::fixtures::http::metric;
 use tests::postgres::Postgres;
 use tests::raw::{self, RawClient};

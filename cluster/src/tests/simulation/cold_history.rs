@@ -10,7 +10,7 @@ use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::write::Tables;
 use model::{DatabaseId, TimeRange};
-use rand::Rng;
+use rand::RngExt;
 
 use super::driver::{Driver, SimResult};
 use super::editor::{CHILDREN, Edit, SUPER};

@@ -11,7 +11,7 @@ use model::catalog::is_witness;
 use model::scan::{RowStream, ScanRequest};
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 
 use super::dnode::Dnode;

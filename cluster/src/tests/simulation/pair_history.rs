@@ -11,7 +11,7 @@ use model::SqlState;
 use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::replication::{Action, Alteration, Mode, ReplicationCommand, Url};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::driver::{Driver, SimResult};

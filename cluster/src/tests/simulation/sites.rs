@@ -19,7 +19,7 @@ use model::time::DAY_MS;
 use model::{Catalog, DatabaseId};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
 
 use super::Outcome;

@@ -10,7 +10,7 @@ use model::options::DatabaseOptions;
 use model::replication::Mode;
 use model::schema::{Relation, RelationKind};
 use model::stream::{StreamDefinition, WindowExtent};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::driver::{Driver, SimResult};

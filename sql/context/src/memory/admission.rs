@@ -164,7 +164,7 @@ impl Admission {
     /// Reserves `bytes` from the memory of all queries. Returns false if there is not enough.
     fn try_reserve(&self, bytes: usize) -> bool {
         let more = |held: usize| held.checked_add(bytes).filter(|total_bytes| *total_bytes <= self.size);
-        self.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.reserved.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 }
 

@@ -95,7 +95,7 @@ impl MemoryPool for UserAccount {
         let has_reserve = user_bytes <= if self.is_superuser.load(Relaxed) { size } else { reserve };
         let limit = if has_reserve { size.saturating_add(reserve) } else { size };
         let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= limit || bytes == 0);
-        if self.pool.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if self.pool.used.try_update(Relaxed, Relaxed, add).is_err() {
             let purpose = reservation.consumer().name();
             return Err(DataFusionError::ResourcesExhausted(format!(
                 "no room for {bytes} more bytes for {purpose}: {self}"

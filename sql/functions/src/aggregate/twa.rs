@@ -191,7 +191,7 @@ pub(crate) fn window_averages(windows: &[Vec<Point>], spans: &[(i64, i64)]) -> V
 /// Decodes the points in a result of `__twa_points`.
 pub(crate) fn decode_points(list: &ArrayRef) -> Vec<Point> {
     let pairs = list.as_primitive::<Int64Type>().values();
-    pairs.chunks_exact(2).map(|pair| (pair[0], f64::from_bits(pair[1].cast_unsigned()))).collect()
+    pairs.as_chunks().0.iter().map(|&[time, bits]| (time, f64::from_bits(bits.cast_unsigned()))).collect()
 }
 
 fn encode_points(function: &str, groups: Vec<Vec<Point>>) -> Result<ArrayRef> {

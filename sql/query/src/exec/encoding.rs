@@ -67,7 +67,7 @@ impl<'a> Encoder<'a> {
     }
 
     pub(crate) fn put(&mut self, value: &impl Serialize) -> Result<()> {
-        postcard::to_io(value, &mut self.bytes).map(drop).map_err(coding_error)
+        postcard::to_extend(value, &mut self.bytes).map_err(coding_error)
     }
 
     pub(crate) fn put_message(&mut self, message: &impl Message) -> Result<()> {

@@ -81,10 +81,10 @@ impl RunHeader {
             (false, false) => (FORMAT_PLAIN, 0),
         };
         let mut bytes = format.to_le_bytes().to_vec();
-        bytes.extend(postcard::to_stdvec(self).expect("a run header is always serializable"));
+        bytes.extend(postcard::to_vec(self).expect("a run header is always serializable"));
         bytes.push(flags | u8::from(self.is_final));
         if !self.bounds.is_empty() {
-            bytes.extend(postcard::to_stdvec(&self.bounds).expect("bounds are always serializable"));
+            bytes.extend(postcard::to_vec(&self.bounds).expect("bounds are always serializable"));
         }
         bytes
     }

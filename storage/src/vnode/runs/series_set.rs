@@ -35,7 +35,7 @@ impl SeriesSet {
 
     /// Encodes the set for storing in a run.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a series set is always serializable")
+        postcard::to_vec(self).expect("a series set is always serializable")
     }
 
     /// Decodes a stored set. Returns `None` if the bytes are invalid.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use model::cold::{ColdLocation, ColdOp, ColdRunId, PageRange};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::vnode::{ColdAccess, ColdCacheOptions, ColdPolicy, ColdStep, ColdStore};

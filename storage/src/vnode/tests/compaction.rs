@@ -8,7 +8,7 @@ use model::scan::{Order, ScanRequest};
 use model::schema::{Compression, RelationKind};
 use model::{ColumnId, Suid, TimeRange};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::halt::Halt;
 use crate::vnode::runs::policy;

@@ -11,7 +11,7 @@ use model::schema::property::{Index, IndexKey, Property};
 use model::write::{Change, Keys, RowBatch, TableRef};
 use model::{ColumnId, DataType, Suid, TimeRange, Value};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::keyed::find_candidates;

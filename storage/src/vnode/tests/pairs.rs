@@ -14,7 +14,7 @@ use model::schema::RelationKind;
 use model::write::Keys;
 use model::{ColumnId, DatabaseId, Suid, TimeRange, Value, VgroupId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Cell, TestVnode, chunk, creation, random, relation, request};
 use crate::entry::{self, Item, Rows};

@@ -11,7 +11,7 @@ use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, Series, ValueTe
 use model::schema::RelationKind;
 use model::{ColumnId, DataType, Suid, TimeRange, Value};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::random::satisfies;
 use super::{Cell, TestVnode, aggregates, chunk, creation, lines, relation, request};

@@ -242,8 +242,8 @@ mod tests {
         let mut set = ChangeSet::default();
         [3, 7].into_iter().for_each(|sid| set.table_mut(sid).add(&point(sid.into(), 1), 1));
         let map: std::collections::BTreeMap<_, _> = set.tables.iter().collect();
-        let bytes = postcard::to_stdvec(&(map, &set.former_tables, &set.shared)).expect("encode");
-        assert_eq!(postcard::to_stdvec(&set).expect("encode"), bytes);
+        let bytes = postcard::to_vec(&(map, &set.former_tables, &set.shared)).expect("encode");
+        assert_eq!(postcard::to_vec(&set).expect("encode"), bytes);
         let decoded: ChangeSet = postcard::from_bytes(&bytes).expect("decode");
         assert!(decoded.mask(&[3, 7, 7], &[3, 3, 7], &[1; 3]).iter().eq([true, false, true]));
     }

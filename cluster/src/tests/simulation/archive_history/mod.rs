@@ -22,7 +22,7 @@ use model::options::DatabaseOptions;
 use model::plane::Command;
 use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
 use model::{DatabaseId, SqlState};
-use rand::Rng;
+use rand::RngExt;
 
 use super::driver::{Driver, SimResult};
 use super::editor::{CHILDREN, Contents, Edit};

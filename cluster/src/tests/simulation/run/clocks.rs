@@ -2,7 +2,7 @@
 //! across a restart.
 
 use model::plane::Command;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DNODES, Simulation};
 use crate::tests::simulation::ledger::DATABASE;

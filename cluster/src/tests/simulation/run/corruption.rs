@@ -2,7 +2,7 @@
 
 use model::VgroupId;
 use model::options::FsyncPolicy;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::Simulation;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::VgroupId;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DNODES, Driver, SimResult, Simulation};
 use crate::Node;

@@ -3,7 +3,7 @@
 use model::catalog::{CatalogChange, CatalogOutcome};
 use model::options::FsyncPolicy;
 use model::{DnodeId, VgroupId};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{DNODES, Driver, SimResult, Simulation, TIMEOUT_MS, VGROUPS_MAX};

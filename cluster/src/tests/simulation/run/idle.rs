@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::VgroupId;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{DNODES, Driver, SimResult, Simulation};
 use crate::raft::group::Group;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use model::schema::RelationKind;
 use model::{DnodeId, VgroupId};
-use rand::Rng;
+use rand::RngExt;
 use storage::wal::Position;
 
 use super::{Driver, SimResult, Simulation, TIMEOUT_MS};

@@ -21,7 +21,7 @@ use model::options::{DatabaseOptions, FsyncPolicy};
 use model::{Catalog, VgroupId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Outcome;
 use super::counts::EventCounts;

@@ -9,7 +9,7 @@ use model::SqlState;
 use model::catalog::CatalogChange;
 use model::plane::Command;
 use model::recovery::backup::{BackupCommand, BackupOptions, RestoreCommand, RestoreOptions};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{DNODES, Driver, SimResult, Simulation};

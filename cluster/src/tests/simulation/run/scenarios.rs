@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use model::VgroupId;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Driver, SimResult, Simulation, TIMEOUT_MS};
 use crate::tests::simulation::system;

@@ -140,7 +140,7 @@ impl Coercer<'_> {
             Expr::InSubquery(test) => {
                 let rows = Arc::clone(&test.subquery.subquery);
                 let [field] = &rows.schema().fields()[..] else { return Ok(expr) };
-                let row_type = Some(PgType::from_field(field)).filter(|_| field.data_type().is_string());
+                let row_type = field.data_type().is_string().then(|| PgType::from_field(field));
                 let meets_char = self.context.postgres_values && self.char_field(&test.expr).is_some();
                 if row_type == Some(PgType::BPCHAR) {
                     *test.expr = self.trim_operand(std::mem::take(&mut *test.expr));

@@ -218,7 +218,7 @@ pub(super) async fn begin_output(query: &LocalQuery) -> Event {
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("the messages of a lease are plain data")
+    postcard::to_vec(message).expect("the messages of a lease are plain data")
 }
 
 fn decode<T: DeserializeOwned>(bytes: Option<&[u8]>) -> Result<T, Status> {

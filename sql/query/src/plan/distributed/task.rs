@@ -253,7 +253,7 @@ impl Task {
             Ok((Arc::clone(&plan), worker.memory.track_spills(&plan)))
         };
         let (plan, _) = self.plan.get_or_init(decode).as_ref().map_err(Clone::clone)?;
-        let mut delay = Some(delay).filter(|_| collects_groups(plan));
+        let mut delay = collects_groups(plan).then_some(delay);
         let rows = ScopedStream::start(pool, || plan.execute(partition, Arc::clone(&self.context)));
         let mut rows = rows.map_err(from_datafusion)?;
         while let Some(batch) = rows.next().await {
@@ -371,7 +371,7 @@ impl PhysicalExtensionCodec for TaskCodec {
     fn try_encode(&self, plan: Plan, bytes: &mut Vec<u8>, _: &dyn PhysicalProtoConverterExtension) -> Result<()> {
         let task = plan.downcast_ref::<TaskExec>().ok_or_else(|| coding_error("it is not a task"))?;
         let schema = protobuf::Schema::try_from(task.schema().as_ref())?.encode_to_vec();
-        postcard::to_io(&(task.definition.as_ref(), schema), bytes).map(drop).map_err(coding_error)
+        postcard::to_extend(&(task.definition.as_ref(), schema), bytes).map_err(coding_error)
     }
 
     fn try_decode(

@@ -234,7 +234,7 @@ impl StagedRows {
     /// Adds the value at the start of `text` to the current row, if it is a short number, the previous timestamp or a
     /// table name, and `,` or `)` follows. Returns its length in bytes, or `None` if it needs full parsing.
     fn push_plain(&mut self, slot: Slot, text: &str) -> Option<usize> {
-        const ENDS: [u8; 2] = [b',', b')'];
+        const ENDS: [u8; 2] = *b",)";
         match (slot, text.as_bytes().first()?) {
             (Slot::Column(index), b'0'..=b'9' | b'-') => {
                 let row = self.rows;

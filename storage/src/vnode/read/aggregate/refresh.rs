@@ -280,7 +280,7 @@ fn encode_key(input: &ScanInput, request: &AggregateRequest, windows: &Windows) 
         options.time.is_some_and(|time| time.id == condition.column) && condition.integer_range().is_some()
     };
     let conditions: Vec<_> = rows.conditions.iter().filter(|condition| !is_time_range(condition)).collect();
-    postcard::to_stdvec(&(
+    postcard::to_vec(&(
         rows.relation.suid,
         types,
         sids,

@@ -282,5 +282,5 @@ fn replace_columns(
         is_complete &= replacement.is_some();
         Ok(Transformed::yes(replacement.unwrap_or(part)))
     });
-    Some(replaced.ok()?.data).filter(|_| is_complete)
+    is_complete.then_some(replaced.ok()?.data)
 }
