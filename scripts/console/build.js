@@ -2,10 +2,9 @@
 
 import { copyFileSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
-import { fileURLToPath } from "node:url";
 import { buildSync } from "esbuild";
 
-const here = fileURLToPath(new URL(".", import.meta.url));
+const here = import.meta.dirname;
 const output = resolve(process.argv[2]);
 
 /** @param {string} folder The folder of a package, relative to this file. */
