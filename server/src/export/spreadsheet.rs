@@ -16,7 +16,7 @@ pub(super) fn append_record(record: &[u8], out: &mut Vec<u8>) -> Result<()> {
             // Quotes also protect against a spreadsheet that splits at semicolons.
             format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
         });
-        out.extend(fields.collect::<Vec<_>>().join(",").bytes().chain([b'\n']));
+        out.extend(fields.collect::<Vec<_>>().join(",").bytes().chain(*b"\n"));
         Ok(())
     })
 }

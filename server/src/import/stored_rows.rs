@@ -28,7 +28,7 @@ impl StoredRows {
 
     /// Returns a warning if the tables have grown by less than the number of `distinct` rows that were written.
     pub(crate) async fn describe_replaced(&self, runner: &mut impl QueryRunner, distinct: u64) -> Option<String> {
-        let mut replaced = Some(self.before + distinct).filter(|_| self.before > 0)?;
+        let mut replaced = (self.before > 0).then_some(self.before + distinct)?;
         for query in &self.queries {
             replaced = replaced.saturating_sub(fetch_count(runner, query).await?);
         }

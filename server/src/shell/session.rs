@@ -82,7 +82,7 @@ impl ShellSession {
             if matches!(failure, Failure::Stream(_)) {
                 return Err(failure);
             }
-            failure.report();
+            let _ = failure.report();
             let rest = std::mem::take(&mut self.splitter).into_rest();
             if let Input::Terminal(terminal) = &mut input
                 && terminal.discard_rest(rest)
