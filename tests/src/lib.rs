@@ -106,7 +106,7 @@ pub fn binary() -> PathBuf {
     }
     let test_binary = std::env::current_exe().expect("a test has a path");
     let profile =
-        test_binary.ancestors().find(|folder| folder.join("deps").is_dir()).expect("tests lie in the target folder");
+        test_binary.ancestors().find(|folder| folder.join("build").is_dir()).expect("tests lie in the target folder");
     let binary = profile.join("marigraph");
     assert!(binary.exists(), "{} does not exist: run `make test`, or build the server first", binary.display());
     let built = std::fs::metadata(&binary).and_then(|binary| binary.modified()).expect("it has a time");
