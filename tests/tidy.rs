@@ -128,7 +128,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 6] = [
         "sql/context/src",
         &["asynchronous", "error", "settings", "memory", "plain_table", "locks", "notifier", "access", "catalogs"],
     ),
-    ("sql/query/src", &["tree", "exec", "compat", "tables", "lower", "plan"]),
+    ("sql/query/src", &["tree", "copies", "exec", "compat", "tables", "lower", "plan"]),
     (PLANNER, &["rule_wrapper", "workarounds", "semantics", "rules", "runtime", "rule_order", "shared_states"]),
     ("sql/src", &["staging", "copy", "values", "statement", "commands", "session", "background"]),
 ];

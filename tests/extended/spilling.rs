@@ -59,6 +59,9 @@ const JOIN: &str = "SELECT count(*) FROM s a JOIN s b ON a.pad = b.pad AND a.v =
 const ASOF_JOIN: &str =
     "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
 
+/// A WITH query that is computed once for two readers.
+const SHARED: &str = "WITH w AS MATERIALIZED (SELECT pad FROM s) SELECT count(pad) FROM (SELECT pad FROM w UNION ALL SELECT pad FROM w) q";
+
 const SPILL_METRIC: &str = "marigraph_spilled_bytes_total";
 
 async fn load_rows(server: &Server) -> Client {
@@ -67,6 +70,21 @@ async fn load_rows(server: &Server) -> Client {
         copy_in(&client, "s", start..start + 65_000).await.expect("COPY takes any number of rows");
     }
     client
+}
+
+#[tokio::test]
+async fn wide_rows_restart_subqueries_from_their_beginning() {
+    let server = Server::start_temporary(&Options::default().set("memory=1GiB")).await;
+    let client = server.connect("postgres").await;
+    let table = "CREATE TABLE w AS SELECT g AS id, repeat(md5(g::text), CASE WHEN g > 40000 THEN 300 ELSE 1 END) AS doc
+                 FROM generate_series(1, 42000) g";
+    client.batch_execute(table).await.expect("the table is created");
+
+    let volatile = "WITH x AS (SELECT id, gen_random_uuid() FROM w ORDER BY length(doc), id LIMIT 5) SELECT id FROM x";
+    assert_eq!(column(&client, volatile).await, ["1", "2", "3", "4", "5"]);
+    let guarded = "SELECT CASE WHEN g = 0 THEN (SELECT 100 / id FROM w ORDER BY length(doc), id LIMIT 1) END
+                   FROM generate_series(0, 0) g";
+    assert_eq!(column(&client, guarded).await, ["100"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,6 +119,7 @@ async fn queries_larger_than_memory_spill() {
         ("join", JOIN.into(), count.clone(), Either),
         ("nearest", ASOF_JOIN.into(), vec![(ROWS - 20).to_string()], Spills),
         ("window", rows_numbered.into(), numbered, Spills),
+        ("shared", SHARED.into(), vec![(2 * ROWS).to_string()], Spills),
         ("whole window", "SELECT pad, sum(v) OVER () FROM s".into(), Vec::new(), Fails),
         ("string_agg", "SELECT length(string_agg(pad, ',')) FROM s".into(), Vec::new(), Fails),
     ] {

@@ -6,6 +6,7 @@
 //! Start reading at [`plan::Planner`].
 
 pub mod compat;
+mod copies;
 pub mod exec;
 pub mod lower;
 pub mod plan;

@@ -29,7 +29,7 @@ pub(super) fn describe<'a>(
 ) -> BoxFuture<'a, Result<Description>> {
     Box::pin(async move {
         let mut oids = declared.to_vec();
-        for CommonTable { name, columns: renamed, statement } in &statement.common_tables {
+        for CommonTable { name, columns: renamed, statement, .. } in &statement.common_tables {
             let mut prepared = prepare_step(session, statement.clone(), &oids).await?;
             // A step reports text for the parameters that only later steps use.
             let mut finder = ParameterFinder::default();

@@ -36,7 +36,11 @@ pub(super) async fn fetch_result(client: &Client, query: &Query) -> QueryResult 
 }
 
 async fn run_query(client: &Client, query: &Query) -> QueryResult {
-    let messages = client.simple_query(&query.sql).await.map_err(|error| {
+    let messages = client.simple_query(&query.sql).await;
+    if messages.is_err() && query.sql.starts_with("BEGIN") {
+        let _ = client.batch_execute("ROLLBACK").await;
+    }
+    let messages = messages.map_err(|error| {
         let error = error.as_db_error().unwrap_or_else(|| panic!("the connection is lost: {error}\n{}", query.sql));
         format!("{} {}", error.code().code(), error.message())
     })?;

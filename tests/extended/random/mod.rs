@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::http::metric;
 use tests::fixtures::site::Site;
-use tests::grammar::{self, Query, dashboards, schema, selective};
+use tests::grammar::{self, Query, dashboards, schema, selective, subqueries};
 use tests::postgres::Postgres;
 use tests::{Options, Server};
 use tokio_postgres::Client;
@@ -28,6 +28,8 @@ use report::Report;
 
 /// Gives a time window a chunk from its third row on.
 const SMALL_CHUNKS: &str = "chunks.small=return(24)";
+/// The tested setting of the modes that do not alternate `defaults`.
+const SAFE_DEFAULTS: &str = "defaults = 2";
 const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
 
 /// The name and the options of each database, and whether it is flushed after the first and after the second half of
@@ -59,6 +61,8 @@ struct Checker {
     postgres: Option<Client>,
     /// Whether a query that was checked against PostgreSQL is also checked against `optimizer = off`.
     uses_both_oracles: bool,
+    /// Whether the sessions alternate between the values of `defaults`.
+    varies_defaults: bool,
     /// The statements that gave our sessions their present database and settings.
     setup: String,
 }
@@ -69,7 +73,7 @@ impl Checker {
         let database = choose_database(seed);
         let zone = format!("SET timezone = '{}'", ZONES[round / 3 % 3]);
         let dialect = if query.is_tdengine && round % 2 == 1 { "tdengine3" } else { "postgresql" };
-        let defaults = choose_defaults(seed);
+        let defaults = if self.varies_defaults { choose_defaults(seed) } else { 2 };
         let uses_hash_joins = round % 5 < 4;
         let setup = format!(
             "USE {database}; SET defaults = {defaults}; {zone}; SET dialect = {dialect}; \
@@ -127,6 +131,9 @@ async fn with_setup(client: Client, sql: &str) -> Client {
 
 /// Returns the statements that create and fill the tables, for PostgreSQL if its argument is true, in two halves.
 type Dataset = fn(bool) -> [Vec<String>; 2];
+
+/// Returns the query of a seed.
+type Generator = fn(u64) -> Query;
 
 fn list_ordinary_statements(is_postgres: bool) -> [Vec<String>; 2] {
     if is_postgres {
@@ -249,6 +256,36 @@ async fn selective_queries() {
 }
 
 #[tokio::test]
+async fn subqueries_of_every_form() {
+    check_with_safe_defaults(subqueries::list_statements, &with_partitions(2), read_seeds(800), subqueries::generate)
+        .await;
+}
+
+#[tokio::test]
+async fn restarts() {
+    let Range { start, end } = read_seeds(600);
+    let share = (end - start).div_ceil(3);
+    let grammars: [(Dataset, Generator); 3] = [
+        (list_ordinary_statements, grammar::generate),
+        (subqueries::list_statements, subqueries::generate),
+        (selective::list_statements, selective::generate),
+    ];
+    for ((dataset, generate), first) in grammars.into_iter().zip((start..end).step_by(share as usize)) {
+        let middle = first + share / 2;
+        for (moment, seeds) in [("input", first..middle), ("output", middle..first + share)] {
+            let options = with_partitions(2).env("FAILPOINTS", &format!("query.restart=return({moment})"));
+            check_with_safe_defaults(dataset, &options, seeds, generate).await;
+        }
+    }
+}
+
+async fn check_with_safe_defaults(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: Generator) {
+    let server = Server::start_temporary(options).await;
+    load_databases(&server, dataset, &seeds, None).await;
+    check_server(&server, SAFE_DEFAULTS, dataset, seeds, generate).await;
+}
+
+#[tokio::test]
 async fn edge_cases() {
     check_queries(&with_partitions(2), read_seeds(1000), grammar::generate_edge_case).await;
 }
@@ -268,7 +305,7 @@ async fn cold_rows_and_a_tiny_cache() {
     check_cold_queries(dashboards::list_statements, start.midpoint(end)..end, dashboards::generate).await;
 }
 
-async fn check_cold_queries(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+async fn check_cold_queries(dataset: Dataset, seeds: Range<u64>, generate: Generator) {
     let site = Site::new();
     // The rows would fit into the smallest cache, so a failpoint evicts them.
     let options = with_partitions(2)
@@ -308,7 +345,7 @@ async fn stages_on_three_dnodes() {
     check_queries_in_stages(dashboards::list_hypertable_statements, middle..end, dashboards::generate).await;
 }
 
-async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: Generator) {
     let cluster = Cluster::start_with(3, |_| with_partitions(2).set("query_batch_rows=200")).await;
     let coordinator = &cluster.servers[1];
     let count = seeds.end - seeds.start;
@@ -322,18 +359,18 @@ async fn check_queries_in_stages(dataset: Dataset, seeds: Range<u64>, generate: 
     assert!(staged >= count as f64 / 2.0);
 }
 
-async fn check_queries(options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
+async fn check_queries(options: &Options, seeds: Range<u64>, generate: Generator) {
     check_queries_on(list_ordinary_statements, options, seeds, generate).await;
 }
 
-async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: fn(u64) -> Query) {
+async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: Generator) {
     let server = Server::start_temporary(options).await;
     load_databases(&server, dataset, &seeds, None).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
 }
 
 /// Checks queries on a loaded dataset, in sessions with the `tested` setting.
-async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Range<u64>, generate: fn(u64) -> Query) {
+async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Range<u64>, generate: Generator) {
     let oracle = std::env::var("ORACLE").unwrap_or_default();
     assert!(["", "postgres", "optimizer"].contains(&oracle.as_str()), "ORACLE must be postgres or optimizer");
     let postgres = if oracle == "optimizer" { None } else { Some(start_postgres(dataset).await) };
@@ -349,6 +386,7 @@ async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Ra
             unoptimized: connect("optimizer = off").await,
             uses_both_oracles: oracle.is_empty(),
             postgres: futures::future::OptionFuture::from(postgres.as_ref().map(Postgres::connect)).await,
+            varies_defaults: tested != SAFE_DEFAULTS,
             setup: String::new(),
         };
         for seed in std::iter::from_fn(|| seeds.borrow_mut().next()) {

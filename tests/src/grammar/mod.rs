@@ -19,6 +19,7 @@ pub mod selective;
 mod series;
 mod sources;
 pub mod stored;
+pub mod subqueries;
 mod types;
 
 pub use edges::{generate_edge_case, generate_large_sort};

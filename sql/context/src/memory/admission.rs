@@ -300,6 +300,15 @@ impl QueryPool {
         true
     }
 
+    /// Makes a query restart once, if the failpoint `query.restart` returns the name of this moment.
+    pub fn restart_for_test(&self, _moment: &str, _batch_rows: usize) {
+        fail::fail_point!("query.restart", self.batch_rows().is_none(), |chosen: Option<String>| {
+            if chosen.as_deref() == Some(_moment) {
+                self.request_restart(_batch_rows);
+            }
+        });
+    }
+
     /// Returns the rows per batch if the query has restarted with smaller batches to save memory, or `None` for the
     /// default size.
     pub(crate) fn batch_rows(&self) -> Option<usize> {

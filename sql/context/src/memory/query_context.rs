@@ -87,6 +87,11 @@ pub fn check_row_width(bytes: usize, rows: usize, batch_rows: usize) -> Result<(
     QUERY.try_with(|query| query.fit_batches(whole, batch_rows)).unwrap_or(Ok(()))
 }
 
+/// Lets a test restart the running query when a scan has read its first batch.
+pub fn restart_for_test(batch_rows: usize) {
+    let _ = QUERY.try_with(|query| query.restart_for_test("input", batch_rows));
+}
+
 impl QueryPool {
     /// Restarts the query with fewer rows per batch if `rows` rows, taking `bytes` bytes, are too large for one batch.
     fn fit_batches(&self, bytes: usize, rows: usize) -> Result<()> {

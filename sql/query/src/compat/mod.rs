@@ -39,13 +39,13 @@ pub use tables::contains_set_returning;
 pub use ties::tied_count;
 
 /// Applies all PostgreSQL compatibility rewrites to a query, in place. Syntax that is not recognized is left for
-/// DataFusion to reject.
+/// DataFusion to reject. `counter` numbers the generated names of the statement.
 ///
 /// # Errors
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
-pub fn rewrite(query: &mut Query, postgres_values: bool) -> model::Result<()> {
-    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values };
+pub fn rewrite(query: &mut Query, postgres_values: bool, counter: &mut usize) -> model::Result<()> {
+    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values, counter };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
     }
@@ -56,12 +56,13 @@ pub fn rewrite(query: &mut Query, postgres_values: bool) -> model::Result<()> {
 }
 
 /// The AST visitor that applies the rewrites of this module to each node.
-struct CompatRewriter {
+struct CompatRewriter<'a> {
     has_arrays: bool,
     postgres_values: bool,
+    counter: &'a mut usize,
 }
 
-impl VisitorMut for CompatRewriter {
+impl VisitorMut for CompatRewriter<'_> {
     type Break = model::Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
@@ -129,7 +130,7 @@ impl VisitorMut for CompatRewriter {
         self.has_arrays |= matches!(expr, Expr::Array(_));
         match windows::reject_undefined_window(expr)
             .and_then(|()| datetime::order_named_arguments(expr))
-            .and_then(|()| rows::rewrite(expr))
+            .and_then(|()| rows::rewrite(expr, self.counter))
         {
             Ok(Some(fields)) => *expr = fields,
             Ok(None) => {

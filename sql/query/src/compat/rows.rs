@@ -4,17 +4,30 @@
 //! DataFusion compares rows as structs, in which NULL is an ordinary value. PostgreSQL compares them field by field,
 //! with the usual NULL semantics.
 
-use model::{Result, fail};
-use sqlparser::ast::{BinaryOperator, Expr, Ident, Query, SelectItem, TableFactor, UnaryOperator};
+use model::{Result, error, fail};
+use sqlparser::ast::{BinaryOperator, Expr, Ident, Query, Select, SelectItem, UnaryOperator};
 
+use super::subqueries::calls_common_aggregate;
 use super::system_name;
-use syntax::build::{arguments, call, empty_query, select_from_rows, strip_parentheses};
-use syntax::function_class::has_volatile_call;
+use crate::copies::CopyMark;
+use syntax::build::{self, arguments, call, empty_query, select_from_rows, strip_parentheses};
 use syntax::parser::chains::build_balanced;
-use syntax::visit::{any_expr, any_table, has_subquery};
+use syntax::visit::{any_expr, has_subquery};
 
 /// Returns the field-by-field form of a row comparison, or `None` if `expr` is not a row comparison.
-pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
+pub(crate) fn rewrite(expr: &Expr, counter: &mut usize) -> Result<Option<Expr>> {
+    if let Expr::BinaryOp { left, op, right } = expr
+        && let (true, Some(row), Expr::Subquery(query)) =
+            (is_comparison(op), row_fields(left), strip_parentheses(right))
+    {
+        *counter += 1;
+        return compare_with_subquery(&row, op, query, &CopyMark::SameRows.build_name("row", *counter)).map(Some);
+    }
+    rewrite_constructors(expr)
+}
+
+/// Returns the field-by-field form of a comparison of row constructors.
+fn rewrite_constructors(expr: &Expr) -> Result<Option<Expr>> {
     let negate = |expr: Expr, negated: bool| match negated {
         true => Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) },
         false => expr,
@@ -23,9 +36,6 @@ pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     Ok(Some(match expr {
         Expr::BinaryOp { left, op, right } => match (row_fields(left), row_fields(right)) {
             (Some(left), Some(right)) if is_comparison(op) => compare_rows(&left, op, &right)?,
-            (Some(row), None) if let (true, Expr::Subquery(query)) = (is_comparison(op), strip_parentheses(right)) => {
-                compare_with_subquery(&row, op, query)?
-            }
             _ => return Ok(None),
         },
         Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right) => {
@@ -68,25 +78,30 @@ pub(crate) fn rewrite(expr: &Expr) -> Result<Option<Expr>> {
     }))
 }
 
-/// Compares a row with the only row of a subquery, as in `(name, id) > (SELECT name, id …)`.
-fn compare_with_subquery(row: &[&Expr], op: &BinaryOperator, query: &Query) -> Result<Expr> {
+/// Compares a row with the only row of a subquery, as in `(name, id) > (SELECT name, id …)`. `name` marks its copies.
+fn compare_with_subquery(row: &[&Expr], op: &BinaryOperator, query: &Query, name: &str) -> Result<Expr> {
     const COPIED_FIELDS_MAX: usize = 8;
     let names: Vec<Ident> = (0..row.len()).map(|at| Ident::with_quote('"', format!("_f{at}"))).collect();
     let columns: Vec<Expr> = names.iter().cloned().map(Expr::Identifier).collect();
-    let select = |value: Expr| {
-        Expr::Subquery(Box::new(select_from_rows(SelectItem::UnnamedExpr(value), query.clone(), names.clone())))
-    };
+    let select = |item: SelectItem| select_from_rows(item, query.clone(), names.clone());
 
-    // A subquery for each field gives constants that a scan can use. That is right only if all find the same row.
-    let is_repeatable = row.len() <= COPIED_FIELDS_MAX
-        && query.limit_clause.is_none()
-        && !any_table(query, |table| !matches!(table, TableFactor::Table { .. }))
-        && !any_expr(query, |part| has_subquery(part) || has_volatile_call(part));
-    if is_repeatable {
-        let fields: Vec<Expr> = columns.into_iter().map(select).collect();
+    // A subquery for each field gives constants that a scan can use. Nested ones would multiply.
+    if row.len() <= COPIED_FIELDS_MAX && !any_expr(query, has_subquery) {
+        let select_field = |column: Expr| {
+            let from = build::from(build::derived(select(SelectItem::Wildcard(Default::default())), name));
+            let projection = vec![SelectItem::UnnamedExpr(column)];
+            Expr::Subquery(Box::new(build::query(Select { projection, from, ..build::empty_select() })))
+        };
+        let fields: Vec<Expr> = columns.into_iter().map(select_field).collect();
         return compare_rows(row, op, &fields.iter().collect::<Vec<_>>());
     }
-    compare_rows(row, op, &columns.iter().collect::<Vec<_>>()).map(select)
+
+    // Otherwise the comparison moves into the subquery, where `count(*)` or a window would see the subquery's rows.
+    if row.iter().any(|field| calls_common_aggregate(field) || any_expr(*field, build::is_window_call)) {
+        fail!(FeatureNotSupported, "a row with an aggregate or window function cannot be compared with this subquery");
+    }
+    let comparison = compare_rows(row, op, &columns.iter().collect::<Vec<_>>())?;
+    Ok(Expr::Subquery(Box::new(select(SelectItem::UnnamedExpr(comparison)))))
 }
 
 /// Rewrites `(a, b) IN (SELECT c, d …)` so that the subquery returns a single struct column.
@@ -160,7 +175,7 @@ fn compare_rows(left: &[&Expr], op: &BinaryOperator, right: &[&Expr]) -> Result<
             }
         });
     }
-    Ok(behind.unwrap_or_else(|| syntax::build::boolean(true)))
+    behind.ok_or_else(|| error!(FeatureNotSupported, "cannot compare rows of zero length"))
 }
 
 fn compare_pairwise(left: &[&Expr], op: &BinaryOperator, right: &[&Expr], between: &BinaryOperator) -> Result<Expr> {
@@ -176,7 +191,7 @@ fn compare_fields(left: Expr, op: &BinaryOperator, right: Expr) -> Result<Expr> 
         BinaryOperator::NotEq if are_rows => Expr::IsDistinctFrom(Box::new(left), Box::new(right)),
         _ => Expr::BinaryOp { left: Box::new(to_record(left)), op: op.clone(), right: Box::new(right) },
     };
-    Ok(parenthesize(rewrite(&comparison)?.unwrap_or(comparison)))
+    Ok(parenthesize(rewrite_constructors(&comparison)?.unwrap_or(comparison)))
 }
 
 fn parenthesize(expr: Expr) -> Expr {
@@ -187,5 +202,5 @@ fn parenthesize(expr: Expr) -> Expr {
 fn combine_balanced(parts: Vec<Expr>, op: &BinaryOperator) -> Expr {
     let join =
         |left, right| parenthesize(Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) });
-    build_balanced(parts, join).unwrap_or_else(|| syntax::build::boolean(*op == BinaryOperator::And))
+    build_balanced(parts, join).unwrap_or_else(|| build::boolean(*op == BinaryOperator::And))
 }

@@ -1,5 +1,23 @@
 //! The methods of `ExecutionPlan` that most of our operators implement in the same way.
 
+use std::sync::Arc;
+
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::physical_expr::EquivalenceProperties;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::{Partitioning, PlanProperties};
+
+/// Returns the properties of an operator with one partition, of whose rows nothing is known.
+pub(crate) fn describe_one_partition(schema: SchemaRef) -> Arc<PlanProperties> {
+    let partitioning = Partitioning::UnknownPartitioning(1);
+    Arc::new(PlanProperties::new(
+        EquivalenceProperties::new(schema),
+        partitioning,
+        EmissionType::Final,
+        Boundedness::Bounded,
+    ))
+}
+
 /// Expands, inside an `impl ExecutionPlan`, to the methods for each listed word:
 ///
 /// - `name = "…"`, which comes first: the name of the operator.

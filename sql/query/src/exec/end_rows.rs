@@ -3,9 +3,6 @@
 //! A vgroup with very many tables may return additional rows of a table. These are stored rows and each appears once,
 //! so the operators above discard them as they would in a full scan.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::kernels::cmp::distinct;
 use datafusion::arrow::compute::nullif;
@@ -17,10 +14,9 @@ use futures::{StreamExt, TryStreamExt};
 use model::aggregate::{Aggregate, AggregateOptions, AggregateRequest, Function, SeriesKey};
 use model::scan::{Output, RowsRequest};
 use model::{ColumnId, VgroupId};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::materialized_cte::{SharedBatches, collect_reserved};
+use super::shared_rows::{SharedReads, collect_reserved};
 use sql_context::settings::Pushdown;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
@@ -119,7 +115,7 @@ impl EndRows {
         else {
             return answer;
         };
-        let read = Arc::clone(reads.0.lock().entry((name, vgroup)).or_default());
+        let read = reads.find_end_rows(name, vgroup);
         let reserved = MemoryConsumer::new("one row of each table").register(context.memory_pool());
         let batches = async move {
             let (batches, _) = read.get_or_try_init(|| collect_reserved(answer, reserved)).await?;
@@ -140,8 +136,3 @@ fn clear_later_values(batch: &RecordBatch, keys: usize) -> Result<RecordBatch> {
     }
     Ok(RecordBatch::try_new(batch.schema(), columns)?)
 }
-
-/// A cache of the oldest or newest rows read from each vgroup during one execution of a plan. It lets several scans see
-/// identical rows. The key is [`EndRows::shared_as`] and the vgroup.
-#[derive(Default)]
-pub(crate) struct SharedReads(Mutex<HashMap<(String, VgroupId), SharedBatches>>);

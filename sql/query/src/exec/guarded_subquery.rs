@@ -3,11 +3,13 @@
 //! DataFusion runs every uncorrelated subquery before the query. One that a condition guards therefore becomes a scan
 //! that stores its error and returns no row, and a function that raises that error for the rows that reach it.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use datafusion::arrow::datatypes::{DataType, FieldRef, SchemaRef};
 use datafusion::catalog::Session;
+use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source};
@@ -16,30 +18,42 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
     ScalarUDFImpl, Signature, Subquery, Volatility,
 };
+use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream, collect,
 };
 use futures::TryStreamExt;
 use model::{Error, error};
+use parking_lot::Mutex;
 use sql_context::asynchronous;
 use sql_context::error::{from_datafusion, to_datafusion};
 
-use super::boilerplate::plan_methods;
-use super::materialized_cte::{describe_shared_rows, execute_and_collect};
+use super::boilerplate::{describe_one_partition, plan_methods};
 use crate::tree::{PlanTree, Tree, has_subquery, rewrite_expressions};
 
 type StoredError = Arc<OnceLock<Error>>;
 
 /// Defers the errors of the guarded subqueries for which `qualifies` holds.
-pub(crate) fn defer_errors(plan: LogicalPlan, qualifies: fn(&LogicalPlan) -> bool) -> Result<LogicalPlan> {
+pub(crate) fn defer_errors(
+    plan: LogicalPlan,
+    qualifies: fn(&LogicalPlan) -> bool,
+    names: &AliasGenerator,
+) -> Result<LogicalPlan> {
     let guards_subquery = |expr: &Expr| is_conditional(expr) && has_subquery(expr);
     if !plan.any_node(|node| node.any_expr(guards_subquery)) {
         return Ok(plan);
     }
+
+    // DataFusion runs equal subqueries once, and compares scans by name. So equal ones must get the same scan, and others
+    // another name.
+    let deferred = Mutex::new(HashMap::new());
     let defer = |branch: Expr| {
         branch.transform_up(|part| match part {
-            Expr::ScalarSubquery(query) if qualifies(&query.subquery) => defer_error(query).map(Transformed::yes),
+            Expr::ScalarSubquery(query) if qualifies(&query.subquery) => {
+                let value = defer_error(query.clone(), names.next("__guarded"))?;
+                Ok(Transformed::yes(deferred.lock().entry(query).or_insert(value).clone()))
+            }
             other => Ok(Transformed::no(other)),
         })
     };
@@ -61,12 +75,12 @@ fn is_conditional(expr: &Expr) -> bool {
     matches!(expr, Expr::Case(_)) || matches!(expr, Expr::ScalarFunction(call) if call.name() == "coalesce")
 }
 
-fn defer_error(query: Subquery) -> Result<Expr> {
+fn defer_error(query: Subquery, name: String) -> Result<Expr> {
     let error = StoredError::default();
     // A second row is an error.
     let plan = LogicalPlanBuilder::from(query.subquery).limit(0, Some(2))?.build()?;
     let table = provider_as_source(Arc::new(GuardedSubquery { plan, error: Arc::clone(&error) }));
-    let scan = LogicalPlanBuilder::scan("subquery", table, None)?.limit(0, Some(1))?.build()?;
+    let scan = LogicalPlanBuilder::scan(name, table, None)?.limit(0, Some(1))?.build()?;
     let value = Expr::ScalarSubquery(Subquery { subquery: Arc::new(scan), ..query });
     Ok(ScalarUDF::from(RaiseStoredError { error, signature: Signature::any(1, Volatility::Stable) }).call(vec![value]))
 }
@@ -86,7 +100,7 @@ impl GuardedSubquery {
         _: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input = state.create_physical_plan(&self.plan).await?;
-        let (_, properties) = describe_shared_rows(&self.schema(), None)?;
+        let properties = describe_one_partition(self.schema());
         Ok(Arc::new(GuardedSubqueryExec { input, error: Arc::clone(&self.error), properties }))
     }
 }
@@ -104,11 +118,22 @@ impl TableProvider for GuardedSubquery {
     asynchronous!(scan);
 }
 
-#[derive(Debug)]
-struct GuardedSubqueryExec {
+/// Runs a guarded subquery. It is a leaf, because its input has been optimized on its own.
+#[derive(Clone, Debug)]
+pub(crate) struct GuardedSubqueryExec {
     input: Arc<dyn ExecutionPlan>,
     error: StoredError,
     properties: Arc<PlanProperties>,
+}
+
+impl GuardedSubqueryExec {
+    /// Returns a copy whose hidden input has been rewritten.
+    pub(crate) fn map_input(
+        &self,
+        rewrite: impl FnOnce(Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self { input: rewrite(Arc::clone(&self.input))?, ..self.clone() }))
+    }
 }
 
 impl DisplayAs for GuardedSubqueryExec {
@@ -118,15 +143,18 @@ impl DisplayAs for GuardedSubqueryExec {
 }
 
 impl ExecutionPlan for GuardedSubqueryExec {
-    // It is a leaf because its input has been optimized on its own.
     plan_methods!(name = "GuardedSubqueryExec", properties, leaf, no_expressions);
+
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        self.map_input(reset_plan_states)
+    }
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = Arc::clone(&self.input);
         let stored = Arc::clone(&self.error);
         let rows = async move {
-            let error = match execute_and_collect(input, context).await {
-                Ok((batches, _)) if batches.iter().map(|batch| batch.num_rows()).sum::<usize>() < 2 => {
+            let error = match collect(input, context).await {
+                Ok(batches) if batches.iter().map(|batch| batch.num_rows()).sum::<usize>() < 2 => {
                     return Ok(futures::stream::iter(batches.into_iter().map(Ok).collect::<Vec<_>>()));
                 }
                 Ok(_) => error!(CardinalityViolation, "more than one row returned by a subquery used as an expression"),

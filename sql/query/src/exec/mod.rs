@@ -4,6 +4,7 @@
 
 pub mod aggregate;
 pub(crate) mod asof_join;
+pub(crate) mod barrier;
 pub(crate) mod boilerplate;
 pub(crate) mod derived_groups;
 pub(crate) mod encoding;
@@ -21,7 +22,6 @@ mod key_runs;
 pub(crate) mod key_sets;
 mod late_conditions;
 pub(crate) mod local_aggregate;
-pub(crate) mod materialized_cte;
 pub(crate) mod memoized;
 pub(crate) mod ordered_union;
 pub(crate) mod ordinals;
@@ -34,6 +34,7 @@ pub(crate) mod rebatch;
 pub(crate) mod recursive_distinct;
 pub(crate) mod run_aggregate;
 pub mod scan;
+pub(crate) mod shared_rows;
 pub(crate) mod snapshot_plane;
 pub(crate) mod streaming_window;
 pub(crate) mod time_bounds;

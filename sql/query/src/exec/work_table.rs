@@ -8,25 +8,29 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::Session;
 use datafusion::catalog::cte_worktable::CteWorkTable;
-use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::datasource::{TableProvider, TableType, provider_as_source, source_as_provider};
 use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::work_table::WorkTableExec;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream,
 };
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use sql_context::asynchronous;
 
-use super::boilerplate::plan_methods;
-use super::materialized_cte::{SharedBatches, describe_shared_rows, read_shared_rows};
+use super::boilerplate::{describe_one_partition, plan_methods};
+use super::shared_rows::{SharedBatches, collect_reserved};
 use crate::tree::PlanTree;
 
 /// Returns whether a scan reads the rows of the last step of a recursive query.
 pub(crate) fn is_work_table(scan: &TableScan) -> bool {
-    source_as_provider(&scan.source).is_ok_and(|provider| (provider.as_ref() as &dyn Any).is::<CteWorkTable>())
+    source_as_provider(&scan.source)
+        .is_ok_and(|provider| provider.is::<CteWorkTable>() || provider.is::<SharedWorkTable>())
 }
 
 /// Returns whether a plan reads the work table of a recursive query around it.
@@ -92,7 +96,8 @@ impl SharedWorkTable {
         _: &[Expr],
         _: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (columns, properties) = describe_shared_rows(&self.schema, projection)?;
+        let columns = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let properties = describe_one_partition(Arc::new(self.schema.project(&columns)?));
         Ok(Arc::new(SharedWorkTableExec { step: Arc::clone(&self.step), columns, properties }))
     }
 }
@@ -142,6 +147,14 @@ impl ExecutionPlan for SharedWorkTableExec {
         let step = self.step.lock();
         let source = Arc::clone(&step.source);
         let batches = Arc::clone(&step.batches);
-        Ok(read_shared_rows(source, batches, self.columns.clone(), self.schema(), context))
+        let columns = self.columns.clone();
+        let rows = async move {
+            let reserved = MemoryConsumer::new("a WITH query").register(context.memory_pool());
+            let take_rows = async || collect_reserved(source.execute(0, context)?.boxed(), reserved).await;
+            let (batches, _) = batches.get_or_try_init(take_rows).await?;
+            let chosen: Vec<_> = batches.iter().map(|batch| Ok(batch.project(&columns)?)).collect();
+            Ok::<_, DataFusionError>(futures::stream::iter(chosen))
+        };
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), futures::stream::once(rows).try_flatten())))
     }
 }

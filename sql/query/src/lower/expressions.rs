@@ -44,8 +44,10 @@ impl Lowering<'_> {
 impl<'w> ExprLowerer<'w, '_> {
     /// Returns the column that a double-quoted word in VALUES names, or else the word as a string.
     fn resolve_quoted_word(&self, word: Ident) -> Expr {
-        // Only the VALUES of MERGE have tables of their own. The last is the target, which an INSERT cannot read.
-        let sources = self.scope.items.split_last().map_or(&[][..], |(_, sources)| sources);
+        // Only the VALUES of MERGE have tables of their own. The last stored one is the target, which an INSERT
+        // cannot read.
+        let target = self.scope.items.iter().rposition(|item| item.relation.is_some());
+        let sources = &self.scope.items[..target.unwrap_or(0)];
         match sources.iter().find(|item| item.column(&word.value).is_some()) {
             Some(source) => build::qualified(&source.qualifier, &word.value),
             None if self.env.outer_tables.iter().any(|table| table.column(&word.value).is_some()) => {
@@ -195,7 +197,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
 
         // Only now are the fields of `ROW(t.*)` known.
         rows::rewrite_in_subquery(expr);
-        let replacement = match rows::rewrite(expr) {
+        let replacement = match rows::rewrite(expr, &mut self.lowering.counter) {
             Ok(None) => rewrite_expr(expr, self.scope),
             comparison => comparison,
         };

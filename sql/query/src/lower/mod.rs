@@ -36,11 +36,12 @@ use std::sync::Arc;
 
 use datafusion::datasource::TableProvider;
 use model::{DataPlane, Result, error, fail};
-use sqlparser::ast::{Cte, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef};
-use syntax::function_class::has_volatile_call;
+use sqlparser::ast::{
+    Cte, CteAsMaterialized, Ident, LimitClause, Query, Select, SetExpr, SetOperator, TableAlias, TableAliasColumnDef,
+};
 
+use crate::copies::CopyMark;
 use crate::exec::fill::FillSpec;
-use crate::exec::materialized_cte::MATERIALIZE_MARKER;
 use crate::lower::window::time_origin::TimeOrigin;
 use crate::tables::PlanContext;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
@@ -91,7 +92,7 @@ pub fn lower(
 }
 
 /// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
-fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Result<()> {
+fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext, counter: &mut usize) -> Result<()> {
     // These two see the query as it was written. The first decides how many outputs there are to name.
     if context.tdengine_functions {
         dialect::expand_multi_column_calls(query);
@@ -115,7 +116,7 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext) -> Resul
         user_objects::expand_query(query, database, path, context)?;
     }
     calls::lower_unit_arguments(query)?;
-    crate::compat::rewrite(query, context.postgres_values)
+    crate::compat::rewrite(query, context.postgres_values, counter)
 }
 
 /// One output column of a query.
@@ -153,8 +154,7 @@ struct Env {
 #[derive(Clone, Debug)]
 struct CteBinding {
     name: String,
-    /// The CTE's name in the rewritten query. It has a unique suffix if the CTE shadows another one or must be
-    /// evaluated only once.
+    /// The CTE's name in the rewritten query, which is unique and has a [`CopyMark`].
     plan_name: String,
     columns: Vec<QueryColumn>,
     recursion: Recursion,
@@ -243,7 +243,7 @@ impl<'a> Lowering<'a> {
     fn lower_statement(&mut self, query: &Query) -> Result<Query> {
         let mut query = query.clone();
         schemas::shorten_references(&mut query, SESSION_SCOPE, self.names, self.context)?;
-        prepare_query(&mut query, SESSION_SCOPE, self.context)?;
+        prepare_query(&mut query, SESSION_SCOPE, self.context, &mut self.counter)?;
         self.lower_query(&mut query, &Env::new(SESSION_SCOPE))?;
         Ok(query)
     }
@@ -342,14 +342,11 @@ impl<'a> Lowering<'a> {
     fn lower_cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<CteBinding> {
         let mut inner = env.clone();
         let name = fold_ident(&cte.alias.name);
-        let once = has_volatile_call(&*cte.query);
-        let mut called = name.clone();
-        // A name with `#` could be the unique name of a table.
-        if once || name.contains(['#', '.']) || env.ctes.iter().any(|known| known.name == name) {
-            self.counter += 1;
-            called = format!("{name}{}{}", if once { MATERIALIZE_MARKER } else { "\u{1}" }, self.counter);
-            cte.alias.name = build::ident(&called);
-        }
+        let is_materialized = cte.materialized == Some(CteAsMaterialized::Materialized);
+        self.counter += 1;
+        let called =
+            if is_materialized { CopyMark::Materialized } else { CopyMark::SameRows }.build_name(&name, self.counter);
+        cte.alias.name = build::ident(&called);
         if recursive && is_recursive(&cte.query) {
             check_recursion(&cte.query, &name)?;
             // The recursive term sees the columns of the non-recursive term.
@@ -382,7 +379,7 @@ impl<'a> Lowering<'a> {
         self.view_owners.push(owner.to_owned());
         let mut query = query.clone();
         schemas::shorten_references(&mut query, database, self.names, self.context)?;
-        prepare_query(&mut query, database, self.context)?;
+        prepare_query(&mut query, database, self.context, &mut self.counter)?;
         let outs = self.lower_derived_table(&mut query, &Env::new(database));
         self.view_owners.pop();
         Ok((query, outs?))

@@ -52,6 +52,7 @@ impl Lowering<'_> {
     /// Lowers a subquery in FROM, a view or a CTE. Marks the output columns that it is sorted by, so that the outer
     /// query can keep that order.
     pub(super) fn lower_derived_table(&mut self, query: &mut Query, env: &Env) -> Result<Vec<QueryColumn>> {
+        remove_parentheses(query);
         let mut outs = self.lower_query(query, env)?;
         let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = &query.order_by else { return Ok(outs) };
         let places: Option<Vec<usize>> =
@@ -112,6 +113,16 @@ impl Lowering<'_> {
     }
 }
 
+/// Replaces a query that is only another one in parentheses with that query.
+fn remove_parentheses(query: &mut Query) {
+    while let Query { with: None, order_by: None, limit_clause: None, fetch: None, body, locks, .. } = query
+        && locks.is_empty()
+        && let SetExpr::Query(inner) = body.as_mut()
+    {
+        *query = std::mem::replace(inner, build::empty_query());
+    }
+}
+
 /// Makes a SELECT over a single sorted subquery process and return rows in the order of that subquery.
 pub(super) fn inherit_order(
     list: &mut [SelectColumn],
@@ -149,9 +160,10 @@ pub(super) fn inherit_order(
         });
     }
 
-    // The result keeps the order, unless the SELECT sorts, groups or removes duplicates.
+    // The result keeps the order, unless the SELECT sorts, groups or removes duplicates, or only feeds a comparison.
     let is_grouped = has_group_by(parts.select) || parts.select.having.is_some();
     if parts.order_by.is_none()
+        && item.qualifier != build::ROWS_ALIAS
         && parts.select.distinct.is_none()
         && !is_grouped
         && !list.iter().any(|listed| contains_aggregate(&listed.expr))

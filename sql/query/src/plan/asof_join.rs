@@ -46,7 +46,7 @@ fn marker_arguments(condition: &Expr) -> Option<(&[Expr; 6], &[Expr])> {
     call.args.split_first_chunk().filter(|_| call.name() == ASOF_MARKER)
 }
 
-fn is_asof_join(join: &Join) -> bool {
+pub(super) fn is_asof_join(join: &Join) -> bool {
     join.filter.iter().flat_map(split_conjunction).any(|condition| marker_arguments(condition).is_some())
 }
 

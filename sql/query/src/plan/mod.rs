@@ -32,6 +32,7 @@ mod scans;
 pub(crate) mod semantics;
 mod series_parameters;
 mod shared_states;
+mod sharing;
 mod snapshots;
 pub mod template;
 #[cfg(test)]
@@ -66,6 +67,7 @@ pub use snapshots::TransactionSnapshot;
 
 use crate::lower::{LoweredQuery, lower};
 use crate::tables::{LayoutCache, PlanContext, names, system};
+use crate::tree::PlanTree;
 use dependencies::PlanDependencies;
 use distributed::{Staging, Worker};
 use rules::spills::Strategy;
@@ -441,6 +443,13 @@ impl Planner {
         values: Vec<ScalarValue>,
         snapshots: &QuerySnapshots,
     ) -> Result<(SchemaRef, RowStream)> {
+        // A second run would take a lock or send a notification twice.
+        if planned.plan.any_node(|node| node.any_expr(sharing::is_called_for_effect)) {
+            let (state, plan) = self.build_physical(planned, values, Strategy::FASTEST).await?;
+            let plan = crate::exec::ordered_union::keep_branch_order(plan).map_err(from_datafusion)?;
+            return Ok((plan.schema(), self.run_with_slot(plan, state.task_ctx(), QuerySlot::non_blocking())?));
+        }
+
         let may_restart = snapshots.can_be_replaced() || self.plane.catalog().pending_vgroups().next().is_some();
         let mut strategy = Strategy::FASTEST;
         let mut built = None;

@@ -67,8 +67,6 @@ impl ContextProvider for StatementProvider<'_> {
     }
 
     fn get_table_function_source(&self, name: &str, args: Vec<Expr>) -> Result<Arc<dyn TableSource>> {
-        let function = self.state.shared().table_functions().get(name).cloned();
-        let function = function.ok_or_else(|| plan_datafusion_err!("table function '{name}' not found"))?;
         let context = SimplifyContext::builder()
             .with_config_options(Arc::clone(self.state.config().options()))
             .with_query_execution_start_time(self.state.execution_props().query_execution_start_time)
@@ -77,8 +75,9 @@ impl ContextProvider for StatementProvider<'_> {
         let schema = DFSchema::empty();
         let simple = |arg| simplifier.coerce(arg, &schema).and_then(|arg| simplifier.simplify(arg));
         let args = args.into_iter().map(simple).collect::<Result<Vec<_>>>()?;
-        let args = datafusion::catalog::TableFunctionArgs::new(&args, self.state);
-        Ok(provider_as_source(function.create_table_provider_with_args(args)?))
+        // The planner replaces a view with its plan, so the scan keeps its name.
+        let scan = super::runtime::series::scan_table_function(name, &args, self.state)?.build()?;
+        Ok(provider_as_source(Arc::new(datafusion::datasource::ViewTable::new(scan, None))))
     }
 
     fn create_cte_work_table(&self, name: &str, schema: SchemaRef) -> Result<Arc<dyn TableSource>> {

@@ -39,7 +39,7 @@ use super::workarounds::{
     in_lists, lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters,
     top_k,
 };
-use super::{asof_join, coerce, decorrelate, fill, latest, parameters};
+use super::{asof_join, coerce, decorrelate, fill, latest, parameters, sharing};
 use crate::exec::fill::FillSpec;
 use crate::exec::{grouping_sets, partition_window, rank};
 use crate::tables::PlanContext;
@@ -114,6 +114,8 @@ pub(super) fn optimize_plan(state: &QueryState, plan: LogicalPlan) -> Result<Log
 
     // Decorrelation would put a join below the list of a series.
     let plan = series::stream_constant_series(plan, state)?;
+    // Decorrelation copies outer queries, and must know which of their parts are computed only once.
+    let plan = sharing::share_marked_queries(plan)?;
     // The analyzer refuses most correlated subqueries, and takes exponential time for deeply nested ones.
     let plan = decorrelate::rewrite_as_joins(plan, aliases)?;
     let plan = nested::split_deep_subqueries(plan, aliases)?;
@@ -124,7 +126,7 @@ pub(super) fn optimize_plan(state: &QueryState, plan: LogicalPlan) -> Result<Log
     // These two need the types that the analyzer has given to the arguments of calls.
     let plan = guards::guard_arguments(plan)?;
     let plan = frame_exclusion::apply(plan, sql_functions::pg::scalar::zone(options)?)?;
-    let plan = state.shared().optimizer().optimize(plan, state, |_, _| {})?;
+    let plan = sharing::unify_copies(state.shared().optimizer().optimize(plan, state, |_, _| {})?)?;
 
     // The rules have reduced the many ways to ask for the latest rows to a few forms.
     if options.extensions.get::<Pushdown>().is_some_and(|pushdown| pushdown.aggregates) {

@@ -19,7 +19,7 @@ use model::Result;
 
 use super::runtime::query_state::QueryState;
 use crate::plan::rule_order::{self, RuleSet, optimize_plan};
-use crate::plan::{asof_join, fill};
+use crate::plan::{asof_join, fill, sharing};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
 use crate::tree::has_subquery;
@@ -45,6 +45,7 @@ impl ExtendedPlanner {
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![
             Arc::new(fill::FillPlanner),
             Arc::new(asof_join::AsofJoinPlanner),
+            Arc::new(sharing::BarrierPlanner),
         ]);
         let plan = rule_order::prepare_physical_planning(logical_plan, self.joins, session.execution_props())?;
         planner.create_physical_plan(&plan, session).await

@@ -293,7 +293,7 @@ pub(crate) async fn run(
 ) -> std::result::Result<Vec<RecordBatch>, String> {
     let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, sql).map_err(|error| format!("parse: {error}"))?;
     let Some(Statement::Query(mut query)) = statements.pop() else { return Err("no query".into()) };
-    crate::compat::rewrite(&mut query, false).map_err(|error| error.to_string())?;
+    crate::compat::rewrite(&mut query, false, &mut 0).map_err(|error| error.to_string())?;
     let mut config = SessionConfig::new().with_target_partitions(1).with_default_catalog_and_schema("power", "public");
     config.options_mut().extensions.insert(context.extension());
     config.options_mut().execution.time_zone = Some(zone.into());

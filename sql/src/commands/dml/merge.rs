@@ -137,6 +137,7 @@ impl<'a> ResolvedMerge<'a> {
     }
 
     fn build_query(&self) -> Result<ast::Query> {
+        const CLAUSE: &str = "#clause";
         let Merge { table, source, condition, clauses } = self.statement;
         let row_id = build::qualified(table.qualifier(), "_rowid");
 
@@ -172,6 +173,13 @@ impl<'a> ResolvedMerge<'a> {
             );
         }
 
+        // The clause is chosen once for each row, because its condition may be volatile.
+        let projection = vec![build::aliased_item(clause_number, CLAUSE)];
+        let subquery = Box::new(build::query(ast::Select { projection, ..build::empty_select() }));
+        let choice =
+            ast::TableFactor::Derived { lateral: true, subquery, alias: Some(build::alias(CLAUSE)), sample: None };
+        let clause_number = build::qualified(CLAUSE, CLAUSE);
+
         // A value is computed only for the rows of its own clause, because it might fail for the others.
         let mut values = vec![clause_number.clone(), row_id];
         values
@@ -188,6 +196,7 @@ impl<'a> ResolvedMerge<'a> {
         let relation = std::mem::replace(&mut select.from[0], source.clone()).relation;
         let join_operator = JoinOperator::LeftOuter(JoinConstraint::On(condition.clone()));
         select.from[0].joins.push(Join { relation, global: false, join_operator });
+        select.from.extend(build::from(choice));
         Ok(build::query(ast::Select { projection: numbered_items(values), ..select }))
     }
 

@@ -26,6 +26,8 @@ pub struct CommonTable {
     pub name: String,
     /// New names for the first columns of the result.
     pub columns: Vec<String>,
+    /// Whether MATERIALIZED was given.
+    pub is_materialized: bool,
     /// A query, INSERT, UPDATE or DELETE.
     pub statement: Statement,
 }

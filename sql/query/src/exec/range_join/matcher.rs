@@ -19,8 +19,8 @@ use futures::{Stream, StreamExt, TryStreamExt};
 
 use super::intervals::{Entry, Interval, IntervalIndex};
 use super::{MatchColumns, Plan, RangeJoin};
-use crate::exec::materialized_cte::collect_reserved;
 use crate::exec::ordinals::to_ordinals;
+use crate::exec::shared_rows::collect_reserved;
 
 /// The memory of a group in the map of keys, apart from the key itself.
 const GROUP_BYTES: usize = 48;

@@ -261,6 +261,7 @@ impl VgroupScanExec {
             let columns = columns.collect::<model::Result<_>>().map_err(sql_context::error::to_datafusion)?;
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let batch = RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)?;
+            query_context::restart_for_test(rows_max);
             if has_variable_width {
                 query_context::check_row_width(cell_bytes(&batch), batch.num_rows(), rows_max)?;
             }

@@ -13,7 +13,7 @@ use syntax::build::{self, fold_name_parts};
 impl Lowering<'_> {
     /// Rewrites `json_populate_record(NULL::t, …)` in FROM so that it returns the columns of table `t`, as if they were
     /// listed in `AS (name type, …)`. Other FROM items are left unchanged.
-    pub(in crate::lower) fn populate_record(&self, factor: &mut TableFactor, env: &Env) -> Result<()> {
+    pub(in crate::lower) fn populate_record(&mut self, factor: &mut TableFactor, env: &Env) -> Result<()> {
         let Some(table) = compat::populated_table(factor).map(fold_name_parts) else { return Ok(()) };
         let columns: Vec<&Column> = match self.names.get(&env.name_scope, &table) {
             Some(ResolvedTable::Relation(_, relation)) => relation.columns.iter().chain(&relation.tags).collect(),
@@ -34,7 +34,7 @@ impl Lowering<'_> {
         let mut select = build::empty_select();
         select.from = build::from(factor.clone());
         let mut query = build::query(select);
-        compat::rewrite(&mut query, self.context.postgres_values)?;
+        compat::rewrite(&mut query, self.context.postgres_values, &mut self.counter)?;
         if let SetExpr::Select(select) = query.body.as_mut() {
             *factor = select.from.swap_remove(0).relation;
         }

@@ -11,7 +11,7 @@ use sqlparser::ast::{AccessExpr, Expr, Ident, Query, TableFactor};
 use super::Scope;
 use crate::lower::SUFFIX_MARKER;
 use crate::lower::select::SelectColumn;
-use syntax::build::{self, fold_ident, fold_name_parts};
+use syntax::build::{self, fold_ident};
 use syntax::visit::{VisitMut, VisitorMut};
 
 /// Collects the aliases that need another name while a query is lowered.
@@ -75,10 +75,6 @@ impl VisitorMut for AliasConflicts {
     type Break = ();
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, alias: alias @ None, .. } = factor {
-            *alias =
-                fold_name_parts(name).pop().filter(|cte| self.conflicts.contains(cte)).as_deref().map(build::alias);
-        }
         if let TableFactor::Table { alias: Some(alias), .. }
         | TableFactor::Derived { alias: Some(alias), .. }
         | TableFactor::Function { alias: Some(alias), .. }

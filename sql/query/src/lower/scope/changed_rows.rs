@@ -23,7 +23,12 @@ impl Lowering<'_> {
         env: &Env,
     ) -> Result<(TableFactor, FromItem)> {
         let mut subquery = Box::new(rows.result_query());
-        crate::lower::prepare_query(&mut subquery, crate::tables::names::SESSION_SCOPE, self.context)?;
+        crate::lower::prepare_query(
+            &mut subquery,
+            crate::tables::names::SESSION_SCOPE,
+            self.context,
+            &mut self.counter,
+        )?;
         let columns = crate::lower::apply_column_aliases(self.lower_derived_table(&mut subquery, env)?, &mut alias)?;
         let item = crate::lower::derived_item(build::fold_ident(&alias.name), &columns);
         Ok((TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None }, item))

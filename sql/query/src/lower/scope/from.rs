@@ -142,7 +142,7 @@ impl Lowering<'_> {
         if let [single] = parts.as_slice()
             && let Some(known) = env.ctes.iter().rev().find(|known| known.name == *single)
         {
-            return lower_cte_reference(known, qualifier, name, alias);
+            return lower_cte_reference(known, qualifier, alias);
         }
         if let Some(rows) = self.context.find_changed_rows(&parts) {
             return self.lower_changed_rows(rows);
@@ -309,7 +309,6 @@ fn reject_reserved_word(name: &ObjectName) -> Result<()> {
 fn lower_cte_reference(
     known: &CteBinding,
     qualifier: String,
-    name: &ObjectName,
     alias: Option<TableAlias>,
 ) -> Result<(TableFactor, FromItem)> {
     let query = &known.name;
@@ -322,15 +321,9 @@ fn lower_cte_reference(
         }
         Recursion::Outside | Recursion::InRecursiveTerm => {}
     }
-    let hidden = known.plan_name != known.name;
-    let mut alias = alias.or_else(|| hidden.then(|| build::alias(&qualifier)));
-    let outs = match &mut alias {
-        Some(alias) => apply_column_aliases(known.columns.clone(), alias)?,
-        None => known.columns.clone(),
-    };
-    let item = derived_item(qualifier, &outs);
-    let called = ObjectName(vec![ObjectNamePart::Identifier(build::ident(&known.plan_name))]);
-    Ok((build::table(if hidden { called } else { name.clone() }, alias), item))
+    let mut alias = alias.unwrap_or_else(|| build::alias(&qualifier));
+    let columns = apply_column_aliases(known.columns.clone(), &mut alias)?;
+    Ok((named_table(&known.plan_name, alias), derived_item(qualifier, &columns)))
 }
 
 /// Builds a reference to the table that has the name `unique` in the plan.

@@ -25,17 +25,21 @@ use datafusion::logical_expr::{
 
 use super::{distinct, null_safe_join, outer_columns};
 use crate::plan::runtime::planner_pool::check_planning_cancelled;
+use crate::plan::sharing::Barrier;
 use crate::tree::Tree;
 use crate::tree::has_subquery;
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
 /// The distinct values of the outer columns for which a subquery is computed.
+#[derive(Clone)]
 pub(super) struct OuterDomain<'a> {
     /// The columns of the enclosing query that the subquery refers to.
     columns: Vec<Column>,
     /// A plan that returns the distinct combinations of the outer query's values that the subquery refers to. Its
     /// columns have generated names.
     rows: Arc<LogicalPlan>,
+    /// Whether the last column numbers the rows that have equal values in the others.
+    is_per_row: bool,
     names: &'a AliasGenerator,
 }
 
@@ -62,21 +66,20 @@ impl DecorrelatedPlan {
 }
 
 impl<'a> OuterDomain<'a> {
-    /// Finds the columns of the enclosing query's input, `around`, that the subquery `query` refers to, and builds a
-    /// plan for their distinct values. `outer_rows` are the rows of `around` to which the results will be joined.
+    /// Builds a plan for the distinct values of some `columns` of the enclosing query's input, `around`, which must be
+    /// repeatable.
     ///
-    /// A volatile subquery must run once for each row. Rows with equal values are then numbered, in both plans, and the
-    /// number counts as one more outer column.
+    /// A volatile subquery must run once for each row. `outer_rows` are then the rows of `around` to which its results
+    /// will be joined. Rows with equal values are numbered, in both plans, and the number counts as one more column.
     pub(super) fn new(
-        query: &LogicalPlan,
+        mut columns: Vec<Column>,
         around: &Arc<LogicalPlan>,
-        outer_rows: &mut Arc<LogicalPlan>,
+        outer_rows: Option<&mut Arc<LogicalPlan>>,
         names: &'a AliasGenerator,
     ) -> Result<Self> {
-        let mut columns = outer_columns(query)?;
         let mut around = Arc::clone(around);
-        columns.retain(|column| around.schema().has_column(column));
-        if !columns.is_empty() && super::is_volatile(query) {
+        let is_per_row = outer_rows.is_some();
+        if let Some(outer_rows) = outer_rows {
             let name = names.next("__copy");
             let number =
                 row_number().partition_by(columns.iter().cloned().map(Expr::Column).collect()).build()?.alias(&name);
@@ -87,7 +90,12 @@ impl<'a> OuterDomain<'a> {
         }
         let renamed = columns.iter().map(|column| Expr::Column(column.clone()).alias(names.next("__outer"))).collect();
         let rows = distinct(LogicalPlan::Projection(Projection::try_new(renamed, around)?));
-        Ok(Self { columns, rows, names })
+        Ok(Self { columns, rows, is_per_row, names })
+    }
+
+    /// Returns whether this domain was built for these columns, in the same way.
+    pub(super) fn is_for(&self, columns: &[Column], is_per_row: bool) -> bool {
+        self.is_per_row == is_per_row && self.columns[..self.columns.len() - usize::from(is_per_row)] == *columns
     }
 
     /// Returns whether the subquery refers to none of the enclosing query's columns.
@@ -132,6 +140,12 @@ impl<'a> OuterDomain<'a> {
         sorts.iter().map(|sort| Ok(sort.with_expr(self.bind_expr(&sort.expr, keys)?))).collect()
     }
 
+    /// Decorrelates a subquery for a join with the outer rows. Its keys get names of their own, because the outer rows
+    /// may have been joined with another subquery of this domain.
+    pub(super) fn decorrelate_subquery(&self, query: &LogicalPlan) -> Result<DecorrelatedPlan> {
+        self.rename_keys(self.decorrelate(query)?)
+    }
+
     /// Rewrites the correlated subquery `plan` to run once instead of once per outer row. Each result row gains columns
     /// with the outer query's values for which it was computed.
     pub(super) fn decorrelate(&self, plan: &LogicalPlan) -> Result<DecorrelatedPlan> {
@@ -159,9 +173,9 @@ impl<'a> OuterDomain<'a> {
             }
             LogicalPlan::SubqueryAlias(aliased) => self.decorrelate(&aliased.input)?.with_alias(&aliased.alias),
             LogicalPlan::Subquery(subquery) => self.decorrelate(&subquery.subquery),
-            LogicalPlan::Sort(sort) => {
+            LogicalPlan::Sort(sort @ Sort { fetch: None, .. }) => {
                 let DecorrelatedPlan { plan, keys } = self.decorrelate(&sort.input)?;
-                let sort = Sort { expr: self.bind_sorts(&sort.expr, &keys)?, input: Arc::new(plan), fetch: sort.fetch };
+                let sort = Sort { expr: self.bind_sorts(&sort.expr, &keys)?, input: Arc::new(plan), fetch: None };
                 Ok(DecorrelatedPlan { plan: LogicalPlan::Sort(sort), keys })
             }
             LogicalPlan::Distinct(Distinct::All(input)) => {
@@ -196,6 +210,11 @@ impl<'a> OuterDomain<'a> {
                 }
             }
             LogicalPlan::Join(join) => self.rewrite_join(join),
+            _ if let Some(barrier) = Barrier::find(plan) => {
+                let DecorrelatedPlan { plan, keys } = self.decorrelate(&barrier.input)?;
+                // The generated name of a column identifies this domain.
+                Ok(DecorrelatedPlan { plan: barrier.wrap_decorrelated(plan, self.rows.schema().field(0).name()), keys })
+            }
             _ => Err(to_datafusion(unsupported_subquery())),
         }
     }

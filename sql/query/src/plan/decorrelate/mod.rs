@@ -11,15 +11,18 @@
 
 mod domain;
 mod guarded;
+mod members;
+mod operands;
 mod outer_joins;
 mod predicates;
 mod retype;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, ScalarValue};
+use datafusion::common::{Column, DFSchema, JoinConstraint, NullEquality, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Projection, SubqueryAlias};
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction, split_conjunction_owned};
@@ -30,8 +33,8 @@ use datafusion::logical_expr::{
 
 use crate::exec::end_rows::SeriesEnd;
 use crate::exec::guarded_subquery::defer_errors;
-use crate::exec::materialized_cte::materialize_ctes;
 use crate::exec::work_table::{reads_outer_work_table, share_work_tables};
+use crate::plan::sharing::{Barrier, is_volatile, make_repeatable};
 use crate::tree::{PlanTree, Tree};
 use domain::OuterDomain;
 pub(crate) use predicates::expand_predicates;
@@ -44,11 +47,10 @@ use sql_context::error::{to_datafusion, unsupported_subquery};
 ///
 /// 0A000 if a subquery has an outer reference in a position that no join can handle.
 pub(crate) fn rewrite_as_joins(plan: LogicalPlan, names: &AliasGenerator) -> Result<LogicalPlan> {
-    let plan = materialize_ctes(plan, |query| Ok(outer_columns(query)?.is_empty()))?;
     if !has_subqueries(&plan)? {
         return share_work_tables(plan);
     }
-    let plan = defer_errors(plan, can_fail_alone)?;
+    let plan = defer_errors(plan, can_fail_alone, names)?;
     let joined = plan.rewrite_nodes_down(filter_before_lateral)?.data.rewrite_nodes_up(|node| match node {
         LogicalPlan::Join(join) => match decorrelate_lateral(&join, names)? {
             Some(plan) => Ok(Transformed::yes(plan)),
@@ -183,14 +185,12 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
                 &aliased.input
             }
             LogicalPlan::TableScan(_) => return has_aggregate == aggregated,
+            _ if Barrier::find(node).is_some() && outer_columns(node).is_ok_and(|columns| columns.is_empty()) => {
+                return has_aggregate == aggregated;
+            }
             _ => return false,
         }
     }
-}
-
-/// Returns whether a plan calls a function whose result differs between calls.
-fn is_volatile(plan: &LogicalPlan) -> bool {
-    !super::scans::all_nodes(plan, |node| !node.expressions().iter().any(Expr::is_volatile))
 }
 
 fn is_min_or_max(expr: &Expr) -> bool {
@@ -254,9 +254,9 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
 
     // The condition of an inner join can move into a filter above it. That of an outer join cannot.
     let node = match node {
-        LogicalPlan::Join(join) if join.join_type == JoinType::Inner && join.filter.is_some() => {
-            let condition = join.filter.clone().unwrap_or_else(|| lit(true));
-            let join = LogicalPlan::Join(Join { filter: None, ..join });
+        LogicalPlan::Join(ref join @ Join { join_type: JoinType::Inner, filter: Some(ref condition), .. }) => {
+            let condition = condition.clone();
+            let join = LogicalPlan::Join(Join { filter: None, ..join.clone() });
             LogicalPlan::Filter(Filter::try_new(condition, Arc::new(join))?)
         }
         LogicalPlan::Join(join) => return outer_joins::decorrelate_condition(join, names).map(Transformed::yes),
@@ -266,7 +266,7 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
 
     let [input] = node.inputs()[..] else { return Err(to_datafusion(unsupported_subquery())) };
     let input = Arc::new(input.clone());
-    let mut joiner = SubqueryJoiner { rows: Arc::clone(&input), input, names };
+    let mut joiner = SubqueryJoiner::new(&input, names);
     let output_schema = Arc::clone(node.schema());
     let plan = match node {
         LogicalPlan::Filter(filter) => {
@@ -294,12 +294,16 @@ fn decorrelate_node(node: LogicalPlan, names: &AliasGenerator) -> Result<Transfo
         }
     };
 
-    // Drop the columns that the joins have added.
-    if plan.schema().fields().len() == output_schema.fields().len() {
-        return Ok(Transformed::yes(plan));
+    drop_added_columns(plan, &output_schema).map(Transformed::yes)
+}
+
+/// Reduces a rewritten plan to the columns of its `original` schema.
+fn drop_added_columns(plan: LogicalPlan, original: &DFSchema) -> Result<LogicalPlan> {
+    if plan.schema().fields().len() == original.fields().len() {
+        return Ok(plan);
     }
-    let columns = output_schema.columns().into_iter().map(Expr::Column).collect();
-    Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(plan))?)))
+    let columns = original.columns().into_iter().map(Expr::Column).collect();
+    Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
 /// Moves the simple conditions of a filter into its input, so that its subqueries are computed only for the rows that
@@ -350,9 +354,17 @@ struct SubqueryJoiner<'a> {
     input: Arc<LogicalPlan>,
     rows: Arc<LogicalPlan>,
     names: &'a AliasGenerator,
+    /// The domains that have been built so far. Copies of a subquery can share rows only within one domain.
+    domains: Vec<OuterDomain<'a>>,
+    /// The column of each scalar subquery that has been joined.
+    values: HashMap<Subquery, Expr>,
 }
 
 impl<'a> SubqueryJoiner<'a> {
+    fn new(input: &Arc<LogicalPlan>, names: &'a AliasGenerator) -> Self {
+        Self { input: Arc::clone(input), rows: Arc::clone(input), names, domains: Vec::new(), values: HashMap::new() }
+    }
+
     /// Decorrelates one conjunct of WHERE. Returns the remaining predicate, or `None` if a join has replaced it
     /// entirely.
     fn rewrite_conjunct(&mut self, part: Expr) -> Result<Option<Expr>> {
@@ -365,9 +377,9 @@ impl<'a> SubqueryJoiner<'a> {
             if self.try_semi_join(&exists.subquery.subquery, kind)? {
                 return Ok(None);
             }
-            let outside = self.outer_domain(&exists.subquery)?;
+            let outside = self.outer_domain(&exists.subquery.subquery)?;
             if !outside.is_empty() {
-                let inside = outside.decorrelate(&exists.subquery.subquery)?;
+                let inside = outside.decorrelate_subquery(&exists.subquery.subquery)?;
                 let keys = inside.keys.iter().cloned().map(Expr::Column).collect();
                 let keys = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, Arc::new(inside.plan))?));
                 self.add_join(keys, outside.join_keys(&inside.keys), kind)?;
@@ -434,21 +446,60 @@ impl<'a> SubqueryJoiner<'a> {
                 }
                 _ => return Err(to_datafusion(unsupported_subquery())),
             };
-            let outside = self.outer_domain(&query)?;
-            let inside = outside.decorrelate(&query.subquery)?;
+            if let Some(known) = self.values.get(&query) {
+                return Ok(Transformed::yes(known.clone()));
+            }
+
+            let outside = self.outer_domain(&query.subquery)?;
+            let inside = outside.decorrelate_subquery(&query.subquery)?;
             let name = self.names.next("__value");
             let result = Column::from(query.subquery.schema().qualified_field(0));
             let columns =
                 inside.keys.iter().cloned().map(Expr::Column).chain([Expr::Column(result).alias(&name)]).collect();
             let rows = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(inside.plan))?);
             self.add_join(Arc::new(rows), outside.join_keys(&inside.keys), JoinType::Left)?;
-            Ok(Transformed::yes(Expr::Column(Column::new_unqualified(name))))
+            let value = Expr::Column(Column::new_unqualified(name));
+            // Equal subqueries with volatile calls may have been written separately.
+            if !is_volatile(&query.subquery) {
+                self.values.insert(query, value.clone());
+            }
+            Ok(Transformed::yes(value))
         })?;
         Ok(rewritten.data)
     }
 
-    fn outer_domain(&mut self, query: &Subquery) -> Result<OuterDomain<'a>> {
-        OuterDomain::new(&query.subquery, &self.input, &mut self.rows, self.names)
+    /// Returns the values of the input's columns that `query` refers to.
+    fn outer_domain(&mut self, query: &LogicalPlan) -> Result<OuterDomain<'a>> {
+        let mut columns = outer_columns(query)?;
+        columns.retain(|column| self.input.schema().has_column(column));
+        let is_per_row = !columns.is_empty() && is_volatile(query);
+        if let Some(known) = self.domains.iter().find(|known| known.is_for(&columns, is_per_row)) {
+            return Ok(known.clone());
+        }
+
+        if !columns.is_empty() {
+            self.make_input_repeatable()?;
+        }
+        let domain = OuterDomain::new(columns, &self.input, is_per_row.then_some(&mut self.rows), self.names)?;
+        self.domains.push(domain.clone());
+        Ok(domain)
+    }
+
+    /// Prepares the input for being copied, also where it lies at the far left below the joins so far.
+    fn make_input_repeatable(&mut self) -> Result<()> {
+        let repeatable = make_repeatable(&self.input, self.names);
+        if Arc::ptr_eq(&repeatable, &self.input) {
+            return Ok(());
+        }
+        let rows = self.rows.as_ref().clone().transform_down(|node| match node == *self.input {
+            true => Ok(Transformed::new(repeatable.as_ref().clone(), true, TreeNodeRecursion::Stop)),
+            false => Ok(Transformed::no(node)),
+        })?;
+        if !rows.transformed {
+            return internal_err!("the outer query of a subquery is missing from its plan");
+        }
+        (self.input, self.rows) = (repeatable, Arc::new(rows.data));
+        Ok(())
     }
 
     fn add_join(&mut self, right: Arc<LogicalPlan>, on: Vec<(Expr, Expr)>, kind: JoinType) -> Result<()> {
@@ -509,8 +560,8 @@ fn decorrelate_lateral(join: &Join, names: &AliasGenerator) -> Result<Option<Log
         return Err(to_datafusion(unsupported_subquery()));
     }
 
-    let mut left = Arc::clone(&join.left);
-    let domain = OuterDomain::new(query, &join.left, &mut left, names)?;
+    let mut left = SubqueryJoiner::new(&join.left, names);
+    let domain = left.outer_domain(query)?;
     let mut decorrelated = domain.decorrelate(query)?;
     if let Some(alias) = alias {
         decorrelated = decorrelated.with_alias(alias)?;
@@ -519,7 +570,7 @@ fn decorrelate_lateral(join: &Join, names: &AliasGenerator) -> Result<Option<Log
     let equal = join.on.iter().map(|(left, right)| left.clone().eq(right.clone()));
     let condition = conjunction(equal.chain(join.filter.clone()));
     let on = domain.join_keys(&decorrelated.keys);
-    let rows = null_safe_join(left, Arc::new(decorrelated.plan), on, condition, join.join_type)?;
+    let rows = null_safe_join(left.rows, Arc::new(decorrelated.plan), on, condition, join.join_type)?;
     let columns = join.schema.columns().into_iter().map(Expr::Column).collect();
     Ok(Some(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(rows))?)))
 }

@@ -8,14 +8,14 @@ use datafusion::common::{Column, JoinType, Result};
 use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, LogicalPlanBuilder, Projection, lit};
 
 use super::{SubqueryJoiner, as_subquery, decorrelate_node, distinct, null_safe_join, outer_columns};
+use crate::plan::sharing::make_repeatable;
 use crate::tree::Tree;
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
 /// Computes each subquery below the join, on the side that it refers to.
 pub(super) fn decorrelate_condition(join: Join, names: &AliasGenerator) -> Result<LogicalPlan> {
     let node = LogicalPlan::Join(join.clone());
-    let mut sides =
-        [&join.left, &join.right].map(|side| SubqueryJoiner { input: Arc::clone(side), rows: Arc::clone(side), names });
+    let mut sides = [&join.left, &join.right].map(|side| SubqueryJoiner::new(side, names));
     let mut needs_both_sides = false;
     let condition = join.filter.clone().unwrap_or_else(|| lit(true)).transform_up(|part| {
         let Some(query) = as_subquery(&part) else { return Ok(Transformed::no(part)) };
@@ -62,6 +62,7 @@ fn join_matches(
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
+    let preserved = make_repeatable(&preserved, names);
     let keys: Vec<Expr> =
         preserved.schema().columns().into_iter().filter(|column| used.contains(column)).map(Expr::Column).collect();
     let values = distinct(LogicalPlan::Projection(Projection::try_new(keys.clone(), Arc::clone(&preserved))?));

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue, Spans};
 use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_aggregate::expr_fn::{count, max, min};
@@ -17,12 +18,17 @@ use datafusion::logical_expr::expr::{
 };
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::logical_plan::{Aggregate, Projection, SubqueryAlias};
-use datafusion::logical_expr::utils::{conjunction, merge_schema};
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, when,
+    BinaryExpr, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, case, ident,
+    lit, when,
 };
 
+use super::members::{Members, row_fields};
+use super::operands::move_operands_to_input;
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
+use crate::copies::CopyMark;
+use crate::plan::sharing::is_repeatable;
 use crate::tables::layout::ATTNUM;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::pg::single_element_function;
@@ -38,48 +44,55 @@ pub(crate) fn expand_predicates(plan: LogicalPlan) -> Result<LogicalPlan> {
         return Ok(plan);
     }
     let has_chars = crate::plan::coerce::has_chars(&plan);
-    let spelled = plan.rewrite_nodes_up(|node| {
-        if !node_has_subqueries(&node) {
-            return Ok(Transformed::no(node));
-        }
-        let speller = SubqueryRewriter { schema: merge_schema(&node.inputs()), has_chars };
-        // Only these conditions end up in a filter, where DataFusion can turn IN and EXISTS into joins.
-        let condition = match &node {
-            LogicalPlan::Join(join) => {
-                join.join_type == JoinType::Inner || crate::plan::asof_join::has_asof_join(&node)
-            }
-            other => matches!(other, LogicalPlan::Filter(_)),
-        };
-        let names = NamePreserver::new(&node);
-        let node = node.rewrite_exprs(|expr| {
-            let name = names.save(&expr);
-            let expr = super::guarded::copy_guards(expr, &speller.schema)?;
-            let spelled =
-                if condition { speller.rewrite_condition(expr, true)? } else { speller.rewrite_value(expr)? };
-            Ok(Transformed::yes(name.restore(spelled)))
-        })?;
-        node.map_data(LogicalPlan::recompute_schema)
-    })?;
-    Ok(spelled.data)
+    let names = AliasGenerator::new();
+    plan.rewrite_nodes_up(|node| match node_has_subqueries(&node) {
+        true => expand_node(node, has_chars, &names).map(Transformed::yes),
+        false => Ok(Transformed::no(node)),
+    })
+    .data()
+}
+
+/// Expands the predicates in the expressions of one node.
+fn expand_node(node: LogicalPlan, has_chars: bool, names: &AliasGenerator) -> Result<LogicalPlan> {
+    let rewrite = |node: LogicalPlan, rewrite: &dyn Fn(Expr) -> Result<Expr>| {
+        let preserver = NamePreserver::new(&node);
+        node.rewrite_exprs(|expr| Ok(Transformed::yes(preserver.save(&expr).restore(rewrite(expr)?)))).data()
+    };
+    let output = Arc::clone(node.schema());
+    let input = merge_schema(&node.inputs());
+    let node = rewrite(node, &|expr| super::guarded::copy_guards(expr, &input))?;
+    let node = move_operands_to_input(&node, names, |list| expand_node(list, has_chars, names))?.unwrap_or(node);
+
+    // Only these conditions end up in a filter, where DataFusion can turn IN and EXISTS into joins.
+    let is_condition = match &node {
+        LogicalPlan::Join(join) => join.join_type == JoinType::Inner || crate::plan::asof_join::has_asof_join(&node),
+        other => matches!(other, LogicalPlan::Filter(_)),
+    };
+    let rewriter = SubqueryRewriter { schema: merge_schema(&node.inputs()), has_chars, names };
+    let expand =
+        |expr| if is_condition { rewriter.rewrite_condition(expr, true) } else { rewriter.rewrite_value(expr) };
+    super::drop_added_columns(rewrite(node, &expand)?.recompute_schema()?, &output)
 }
 
 /// Rewrites `EXISTS (…)` as `(SELECT count(1) > 0 FROM …)`.
 pub(super) fn exists_as_count(query: &Subquery, negated: bool) -> Result<Expr> {
-    let query = match outer_columns(&query.subquery)?.is_empty() {
-        true => to_subquery(LogicalPlanBuilder::from(Arc::clone(&query.subquery)).limit(0, Some(1))?.build()?),
-        false => query.clone(),
-    };
-    aggregate_subquery(&query, vec![count(lit(1_i64))], |columns| {
-        let [count] = columns else { return lit(true) };
-        if negated { count.clone().eq(lit(0_i64)) } else { count.clone().gt(lit(0_i64)) }
-    })
+    let mut rows = Arc::clone(&query.subquery);
+    if outer_columns(&rows)?.is_empty() {
+        rows = Arc::new(LogicalPlanBuilder::from(rows).limit(0, Some(1))?.build()?);
+    }
+    let op = if negated { Operator::Eq } else { Operator::Gt };
+    aggregate_subquery(&rows, [count(lit(1_i64))], |[count]| Ok(binary_expr(count, op, lit(0_i64))))
 }
 
-/// Builds the scalar subquery `(SELECT value FROM (SELECT aggregates FROM …))` over `query`.
-fn aggregate_subquery(query: &Subquery, aggregates: Vec<Expr>, value: impl Fn(&[Expr]) -> Expr) -> Result<Expr> {
-    let groups = Aggregate::try_new(Arc::clone(&query.subquery), Vec::new(), aggregates)?;
-    let columns: Vec<Expr> = groups.schema.columns().into_iter().map(Expr::Column).collect();
-    let value = value(&columns).alias("value");
+/// Builds the scalar subquery `(SELECT value FROM (SELECT aggregates FROM rows))`.
+fn aggregate_subquery<const N: usize>(
+    rows: &Arc<LogicalPlan>,
+    aggregates: [Expr; N],
+    value: impl FnOnce([Expr; N]) -> Result<Expr>,
+) -> Result<Expr> {
+    let groups = Aggregate::try_new(Arc::clone(rows), Vec::new(), aggregates.into())?;
+    let columns = std::array::from_fn(|at| Expr::Column(Column::from(groups.schema.qualified_field(at))));
+    let value = value(columns)?.alias("value");
     let plan = LogicalPlan::Projection(Projection::try_new(vec![value], Arc::new(LogicalPlan::Aggregate(groups)))?);
     Ok(Expr::ScalarSubquery(to_subquery(plan)))
 }
@@ -87,6 +100,20 @@ fn aggregate_subquery(query: &Subquery, aggregates: Vec<Expr>, value: impl Fn(&[
 pub(super) fn to_subquery(plan: LogicalPlan) -> Subquery {
     let outer_ref_columns = plan.all_out_ref_exprs();
     Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: Spans::new() }
+}
+
+/// Builds `(SELECT FROM members WHERE condition)`.
+fn select_where(members: &Members, condition: Expr) -> Result<Subquery> {
+    Ok(to_subquery(LogicalPlan::Filter(Filter::try_new(condition, Arc::clone(&members.rows))?)))
+}
+
+/// Builds the value of ANY from the `comparison` of each member, with a single copy of the subquery.
+fn aggregate_comparisons(members: &Members, comparison: Expr) -> Result<Expr> {
+    let rank = case(comparison).when(lit(true), lit(2_i64)).when(lit(false), lit(0_i64)).otherwise(lit(1_i64))?;
+    let ranks = LogicalPlan::Projection(Projection::try_new(vec![rank.alias("__rank")], Arc::clone(&members.rows))?);
+    aggregate_subquery(&Arc::new(ranks), [max(ident("__rank"))], |[best]| {
+        case(best).when(lit(2_i64), lit(true)).when(lit(1_i64), unknown()).otherwise(lit(false))
+    })
 }
 
 /// Returns whether a field may be a VARCHAR. Only a table's columns have their final types yet.
@@ -100,13 +127,8 @@ fn only_column(query: &Subquery) -> Expr {
     Expr::Column(Column::from(query.subquery.schema().qualified_field(0)))
 }
 
-/// Returns the fields of `expr` if it is a row constructor, such as the `(a, b)` in `(a, b) IN (SELECT …)`.
-fn row_fields(expr: &Expr) -> Option<&[Expr]> {
-    match expr {
-        Expr::Alias(alias) => row_fields(&alias.expr),
-        Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
-        _ => None,
-    }
+fn unknown() -> Expr {
+    Expr::Literal(ScalarValue::Boolean(None), None)
 }
 
 /// Returns whether a plan is `SELECT max(…)` or `SELECT min(…)` without GROUP BY or HAVING.
@@ -125,13 +147,14 @@ fn is_column(expr: &Expr) -> bool {
 }
 
 /// Rewrites the IN, ANY, ALL and EXISTS subqueries of one plan node into forms that handle NULL as PostgreSQL does.
-struct SubqueryRewriter {
+struct SubqueryRewriter<'a> {
     schema: DFSchema,
     /// Whether the plan has a value of the type CHAR(n).
     has_chars: bool,
+    names: &'a AliasGenerator,
 }
 
-impl SubqueryRewriter {
+impl SubqueryRewriter<'_> {
     /// Rewrites the subqueries in a filter condition, where NULL may be treated as false. `is_conjunct` is true if
     /// `expr`
     /// is the entire condition or one of its AND terms, and false below an OR.
@@ -220,10 +243,9 @@ impl SubqueryRewriter {
         if in_subquery.negated {
             return self.rewrite_value(Expr::InSubquery(in_subquery));
         }
-        self.rewrite_condition(
-            Expr::Exists(self.exists_matching(*in_subquery.expr, Operator::Eq, &in_subquery.subquery)?),
-            is_conjunct,
-        )
+        let members = Members::find(&in_subquery.expr, Operator::Eq, &in_subquery.subquery)?;
+        let subquery = select_where(&members, self.compare(&in_subquery.expr, Operator::Eq, &members)?)?;
+        self.rewrite_condition(Expr::Exists(Exists { subquery, negated: false }), is_conjunct)
     }
 
     /// Rewrites an expression whose result is used as a value, so that NULL and false must be distinguished.
@@ -256,74 +278,55 @@ impl SubqueryRewriter {
     /// Expands `x op ANY (…)`. The result is true if any comparison is true, otherwise NULL if any is NULL, and
     /// otherwise false.
     fn expand_any(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Expr> {
-        if row_fields(&expr).is_some() {
-            let found = self.exists_matching(expr.clone(), op, query)?;
-            let unknown = self.exists_where(expr, op, query, Expr::is_null)?;
-            return when(exists_as_count(&found.subquery, false)?, lit(true))
-                .when(exists_as_count(&unknown.subquery, false)?, Expr::Literal(ScalarValue::Boolean(None), None))
-                .otherwise(lit(false));
+        // The forms below ask the subquery several questions, which must be about the same rows.
+        let mut members = Members::find(&expr, op, query)?;
+        if !is_repeatable(&members.rows) {
+            if !outer_columns(&members.rows)?.is_empty() {
+                return aggregate_comparisons(&members, self.compare(&expr, op, &members)?);
+            }
+            members = members.with_table_name(&CopyMark::SameRows.build_name(&self.names.next("__members"), 0))?;
         }
 
+        let comparison = self.compare(&expr, op, &members)?;
+        let exists_where = |condition| exists_as_count(&select_where(&members, condition)?, false);
+        let ([member], None) = (members.fields.as_slice(), row_fields(&expr)) else {
+            return when(exists_where(comparison.clone())?, lit(true))
+                .when(exists_where(comparison.is_null())?, unknown())
+                .otherwise(lit(false));
+        };
+
         // An inequality holds for some value if it holds for the least or the greatest one.
-        let extreme = |aggregate: fn(Expr) -> Expr| {
-            aggregate_subquery(query, vec![aggregate(only_column(query))], |columns| columns[0].clone())
+        let compare_with = |aggregate: fn(Expr) -> Expr| {
+            let extreme = aggregate_subquery(&members.rows, [aggregate(member.clone())], |[extreme]| Ok(extreme));
+            extreme.map(|extreme| binary_expr(expr.clone(), op, extreme))
         };
         // The extreme of a VARCHAR is a TEXT, whose trailing spaces would count beside a CHAR(n).
         let has_extremes = !(self.has_chars && may_be_varchar(query.subquery.schema().field(0)));
         let found = match op {
-            Operator::Lt | Operator::LtEq if has_extremes => binary_expr(expr.clone(), op, extreme(max)?),
-            Operator::Gt | Operator::GtEq if has_extremes => binary_expr(expr.clone(), op, extreme(min)?),
-            Operator::NotEq if has_extremes => {
-                let least = extreme(min)?;
-                let greatest = extreme(max)?;
-                binary_expr(binary_expr(expr.clone(), op, least), Operator::Or, binary_expr(expr.clone(), op, greatest))
-            }
-            _ => {
-                let Exists { subquery, negated } = self.exists_matching(expr.clone(), op, query)?;
-                exists_as_count(&subquery, negated)?
-            }
+            Operator::Lt | Operator::LtEq if has_extremes => compare_with(max)?,
+            Operator::Gt | Operator::GtEq if has_extremes => compare_with(min)?,
+            Operator::NotEq if has_extremes => compare_with(min)?.or(compare_with(max)?),
+            _ => exists_where(comparison)?,
         };
 
         // The state is 0 for no rows, 1 for rows without a NULL, and 2 for rows with a NULL.
-        let state = aggregate_subquery(query, vec![count(lit(1_i64)), count(only_column(query))], |columns| {
-            let [total, known] = columns else { return lit(0_i64) };
-            let has_null = total.clone().gt(known.clone());
-            let has_rows = total.clone().gt(lit(0_i64));
-            let state = when(has_null, lit(2_i64)).when(has_rows, lit(1_i64)).otherwise(lit(0_i64));
-            state.unwrap_or_else(|_| lit(0_i64))
+        let state = aggregate_subquery(&members.rows, [count(lit(1_i64)), count(member.clone())], |[total, known]| {
+            when(total.clone().gt(known), lit(2_i64)).when(total.gt(lit(0_i64)), lit(1_i64)).otherwise(lit(0_i64))
         })?;
-        let unknown = binary_expr(expr.is_null(), Operator::Or, state.clone().eq(lit(2_i64)));
-        when(found, lit(true))
-            .when(state.eq(lit(0_i64)), lit(false))
-            .when(unknown, Expr::Literal(ScalarValue::Boolean(None), None))
-            .otherwise(lit(false))
+        let is_unknown = expr.is_null().or(state.clone().eq(lit(2_i64)));
+        when(found, lit(true)).when(state.eq(lit(0_i64)), lit(false)).when(is_unknown, unknown()).otherwise(lit(false))
     }
 
-    /// Builds `EXISTS (SELECT FROM (…) WHERE x op value)`.
-    fn exists_matching(&self, expr: Expr, op: Operator, query: &Subquery) -> Result<Exists> {
-        self.exists_where(expr, op, query, |condition| condition)
-    }
-
-    /// Builds `EXISTS (SELECT FROM query WHERE holds(expr op column))`, where `column` is the subquery's output.
-    /// `holds` can wrap the comparison, for example in IS NULL.
-    fn exists_where(&self, expr: Expr, op: Operator, query: &Subquery, holds: fn(Expr) -> Expr) -> Result<Exists> {
-        let outside = expr.transform_up(|expr| match expr {
+    /// Builds `operand op member` for use inside the subquery, where the operand's columns are outer references.
+    fn compare(&self, operand: &Expr, op: Operator, members: &Members) -> Result<Expr> {
+        let outside = operand.clone().transform_up(|expr| match expr {
             Expr::Column(column) => {
                 let field = Arc::clone(self.schema.qualified_field_from_column(&column)?.1);
                 Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
             }
             other => Ok(Transformed::no(other)),
         })?;
-        let (condition, rows) = match (row_fields(&outside.data), query.subquery.as_ref()) {
-            (Some(ours), LogicalPlan::Projection(Projection { expr, input, .. })) if op == Operator::Eq => {
-                let theirs = expr.first().and_then(row_fields).unwrap_or_default();
-                let pairs = ours.iter().zip(theirs).map(|(left_key, right_key)| left_key.clone().eq(right_key.clone()));
-                (conjunction(pairs).unwrap_or_else(|| lit(true)), input)
-            }
-            _ => (binary_expr(outside.data, op, only_column(query)), &query.subquery),
-        };
-        let plan = LogicalPlan::Filter(Filter::try_new(holds(condition), Arc::clone(rows))?);
-        Ok(Exists { subquery: to_subquery(plan), negated: false })
+        members.compare(&outside.data, op)
     }
 
     /// Adds a run-time check to a correlated scalar subquery that may return more than one row. Returns `None` if no
@@ -335,7 +338,7 @@ impl SubqueryRewriter {
         }
         let call =
             AggregateFunction::new_udf(array_agg_udaf(), vec![only_column(query)], false, None, Vec::new(), None);
-        let rows = aggregate_subquery(query, vec![Expr::AggregateFunction(call)], |columns| columns[0].clone())?;
+        let rows = aggregate_subquery(plan, [Expr::AggregateFunction(call)], |[rows]| Ok(rows))?;
         Ok(Some(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(single_element_function()), vec![rows]))))
     }
 }

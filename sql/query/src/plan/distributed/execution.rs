@@ -22,7 +22,7 @@ use super::exchange::StageExec;
 use super::lease::{self, Command, Event, Lease, LeaseRequest, SlotPolicy, Stop};
 use super::task::{LocalQuery, SessionValues, TaskReport};
 use super::worker::Worker;
-use crate::exec::end_rows::SharedReads;
+use crate::exec::shared_rows::SharedReads;
 use crate::plan::rules::coalesce::coalesce_rows;
 use crate::plan::runtime::result_stream::spawn_stream;
 use crate::tree::Tree;

@@ -4,6 +4,7 @@ use datafusion::common::{DFSchema, JoinType};
 use datafusion::logical_expr::{BinaryExpr, Expr, FetchType, Join, LogicalPlan, Operator};
 
 use crate::plan::scans::table_of;
+use crate::plan::sharing::Barrier;
 
 /// The assumed fraction of rows that equal a constant, or match a pattern.
 const EQUALITY: f64 = 0.05;
@@ -42,6 +43,7 @@ impl Estimate {
             (LogicalPlan::Values(list), _) => uniform(list.values.len() as f64),
             (LogicalPlan::Unnest(_), [input]) => uniform(input.rows * ARRAY_LENGTH),
             (LogicalPlan::SubqueryAlias(_), [input]) => input.clone(),
+            (_, [input]) if Barrier::find(plan).is_some() => input.clone(),
             (LogicalPlan::Sort(sort), [input]) => {
                 input.with_rows(sort.fetch.map_or(input.rows, |rows| input.rows.min(rows as f64)))
             }

@@ -16,6 +16,7 @@ use datafusion::optimizer::optimize_projections::OptimizeProjections;
 
 use super::runtime::query_state::QueryState;
 use super::scans::all_nodes;
+use super::sharing::Barrier;
 use crate::tree::{PlanTree, Tree};
 use estimate::Estimate;
 use graph::JoinGraph;
@@ -31,8 +32,9 @@ pub(super) fn is_supported(plan: &LogicalPlan) -> bool {
     let is_mark_join = |node: &LogicalPlan| {
         matches!(node, LogicalPlan::Join(Join { join_type: JoinType::LeftMark | JoinType::RightMark, .. }))
     };
-    all_nodes(plan, |node| !matches!(node, Extension(_) | RecursiveQuery(_)) && !is_mark_join(node))
-        && !super::asof_join::has_asof_join(plan)
+    let is_known =
+        |node: &LogicalPlan| !matches!(node, Extension(_) | RecursiveQuery(_)) || Barrier::find(node).is_some();
+    all_nodes(plan, |node| is_known(node) && !is_mark_join(node)) && !super::asof_join::has_asof_join(plan)
 }
 
 /// Rewrites the joins of an optimized plan. `tables` has the size of the table of each numbered scan.

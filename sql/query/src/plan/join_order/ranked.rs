@@ -10,9 +10,11 @@ use model::scan::{Output, Ranking};
 use sql_functions::pg::NORMALIZE_FLOAT;
 
 use crate::exec::top_rows::RANKED_ROWS_MAX;
+use crate::exec::work_table::reads_outer_work_table;
 use crate::plan::latest::lineage::{ColumnOrigin, list_positions};
 use crate::plan::rules::ranked_joins::ROWS_PER_PARTNER;
-use crate::plan::scans::{all_nodes, map_tables, number_scans, table_of};
+use crate::plan::scans::{map_tables, number_scans, table_of};
+use crate::plan::sharing::is_volatile;
 use crate::tree::PlanTree;
 
 /// Marks the table of each such scan with the limit.
@@ -46,8 +48,8 @@ fn find_ranked_scan(node: &LogicalPlan) -> Option<(usize, usize)> {
     let Output::Column(id) = table.outputs()[*list_positions(scan).get(origin.column)?] else { return None };
     let can_rank = id == ColumnId::KEY || Ranking::supports(table.relation().column_by_id(id)?.data_type);
 
-    // The joins may run several times.
-    let is_repeatable = all_nodes(&sort.input, |node| !node.expressions().iter().any(Expr::is_volatile));
+    // The joins may run several times, but only the rows of the last run count. A work table can be read only once.
+    let can_run_again = !is_volatile(&sort.input) && !reads_outer_work_table(&sort.input);
     let has_ranking = table.plane().catalog().level >= model::feature_level::TOP_ROWS;
-    (can_rank && is_repeatable && has_ranking).then_some((table.scan_number(), limit))
+    (can_rank && can_run_again && has_ranking).then_some((table.scan_number(), limit))
 }

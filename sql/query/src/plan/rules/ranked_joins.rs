@@ -10,9 +10,9 @@ use datafusion::arrow::array::RecordBatch;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{JoinSide, JoinType, Result};
 use datafusion::execution::TaskContext;
+use datafusion::physical_expr::PhysicalExprRef;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{EquivalenceProperties, PhysicalExprRef};
-use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, reset_plan_states};
+use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::utils::build_join_schema;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec};
@@ -20,14 +20,13 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, SendableRecordBatchStream,
-    execute_stream,
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream, execute_stream,
 };
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use model::scan::{Output, Ranking};
 
-use crate::exec::boilerplate::plan_methods;
+use crate::exec::boilerplate::{describe_one_partition, plan_methods};
 use crate::exec::ordinals::has_ordinals;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::top_rows::{Cutoffs, RANKED_ROWS_MAX, TopRows, collect_few_rows, to_scores, unwrap_sort_key};
@@ -81,13 +80,8 @@ impl RankedJoinExec {
         };
         let input = Arc::clone(sort.input()).transform_up(replace_leaf).data()?;
 
-        let properties = PlanProperties::new(
-            EquivalenceProperties::new(input.schema()),
-            Partitioning::UnknownPartitioning(1),
-            EmissionType::Final,
-            Boundedness::Bounded,
-        );
-        Ok(Some(Arc::new(Self { input, key: Arc::clone(key), ranking, cutoffs, properties: Arc::new(properties) })))
+        let properties = describe_one_partition(input.schema());
+        Ok(Some(Arc::new(Self { input, key: Arc::clone(key), ranking, cutoffs, properties })))
     }
 
     /// Returns the rows of the first attempt that is complete.

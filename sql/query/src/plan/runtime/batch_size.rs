@@ -18,6 +18,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 use crate::exec::boilerplate::plan_methods;
 use crate::exec::encoding::{Decoder, Encoder, Portable};
+use crate::exec::guarded_subquery::GuardedSubqueryExec;
 use crate::exec::rebatch::limit_batch_size;
 use crate::tree::Tree;
 
@@ -29,6 +30,9 @@ const STATE_BATCHES_MIN: usize = 64;
 pub(in crate::plan) fn apply_batch_size(plan: Arc<dyn ExecutionPlan>, rows: usize) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.is::<BatchSizeExec>() {
         return Ok(plan);
+    }
+    if let Some(subquery) = plan.downcast_ref::<GuardedSubqueryExec>() {
+        return subquery.map_input(|input| apply_batch_size(input, rows));
     }
     let plan = plan.map_children(|input| apply_batch_size(input, rows).map(Transformed::yes))?.data;
     Ok(match plan.downcast_ref::<FilterExec>() {

@@ -17,7 +17,8 @@ use model::Result;
 use model::scan::RowStream;
 
 use super::batch_size::{apply_batch_size, find_smaller_batch, pin_input_batches};
-use crate::exec::end_rows::SharedReads;
+use crate::exec::shared_rows::SharedReads;
+use crate::plan::workarounds::dynamic_filters::connect_filters;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::{QueryPool, QuerySlot};
 use sql_context::memory::query_context::ScopedStream;
@@ -77,6 +78,7 @@ impl QueryExecution {
                 if let Some(first) = &first {
                     self.fit_spilled_groups(first)?;
                 }
+                self.pool.restart_for_test("output", self.tasks.session_config().batch_size());
                 if self.pool.begin_output() {
                     let rest = futures::stream::unfold(self, |mut running| async move {
                         running.rows.next().await.map(|batch| (batch, running))
@@ -108,8 +110,10 @@ impl QueryExecution {
         let Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory } = self;
         let waits = pool.needs_slot();
         drop((rows, spilling, pool));
-        // Discard the state that operators keep in the plan.
-        let plan = reset_plan_states(plan).map_err(from_datafusion)?;
+        // Discard the state that operators keep in the plan. That includes the filters that joins pass to scans.
+        let plan = reset_plan_states(plan)
+            .and_then(|plan| connect_filters(plan, tasks.session_config().options()))
+            .map_err(from_datafusion)?;
         if waits {
             memory.admission().acquire_slot(&slot).await;
         }

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, ca
 use crate::plan::runtime::query_state::QueryState;
 use crate::plan::scans::all_nodes;
 use crate::tree::PlanTree;
+use datafusion::common::{TableReference, plan_err};
 use sql_functions::pg::TIMESTAMP_SERIES;
 
 /// Replaces the constant series of a plan with scans. This must happen before decorrelation, which would put a join
@@ -26,15 +27,23 @@ pub(crate) fn stream_constant_series(plan: LogicalPlan, state: &QueryState) -> R
         let Some((function, args, condition)) = to_table_function(&node, state) else {
             return Ok(Transformed::no(node));
         };
-        let table = state.shared().table_functions()[function]
-            .create_table_provider_with_args(TableFunctionArgs::new(&args, state))?;
-        let scan = LogicalPlanBuilder::scan(function, provider_as_source(table), None)?;
+        let scan = scan_table_function(function, &args, state)?;
         let scan = condition.into_iter().try_fold(scan, LogicalPlanBuilder::filter)?;
         let value = Expr::from(scan.schema().qualified_field(0));
         let output = node.schema().field(0);
         scan.project([cast(value, output.data_type().clone()).alias(output.name())])?.build().map(Transformed::yes)
     })
     .data()
+}
+
+/// Returns a scan of the rows of a table function with constant arguments.
+pub(crate) fn scan_table_function(name: &str, args: &[Expr], state: &QueryState) -> Result<LogicalPlanBuilder> {
+    let Some(function) = state.shared().table_functions().get(name) else {
+        return plan_err!("table function '{name}' not found");
+    };
+    let table = function.create_table_provider_with_args(TableFunctionArgs::new(args, state))?;
+    // DataFusion compares scans by their names, and runs only one of two subqueries that it finds equal.
+    LogicalPlanBuilder::scan(TableReference::bare(format!("{name}{args:?}")), provider_as_source(table), None)
 }
 
 /// Returns the name and the arguments of the table function that yields the same rows as `node`, and the

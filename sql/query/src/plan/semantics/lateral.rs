@@ -8,9 +8,10 @@
 
 use std::sync::Arc;
 
+use crate::plan::decorrelate::{as_subquery, outer_columns};
 use crate::tree::{PlanTree, Tree};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, Result, TableReference};
+use datafusion::common::{Column, Result, TableReference, internal_err};
 use datafusion::logical_expr::{
     Expr, Filter, Join, JoinType, LogicalPlan, Projection, Subquery, SubqueryAlias, Unnest,
 };
@@ -62,7 +63,7 @@ fn inline_join(join: &Join) -> Result<Option<LogicalPlan>> {
                 unnest.exec_columns.clone(),
                 unnest.options.clone(),
             )?),
-            _ => plan,
+            other => return internal_err!("cannot flatten {}", other.display()),
         };
     }
     restore_join_output(join, alias, plan, &kept).map(Some)
@@ -74,7 +75,8 @@ fn list_inlinable_steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
     let mut node = subquery.subquery.as_ref();
     loop {
         match node {
-            LogicalPlan::Projection(projection) => {
+            // The outer references of a nested subquery would not follow the renamed columns.
+            LogicalPlan::Projection(projection) if !projection.expr.iter().any(has_correlated_subquery) => {
                 steps.push(node);
                 node = projection.input.as_ref();
             }
@@ -89,6 +91,12 @@ fn list_inlinable_steps(subquery: &Subquery) -> Option<Vec<&LogicalPlan>> {
             _ => return None,
         }
     }
+}
+
+fn has_correlated_subquery(expr: &Expr) -> bool {
+    let is_correlated =
+        |part: &Expr| as_subquery(part).map_or(Ok(false), |query| Ok(!outer_columns(&query.subquery)?.is_empty()));
+    expr.exists(is_correlated).unwrap_or(true)
 }
 
 fn unqualified_column(name: &str) -> Expr {

@@ -27,6 +27,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use super::{PlanTemplate, bind_expr};
 use crate::exec::aggregate::VgroupAggregateExec;
+use crate::exec::barrier::BarrierExec;
 use crate::exec::fused::ShortExec;
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
@@ -237,6 +238,7 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.is::<RunAggregateExec>()
         || plan.is::<HashJoinExec>()
         || plan.is::<UnionExec>()
+        || plan.is::<BarrierExec>()
         || (plan.is::<AggregateExec>() && plan.dynamic_expressions_produced().is_empty());
     known && plan.children().into_iter().all(is_reusable)
 }

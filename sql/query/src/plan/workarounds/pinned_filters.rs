@@ -2,7 +2,7 @@
 //!
 //! DataFusion pushes a predicate below aggregations, windows and joins unless one of its columns prevents that. But
 //! `random()` must be evaluated once for each row at the predicate's original position, and an aggregation without
-//! GROUP BY returns a row even if a predicate below it removes all input.
+//! GROUP BY returns a row even if a predicate below it removes all input. Below a barrier, a predicate would remove rows that other readers need.
 //!
 //! Without this module, the SQL case `query/planner_rules` fails at:
 //!
@@ -17,6 +17,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
+use crate::plan::sharing::Barrier;
 
 /// Wraps DataFusion's filter pushdown rule so that it does not move predicates whose meaning would change, such as
 /// those that call `random()`. Returns other rules unchanged.
@@ -45,6 +46,6 @@ fn is_pinned(condition: &Expr, input: &LogicalPlan) -> bool {
             let is_fixed = |key: &Expr| !matches!(key, Expr::GroupingSet(_)) && !key.is_volatile();
             condition.is_volatile() || groups.group_expr.is_empty() || !groups.group_expr.iter().all(is_fixed)
         }
-        _ => condition.is_volatile(),
+        _ => condition.is_volatile() || Barrier::find(input).is_some(),
     }
 }

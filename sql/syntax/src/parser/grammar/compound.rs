@@ -3,7 +3,7 @@
 use model::Result;
 use model::lock::LockMode;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
-use sqlparser::ast::{Cte, Query, TableAlias, TableAliasColumnDef, With};
+use sqlparser::ast::{Cte, CteAsMaterialized, Query, TableAlias, TableAliasColumnDef, With};
 use sqlparser::tokenizer::Token;
 
 use super::{dispatch_statement, modify};
@@ -55,13 +55,11 @@ fn common_table(cursor: &mut Cursor<'_>) -> Result<CommonTable> {
     let name = cursor.identifier()?;
     let columns = modify::optional_columns(cursor)?;
     cursor.expect("AS")?;
-    if !cursor.eat_all(&["NOT", "MATERIALIZED"]) {
-        cursor.eat("MATERIALIZED");
-    }
+    let is_materialized = !cursor.eat_all(&["NOT", "MATERIALIZED"]) && cursor.eat("MATERIALIZED");
     cursor.expect_token(&Token::LParen)?;
     let statement = query_or_write(cursor)?;
     cursor.expect_token(&Token::RParen)?;
-    Ok(CommonTable { name, columns, statement })
+    Ok(CommonTable { name, columns, is_materialized, statement })
 }
 
 fn query_or_write(cursor: &mut Cursor<'_>) -> Result<Statement> {
@@ -78,7 +76,8 @@ fn to_with_clause(tables: &[CommonTable], recursive: bool) -> Option<With> {
         let column = |name: &String| TableAliasColumnDef { name: build::ident(name), data_type: None };
         let alias = TableAlias { columns: table.columns.iter().map(column).collect(), ..build::alias(&table.name) };
         let closing_paren_token = AttachedToken::empty();
-        Some(Cte { alias, query: query.clone(), from: None, materialized: None, closing_paren_token })
+        let materialized = table.is_materialized.then_some(CteAsMaterialized::Materialized);
+        Some(Cte { alias, query: query.clone(), from: None, materialized, closing_paren_token })
     };
     let cte_tables = tables.iter().map(to_cte).collect::<Option<_>>()?;
     Some(With { with_token: AttachedToken::empty(), recursive, cte_tables })

@@ -1,0 +1,31 @@
+//! Marks the queries that a rewrite copies, such as a CTE with several readers.
+//!
+//! The passes before the optimizer know only SQL's own operators, so the mark is the name of a derived table. All
+//! copies of a query have the same name, which no other query has. [`crate::plan::sharing`] then decides whether they
+//! may run separately.
+
+const COPY_SUFFIX: &str = "\u{1}copy";
+const MATERIALIZED_SUFFIX: &str = "\u{1}materialized";
+
+/// What the name of a derived table says about its copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyMark {
+    /// All copies must return the same rows.
+    SameRows,
+    /// The query must also run only once, and apart from the query that reads it.
+    Materialized,
+}
+
+impl CopyMark {
+    /// Returns the name for all copies of one query. `number` is unique in the statement.
+    pub(crate) fn build_name(self, stem: &str, number: usize) -> String {
+        let suffix = if self == Self::Materialized { MATERIALIZED_SUFFIX } else { COPY_SUFFIX };
+        format!("{stem}\u{1}{number}{suffix}")
+    }
+
+    /// Returns the mark in the name of a derived table.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let marks = [(COPY_SUFFIX, Self::SameRows), (MATERIALIZED_SUFFIX, Self::Materialized)];
+        marks.into_iter().find(|(suffix, _)| name.ends_with(suffix)).map(|(_, mark)| mark)
+    }
+}
