@@ -105,6 +105,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 6] = [
     (
         "sql/syntax/src",
         &[
+            "budget",
             "expansion",
             "kill",
             "stack",

@@ -67,6 +67,17 @@ mod jemalloc {
         value
     }
 
+    /// Returns the bytes that this thread has allocated, less those that it has freed.
+    pub(super) fn read_thread_balance() -> i64 {
+        thread_local! {
+            static COUNTERS: [*const u64; 2] = [c"thread.allocatedp", c"thread.deallocatedp"]
+                .map(|name| std::ptr::with_exposed_provenance(read_statistic(name) as usize));
+        }
+        // SAFETY: jemalloc's counters live as long as their thread, and no other thread writes them.
+        COUNTERS.with(|[allocated, freed]| unsafe { allocated.read_volatile().wrapping_sub(freed.read_volatile()) })
+            as i64
+    }
+
     /// Returns all freed memory to the operating system. The arena index 4096 means all arenas.
     pub(super) fn purge() {
         // SAFETY: this command has no input or output value, so no pointer except the name is read or written.
@@ -84,7 +95,16 @@ mod jemalloc {
         0
     }
 
+    pub(super) fn read_thread_balance() -> i64 {
+        0
+    }
+
     pub(super) fn purge() {}
+}
+
+/// Lets the planner see how much memory it holds for a statement.
+pub(crate) fn meter_planning() {
+    syntax::budget::install_memory_meter(jemalloc::read_thread_balance);
 }
 
 /// Updates the metrics of live memory and allocations.

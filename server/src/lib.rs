@@ -236,6 +236,7 @@ fn run_on_server_threads<F: Future<Output = Result<(), StartError>>>(
     let cores = total.as_ref().map_or_else(|_| core_count(), |total| count_usable_cores(core_count(), *total));
     let usual = (QUERY_THREADS_PER_CORE * cores).max(QUERY_THREADS_MIN);
     let affordable = total.as_ref().map_or(usual, |total| (total / QUERY_THREAD_BYTES) as usize);
+    allocator::meter_planning();
     if let Ok(total) = total
         && let Err(fault) = allocator::Reclaimer::spawn(total)
     {

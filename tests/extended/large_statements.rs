@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tests::fixtures::statements::run;
-use tests::{Server, cells, column, sqlstate, start_connected};
+use tests::{MemorySampler, Options, Server, cells, column, sqlstate, start_connected};
 use tokio_postgres::Client;
 
 async fn start_server() -> (Server, Client) {
@@ -84,6 +84,76 @@ async fn long_or_deep_statements_run_or_report_limit() {
         assert_eq!(cells(&rows).find_map(|row| row[0]), Some(answer), "{shown}");
         assert!(sqlstate(&client, &shape(refused)).await.starts_with("54"), "{shown}");
     }
+}
+
+#[tokio::test]
+async fn nested_operands_are_not_multiplied() {
+    const LEVELS: usize = 24;
+    let (_server, client) = start_server().await;
+    run(&client, "SET statement_timeout = '1min'").await;
+    // The text before and after each level, the innermost operand, and the results for the two rows.
+    let shapes = [
+        ("coalesce(nullif(", ", 2), 5)", "n", ["5", "3"]),
+        ("coalesce(nullif(n, 2), ", " + 1, 0)", "id", ["25", "3"]),
+        ("coalesce(", ", n = 2)", "nullif(id = 1, false)", ["true", "false"]),
+        ("nullif(", ", interval '2 days')", "n * interval '1 day'", ["NULL", "3 days"]),
+        ("(", " BETWEEN 1 AND 2)::int", "n", ["1", "0"]),
+        ("(", " NOT BETWEEN 0.5 AND 2.5)::int", "n", ["1", "0"]),
+        ("((", " * interval '1 day') IN ('1 day', '2 days'))::int", "n", ["1", "0"]),
+        ("CASE WHEN id > 1 THEN abs(", ") ELSE 0 END", "n", ["0", "3"]),
+        ("CASE WHEN ", " THEN id = 1 ELSE n = 0 END", "n > 1", ["true", "false"]),
+        ("((", ", n) > (true, 2))", "id = 7", ["false", "true"]),
+        ("(((", ")::int::char(3), n) > ('1 ', 2))", "id = 7", ["false", "true"]),
+        ("((", ", n) IN ((true, 2), (false, 0)))", "id = 1", ["true", "false"]),
+        ("(", " >= ALL (ARRAY[id = 1, true]))", "id = 1", ["true", "false"]),
+        ("(", " IN (1, 2))::int", "n", ["1", "0"]),
+        ("(", " < ANY (string_to_array(n::text, ',')::int[]))::int", "id + 1", ["1", "1"]),
+        ("(ROW(", ", NULL) IS NULL)", "n", ["false", "false"]),
+        ("char_length(", "::text)", "n", ["1", "1"]),
+        ("(floor(", ") = 1)::int::float8", "id::float8", ["1", "0"]),
+    ];
+    for (before, after, operand, results) in shapes {
+        let sql =
+            format!("SELECT coalesce(({})::text, 'NULL') FROM t ORDER BY id", nest(LEVELS, before, operand, after));
+        assert_eq!(column(&client, &sql).await, results, "{before}…{after}");
+    }
+
+    for (step, result) in [("CASE WHEN x > 2 THEN x - 1 ELSE x END", "2"), ("CASE WHEN id > 1 THEN abs(x) END", "7")] {
+        let steps = join_items(LEVELS, ", ", |i| format!("c{} AS (SELECT id, {step} AS x FROM c{i})", i + 1));
+        let sql = format!("WITH c0 AS (SELECT id, id AS x FROM t), {steps} SELECT x FROM c{LEVELS} WHERE x > 1");
+        assert_eq!(column(&client, &sql).await, [result], "{step}");
+    }
+}
+
+#[tokio::test]
+async fn lists_are_refused_by_their_length() {
+    let (_server, client) = start_server().await;
+    // Each statement also has another error, which a parser that read the whole list would report.
+    for (start, item, count) in [
+        ("SELECT", "c#", 40_000),
+        ("SELECT 1 FROM t ORDER BY", "c#", 40_000),
+        ("SELECT greatest(", "#", 40_000),
+        ("INSERT INTO t (", "c#", 40_000),
+        ("UPDATE t SET", "c# = 1", 40_000),
+        ("CREATE TABLE wide (", "c# int", 5000),
+    ] {
+        let sql = format!("{start} {}, ,", join_items(count, ", ", |i| item.replace('#', &i.to_string())));
+        assert_eq!(sqlstate(&client, &sql).await, "54011", "{start}");
+    }
+    let members = join_items(40_000, ", ", |i| (i + 2).to_string());
+    assert_eq!(column(&client, &format!("SELECT id FROM t WHERE id IN ({members})")).await, ["7"]);
+}
+
+#[tokio::test]
+async fn planning_fails_before_it_takes_all_memory() {
+    let server = Server::start_temporary(&Options::default().set("memory=512MiB")).await;
+    let client = server.connect("postgres").await;
+    let steps = join_items(11, ", ", |i| format!("c{} AS (SELECT * FROM c{i} UNION ALL SELECT * FROM c{i})", i + 1));
+    let sql = format!("WITH c0 AS (SELECT '{}' AS a), {steps} SELECT count(a) FROM c11", "x".repeat(500_000));
+    let memory = MemorySampler::start(server.pid());
+    assert_eq!(sqlstate(&client, &sql).await, "54001");
+    let peak = memory.take_peak();
+    assert!(peak < 512 << 20, "{peak} bytes");
 }
 
 /// Returns a statement that takes minutes to plan.

@@ -6,6 +6,7 @@
 mod arbitrator;
 mod backup;
 mod backup_schedules;
+mod cancellation;
 mod clients;
 mod cold_storage;
 mod column_types;

@@ -349,6 +349,19 @@ impl Server {
         std::fs::read_dir(format!("/proc/{}/{folder}", self.pid())).expect("the server runs").count()
     }
 
+    /// Returns the CPU time that all threads of the process have used, to a hundredth of a second.
+    ///
+    /// # Panics
+    ///
+    /// If the process has exited.
+    #[must_use]
+    pub fn cpu_time(&self) -> std::time::Duration {
+        let status = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("the server runs");
+        // The times in user and in kernel mode are the 12th and 13th fields after the name.
+        let times = status.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        std::time::Duration::from_millis(times.map(|ticks| 10 * ticks.parse::<u64>().expect("a number")).sum())
+    }
+
     /// Returns the resident memory in bytes.
     ///
     /// # Panics

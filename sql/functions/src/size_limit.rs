@@ -396,7 +396,10 @@ fn estimate_regexp_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultS
             upper_bound => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).ok();
                 // If the pattern matches the empty string, each match may be followed by an empty one.
-                let found = |regex: Rc<Regex>| regex.find_iter(text).count() * if regex.is_match("") { 2 } else { 1 };
+                let found = |regex: Rc<Regex>| {
+                    let matches = regex.find_iter(text).take_while(|_| query_context::check_cancelled().is_ok());
+                    matches.count() * if regex.is_match("") { 2 } else { 1 }
+                };
                 regex.map_or(upper_bound, |regex| times(found(regex)))
             }
         }

@@ -2,6 +2,8 @@
 //!
 //! DataFusion's walks are generic over their closure, so every call compiles its own copy of the code for all kinds of
 //! nodes. These traits pass the closure as a trait object instead. `clippy.toml` forbids the originals elsewhere.
+//!
+//! Each node that a walk visits is charged to the statement's [`syntax::budget`].
 
 #![expect(clippy::disallowed_methods)]
 
@@ -9,43 +11,62 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan};
+use syntax::budget::spend;
 
 type Visitor<'f, 'n, T> = &'f mut dyn FnMut(&'n T) -> Result<TreeNodeRecursion>;
 type Rewriter<'f, T> = &'f mut dyn FnMut(T) -> Result<Transformed<T>>;
 
+/// Makes each call of `visit` spend one node of the budget.
+fn charged<Node, Output>(mut visit: impl FnMut(Node) -> Output) -> impl FnMut(Node) -> Output {
+    move |node| {
+        spend(1);
+        visit(node)
+    }
+}
+
 /// The methods of [`TreeNode`], with the same names and meanings. Import this trait in its place.
 pub trait Tree: TreeNode {
     /// Visits all nodes from the top.
-    fn apply<'n>(&'n self, mut visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
-        TreeNode::apply(self, &mut visit as Visitor<'_, 'n, Self>)
+    fn apply<'n>(&'n self, visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        TreeNode::apply(self, &mut charged(visit) as Visitor<'_, 'n, Self>)
     }
 
     /// Visits the children of this node.
     fn apply_children<'n>(
         &'n self,
-        mut visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>,
+        visit: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        TreeNode::apply_children(self, &mut visit as Visitor<'_, 'n, Self>)
+        TreeNode::apply_children(self, &mut charged(visit) as Visitor<'_, 'n, Self>)
     }
 
     /// Returns whether any node matches.
     fn exists(&self, mut matches: impl FnMut(&Self) -> Result<bool>) -> Result<bool> {
-        TreeNode::exists(self, &mut matches as &mut dyn FnMut(&Self) -> Result<bool>)
+        Ok(Tree::apply(self, |node| matches(node).map(stop_if))? == TreeNodeRecursion::Stop)
     }
 
     /// Rewrites the children of this node.
-    fn map_children(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
-        TreeNode::map_children(self, &mut rewrite as Rewriter<'_, Self>)
+    fn map_children(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::map_children(self, &mut charged(rewrite) as Rewriter<'_, Self>)
     }
 
     /// Rewrites all nodes from the top.
-    fn transform_down(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
-        TreeNode::transform_down(self, &mut rewrite as Rewriter<'_, Self>)
+    fn transform_down(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::transform_down(self, &mut charged(rewrite) as Rewriter<'_, Self>)
     }
 
     /// Rewrites all nodes from the leaves.
-    fn transform_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
-        TreeNode::transform_up(self, &mut rewrite as Rewriter<'_, Self>)
+    fn transform_up(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        TreeNode::transform_up(self, &mut charged(rewrite) as Rewriter<'_, Self>)
+    }
+
+    /// Rewrites each node before and after its children.
+    fn transform_down_up(
+        self,
+        before: impl FnMut(Self) -> Result<Transformed<Self>>,
+        mut after: impl FnMut(Self) -> Result<Transformed<Self>>,
+    ) -> Result<Transformed<Self>> {
+        let after = &mut after as Rewriter<'_, Self>;
+        TreeNode::transform_down_up(self, &mut charged(before) as Rewriter<'_, Self>, after)
     }
 }
 
@@ -73,10 +94,12 @@ pub(crate) trait PlanTree: Sized {
 
 impl PlanTree for LogicalPlan {
     fn visit_exprs(&self, mut visit: impl FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        let mut visit = |node: &Expr| charged(&mut visit)(node);
         self.apply_expressions(&mut visit as &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>)
     }
 
     fn visit_nodes(&self, mut visit: impl FnMut(&Self) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        let mut visit = |node: &Self| charged(&mut visit)(node);
         self.apply_with_subqueries(&mut visit as &mut dyn FnMut(&Self) -> Result<TreeNodeRecursion>)
     }
 
@@ -89,26 +112,20 @@ impl PlanTree for LogicalPlan {
         matches!(self.visit_nodes(|node| Ok(stop_if(matches(node)))), Ok(TreeNodeRecursion::Stop))
     }
 
-    fn rewrite_exprs(self, mut rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>> {
-        self.map_expressions(&mut rewrite as Rewriter<'_, Expr>)
+    fn rewrite_exprs(self, rewrite: impl FnMut(Expr) -> Result<Transformed<Expr>>) -> Result<Transformed<Self>> {
+        self.map_expressions(&mut charged(rewrite) as Rewriter<'_, Expr>)
     }
 
-    fn rewrite_subqueries(
-        self,
-        mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>,
-    ) -> Result<Transformed<Self>> {
-        self.map_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    fn rewrite_subqueries(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        self.map_subqueries(&mut charged(rewrite) as Rewriter<'_, Self>)
     }
 
-    fn rewrite_nodes_down(
-        self,
-        mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>,
-    ) -> Result<Transformed<Self>> {
-        self.transform_down_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    fn rewrite_nodes_down(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        self.transform_down_with_subqueries(&mut charged(rewrite) as Rewriter<'_, Self>)
     }
 
-    fn rewrite_nodes_up(self, mut rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
-        self.transform_up_with_subqueries(&mut rewrite as Rewriter<'_, Self>)
+    fn rewrite_nodes_up(self, rewrite: impl FnMut(Self) -> Result<Transformed<Self>>) -> Result<Transformed<Self>> {
+        self.transform_up_with_subqueries(&mut charged(rewrite) as Rewriter<'_, Self>)
     }
 }
 
@@ -122,6 +139,16 @@ pub(crate) fn strip_aliases(expr: &Expr) -> &Expr {
         Expr::Alias(alias) => strip_aliases(&alias.expr),
         _ => expr,
     }
+}
+
+/// Returns the number of nodes in an expression.
+pub(crate) fn count_nodes(expr: &Expr) -> usize {
+    let mut nodes = 0;
+    let _ = Tree::apply(expr, |_| {
+        nodes += 1;
+        Ok(TreeNodeRecursion::Continue)
+    });
+    nodes
 }
 
 /// Returns whether an expression contains a subquery.

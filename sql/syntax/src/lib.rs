@@ -9,6 +9,7 @@
 #[cfg(test)]
 extern crate self as syntax;
 
+pub mod budget;
 pub mod build;
 pub mod expansion;
 pub mod function_class;

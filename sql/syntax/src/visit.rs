@@ -2,7 +2,8 @@
 //!
 //! sqlparser's `visit` is generic over the visitor, and a traversal consists of about a thousand functions. One copy
 //! per visitor would make up more than half of the code of `sql`. The traits here have the same names as sqlparser's,
-//! but always pass it a single type-erased visitor that forwards to the real one.
+//! but always pass it a single type-erased visitor that forwards to the real one. That visitor also charges each node
+//! to the statement's [`crate::budget`].
 
 #![expect(clippy::disallowed_methods, reason = "this is the only module that may call sqlparser's visitors")]
 
@@ -76,13 +77,14 @@ impl<'a, V: ?Sized, B> Erased<'a, V, B> {
 }
 
 macro_rules! forward {
-    ($($hook:ident: $node:ty),+ $(,)?) => {
+    ($($hook:ident: $node:ty $(=> $nodes:literal)?),+ $(,)?) => {
         // Every hook that sqlparser adds must be listed here, or it would never be forwarded to a visitor.
         #[deny(clippy::missing_trait_methods)]
         impl<V: Visitor + ?Sized> Visitor for Erased<'_, V, V::Break> {
             type Break = ();
 
             $(fn $hook(&mut self, node: &$node) -> ControlFlow<()> {
+                $(crate::budget::spend($nodes);)?
                 self.visitor.$hook(node).map_break(|with| self.broke = Some(with))
             })+
         }
@@ -91,6 +93,7 @@ macro_rules! forward {
             type Break = ();
 
             $(fn $hook(&mut self, node: &mut $node) -> ControlFlow<()> {
+                $(crate::budget::spend($nodes);)?
                 self.visitor.$hook(node).map_break(|with| self.broke = Some(with))
             })+
         }
@@ -101,9 +104,9 @@ forward! {
     pre_visit_statement: Statement, post_visit_statement: Statement,
     pre_visit_query: Query, post_visit_query: Query,
     pre_visit_select: Select, post_visit_select: Select,
-    pre_visit_table_factor: TableFactor, post_visit_table_factor: TableFactor,
+    pre_visit_table_factor: TableFactor, post_visit_table_factor: TableFactor => 1,
     pre_visit_relation: ObjectName, post_visit_relation: ObjectName,
-    pre_visit_expr: Expr, post_visit_expr: Expr,
+    pre_visit_expr: Expr, post_visit_expr: Expr => 1,
     pre_visit_value: ValueWithSpan, post_visit_value: ValueWithSpan,
 }
 

@@ -45,6 +45,8 @@ pub async fn with_planning_pool<T>(pool: &Arc<dyn MemoryPool>, work: impl Future
 ///
 /// `QueryCanceled` (57014) if the query has ended.
 pub fn check_cancelled() -> Result<()> {
+    // The planner calls functions too, to fold constants.
+    syntax::budget::spend(1);
     match QUERY.try_with(|query| query.is_ended()) {
         Ok(true) => {
             Err(to_datafusion(error!(QueryCanceled, "query execution was stopped because its statement has ended")))

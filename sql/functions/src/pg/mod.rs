@@ -16,6 +16,7 @@ pub mod inet;
 mod json;
 pub mod keyed_values;
 mod lag_lead;
+mod levenshtein;
 pub(crate) mod math;
 pub mod nested_order;
 mod null_fields;
@@ -112,7 +113,7 @@ fn all() -> Vec<ScalarUDF> {
         time::justify::functions(),
         coalesce::null_counters(),
         time::ranges::functions(),
-        vec![hashtext::function(), regexp::like_any::function()],
+        vec![hashtext::function(), levenshtein::function(), regexp::like_any::function()],
         vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
     ];
     lists.concat()

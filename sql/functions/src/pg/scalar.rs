@@ -31,9 +31,6 @@ use sql_context::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::TimeZone;
 
-/// The number of rows processed between checks for query cancellation.
-const CANCEL_CHECK_ROWS: usize = 64;
-
 /// The context of a function call: everything it needs besides the argument values.
 pub(crate) struct Call<'a> {
     /// The session's catalog context, or `None` if the query was planned without a session.
@@ -189,9 +186,7 @@ impl ScalarUDFImpl for RowFunction {
         let mut results = Vec::with_capacity(count);
         let mut cells = vec![Cell::Null; arrays.len()];
         for row in 0..count {
-            if row % CANCEL_CHECK_ROWS == 0 {
-                check_cancelled()?;
-            }
+            check_cancelled()?;
             for ((cell, array), (letter, field)) in
                 cells.iter_mut().zip(&arrays).zip(letters.iter().zip(&args.arg_fields))
             {

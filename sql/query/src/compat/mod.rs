@@ -11,6 +11,7 @@ mod aggregates;
 mod arrays;
 mod casts;
 mod datetime;
+pub(crate) mod deep_nesting;
 mod empty_catalogs;
 mod exprs;
 mod json;
@@ -45,7 +46,7 @@ pub use ties::tied_count;
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
 pub fn rewrite(query: &mut Query, postgres_values: bool, counter: &mut usize) -> model::Result<()> {
-    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values, counter };
+    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values, counter, nesting: Default::default() };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
     }
@@ -60,6 +61,7 @@ struct CompatRewriter<'a> {
     has_arrays: bool,
     postgres_values: bool,
     counter: &'a mut usize,
+    nesting: deep_nesting::NestingTracker,
 }
 
 impl VisitorMut for CompatRewriter<'_> {
@@ -109,6 +111,7 @@ impl VisitorMut for CompatRewriter<'_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
+        self.nesting.enter();
         if let Expr::Function(call) = expr {
             timescale::unqualify_function(&mut call.name);
             exprs::mark_searched_array(call);
@@ -128,6 +131,7 @@ impl VisitorMut for CompatRewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         self.has_arrays |= matches!(expr, Expr::Array(_));
+        let operands = self.nesting.leave(expr);
         match windows::reject_undefined_window(expr)
             .and_then(|()| datetime::order_named_arguments(expr))
             .and_then(|()| rows::rewrite(expr, self.counter))
@@ -139,6 +143,7 @@ impl VisitorMut for CompatRewriter<'_> {
             }
             Err(error) => return ControlFlow::Break(error),
         }
+        deep_nesting::bind(operands, expr);
         ControlFlow::Continue(())
     }
 }

@@ -6,6 +6,7 @@ pub mod aggregate;
 pub(crate) mod asof_join;
 pub(crate) mod barrier;
 pub(crate) mod boilerplate;
+pub(crate) mod checkpoints;
 pub(crate) mod derived_groups;
 pub(crate) mod encoding;
 pub(crate) mod end_rows;

@@ -18,11 +18,9 @@ use super::{Env, Lowering, QueryColumn, has_group_by};
 use crate::lower::window::time_origin::TimeOrigin;
 use sql_context::error::{misplaced_aggregate, strip_name_suffix};
 use syntax::build::{fold_ident, fold_name_parts};
+use syntax::parser::LIST_ITEMS_MAX;
 use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
 use syntax::visit::collect_own;
-
-/// The maximum number of columns in a select list, which is the most that the wire protocol can represent.
-const COLUMNS_MAX: usize = i16::MAX as usize;
 
 /// One column of a select list.
 #[derive(Clone, Debug)]
@@ -346,9 +344,9 @@ pub(super) fn expand_select_list(items: Vec<SelectItem>, scope: &Scope) -> Resul
             }
             other => fail!(FeatureNotSupported, "{other} in a select list is not supported"),
         }
-    }
-    if list.len() > COLUMNS_MAX {
-        fail!(TooManyColumns, "target lists can have at most {COLUMNS_MAX} entries");
+        if list.len() > LIST_ITEMS_MAX {
+            fail!(TooManyColumns, "target lists can have at most {LIST_ITEMS_MAX} entries");
+        }
     }
     Ok(list)
 }

@@ -16,10 +16,9 @@ use syntax::function_class::{FunctionClass, has_volatile_call};
 use syntax::parser::map_sequence_names;
 use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
-use syntax::visit::{VisitMut, any_expr, for_each_expr, visit_expressions_mut};
+use syntax::visit::{VisitMut, for_each_expr, visit_expressions_mut};
 
 use crate::tables::PlanContext;
-use crate::tables::names::ResolvedNames;
 
 /// The deepest nesting of function bodies.
 const DEPTH_MAX: usize = 16;
@@ -35,22 +34,6 @@ const COPIED_BYTES_MAX: usize = 8 << 20;
 
 /// The bytes of a string that take as long to plan as an expression.
 const BYTES_PER_NODE: usize = 256;
-
-/// Returns about how many expressions the users' functions add to a statement and its views.
-pub(crate) fn measure_calls(query: &ast::Query, names: &ResolvedNames, context: &PlanContext) -> u64 {
-    let measure = |database: &Database, query: &ast::Query| {
-        let path = &context.search_path;
-        let is_defined = |name: &_| !database.find_called_functions(path, &build::fold_name_parts(name)).is_empty();
-        let has_calls = any_expr(query, |expr| matches!(expr, Expr::Function(call) if is_defined(&call.name)));
-        let mut expander =
-            Expander { database, path, double_division: false, checks_integers: false, depth: 0, nodes: 0 };
-        // Lowering reports the errors.
-        let _ = has_calls.then(|| expander.expand_tree(&mut query.clone()));
-        expander.nodes as u64
-    };
-    let query_size = context.catalog.database(&context.database).map_or(0, |database| measure(database, query));
-    query_size + names.view_queries().map(|(database, query)| measure(database, query)).sum::<u64>()
-}
 
 /// Expands the functions and enums of `database` in a query or expression. `double_division` tells whether the
 /// session may have that setting.

@@ -12,6 +12,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
 use syntax::pgtype::OutputColumn;
 
+use super::runtime::planner_pool::inline_budget;
 use super::runtime::query_state::QueryState;
 use super::template::parameter_index;
 use super::{PlannedQuery, Planner};
@@ -61,6 +62,10 @@ impl CompiledExpressions {
         state: &QueryState,
         context: &PlanContext,
     ) -> Option<Self> {
+        inline_budget().run(|| Self::try_compile(exprs, input, state, context)).ok()?
+    }
+
+    fn try_compile(exprs: Vec<Expr>, input: &DFSchema, state: &QueryState, context: &PlanContext) -> Option<Self> {
         // Replace each use of a parameter with an extra input column, so that the compiled form holds for any values.
         let mut parameters = Vec::new();
         let mut fields = Vec::new();

@@ -72,7 +72,7 @@ use dependencies::PlanDependencies;
 use distributed::{Staging, Worker};
 use rules::spills::Strategy;
 use runtime::execution::QueryExecution;
-use runtime::planner_pool::PlannerPool;
+use runtime::planner_pool::{PlannerPool, inline_budget};
 use runtime::prefetch;
 use runtime::query_state::QueryState;
 use runtime::result_stream::spawn_stream;
@@ -83,6 +83,7 @@ use sql_context::catalogs::CatalogContext;
 use sql_context::error::from_datafusion;
 use sql_context::memory::admission::QuerySlot;
 use sql_context::memory::{PARTITIONS_MIN, PlannerSettings, SqlMemory};
+use syntax::budget::Budget;
 use syntax::build;
 use syntax::pgtype::PgType;
 use views::ViewColumnCache;
@@ -114,15 +115,15 @@ pub struct Planner {
 }
 
 /// A query that has been lowered, and has no plan yet.
-struct Draft {
+struct Draft<'a> {
     lowered: LoweredQuery,
-    names: names::ResolvedNames,
+    names: &'a names::ResolvedNames,
     context: Arc<PlanContext>,
     catalogs: Arc<CatalogContext>,
     state: QueryState,
 }
 
-impl Draft {
+impl Draft<'_> {
     /// Returns the query with its plan. The caller adds the types of the parameters.
     fn finish(self, plan: LogicalPlan) -> PlannedQuery {
         PlannedQuery {
@@ -131,9 +132,9 @@ impl Draft {
             parameters: Vec::new(),
             context: self.context,
             catalogs: self.catalogs,
-            dependencies: Arc::new(PlanDependencies::new(&self.names)),
+            dependencies: Arc::new(PlanDependencies::new(self.names)),
             large: self.names.size.is_large(),
-            lookups: self.names.lookups.into(),
+            lookups: self.names.lookups.as_slice().into(),
             unbound_frames: None,
         }
     }
@@ -169,7 +170,7 @@ impl Planner {
             memory,
             states,
             layouts,
-            pool: PlannerPool::new(threads.clone()),
+            pool: PlannerPool::new(threads.clone(), settings.memory_bytes),
             threads,
             views: Arc::default(),
             worker: None,
@@ -230,7 +231,6 @@ impl Planner {
         loop {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
             names.views = self.view_columns(&names, &context).await;
-            names.size.exprs += crate::lower::user_objects::measure_calls(query, &names, &context);
             let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types, values).await {
                 Err(error) if may_refresh && STALE_CATALOG_STATES.contains(&error.state()) => error,
                 outcome => return outcome,
@@ -242,8 +242,8 @@ impl Planner {
         }
     }
 
-    /// Plans a query whose names are resolved. A large query is planned on the planner pool, where it does not block
-    /// other clients.
+    /// Plans a query whose names are resolved. A query that is large, or turns out to be, is planned on the planner
+    /// pool, where it does not block other clients.
     async fn plan_resolved(
         &self,
         query: &ast::Query,
@@ -252,14 +252,18 @@ impl Planner {
         parameter_types: &[Option<PgType>],
         values: &[ScalarValue],
     ) -> Result<PlannedQuery> {
-        if !names.size.is_large() {
-            return self.plan_inline(query, names, context, parameter_types, values);
+        let plan_here = || self.plan_inline(query, &names, Arc::clone(&context), parameter_types, values);
+        if !names.size.is_large()
+            && let Ok(outcome) = inline_budget().run(plan_here)
+        {
+            return outcome;
         }
         let planner = self.clone();
         let query = query.clone();
         let types = parameter_types.to_vec();
         let values = values.to_vec();
-        self.pool.run(move || planner.plan_inline(&query, names, context, &types, &values)).await
+        let planned = self.pool.plan(move || planner.plan_inline(&query, &names, context, &types, &values)).await?;
+        Ok(PlannedQuery { large: true, ..planned })
     }
 
     /// Runs long, CPU-bound `work` on the planner pool, so that it does not block other clients.
@@ -268,14 +272,14 @@ impl Planner {
     ///
     /// Returns the error of `work`.
     pub async fn run_on_pool<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-        self.pool.run(work).await
+        self.pool.run(Budget::new(u64::MAX, usize::MAX), work).await
     }
 
     /// Plans a query whose names are resolved, on the current thread.
     fn plan_inline(
         &self,
         query: &ast::Query,
-        names: names::ResolvedNames,
+        names: &names::ResolvedNames,
         context: Arc<PlanContext>,
         parameter_types: &[Option<PgType>],
         values: &[ScalarValue],
@@ -307,13 +311,18 @@ impl Planner {
     }
 
     /// Converts a query whose names are resolved to plain SQL, and collects all that building its plan needs.
-    fn lower_query(&self, query: &ast::Query, names: names::ResolvedNames, context: Arc<PlanContext>) -> Result<Draft> {
+    fn lower_query<'a>(
+        &self,
+        query: &ast::Query,
+        names: &'a names::ResolvedNames,
+        context: Arc<PlanContext>,
+    ) -> Result<Draft<'a>> {
         let context = context.with_precision(names.table_precision());
         let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {
             Arc::make_mut(&mut catalogs).views = Arc::clone(&names.views);
         }
-        let lowered = lower(query, &names, &context, &catalogs)?;
+        let lowered = lower(query, names, &context, &catalogs)?;
         let state = self.states.for_planning(&context, &catalogs);
         Ok(Draft { lowered, names, context, catalogs, state })
     }
@@ -366,7 +375,9 @@ impl Planner {
             },
         };
         let planner = SqlToRel::new_with_options(&provider, options);
-        let plan = workarounds::duplicates::plan_with_distinct_keys(&lowered.query, |query| {
+        let plan = workarounds::duplicates::plan_with_distinct_keys(&lowered.query, |mut query| {
+            crate::compat::deep_nesting::declare_variables(&mut query);
+            provider::resolve_nested_aliases(&mut query, state);
             let mut planning = PlannerContext::new().with_prepare_param_data_types(parameters.clone());
             planner.sql_statement_to_plan_with_context(ast::Statement::Query(Box::new(query)), &mut planning)
         });
@@ -523,13 +534,17 @@ impl Planner {
         let replanned = self.bind_frames(planned, &values).await?;
         let planned = replanned.as_ref().unwrap_or(planned);
         if !planned.large {
-            return with_deadline(deadline, self.build_physical_inline(planned, values, strategy)).await;
+            let build =
+                Box::pin(with_deadline(deadline, self.build_physical_inline(planned, values.clone(), strategy)));
+            if let Ok(outcome) = inline_budget().run_async(build).await {
+                return outcome;
+            }
         }
         let planner = self.clone();
-        let planned = planned.clone();
+        let planned = PlannedQuery { large: true, ..planned.clone() };
         let runtime = Handle::current();
         let build = move || runtime.block_on(planner.build_physical_inline(&planned, values, strategy));
-        with_deadline(deadline, self.pool.run(build)).await
+        with_deadline(deadline, self.pool.plan(build)).await
     }
 
     async fn build_physical_inline(
@@ -652,6 +667,7 @@ pub(crate) fn register_functions(
         state.register_udwf(Arc::new(function))?;
     }
     state.register_udf(Arc::new(sql_functions::asof_marker::function()))?;
+    state.register_higher_order_function(Arc::clone(&semantics::shared_operands::binding::BIND_FUNCTION))?;
     sql_functions::pg::register(state)?;
     sql_functions::size_limit::limit_result_sizes(state)
 }

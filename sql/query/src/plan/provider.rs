@@ -62,6 +62,7 @@ impl<'a> StatementProvider<'a> {
 
 impl ContextProvider for StatementProvider<'_> {
     fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
+        syntax::budget::spend(1);
         let table = self.tables.get(name.table());
         table.cloned().map(provider_as_source).ok_or_else(|| plan_datafusion_err!("table '{}' not found", name.table()))
     }
@@ -85,6 +86,8 @@ impl ContextProvider for StatementProvider<'_> {
     }
 
     fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        // DataFusion asks for them at most nodes of an expression.
+        syntax::budget::spend(1);
         &self.expr_planners
     }
 
@@ -93,6 +96,7 @@ impl ContextProvider for StatementProvider<'_> {
     }
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        syntax::budget::spend(1);
         if self.has_safe_defaults && name == "time_bucket" {
             return Some(Arc::new(sql_functions::pg::date_keeping_bucket()));
         }
@@ -145,6 +149,27 @@ impl ContextProvider for StatementProvider<'_> {
     fn udwf_names(&self) -> Vec<String> {
         self.state.window_functions().keys().cloned().collect()
     }
+}
+
+/// Calls a function by its main name where it encloses another call by an alias. DataFusion labels such a call with the
+/// text of its arguments, which includes their labels, and so doubles at each level.
+pub(super) fn resolve_nested_aliases(query: &mut ast::Query, state: &QueryState) {
+    let functions = state.scalar_functions();
+    let find_main_name = |expr: &ast::Expr| {
+        let ast::Expr::Function(call) = expr else { return None };
+        let written = syntax::build::fold_ident(call.name.0.last()?.as_ident()?);
+        let function = functions.get(&written).filter(|function| function.name() != written)?;
+        (functions.get(function.name()) == Some(function)).then(|| function.name())
+    };
+    syntax::visit::for_each_expr_mut(query, |expr| {
+        let Some(name) = find_main_name(expr) else { return };
+        let call: &ast::Expr = expr;
+        if any_expr(call, |part| !std::ptr::eq(part, call) && find_main_name(part).is_some())
+            && let ast::Expr::Function(call) = expr
+        {
+            call.name = vec![ast::Ident::new(name)].into();
+        }
+    });
 }
 
 fn makes_range(expr: &ast::Expr) -> bool {

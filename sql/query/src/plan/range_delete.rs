@@ -12,6 +12,7 @@ use futures::TryStreamExt;
 use model::write::Tables;
 use model::{Result, TimeRange};
 
+use super::runtime::planner_pool::inline_budget;
 use super::scans::all_nodes;
 use super::template::only_scan;
 use super::{PlannedQuery, Planner, planning_error};
@@ -27,10 +28,17 @@ impl Planner {
         planned: &PlannedQuery,
         values: Vec<ScalarValue>,
     ) -> Result<Option<(Tables, TimeRange)>> {
-        let plan = self.bind_parameters(planned, values)?;
-        let planned = &PlannedQuery { plan, parameters: Vec::new(), ..planned.clone() };
-        let state = self.states.for_optimizing(&planned.plan, &planned.context, &planned.catalogs);
-        let plan = state.optimize(&planned.plan).map_err(planning_error)?;
+        let (planner, unbound) = (self.clone(), planned.clone());
+        let optimize = move || {
+            let bound = planner.bind_parameters(&unbound, values.clone())?;
+            let state = planner.states.for_optimizing(&bound, &unbound.context, &unbound.catalogs);
+            state.optimize(&bound).map_err(planning_error)
+        };
+        let plan = match (!planned.large).then(|| inline_budget().run(&optimize)) {
+            Some(Ok(outcome)) => outcome?,
+            _ => self.pool.plan(optimize).await?,
+        };
+        let planned = &PlannedQuery { parameters: Vec::new(), ..planned.clone() };
 
         // The optimized plan must be a bare scan. It has none if the condition is never true.
         let is_passive = |node: &LogicalPlan| {

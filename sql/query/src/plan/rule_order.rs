@@ -28,11 +28,12 @@ use super::rule_wrapper::{PhysicalRule, Rule, node_rule, plan_rule};
 use super::rules::{
     coalesce, memoize, pushdown, range_joins, run_aggregates, spills, streaming_windows, widening_casts,
 };
-use super::runtime::planner_pool::CancellableRule;
+use super::runtime::planner_pool::BudgetedRule;
 use super::runtime::query_state::QueryState;
 use super::runtime::series;
 use super::semantics::{
     frame_exclusion, guards, lateral, nested, null_rows, outer_aggregates, pinned_zone, range_frames, sequence_calls,
+    shared_operands,
 };
 use super::workarounds::{
     coarse_times, computed_keys, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters,
@@ -41,8 +42,9 @@ use super::workarounds::{
 };
 use super::{asof_join, coerce, decorrelate, fill, latest, parameters, sharing};
 use crate::exec::fill::FillSpec;
-use crate::exec::{grouping_sets, partition_window, rank};
+use crate::exec::{checkpoints, grouping_sets, partition_window, rank};
 use crate::tables::PlanContext;
+use crate::tree::PlanTree;
 
 /// Rewrites the plan that DataFusion has built from the syntax, and coerces its types.
 pub(super) fn assign_types(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
@@ -126,6 +128,8 @@ pub(super) fn optimize_plan(state: &QueryState, plan: LogicalPlan) -> Result<Log
     // These two need the types that the analyzer has given to the arguments of calls.
     let plan = guards::guard_arguments(plan)?;
     let plan = frame_exclusion::apply(plan, sql_functions::pg::scalar::zone(options)?)?;
+    // This hides expressions from all later passes.
+    let plan = shared_operands::share_in_plan(plan, &|body, schema| state.compile_value(body, schema))?;
     let plan = sharing::unify_copies(state.shared().optimizer().optimize(plan, state, |_, _| {})?)?;
 
     // The rules have reduced the many ways to ask for the latest rows to a few forms.
@@ -153,6 +157,10 @@ pub(super) fn prepare_physical_planning<'a>(
     // A guarded chain of AND is one function, whose terms no rule could move.
     if guards::is_needed(&plan) {
         plan = Cow::Owned(guards::guard_plan(plan.into_owned(), props)?);
+    }
+    // The rules recognize some window functions by their type.
+    if may_have_joins && plan.any_node(|node| matches!(node, LogicalPlan::Window(_))) {
+        plan = Cow::Owned(checkpoints::windows::check_frames(plan.into_owned())?);
     }
     Ok(plan)
 }
@@ -247,7 +255,7 @@ impl RuleSet {
             .map(pinned_filters::pin_conditions)
             .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });
         let rules = rules.map(duplicates::remove_repeated_keys).chain([Arc::new(per_row::PerRowListRule) as Rule]);
-        rules.map(|rule| Arc::new(CancellableRule(rule)) as _).collect()
+        rules.map(|rule| Arc::new(BudgetedRule(rule)) as _).collect()
     }
 
     /// Returns the physical optimizer rules of this set, in the order in which they run. `memory_bytes` is the memory
@@ -256,6 +264,8 @@ impl RuleSet {
         let optimizes = self != Self::Required;
         let joins = self != Self::OneTable;
         let before = [
+            // The plan of a subquery may have been through these rules already.
+            (joins, node_rule("no_checkpoints", |node| Ok(checkpoints::remove_checkpoint(node)))),
             (true, plan_rule("pushdowns", pushdown::push_into_scans)),
             (true, node_rule("grouping_sets", grouping_sets::hide_input_properties)),
             (joins, plan_rule("walks", streaming_windows::stream_windows)),
@@ -273,6 +283,7 @@ impl RuleSet {
             (joins, node_rule("recursive_distinct", crate::exec::recursive_distinct::compare_keys)),
             (joins && optimizes, node_rule("sorted_ranks", rank::replace_ranking)),
             (optimizes, node_rule("run_aggregates", run_aggregates::aggregate_by_runs)),
+            (true, node_rule("checkpoints", checkpoints::add_checkpoint)),
         ];
         let all = before.into_iter().chain(self.list_corrected_rules().map(|rule| (true, rule))).chain(after);
         all.filter_map(|(is_used, rule)| is_used.then_some(rule)).collect()
@@ -295,7 +306,7 @@ impl RuleSet {
             .map(merge_joins::keep_filters)
             .map(dynamic_filters::route_by_position)
             .map(lost_orders::restore_orders)
-            .map(|rule| Arc::new(CancellableRule(rule)) as _)
+            .map(|rule| Arc::new(BudgetedRule(rule)) as _)
     }
 }
 
@@ -323,7 +334,8 @@ mod tests {
                 .map(|rule| if rule_wrapper::is_datafusion_rule(rule.name()) { "*" } else { rule.name() })
                 .collect();
             names.dedup();
-            assert_eq!(names.join(" "), format!("{first} {expected}"));
+            names.retain(|name| *name != "no_checkpoints");
+            assert_eq!(names.join(" "), format!("{first} {expected} checkpoints"));
         }
     }
 

@@ -138,7 +138,7 @@ impl Planner {
         }
         let catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         let change = change.clone();
-        self.pool.run(move || rewrite_view(&view, query, &change, &names, &context, &catalogs)).await.map(Some)
+        self.pool.plan(move || rewrite_view(&view, query, &change, &names, &context, &catalogs)).await.map(Some)
     }
 
     /// Parses the query of a view and resolves its names. Returns `None` if a vgroup does not respond in time.

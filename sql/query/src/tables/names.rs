@@ -145,14 +145,6 @@ impl ResolvedNames {
         })
     }
 
-    /// Returns the queries of the views that the statement reads, with their databases.
-    pub(crate) fn view_queries(&self) -> impl Iterator<Item = (&Database, &Query)> {
-        self.tables.values().filter_map(|found| match found {
-            ResolvedTable::View(database, _, query) => Some((&**database, &**query)),
-            _ => None,
-        })
-    }
-
     /// Returns whether the statement itself names the relation `suid` or one of its child tables.
     pub(crate) fn names_relation(&self, suid: model::Suid) -> bool {
         self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {

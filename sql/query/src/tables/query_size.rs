@@ -29,6 +29,9 @@ const IN_SUBQUERY_COPIES: u64 = 3;
 /// The number of expressions that take as long to plan as one table.
 const EXPRS_PER_TABLE: u64 = 16;
 
+/// An expression counts once more for this many levels above it, because each of them computes its type and name again.
+const DEPTH_PER_EXPR: u64 = 12;
+
 /// The query size from which planning moves to a separate thread pool. It is measured in table references, with
 /// [`EXPRS_PER_TABLE`] expressions counting as one. Planning such a query takes a hundred times longer than the
 /// handoff.
@@ -153,6 +156,8 @@ pub(crate) struct TableReferences {
     /// The memory addresses of the syntax nodes of `x IN (SELECT …)` subqueries in select lists. Each counts
     /// [`IN_SUBQUERY_COPIES`] times towards the query's size.
     in_subqueries: HashSet<usize>,
+    /// The number of expressions that enclose the current node.
+    expr_depth: u64,
 }
 
 /// The traversal state of a query that is being visited.
@@ -222,8 +227,14 @@ impl Visitor for TableReferences {
         if let Some(query) = self.enclosing.last_mut() {
             // Each grouping set of a CUBE is planned separately.
             let sets = if let Expr::Cube(sets) = expr { 1 << sets.len().min(CUBE_MAX) } else { 0 };
-            query.counts.exprs += 1 + sets;
+            query.counts.exprs += 1 + sets + self.expr_depth / DEPTH_PER_EXPR;
         }
+        self.expr_depth += 1;
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
+        self.expr_depth -= 1;
         ControlFlow::Continue(())
     }
 }

@@ -277,6 +277,7 @@ impl<'a> Cursor<'a> {
     pub(crate) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut items = vec![item(self)?];
         while self.eat_token(&Token::Comma) {
+            crate::budget::spend(1);
             items.push(item(self)?);
         }
         Ok(items)

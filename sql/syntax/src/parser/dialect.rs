@@ -80,6 +80,7 @@ impl Dialect for MarigraphDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        crate::budget::spend(1);
         match self.attempts_left.get().checked_sub(1) {
             Some(left) => self.attempts_left.set(left),
             None => return Some(Err(ParserError::RecursionLimitExceeded)),

@@ -29,6 +29,7 @@ pub(crate) fn lex(text: &str, options: ParserOptions) -> Result<Vec<TokenWithSpa
     let mut lexer =
         Lexer { text, options, bytes: text.as_bytes(), at: 0, counted_bytes: 0, characters: 0, tokens: Vec::new() };
     while lexer.next_token()? {
+        crate::budget::spend(1);
         if lexer.tokens.len() > TOKENS_MAX {
             return Err(error!(StatementTooComplex, "statement has more than {TOKENS_MAX} tokens").with_hint(
                 "send rows with INSERT … VALUES using only literals, or with COPY; this limit does not \

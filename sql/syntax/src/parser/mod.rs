@@ -17,6 +17,7 @@ mod grammar;
 mod in_lists;
 mod labels;
 mod lexer;
+mod list_lengths;
 mod locking;
 pub mod markers;
 pub mod mentions;
@@ -41,6 +42,7 @@ use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
+pub use list_lengths::LIST_ITEMS_MAX;
 pub use object_names::{
     LiteralPlace, map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables,
 };
@@ -99,6 +101,7 @@ pub fn parse_expression(text: &str) -> Result<sqlparser::ast::Expr> {
 
 fn with_cursor<T>(text: &str, options: &ParserOptions, read: impl FnOnce(&mut Cursor<'_>) -> Result<T>) -> Result<T> {
     let mut tokens = lexer::lex(text, *options)?;
+    list_lengths::check(&tokens)?;
     let has_long_chains = preprocess::check_depth(&tokens)? >= chains::LONG_CHAIN_MIN;
     preprocess::resolve_quotes(&mut tokens, options.double_quotes_are_strings)?;
 

@@ -48,6 +48,8 @@ impl HigherOrderUDFImpl for VolatileCoalesce {
     }
 
     fn return_field_from_args(&self, args: HigherOrderReturnFieldArgs<'_>) -> Result<FieldRef> {
+        // DataFusion derives the type of a lambda twice, so nested calls take exponential time.
+        syntax::budget::spend(1);
         let mut fields =
             args.arg_fields.iter().map(|(ValueOrLambda::Value(field) | ValueOrLambda::Lambda(field))| field);
         let data_type = fields.clone().next().map_or(DataType::Null, |field| field.data_type().clone());

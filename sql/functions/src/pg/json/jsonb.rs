@@ -10,6 +10,7 @@ use model::{error, fail};
 use crate::pg::arrays::parse_array;
 use crate::pg::scalar::{Cell, RowFunction, bool, text};
 use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::json::Json;
 
@@ -157,6 +158,8 @@ fn remove_key(json: Json, key: &str, numbered: bool) -> Result<Json> {
 /// array can match a scalar, as in `'[1, 2]' @> '1'`.
 fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     match (whole, part) {
+        // The search takes quadratic time. Nobody sees the result of a statement that has ended.
+        _ if check_cancelled().is_err() => false,
         (Json::Object(whole), Json::Object(part)) => part
             .iter()
             .all(|(name, value)| whole.iter().any(|(key, inner)| key == name && contains(inner, value, false))),

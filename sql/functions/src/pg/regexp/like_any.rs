@@ -14,6 +14,7 @@ use syntax::pgtype::PgType;
 
 use crate::pg::ArrayLiteral;
 use crate::pg::batch_function::{BatchFunction, is_text, result_field};
+use sql_context::memory::query_context::check_cancelled;
 
 pub(in crate::pg) fn function() -> ScalarUDF {
     let returns = |fields: &[FieldRef]| {
@@ -25,6 +26,7 @@ pub(in crate::pg) fn function() -> ScalarUDF {
     BatchFunction::udf("pg_like_any", returns, |_, args, rows, _| {
         let texts = cast(&args[0], &DataType::Utf8)?;
         let results = (0..rows).map(|row| {
+            check_cancelled()?;
             let Some(patterns) = read_patterns(&args[1], row)? else { return Ok(None) };
             let [ignores_case, is_negated, needs_all] = [2, 3, 4].map(|at| args[at].as_boolean().value(row));
             let text = arrow::array::Scalar::new(texts.slice(row, 1));

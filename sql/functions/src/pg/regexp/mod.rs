@@ -20,6 +20,7 @@ use super::scalar::{Cell, RowFunction, text};
 use regex_translate::compile_regex;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 
 /// Returns the regular expression functions.
@@ -181,10 +182,11 @@ fn byte_offset(given: &str, start: i64) -> usize {
 }
 
 /// Returns all matches from the byte offset `from` onward. Unlike with [`Regex::captures_iter`], an empty match may
-/// directly follow another match.
+/// directly follow another match. Each search can read the whole text, so they end when the result is no longer needed.
 fn find_matches<'a>(regex: &'a Regex, given: &'a str, from: usize) -> impl Iterator<Item = Captures<'a>> {
     let mut at = from;
     std::iter::from_fn(move || {
+        check_cancelled().ok()?;
         let found = (at <= given.len()).then(|| regex.captures_at(given, at)).flatten()?;
         let whole = found.get(0)?;
         at = match whole.end() {
@@ -303,6 +305,7 @@ fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let mut out = BooleanBuilder::with_capacity(count);
     let mut known: Option<(&str, &str, Rc<Regex>)> = None;
     for row in 0..count {
+        check_cancelled()?;
         let Some((text, pattern, flags)) = given.row(row) else {
             out.append_null();
             continue;
@@ -333,6 +336,7 @@ fn build_lists(
     let given = RegexArguments::new(args)?;
     let mut out = ListBuilder::new(StringBuilder::new());
     for row in 0..count {
+        check_cancelled()?;
         match given.row(row) {
             Some((text, pattern, flags)) => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
@@ -349,6 +353,7 @@ fn all_matches(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let given = RegexArguments::new(args)?;
     let mut out = ListBuilder::new(ListBuilder::new(StringBuilder::new()));
     for row in 0..count {
+        check_cancelled()?;
         if let Some((text, pattern, flags)) = given.row(row) {
             let regex = compile_regex(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
             let limit = if flags.contains('g') { usize::MAX } else { 1 };

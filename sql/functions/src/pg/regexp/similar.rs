@@ -12,6 +12,7 @@ use crate::pg::batch_function::BatchFunction;
 use crate::pg::scalar::Call;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 
 /// Returns the function `pg_similar(text, pattern[, escape])`.
@@ -41,6 +42,7 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
     let mut known: Option<((String, Option<String>), Regex)> = None;
     let mut out = BooleanBuilder::with_capacity(count);
     for row in 0..count {
+        check_cancelled()?;
         if values.is_null(row) || patterns.is_null(row) || escapes.is_some_and(|escapes| escapes.is_null(row)) {
             out.append_null();
             continue;

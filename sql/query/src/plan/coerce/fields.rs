@@ -12,9 +12,11 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, ReturnFieldArgs}
 
 use super::operators::operator_of;
 use sql_functions::chain;
+use syntax::budget::spend;
 
 /// Returns the Arrow field of an expression. Its name may differ from the one that DataFusion would give it.
 pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
+    spend(1);
     match expr {
         Expr::BinaryExpr(binary) => Ok(Arc::new(Field::new("", type_of_binary(binary, schema)?, true))),
         Expr::ScalarFunction(call) if let Some(data_type) = chain::result_type(call) => {
@@ -34,6 +36,7 @@ pub(super) fn field_of(expr: &Expr, schema: &DFSchema) -> Result<FieldRef> {
 
 /// Returns the Arrow type of an expression.
 pub(super) fn type_of(expr: &Expr, schema: &DFSchema) -> Result<DataType> {
+    spend(1);
     match expr {
         Expr::BinaryExpr(binary) => type_of_binary(binary, schema),
         Expr::ScalarFunction(call) if chain::result_type(call).is_some() || operator_of(&call.func).is_some() => {

@@ -6,6 +6,7 @@
 //!
 //! Start reading at [`infer`].
 
+use std::cell::RefCell;
 use std::mem::take;
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use super::string_types::{
     Choice, find_named_type, forget_length, is_string_type, is_undeclared, is_unknown, merge_labels,
 };
 use crate::compat::signatures::Signature;
+use crate::plan::semantics::shared_operands::binding::{Binding, declare_variable, replace_variables};
 use crate::tree::{PlanTree, Tree};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
@@ -150,7 +152,25 @@ impl ColumnInference for LabelInference {
 impl LabelInference {
     fn label_tree(&mut self, expr: Expr, site: &NodeContext) -> Result<Expr> {
         let expr = if self.tracks_chars { self.resolve_written_arrays(expr, site)? } else { expr };
-        expr.transform_up(|part| self.label_expr(part, site).map(Transformed::yes)).data()
+        let inference = RefCell::new(self);
+        expr.transform_down_up(
+            |part| inference.borrow_mut().label_binding(part, site),
+            |part| inference.borrow_mut().label_expr(part, site).map(Transformed::yes),
+        )
+        .data()
+    }
+
+    /// Labels a binding, whose variables get the labels of its operands. Leaves other expressions alone.
+    fn label_binding(&mut self, mut expr: Expr, site: &NodeContext) -> Result<Transformed<Expr>> {
+        let Some(Binding { operands, body }) = Binding::take_from(&mut expr) else { return Ok(Transformed::no(expr)) };
+        let operands =
+            operands.into_iter().map(|operand| self.label_tree(operand, site)).collect::<Result<Vec<_>>>()?;
+        let declare = |(at, operand)| {
+            Ok(with_label(declare_variable(at, operand, &site.schema)?, self.existing_label(operand, site)))
+        };
+        let variables = operands.iter().enumerate().map(declare).collect::<Result<Vec<_>>>()?;
+        let body = self.label_tree(replace_variables(body, &variables)?, site)?;
+        Ok(Transformed::new(Binding { operands, body }.into_expr(), true, TreeNodeRecursion::Jump))
     }
 
     /// Resolves the uses of `ARRAY[a, b]` that decide the types of its elements: a cast, ANY and ALL.

@@ -24,6 +24,7 @@
 
 mod arrays;
 pub(super) mod bigint_parameters;
+mod bindings;
 mod bytea;
 pub(super) mod canonical_text;
 mod casts;
@@ -71,7 +72,6 @@ use sql_functions::aggregate::irreversible;
 use sql_functions::pg::INTEGER_ARGUMENT;
 use sqlparser::ast::BinaryOperator;
 
-use super::runtime::planner_pool::check_planning_cancelled;
 use super::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::{PlanTree, Tree};
@@ -110,7 +110,7 @@ pub fn coerce(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
 
 /// Coerces the expressions of one plan node.
 fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<LogicalPlan>> {
-    check_planning_cancelled()?;
+    syntax::budget::spend(1);
     let mut schema = merge_schema(&node.inputs());
     if let LogicalPlan::TableScan(scan) = &node {
         schema = scan.projected_schema.as_ref().clone();
@@ -163,7 +163,7 @@ impl ExprPlanner for EarlyCoercion {
     }
 
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        check_planning_cancelled()?;
+        syntax::budget::spend(1);
         let rewriter = Coercer { schema, origins: Origins::default(), context: &self.0 };
         if let Some(test) = rewriter.plan_subnet_test(&raw) {
             return Ok(PlannerResult::Planned(test));
@@ -296,7 +296,7 @@ struct Coercer<'a> {
 
 impl Coercer<'_> {
     fn rewrite(&self, expr: Expr) -> Result<Transformed<Expr>> {
-        expr.transform_up(|expr| {
+        let coerce_parent = |expr| {
             // These rewrites depend on the types of the operands. They come first, because they can change the kind of
             // the expression.
             let expr = distant_comparisons::compare_branches(self, reveal_strings(expr))?;
@@ -352,7 +352,11 @@ impl Coercer<'_> {
             };
 
             coerced.map_data(|expr| self.compare_elements(expr).map(|expr| elements::order_nulls_last(self, expr)))
-        })
+        };
+        expr.transform_down_up(
+            |expr| bindings::coerce_binding(self, expr),
+            |expr| bindings::avoid_copies(self, expr, coerce_parent),
+        )
     }
 
     fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {

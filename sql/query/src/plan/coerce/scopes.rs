@@ -12,7 +12,6 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
 
 use crate::plan::decorrelate::is_lateral;
-use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::tree::{PlanTree, Tree};
 
 /// One input of a plan node, with the fact about each of its columns.
@@ -52,7 +51,7 @@ pub(super) trait ColumnInference {
 
     /// Rewrites all nodes of a plan, and returns it with the facts about its outputs.
     fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Self::Fact>)> {
-        check_planning_cancelled()?;
+        syntax::budget::spend(1);
         if let LogicalPlan::TableScan(scan) = &plan
             && let Some((_, facts)) = self.scopes().recursions.iter().rfind(|(name, _)| name == scan.table_name.table())
         {

@@ -24,7 +24,6 @@ use datafusion::logical_expr::{
 };
 
 use super::{distinct, null_safe_join, outer_columns};
-use crate::plan::runtime::planner_pool::check_planning_cancelled;
 use crate::plan::sharing::Barrier;
 use crate::tree::Tree;
 use crate::tree::has_subquery;
@@ -149,7 +148,7 @@ impl<'a> OuterDomain<'a> {
     /// Rewrites the correlated subquery `plan` to run once instead of once per outer row. Each result row gains columns
     /// with the outer query's values for which it was computed.
     pub(super) fn decorrelate(&self, plan: &LogicalPlan) -> Result<DecorrelatedPlan> {
-        check_planning_cancelled()?;
+        syntax::budget::spend(1);
         if self.is_empty() {
             return Ok(DecorrelatedPlan { plan: plan.clone(), keys: Vec::new() });
         }

@@ -1,11 +1,10 @@
 //! Plans large queries on threads that serve no client, and cancels the planning when the caller stops waiting.
 //!
-//! A thread cannot be interrupted, so planning code calls [`check_planning_cancelled`] between its steps.
+//! A thread cannot be interrupted, so all planning runs under a [`Budget`], which its walks and rules spend.
 //!
 //! Start reading at [`PlannerPool::run`].
 
-use std::cell::RefCell;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use datafusion::common::Result as DataFusionResult;
 use datafusion::common::config::ConfigOptions;
@@ -15,34 +14,33 @@ use datafusion::optimizer::optimizer::ApplyOrder;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::{PhysicalOptimizerContext, PhysicalOptimizerRule};
 use datafusion::physical_plan::ExecutionPlan;
-use model::{Error, Result, error};
+use model::{Error, Result};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use sql_context::error::to_datafusion;
+use syntax::budget::{Budget, spend};
 use syntax::stack::with_large_stack;
 
 /// The maximum number of large queries that are planned at the same time. They use the same blocking threads as scans,
 /// so some threads must remain free.
 const CONCURRENT_PLANS_MAX: usize = 32;
 
-thread_local! {
-    /// A weak reference that expires when the caller stops waiting for the plan that this thread is building.
-    static WAITING: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
-}
+/// The nodes that planning may visit on a thread that serves clients. That takes a few milliseconds.
+const INLINE_NODES_MAX: u64 = 100_000;
+/// The memory that planning may take on such a thread.
+const INLINE_BYTES_MAX: usize = 4 << 20;
+/// The nodes that planning may visit on the pool.
+const POOL_NODES_MAX: u64 = 500_000_000;
+/// Planning on the pool may take as much memory as all queries together, but at least this much.
+const POOL_BYTES_MIN: usize = 128 << 20;
+/// It may never take more than this, because one copy of a tree cannot be interrupted.
+const POOL_BYTES_MAX: usize = 1 << 30;
+/// The nodes that count for applying an optimizer rule once, because DataFusion's own walks are not charged.
+const RULE_NODES: u64 = 8;
 
-/// Checks that the caller is still waiting for the plan that this thread is building.
-///
-/// # Errors
-///
-/// 57014 if the caller has stopped waiting.
-pub(crate) fn check_planning_cancelled() -> DataFusionResult<()> {
-    let alone = WAITING.with_borrow(|waiting| waiting.as_ref().is_some_and(|waiting| waiting.strong_count() == 0));
-    if alone {
-        Err(to_datafusion(error!(QueryCanceled, "query planning was canceled because the client is no longer waiting")))
-    } else {
-        Ok(())
-    }
+/// Returns the budget for planning on a thread that serves clients. Work that exceeds it starts again on the pool.
+pub(in crate::plan) fn inline_budget() -> Budget {
+    Budget::new(INLINE_NODES_MAX, INLINE_BYTES_MAX)
 }
 
 /// The pool of threads on which large queries are planned.
@@ -50,29 +48,40 @@ pub(crate) fn check_planning_cancelled() -> DataFusionResult<()> {
 pub(in crate::plan) struct PlannerPool {
     permits: Arc<Semaphore>,
     threads: Option<Handle>,
+    plan_bytes_max: usize,
 }
 
 impl PlannerPool {
     /// Creates a pool that uses the blocking threads of `threads`, or those of the caller's runtime if it is `None`.
-    pub(in crate::plan) fn new(threads: Option<Handle>) -> Self {
-        Self { permits: Arc::new(Semaphore::new(CONCURRENT_PLANS_MAX)), threads }
+    /// `memory_bytes` is the memory of all queries.
+    pub(in crate::plan) fn new(threads: Option<Handle>, memory_bytes: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(CONCURRENT_PLANS_MAX));
+        Self { permits, threads, plan_bytes_max: memory_bytes.clamp(POOL_BYTES_MIN, POOL_BYTES_MAX) }
+    }
+
+    /// Runs a step of planning as [`Self::run`] does. Fails with 54001 if it takes too many nodes or too much memory.
+    pub(in crate::plan) async fn plan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.run(Budget::new(POOL_NODES_MAX, self.plan_bytes_max), work).await
     }
 
     /// Waits for a free slot, then runs `work` on its own thread, with a stack that is large enough for deep trees.
     ///
-    /// The future may be dropped at any time. The work then ends at its next cancellation check and releases its slot.
+    /// The future may be dropped at any time. The work then ends at its next node, and releases its slot.
     pub(in crate::plan) async fn run<T: Send + 'static>(
         &self,
+        budget: Budget,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let waiting = Arc::new(());
         let place = Arc::clone(&self.permits).acquire_owned().await.map_err(Error::internal)?;
-        let watched = Arc::downgrade(&waiting);
+        let mut budget = budget.while_alive(Arc::downgrade(&waiting));
         let threads = self.threads.clone().unwrap_or_else(Handle::current);
         let task = threads.spawn_blocking(move || {
             let _place = place;
-            let _watch = CancellationScope::enter(watched);
-            with_large_stack(work)
+            with_large_stack(|| budget.run(work))?
         });
         let joined = task.await;
         drop(waiting);
@@ -84,27 +93,11 @@ impl PlannerPool {
     }
 }
 
-/// A guard that associates the current thread with a waiting caller, for cancellation checks.
-struct CancellationScope;
-
-impl CancellationScope {
-    fn enter(waiting: Weak<()>) -> Self {
-        WAITING.set(Some(waiting));
-        Self
-    }
-}
-
-impl Drop for CancellationScope {
-    fn drop(&mut self) {
-        WAITING.set(None);
-    }
-}
-
-/// A wrapper for an optimizer rule that fails instead of applying the rule once planning has been cancelled.
+/// A wrapper that charges each application of an optimizer rule to the statement's budget.
 #[derive(Debug)]
-pub(in crate::plan) struct CancellableRule<R: ?Sized>(pub(in crate::plan) Arc<R>);
+pub(in crate::plan) struct BudgetedRule<R: ?Sized>(pub(in crate::plan) Arc<R>);
 
-impl OptimizerRule for CancellableRule<dyn OptimizerRule + Send + Sync> {
+impl OptimizerRule for BudgetedRule<dyn OptimizerRule + Send + Sync> {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -114,12 +107,12 @@ impl OptimizerRule for CancellableRule<dyn OptimizerRule + Send + Sync> {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> DataFusionResult<Transformed<LogicalPlan>> {
-        check_planning_cancelled()?;
+        spend(RULE_NODES);
         self.0.rewrite(plan, config)
     }
 }
 
-impl PhysicalOptimizerRule for CancellableRule<dyn PhysicalOptimizerRule + Send + Sync> {
+impl PhysicalOptimizerRule for BudgetedRule<dyn PhysicalOptimizerRule + Send + Sync> {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -133,7 +126,7 @@ impl PhysicalOptimizerRule for CancellableRule<dyn PhysicalOptimizerRule + Send 
         plan: Arc<dyn ExecutionPlan>,
         options: &ConfigOptions,
     ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
-        check_planning_cancelled()?;
+        spend(RULE_NODES);
         self.0.optimize(plan, options)
     }
 
@@ -142,7 +135,7 @@ impl PhysicalOptimizerRule for CancellableRule<dyn PhysicalOptimizerRule + Send 
         plan: Arc<dyn ExecutionPlan>,
         context: &dyn PhysicalOptimizerContext,
     ) -> DataFusionResult<Arc<dyn ExecutionPlan>> {
-        check_planning_cancelled()?;
+        spend(RULE_NODES);
         self.0.optimize_with_context(plan, context)
     }
 }

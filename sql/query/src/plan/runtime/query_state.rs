@@ -31,6 +31,7 @@ use datafusion::prelude::SessionConfig;
 
 use crate::plan::coerce::distant_comparisons::compare_distant_times;
 use crate::plan::runtime::tuning::MeasuredRows;
+use crate::plan::semantics::shared_operands::share_in_expr;
 use crate::tables::PlanContext;
 use crate::tables::table::EstimateRows;
 use crate::tables::unique_tags::WindowKeys;
@@ -179,14 +180,20 @@ impl QueryState {
     pub(crate) fn simplify_constant(&self, expr: Expr) -> Result<Option<ScalarValue>> {
         let schema = DFSchema::empty();
         let simplifier = self.simplifier(Arc::new(schema.clone()));
-        Ok(simplifier.simplify(simplifier.coerce(expr.unalias_nested().data, &schema)?)?.as_literal().cloned())
+        let expr = simplifier.coerce(expr.unalias_nested().data, &schema)?;
+        Ok(simplifier.simplify(self.share_operands(expr, &schema)?)?.as_literal().cloned())
+    }
+
+    fn share_operands(&self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
+        share_in_expr(expr, schema, &|body, arguments| self.compile_value(body, arguments))
     }
 
     /// Simplifies and compiles an expression of a select list.
     pub(crate) fn compile_value(&self, expr: Expr, schema: &DFSchemaRef) -> Result<Arc<dyn PhysicalExpr>> {
         let simplifier = self.simplifier(Arc::clone(schema));
         let expr = simplifier.coerce(expr.unalias_nested().data, schema)?;
-        let expr = simplifier.simplify(expr.transform_up(|part| compare_distant_times(part, schema))?.data)?;
+        let expr = expr.transform_up(|part| compare_distant_times(part, schema))?.data;
+        let expr = simplifier.simplify(self.share_operands(expr, schema)?)?;
         let expr = crate::plan::semantics::guards::guard_value(expr, schema, &self.props)?.data;
         create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
     }

@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{and_kleene, cast, or_kleene};
-use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{Column, DFSchema, DataFusionError, Result};
+use datafusion::common::{DFSchema, DataFusionError, Result};
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::utils::{merge_schema, split_binary_owned, split_conjunction};
@@ -23,6 +23,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use serde::{Deserialize, Serialize};
 
+use super::closed_exprs::{build_signature, collect_arguments, extract_arguments};
 use crate::exec::encoding::{Decoder, Encoder};
 use crate::plan::scans::all_nodes;
 use crate::tree::has_subquery;
@@ -181,29 +182,13 @@ impl GuardedChain {
         let is_nullable = chain.nullable(schema)?;
         let volatility = if chain.is_volatile() { Volatility::Volatile } else { Volatility::Stable };
 
-        // The columns and subqueries of the chain become the arguments of the call.
         let mut args = Vec::new();
-        let mut fields = Vec::new();
-        let chain = chain.transform_down(|part| {
-            // An asynchronous function runs in an operator of its own.
-            let is_async = matches!(&part, Expr::ScalarFunction(call) if call.func.as_async().is_some());
-            if !is_async && !matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) {
-                return Ok(Transformed::no(part));
-            }
-            let at = args.iter().position(|known| *known == part).unwrap_or(args.len());
-            if at == args.len() {
-                fields.push(Field::clone(&part.to_field(schema)?.1).with_name(at.to_string()).with_nullable(true));
-                args.push(part);
-            }
-            Ok(Transformed::yes(Expr::Column(Column::new_unqualified(at.to_string()))))
-        })?;
-
-        let arguments = Arc::new(Schema::new(fields));
+        let (chain, arguments) = extract_arguments(chain, &mut args, schema)?;
         let schema = DFSchema::try_from(Arc::clone(&arguments))?;
 
         // Operands that cannot fail are placed first.
         let operator = if kind == ChainKind::Or { Operator::Or } else { Operator::And };
-        let (fallible, infallible): (Vec<_>, Vec<_>) = split_binary_owned(chain.data, operator)
+        let (fallible, infallible): (Vec<_>, Vec<_>) = split_binary_owned(chain, operator)
             .into_iter()
             .partition(|operand| volatility == Volatility::Volatile || can_fail(operand));
         let infallible_count = infallible.len();
@@ -215,13 +200,9 @@ impl GuardedChain {
             )
         };
         let operands = infallible.into_iter().chain(fallible).map(compile).collect::<Result<_>>()?;
-        let signature = Self::build_signature(&arguments, volatility);
+        let signature = build_signature(&arguments, volatility);
         Ok(ScalarUDF::from(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
             .call(args))
-    }
-
-    fn build_signature(arguments: &Schema, volatility: Volatility) -> Signature {
-        if arguments.fields().is_empty() { Signature::nullary(volatility) } else { Signature::variadic_any(volatility) }
     }
 
     /// Writes a chain that is not volatile for another dnode.
@@ -237,7 +218,7 @@ impl GuardedChain {
         let (name, kind, infallible_count, is_nullable) = from.take()?;
         let arguments = from.take_schema()?;
         let operands = from.take_exprs(&arguments)?;
-        let signature = Self::build_signature(&arguments, Volatility::Stable);
+        let signature = build_signature(&arguments, Volatility::Stable);
         Ok(Self { name, kind, operands, infallible_count, arguments, is_nullable, signature })
     }
 
@@ -301,9 +282,7 @@ impl ScalarUDFImpl for GuardedChain {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let columns = call.args.iter().map(|value| value.to_array(call.number_rows)).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(call.number_rows)).with_match_field_names(false);
-        let batch = RecordBatch::try_new_with_options(Arc::clone(&self.arguments), columns, &options)?;
+        let batch = collect_arguments(&call, &self.arguments)?;
         Ok(ColumnarValue::Array(Arc::new(self.evaluate(&batch)?)))
     }
 }

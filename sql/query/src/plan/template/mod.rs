@@ -40,6 +40,7 @@ use super::compiled::{CompiledExpressions, is_shareable};
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
 use super::runtime::inline;
+use super::runtime::planner_pool::inline_budget;
 use super::runtime::query_state::QueryState;
 use super::runtime::tuning::{has_join, is_large_aggregation, tune_plan};
 use super::scans::{all_nodes, bind_overlay, list_scans, map_tables, number_scans};
@@ -267,10 +268,12 @@ impl Planner {
         fields: Vec<FieldRef>,
     ) -> Result<PlannedQuery> {
         let names = crate::tables::names::resolve(self.plane.as_ref(), query, &context).await?;
-        let draft = self.lower_query(query, names, context)?;
-        let fields = fields.into_iter().map(Some).collect();
-        let plan = self.build_logical(&draft.state, &draft.lowered, &draft.context, fields, query)?;
-        Ok(draft.finish(plan))
+        inline_budget().run(|| {
+            let draft = self.lower_query(query, &names, context)?;
+            let fields = fields.into_iter().map(Some).collect();
+            let plan = self.build_logical(&draft.state, &draft.lowered, &draft.context, fields, query)?;
+            Ok(draft.finish(plan))
+        })?
     }
 
     /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.
@@ -278,6 +281,15 @@ impl Planner {
     /// `original` is the plan of the same query written with literals, and `values` are those literals. As a check, the
     /// template must give an equivalent plan when it is bound to `values`.
     pub fn build_template(
+        &self,
+        planned: &PlannedQuery,
+        values: &[ScalarValue],
+        original: &LogicalPlan,
+    ) -> Option<PlanTemplate> {
+        inline_budget().run(|| self.optimize_template(planned, values, original)).ok()?
+    }
+
+    fn optimize_template(
         &self,
         planned: &PlannedQuery,
         values: &[ScalarValue],

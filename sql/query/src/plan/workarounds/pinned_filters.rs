@@ -13,11 +13,16 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
 
 use crate::plan::rule_wrapper::{Rule, wrap_rule};
 use crate::plan::sharing::Barrier;
+use crate::tree::{count_nodes, strip_aliases};
+
+/// The most nodes that copies of expressions may add to a condition when it passes one node of the plan.
+const COPIED_NODES_MAX: usize = 100;
 
 /// Wraps DataFusion's filter pushdown rule so that it does not move predicates whose meaning would change, such as
 /// those that call `random()`. Returns other rules unchanged.
@@ -39,9 +44,21 @@ pub(crate) fn pin_conditions(rule: Rule) -> Rule {
     })
 }
 
+/// Returns whether a condition grows too much below a node whose first columns are `outputs`. Each use of a column
+/// would become a copy of its expression, so a condition could double with each WITH query that it passes.
+fn multiplies(condition: &Expr, outputs: &[Expr], schema: &DFSchema) -> bool {
+    let count_added = |(column, uses): (&Column, usize)| {
+        let output = schema.maybe_index_of_column(column).and_then(|at| outputs.get(at));
+        output.filter(|_| uses > 1).map_or(0, |output| uses * (count_nodes(strip_aliases(output)) - 1))
+    };
+    condition.column_refs_counts().into_iter().map(count_added).sum::<usize>() > COPIED_NODES_MAX
+}
+
 fn is_pinned(condition: &Expr, input: &LogicalPlan) -> bool {
     match input {
         LogicalPlan::TableScan(_) => false,
+        LogicalPlan::Projection(list) if multiplies(condition, &list.expr, &list.schema) => true,
+        LogicalPlan::Aggregate(groups) if multiplies(condition, &groups.group_expr, &groups.schema) => true,
         LogicalPlan::Aggregate(groups) => {
             let is_fixed = |key: &Expr| !matches!(key, Expr::GroupingSet(_)) && !key.is_volatile();
             condition.is_volatile() || groups.group_expr.is_empty() || !groups.group_expr.iter().all(is_fixed)

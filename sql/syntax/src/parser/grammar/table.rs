@@ -1,5 +1,6 @@
 //! Parses CREATE STABLE, all forms of CREATE TABLE, and CREATE VIEW.
 
+use model::schema::COLUMNS_MAX;
 use model::schema::{Column, Compression};
 use model::shard::Placement;
 use model::{Result, error};
@@ -90,7 +91,7 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
             }
             let ColumnDefinition { column, constraints, sequence } =
                 super::types::table_column(cursor, &create.table.name)?;
-            reject_duplicate_column(&create.columns, &column, position)?;
+            check_new_column(&create.columns, &column, position)?;
             create.constraints.extend(constraints);
             create.sequences.extend(sequence.map(|sequence| (column.name.clone(), sequence)));
             create.columns.push(column);
@@ -118,7 +119,11 @@ fn elements(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()> {
     Ok(())
 }
 
-fn reject_duplicate_column(columns: &[Column], column: &Column, position: u32) -> Result<()> {
+/// Checks that `column` may follow `columns`. Their number is limited here, because each is compared with all others.
+fn check_new_column(columns: &[Column], column: &Column, position: u32) -> Result<()> {
+    if columns.len() > COLUMNS_MAX {
+        return Err(error!(TooManyColumns, "a table can have at most {COLUMNS_MAX} columns and tags").at(position));
+    }
     if columns.iter().any(|other| other.name == column.name) {
         return Err(error!(DuplicateColumn, "column \"{}\" specified more than once", column.name).at(position));
     }
@@ -163,8 +168,8 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
             return Err(error!(InvalidTableDefinition, "a tag cannot use constraints, SERIAL or DEFAULT").at(position));
         }
         reject_tag_compression(&definition.column, position)?;
-        reject_duplicate_column(&tags, &definition.column, position)?;
-        reject_duplicate_column(&create.columns, &definition.column, position)?;
+        check_new_column(&tags, &definition.column, position)?;
+        check_new_column(&create.columns, &definition.column, position)?;
         tags.push(definition.column);
         if !cursor.eat_token(&Token::Comma) {
             cursor.expect_token(&Token::RParen)?;

@@ -28,6 +28,7 @@ use super::PlanCodec;
 use crate::exec::encoding::{Decoder, Encoder, coding_error, refuse};
 use crate::exec::memoized::MemoizedExpr;
 use crate::plan::semantics::guards::GuardedChain;
+use crate::plan::semantics::shared_operands::compiled_body::CompiledBody;
 use sql_functions::portable::{FunctionParts, is_portable};
 
 #[derive(Serialize, Deserialize)]
@@ -49,6 +50,7 @@ enum FunctionKind {
     Label(String),
     Conversion(u32),
     Strict,
+    Bound,
 }
 
 pub(super) fn encode(codec: &PlanCodec, expr: &PhysicalExprRef) -> Result<PhysicalExprNode> {
@@ -156,6 +158,10 @@ fn encode_function(codec: &PlanCodec, function: &ScalarUDF, to: &mut Encoder<'_>
         to.put(&FunctionKind::Guarded)?;
         return chain.encode(to);
     }
+    if let Some(body) = function.inner().downcast_ref::<CompiledBody>() {
+        to.put(&FunctionKind::Bound)?;
+        return body.encode(to);
+    }
     match FunctionParts::split(function) {
         None => {
             let variant = codec.functions.scalars.find(function.name(), function)?;
@@ -186,6 +192,7 @@ fn decode_function(codec: &PlanCodec, from: &mut Decoder<'_>) -> Result<Arc<Scal
     let parts = match from.take()? {
         FunctionKind::Listed(name, variant) => return codec.functions.scalars.get(&name, Some(variant)),
         FunctionKind::Guarded => return Ok(Arc::new(GuardedChain::decode(from)?.into())),
+        FunctionKind::Bound => return Ok(Arc::new(CompiledBody::decode(from)?.into())),
         FunctionKind::Chain => {
             let steps = from.take_list(|from| decode_function(codec, from))?;
             FunctionParts::Chain(steps, from.take_field()?.data_type().clone())

@@ -11,6 +11,7 @@ use datafusion::execution::SessionStateDefaults;
 use datafusion::execution::context::SessionState;
 use datafusion::logical_expr::{AggregateUDF, ScalarUDF, WindowUDF};
 
+use crate::exec::checkpoints::windows::{check_aggregate, check_window_function};
 use crate::exec::encoding::{coding_error, refuse};
 use crate::plan::coerce::totals::exact_numeric_functions;
 use crate::plan::workarounds::per_row::per_row_function;
@@ -41,11 +42,12 @@ impl FunctionTable {
             )
             .flat_map(|function| {
                 let for_sorted_input = function.as_ref().clone().with_beneficial_ordering(true).ok().flatten();
-                [function].into_iter().chain(for_sorted_input.map(Arc::new))
+                [Arc::clone(&function), check_aggregate(function)].into_iter().chain(for_sorted_input.map(Arc::new))
             });
         let windows = list_registered(state.window_functions())
             .chain(SessionStateDefaults::default_window_functions())
-            .chain([true, false].map(sql_functions::pg::varying_lag_lead));
+            .chain([true, false].map(sql_functions::pg::varying_lag_lead))
+            .map(check_window_function);
         Self {
             scalars: Variants::new(scalars, ScalarUDF::name),
             aggregates: Variants::new(aggregates, AggregateUDF::name),

@@ -50,6 +50,7 @@ use parking_lot::Mutex;
 use super::Plan;
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::asof_join::NearestExec;
+use crate::exec::checkpoints::{add_checkpoint, remove_checkpoint};
 use crate::exec::encoding::{Decoder, Encoder, PlanConverter, Portable, check_field, coding_error, refuse};
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
@@ -238,6 +239,7 @@ impl PlanCodec {
                 PassThroughExec::declare(Arc::new(EmptyExec::new(plan.schema())), Arc::clone(plan.properties()));
             return self.encode_operator(&stand_in);
         }
+        let plan = &remove_checkpoint(Arc::clone(plan)).data;
         let Some(kind) = OPERATORS.iter().position(|codec| (codec.applies)(plan)) else { return refuse(plan.name()) };
         let mut to = Encoder::new(self);
         to.put(&kind)?;
@@ -248,7 +250,7 @@ impl PlanCodec {
     fn decode_operator(&self, bytes: &[u8], context: &PhysicalPlanDecodeContext<'_>) -> Result<Plan> {
         let mut from = Decoder::new(self, context, bytes);
         let codec = OPERATORS.get(from.take::<usize>()?).ok_or_else(|| coding_error("unknown operator"))?;
-        with_large_stack(|| (codec.decode)(&mut from))
+        Ok(add_checkpoint(with_large_stack(|| (codec.decode)(&mut from))?)?.data)
     }
 }
 
