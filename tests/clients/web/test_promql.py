@@ -45,7 +45,7 @@ def encode_counter(labels, seconds, step):
 def encode_request():
     request = b""
     for pod, seconds in [("a", range(0, 600, 5)), ("b'\\", range(80, 400, 15)), ("c", range(230, 290, 20))]:
-        request += encode_counter({"__name__": "job:Hits", "pod": pod, "tbname": "x", "_ts": "y"}, seconds, 10)
+        request += encode_counter({"__name__": "job:Hits", "pod": pod, "tbname": "x", "_ts": "y", "_rowts": "z"}, seconds, 10)
         request += encode_counter({"__name__": "pg_class", "pod": pod} | ({"z": "1"} if pod == "a" else {}), seconds, 1)
         for bound, step in [("0.1", len(pod)), ("0.5", 5), ("2", 9), ("+Inf", 10)]:
             request += encode_counter({"__name__": "wait_bucket", "pod": pod, "le": bound}, seconds, step)

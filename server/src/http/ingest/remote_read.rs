@@ -2,6 +2,7 @@
 //! match.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
@@ -97,8 +98,8 @@ impl<'a> Matcher<'a> {
 /// The child tables that have the same labels. Usually there is one.
 #[derive(Default)]
 struct Series<'a> {
-    /// The name of each child table, after that of its super table.
-    children: Vec<(&'a str, String)>,
+    /// The name of each child table, after its super table.
+    children: Vec<(&'a Relation, String)>,
     sample_count: usize,
 }
 
@@ -108,8 +109,8 @@ struct SeriesReader<'a> {
     database: &'a Database,
     memory: SqlMemory,
     matchers: Vec<Matcher<'a>>,
-    /// The condition on the time, as SQL.
-    range: String,
+    /// The times to read, in ticks.
+    range: Range<i64>,
     found: BTreeMap<Labels, Series<'a>>,
     /// The memory of `found`.
     label_bytes: usize,
@@ -132,7 +133,7 @@ impl<'a> SeriesReader<'a> {
         let tick_ns = database.options.precision.nanos_per_tick();
         let [start, end] =
             [start_ms, end_ms.saturating_add(1)].map(|ms| ms.saturating_mul(1_000_000).max(-i64::MAX) / tick_ns);
-        let range = format!("_rowts >= {start} AND _rowts < {end}");
+        let range = start..end;
         Ok(Self {
             session,
             database,
@@ -184,13 +185,19 @@ impl<'a> SeriesReader<'a> {
         response.end_result().await
     }
 
+    /// Returns the condition on the time, as SQL.
+    fn time_condition(&self, table: &Relation) -> String {
+        let time = time_column(table);
+        format!("{time} >= {} AND {time} < {}", self.range.start, self.range.end)
+    }
+
     /// Adds the matching child tables that have samples in the range.
     async fn find_series(&mut self, table: &'a Relation, metric: &str) -> Result<()> {
         // The query groups by `tbname` and the tags, which follow `count(*)` and `tbname` from position 3 on. It
         // applies only the matchers that allow a single value.
         let mut keys = "tbname".to_owned();
         let mut texts = String::new();
-        let mut conditions = self.range.clone();
+        let mut conditions = self.time_condition(table);
         for (at, tag) in table.tags.iter().enumerate() {
             let text = format!("{}::text", quote_ident(&tag.name));
             let equalities = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(tag)));
@@ -229,7 +236,7 @@ impl<'a> SeriesReader<'a> {
                 {
                     bytes += labels.iter().map(|(name, value)| LABEL_BYTES + name.len() + value.len()).sum::<usize>();
                     let series = self.found.entry(labels).or_default();
-                    series.children.push((&table.name, child.to_owned()));
+                    series.children.push((table, child.to_owned()));
                     series.sample_count += *count as usize;
                 }
             }
@@ -244,18 +251,22 @@ impl<'a> SeriesReader<'a> {
     }
 
     async fn read_samples(&mut self, group: &[(Labels, Series<'a>)]) -> Result<Vec<Vec<Sample>>> {
-        let mut tables = BTreeMap::<&str, BTreeMap<&str, usize>>::new();
+        let mut tables = BTreeMap::<&str, (&Relation, BTreeMap<&str, usize>)>::new();
         let mut samples = Vec::new();
         for (at, (_, series)) in group.iter().enumerate() {
             for (table, child) in &series.children {
-                tables.entry(table).or_default().insert(child, at);
+                tables.entry(&table.name).or_insert((table, BTreeMap::new())).1.insert(child, at);
             }
             samples.push(Vec::with_capacity(series.sample_count));
         }
         let tick_ns = self.database.options.precision.nanos_per_tick();
-        for (table, children) in tables {
+        for (table, children) in tables.into_values() {
             let names = children.keys().map(|name| quote_literal(name)).collect::<Vec<_>>().join(", ");
-            let rows = format!("public.{} WHERE tbname IN ({names}) AND {}", quote_ident(table), self.range);
+            let rows = format!(
+                "public.{} WHERE tbname IN ({names}) AND {}",
+                quote_ident(&table.name),
+                self.time_condition(table)
+            );
             let add_batch = |batch: &RecordBatch| {
                 let points = batch
                     .column(1)
@@ -276,12 +287,16 @@ impl<'a> SeriesReader<'a> {
                 }
                 Ok(())
             };
-            self.session
-                .read_batches(format!("SELECT tbname, _rowts::bigint, {VALUE_COLUMN}::float8 FROM {rows}"), add_batch)
-                .await?;
+            let sql = format!("SELECT tbname, {}::bigint, {VALUE_COLUMN}::float8 FROM {rows}", time_column(table));
+            self.session.read_batches(sql, add_batch).await?;
         }
         Ok(samples)
     }
+}
+
+/// Returns the quoted name of the timestamp key. `_rowts` would mean the label of that name, if there is one.
+fn time_column(table: &Relation) -> String {
+    quote_ident(&table.columns[0].name)
 }
 
 fn read_texts(batch: &RecordBatch, column: usize) -> Result<StringArray> {

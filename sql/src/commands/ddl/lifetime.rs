@@ -78,8 +78,9 @@ pub(super) async fn warn_of_expired_rows(
     let message = format!("KEEP hides all rows before {cutoff} at once, and then deletes them for good");
     for (searched, table) in tables.iter().enumerate() {
         let query = format!(
-            "SELECT 1 FROM {} WHERE _rowts < '{cutoff}' LIMIT 1",
-            quote_table_name(&database.name, &table.name)
+            "SELECT 1 FROM {} WHERE {} < '{cutoff}' LIMIT 1",
+            quote_table_name(&database.name, &table.name),
+            model::quote::double_quote(&table.columns[0].name)
         );
         let found = async { context.run_internal(internal_select(&query)?, Vec::new()).await }.await;
         match found.map(|batches| batches.iter().any(|batch| batch.num_rows() > 0)) {

@@ -44,6 +44,7 @@ pub(super) async fn read_without(
 ) -> Result<BatchRead> {
     let keys = list_rows(consumer, batch).await?;
     let query = consumer.load_query()?;
+    let key = row_time(&consumer.topic)?;
 
     // Bisect the rows until each bad one stands alone. The earlier half is tried first, so `bad` is in ascending order.
     let mut suspects = vec![&keys[..]];
@@ -56,9 +57,11 @@ pub(super) async fn read_without(
         if let Some((time, _)) = bad_rows.get(BAD_ROWS_PER_BATCH - 1).filter(|(time, _)| *time < first.0) {
             return Ok(BatchRead::EndAt(*time));
         }
-        let mut probe =
-            exclude(query.clone(), vec![compare_row(BinaryOperator::Lt, first), compare_row(BinaryOperator::Gt, last)]);
-        limit_times(&mut probe, TimeRange { min: first.0, max: last.0 });
+        let mut probe = exclude(
+            query.clone(),
+            vec![compare_row(&key, BinaryOperator::Lt, first), compare_row(&key, BinaryOperator::Gt, last)],
+        );
+        limit_times(&mut probe, &key, TimeRange { min: first.0, max: last.0 });
         match drain(consumer.read(batch, probe).await).await {
             Err(error) if !is_data_error(&error) => return Err(error),
             Err(_) if rows.len() == 1 => bad_rows.push(first),
@@ -84,7 +87,8 @@ pub(super) async fn read_without(
     );
     consumer.group.send(&[batch.hashes], WatchAction::Report(Some(error.into()))).await?;
 
-    let remaining = exclude(query, bad_rows.into_iter().map(|row| compare_row(BinaryOperator::Eq, row)).collect());
+    let remaining =
+        exclude(query, bad_rows.into_iter().map(|row| compare_row(&key, BinaryOperator::Eq, row)).collect());
     consumer.read(batch, remaining).await.map(BatchRead::Rows)
 }
 
@@ -92,7 +96,7 @@ pub(super) async fn read_without(
 pub(crate) async fn check_rows(engine: &Arc<Engine>, topic: &Topic, times: TimeRange) -> Result<()> {
     let owner = open_owner_session(engine, &topic.database, &topic.record, &topic.query).await?;
     let mut select = load_select(&topic.query, &topic.database, topic.source()?)?;
-    limit_times(&mut select, times);
+    limit_times(&mut select, &row_time(topic)?, times);
     Box::pin(owner.stream_internal(select, Vec::new())).await?.try_for_each(|_| async { Ok(()) }).await
 }
 
@@ -103,7 +107,7 @@ async fn drain(rows: Result<Option<Rows>>) -> Result<()> {
 
 /// Returns the rows of a batch in ascending order, before the topic's WHERE.
 async fn list_rows(consumer: &Consumer, batch: BatchId) -> Result<Vec<RowKey>> {
-    let projection = numbered_items(vec![row_time(), build::column("tbname")]);
+    let projection = numbered_items(vec![row_time(&consumer.topic)?, build::column("tbname")]);
     let select = ast::Select { projection, selection: None, ..consumer.load_query()? };
     let mut keys = Vec::new();
     let Some(mut rows) = consumer.read(batch, select).await? else { return Ok(keys) };
@@ -114,19 +118,20 @@ async fn list_rows(consumer: &Consumer, batch: BatchId) -> Result<Vec<RowKey>> {
     Ok(keys)
 }
 
-fn row_time() -> Expr {
-    Expr::Identifier("_rowts".into())
+/// Returns the timestamp key of a topic's table. `_rowts` would mean the column or tag of that name, if there is one.
+fn row_time(topic: &Topic) -> Result<Expr> {
+    Ok(build::column(&topic.source()?.columns[0].name))
 }
 
 /// Returns a condition for the rows with a row's time whose table compares with its table as `operator` says.
-fn compare_row(operator: BinaryOperator, (time, table): &RowKey) -> Expr {
-    let has_time = build::binary(row_time(), BinaryOperator::Eq, build::number(*time));
+fn compare_row(key: &Expr, operator: BinaryOperator, (time, table): &RowKey) -> Expr {
+    let has_time = build::binary(key.clone(), BinaryOperator::Eq, build::number(*time));
     build::binary(has_time, BinaryOperator::And, build::binary(build::column("tbname"), operator, build::text(table)))
 }
 
-fn limit_times(select: &mut ast::Select, times: TimeRange) {
+fn limit_times(select: &mut ast::Select, key: &Expr, times: TimeRange) {
     for (operator, tick) in [(BinaryOperator::GtEq, times.min), (BinaryOperator::LtEq, times.max)] {
-        build::add_condition(&mut select.selection, build::binary(row_time(), operator, build::number(tick)));
+        build::add_condition(&mut select.selection, build::binary(key.clone(), operator, build::number(tick)));
     }
 }
 

@@ -153,7 +153,9 @@ impl Consumer {
     async fn plan(&self, batch: Option<BatchId>, mut select: ast::Select) -> Result<PlannedQuery> {
         let id = build::text(&batch.map(|batch| batch.to_string()).unwrap_or_default());
         select.projection.insert(0, build::aliased_item(build::cast(id, ast::DataType::Text), "_batch"));
-        let kind = ast::OrderByKind::Expressions(vec![build::ordered(ast::Expr::Identifier("_rowts".into()), true)]);
+        // With its table's name, the key cannot mean an output column.
+        let key = build::qualified(&super::source::source_alias(&select)?, &self.topic.source()?.columns[0].name);
+        let kind = ast::OrderByKind::Expressions(vec![build::ordered(key, true)]);
         let query = ast::Query { order_by: Some(ast::OrderBy { kind, interpolate: None }), ..build::query(select) };
         let mut context = self.owner.committed_context();
         context.read_access = self.check_access()?;

@@ -49,6 +49,8 @@ pub(crate) struct QueryShape {
     bucket: Option<ast::Function>,
     /// Whether that call was added to the query, whose own key is an ordinary result.
     pub(super) has_derived_bucket: bool,
+    /// The name of the source's timestamp key.
+    time_column: String,
 }
 
 impl QueryShape {
@@ -119,16 +121,22 @@ impl QueryShape {
         let second_key = second_key.map(|key| find_or_append(&mut select, build::column(&key.name)));
         let values = (0..written_columns).filter(|at| *at != start && !tags.contains(at) && Some(*at) != second_key);
         let mut columns: Vec<usize> = [start].into_iter().chain(second_key).chain(values).collect();
-
-        // An adopted target may have them in another order.
-        if let Some(order) = query.annotation::<String>(Annotation::ColumnOrder) {
-            let derived = [columns.clone(), tags.clone()].concat();
-            let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
-            columns.iter_mut().chain(&mut tags).zip(arranged).for_each(|(place, at)| *place = *at);
-        }
+        apply_column_order(query, &mut columns, &mut tags);
 
         let row_window = clauses.row_window;
-        Ok(Self { select, written_columns, columns, tags, windowing, row_window, grid, bucket, has_derived_bucket })
+        let time_column = source.columns[0].name.clone();
+        Ok(Self {
+            select,
+            written_columns,
+            columns,
+            tags,
+            windowing,
+            row_window,
+            grid,
+            bucket,
+            has_derived_bucket,
+            time_column,
+        })
     }
 
     /// Returns the start of the earliest window that contains a time.
@@ -167,7 +175,7 @@ impl QueryShape {
         context: &StatementContext,
         selection: Option<Expr>,
     ) -> Result<Option<TimeRange>> {
-        let ends = ["min", "max"].map(|function| build::call(function, vec![Expr::Identifier("_rowts".into())]));
+        let ends = ["min", "max"].map(|function| build::call(function, vec![build::column(&self.time_column)]));
         let select = ast::Select {
             projection: numbered_items(ends.into()),
             from: self.select.from.clone(),
@@ -253,6 +261,14 @@ fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Rela
         return true;
     }
     false
+}
+
+/// Arranges the columns and tags as in an adopted target, which may have them in another order.
+fn apply_column_order(query: &SourceQuery, columns: &mut [usize], tags: &mut [usize]) {
+    let Some(order) = query.annotation::<String>(Annotation::ColumnOrder) else { return };
+    let derived = [&*columns, &*tags].concat();
+    let arranged = order.split(' ').filter_map(|at| derived.get(at.parse::<usize>().ok()?));
+    columns.iter_mut().chain(tags).zip(arranged).for_each(|(place, at)| *place = *at);
 }
 
 /// Returns the position of an expression in the select list, to which it is appended if necessary.
