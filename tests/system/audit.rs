@@ -76,7 +76,7 @@ async fn default_level_records_ddl_and_denials() {
         "ann GRANT [ann,t] 01007 1",
         "ann SET ROLE [root] 42501 1",
         "ann SELECT [] 42501 1",
-        "ann DO [] 42501 1",
+        "ann DO [t] 42501 1",
         "ann DO [t] 00000 1",
         "ann BACKUP [postgres] 42501 1",
         "ann CREATE REPLICA [r] 42501 1",

@@ -180,8 +180,9 @@ impl SchemaAuditor for SessionAuditor {
         self.log.submit(Record { sqlstate, ..self.schema_record(context, tables) }, Delivery::Single);
     }
 
-    fn record_caught_denial(&self, context: &StatementContext) {
+    fn record_caught_denial(&self, context: &StatementContext, objects: Vec<String>) {
         let sqlstate = Some(SqlState::InsufficientPrivilege.code());
-        self.log.submit(Record { sqlstate, ..self.session_record(context, "DO") }, Delivery::Summed);
+        let record = self.session_record(context, "DO").with_summary(StatementSummary { objects, rights: Vec::new() });
+        self.log.submit(Record { sqlstate, ..record }, Delivery::Summed);
     }
 }

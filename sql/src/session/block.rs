@@ -11,6 +11,7 @@ use syntax::statement::{ParsedStatement, Statement};
 
 use super::Session;
 use super::block_variables::Variables;
+use super::summary::summarize;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
 use crate::statement::literal_rows::{LiteralColumn, LiteralRows};
 use crate::values::{Notice, Outcome, Rows};
@@ -24,7 +25,13 @@ pub(super) fn run<'a>(session: &'a mut Session, block: &'a Block) -> BoxFuture<'
         session.begin_implicit();
         session.context.transaction.enter_inline_block();
         let budget = ExpansionBudget::for_statement();
-        let mut runner = BlockRunner { session, variables: Variables::default(), handled: Vec::new(), budget };
+        let mut runner = BlockRunner {
+            session,
+            variables: Variables::default(),
+            handled: Vec::new(),
+            last_statement: String::new(),
+            budget,
+        };
         runner.variables.set_found(false);
 
         // After an error, aborting the transaction leaves the inline block.
@@ -40,8 +47,10 @@ pub(super) fn run<'a>(session: &'a mut Session, block: &'a Block) -> BoxFuture<'
 struct BlockRunner<'a> {
     session: &'a mut Session,
     variables: Variables,
-    /// The errors whose handlers are running, the innermost last.
-    handled: Vec<Error>,
+    /// The errors whose handlers are running, the innermost last, each with the text of the statement that failed.
+    handled: Vec<(Error, String)>,
+    /// The text of the statement that has started last, which the audit log blames for a denial.
+    last_statement: String,
     /// Notices are sent only when the statement has ended.
     budget: ExpansionBudget,
 }
@@ -77,10 +86,10 @@ impl BlockRunner<'_> {
             self.session.context.warn("01000", &format!("a handler has caught this error: {error}"));
         }
         if let (SqlState::InsufficientPrivilege, Some(auditor)) = (state, self.session.context.schema_auditor.get()) {
-            auditor.record_caught_denial(&self.session.context);
+            auditor.record_caught_denial(&self.session.context, summarize(self.session, &self.last_statement).objects);
         }
         self.variables.describe_error(&error);
-        self.handled.push(error);
+        self.handled.push((error, std::mem::take(&mut self.last_statement)));
         let outcome = self.run_steps(steps).await;
         self.handled.pop();
         outcome
@@ -152,16 +161,21 @@ impl BlockRunner<'_> {
                 Ok(())
             }
             Step::Raise(raise) => self.raise(raise).await,
-            Step::RaiseAgain => Err(self.handled.last().cloned().unwrap_or_else(|| {
-                error!(SyntaxError, "RAISE without a message can only be used in an exception handler")
-            })),
+            Step::RaiseAgain => {
+                let Some((error, statement)) = self.handled.last().cloned() else {
+                    fail!(SyntaxError, "RAISE without a message can only be used in an exception handler");
+                };
+                self.last_statement = statement;
+                Err(error)
+            }
             Step::Block(block) => self.run_block(block).await,
         }
     }
 
     fn execute<'a>(&'a mut self, statement: &'a ParsedStatement) -> BoxFuture<'a, Result<Outcome>> {
         Box::pin(async move {
-            let statement = self.variables.substitute(&self.session.context, statement).await?;
+            self.last_statement.clone_from(&statement.text);
+            let (statement, _memory) = self.variables.substitute(&self.session.context, statement).await?;
             let prepared = self.session.prepare(statement, &[]).await?;
             if !prepared.parameters.is_empty() {
                 fail!(UndefinedParameter, "a DO block has no parameters");
@@ -181,9 +195,8 @@ impl BlockRunner<'_> {
     /// Returns the outputs of a query that are sums or averages of integers. They calculate as numerics.
     async fn find_totals(&mut self, statement: &ParsedStatement) -> Result<Vec<usize>> {
         let context = &self.session.context;
-        let Statement::Query(query) = self.variables.substitute(context, statement).await?.statement else {
-            return Ok(Vec::new());
-        };
+        let (statement, _memory) = self.variables.substitute(context, statement).await?;
+        let Statement::Query(query) = statement.statement else { return Ok(Vec::new()) };
         let planned = Box::pin(context.planner.plan_query(&query, context.plan_context().with_findings(), &[])).await?;
         Ok(planned.context.take_findings().totals.into_keys().collect())
     }

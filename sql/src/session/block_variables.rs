@@ -3,16 +3,21 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
+use datafusion::execution::memory_pool::MemoryReservation;
 use model::{Error, Result, error, fail};
 use sql_context::catalogs::hypertables::parse_chunk_name;
+use sql_context::error::from_datafusion;
 use sql_query::lower::default_column_name;
 use sqlparser::ast::{DataType, Expr, Query, Select, SelectItem, TableAlias, TableFactor};
 use syntax::build::{self, fold_ident};
 use syntax::statement::{ParsedStatement, Statement, TableName};
-use syntax::visit::VisitorMut;
+use syntax::visit::{VisitorMut, break_on, for_each_expr};
 
 use crate::statement::StatementContext;
 use crate::statement::literal_rows::LiteralColumn;
+
+/// About how many copies of a literal exist while its statement is planned.
+const PLANNING_COPIES: usize = 8;
 
 enum Variable {
     Scalar(DataType, Box<Expr>),
@@ -121,23 +126,25 @@ impl Variables {
         }
     }
 
-    /// Returns the statement with the current values. Fails if a name could also mean a column.
+    /// Returns the statement with the current values, and the memory that planning it needs for them. Fails if a name
+    /// could also mean a column.
     pub(super) async fn substitute(
         &mut self,
         context: &StatementContext,
         statement: &ParsedStatement,
-    ) -> Result<ParsedStatement> {
+    ) -> Result<(ParsedStatement, MemoryReservation)> {
         let mut result = statement.clone();
         let needs_check = !self.checked.contains(&statement.offset);
         let mut visitor = Substitution {
             variables: self,
+            memory: context.planner.memory().query_reservation("the values of variables"),
             failure: None,
             uses: HashSet::new(),
             aliases: HashSet::new(),
             tables: list_targets(&statement.statement),
         };
         let _ = result.statement.visit_trees(&mut visitor);
-        let Substitution { failure, uses, aliases, tables, .. } = visitor;
+        let Substitution { memory, failure, uses, aliases, tables, .. } = visitor;
         failure.map_or(Ok(()), Err)?;
 
         // A name is ambiguous if it is also an alias, or if a query for it on one of the statement's tables can be
@@ -168,8 +175,18 @@ impl Variables {
         }
 
         self.checked.insert(statement.offset);
-        Ok(result)
+        Ok((result, memory))
     }
+}
+
+fn count_string_bytes(value: &Expr) -> usize {
+    let mut bytes = 0;
+    for_each_expr(value, |part| {
+        if let Expr::Value(_) = part {
+            bytes += build::as_string_literal(part).map_or(0, str::len);
+        }
+    });
+    bytes
 }
 
 fn is_too_long(text: &str, data_type: &DataType) -> bool {
@@ -206,6 +223,7 @@ fn list_targets(statement: &Statement) -> Vec<TableFactor> {
 /// Replaces variables, and collects what else their names could mean.
 struct Substitution<'a> {
     variables: &'a Variables,
+    memory: MemoryReservation,
     failure: Option<Error>,
     uses: HashSet<Expr>,
     aliases: HashSet<String>,
@@ -213,6 +231,19 @@ struct Substitution<'a> {
 }
 
 impl Substitution<'_> {
+    /// Puts `value` in the place of `name`. Each use is a copy, so a short statement can need much memory.
+    fn replace(&mut self, name: &mut Expr, value: Result<Expr>) -> ControlFlow<()> {
+        let reserve = |value: Expr| {
+            self.memory.try_grow(count_string_bytes(&value) * PLANNING_COPIES).map_err(from_datafusion)?;
+            Ok(value)
+        };
+        match value.and_then(reserve) {
+            Ok(value) => _ = self.uses.insert(std::mem::replace(name, value)),
+            Err(error) => self.failure = Some(error),
+        }
+        break_on(self.failure.as_ref().map(|_| ()))
+    }
+
     fn add_alias(&mut self, alias: &TableAlias) {
         self.aliases.extend(alias.columns.iter().map(|column| &column.name).chain([&alias.name]).map(fold_ident));
     }
@@ -260,17 +291,12 @@ impl VisitorMut for Substitution<'_> {
             && !fields.is_empty()
         {
             let values = Expr::Tuple(fields.iter().map(|(_, value)| value.clone()).collect());
-            self.uses.insert(std::mem::replace(tested, values));
+            return self.replace(tested, Ok(values));
         }
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        match self.variables.find_value(expr) {
-            Some(Ok(value)) => _ = self.uses.insert(std::mem::replace(expr, value)),
-            Some(Err(error)) => self.failure = Some(error),
-            None => {}
-        }
-        ControlFlow::Continue(())
+        self.variables.find_value(expr).map_or(ControlFlow::Continue(()), |value| self.replace(expr, value))
     }
 }

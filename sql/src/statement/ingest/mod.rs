@@ -41,6 +41,6 @@ pub trait SchemaAuditor: Send + Sync {
     fn announce_change(&self, context: &StatementContext, tables: Vec<String>) -> BoxFuture<'_, Result<()>>;
     /// Reports the outcome of that change.
     fn record_change(&self, context: &StatementContext, tables: Vec<String>, failure: Option<SqlState>);
-    /// Reports that the handler of a DO block has caught a 42501.
-    fn record_caught_denial(&self, context: &StatementContext);
+    /// Reports that the handler of a DO block has caught a 42501 from a statement that names `objects`.
+    fn record_caught_denial(&self, context: &StatementContext, objects: Vec<String>);
 }
