@@ -29,6 +29,8 @@ use syntax::visit::visit_expressions_mut;
 pub(crate) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
     match syntax::message::parse(text, &Default::default())?.remove(0).statement {
         Statement::Query(query) => Ok(query),
+        // The planner refuses the call, unless a user's function has that name.
+        Statement::Procedure(call) if !call.is_call => Ok(Box::new(call.query)),
         _ => fail!(InternalError, "internally generated or stored SQL is not a query: {text}"),
     }
 }

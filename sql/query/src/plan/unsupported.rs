@@ -3,6 +3,7 @@
 use model::{Error, SqlState, error};
 use sqlparser::ast::{Query, TableFactor};
 use syntax::build::{fold_ident, fold_name_parts};
+use syntax::statement::procedures::Procedure;
 use syntax::visit::any_table;
 
 use crate::tables::context::PlanContext;
@@ -35,6 +36,9 @@ pub(super) fn explain_unknown_name(error: Error, query: &Query, context: &PlanCo
     match error.state() {
         SqlState::UndefinedFunction if MISSING_FUNCTIONS.contains(&name.as_str()) => {
             error!(FeatureNotSupported, "function {name} is not supported")
+        }
+        SqlState::UndefinedFunction if let Some(procedure) = Procedure::find(name.trim_start_matches("public.")) => {
+            procedure.misplaced_call()
         }
         SqlState::UndefinedFunction if name == "time" => error.with_hint(
             "In place of GROUP BY time(5m), select _wstart and write INTERVAL(5m), or group by time_bucket().",

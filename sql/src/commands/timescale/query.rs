@@ -14,7 +14,7 @@ use syntax::visit::{VisitMut, VisitorMut, for_each_expr, for_each_expr_mut};
 
 use super::arguments::Arguments;
 use super::list_columns;
-use super::select_list::{RowCall, SplitSelect, misplaced_call};
+use super::select_list::{RowCall, SplitSelect};
 use crate::commands::streams::evaluate;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::inline_parameters;
@@ -76,13 +76,13 @@ impl CallResolver<'_> {
             if let Some(procedure) =
                 list_procedures(&query).into_iter().find(|called| called.writes() && !finder.scopes.is_empty())
             {
-                return Err(misplaced_call(procedure));
+                return Err(procedure.misplaced_call());
             }
             self.scopes = finder.scopes.into_iter().flatten().chain(query.with.clone()).collect();
             self.resolve_tables(&mut query).await?;
             if let Some(procedure) = list_procedures(&query).pop() {
                 let with = query.with.take();
-                let select = query.body.as_select().ok_or_else(|| misplaced_call(procedure))?;
+                let select = query.body.as_select().ok_or_else(|| procedure.misplaced_call())?;
                 query = Query { with, ..self.resolve_select_list(SplitSelect::new(&query, select.clone())?).await? };
             }
             let _ = statement.visit(&mut CallFinder { replacement: Some(query), scopes: Vec::new() });
@@ -120,7 +120,7 @@ impl CallResolver<'_> {
             // The call is made before the query runs, so one that writes is allowed only where the query would always
             // make it.
             if procedure.writes() && !is_always_read {
-                return Err(misplaced_call(procedure));
+                return Err(procedure.misplaced_call());
             }
 
             let args = ast::FunctionArguments::List(ast::FunctionArgumentList {

@@ -38,11 +38,6 @@ pub(super) struct SplitSelect {
     output: Query,
 }
 
-pub(super) fn misplaced_call(procedure: Procedure) -> Error {
-    error!(FeatureNotSupported, "{} is not supported in this place", procedure.name)
-        .with_hint("Call it in the select list of the outermost query, or as its only table.")
-}
-
 impl SplitSelect {
     pub(super) fn new(query: &Query, mut select: Select) -> Result<Self> {
         let mut extractor = CallExtractor { has_tables: !select.from.is_empty(), ..Default::default() };
@@ -77,7 +72,7 @@ impl SplitSelect {
             .pop()
             .or(calls.first().filter(|_| combines_rows && has_groups).map(|call| call.procedure))
         {
-            return Err(misplaced_call(procedure));
+            return Err(procedure.misplaced_call());
         }
 
         // ORDER BY and LIMIT move to the output query if they depend on the results of the calls.
@@ -172,7 +167,7 @@ impl CallExtractor {
         if call.filter.is_some()
             || procedure.returns_set() && (!self.conditions.is_empty() || list_procedures(expr).len() > 1)
         {
-            return Err(misplaced_call(procedure));
+            return Err(procedure.misplaced_call());
         }
         let mut arguments = Arguments::bind(procedure, call)?;
         let mut results = list_columns(procedure);

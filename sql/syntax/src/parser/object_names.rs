@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use model::Result;
 use model::quote::{double_quote, quote_standard_literal};
-use model::{Result, fail};
 use sqlparser::ast::{ObjectNamePart, Query, TableFactor};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::preprocess::is_word;
-use super::requalify::quote_if_needed;
+use super::requalify::{parse_view_query, quote_if_needed};
 use super::stored_text::apply_edits;
 use super::{cursor, lexer};
 use crate::build::{fold_ident, fold_name_parts};
 use crate::pgtype::PgType;
-use crate::statement::{ParserOptions, Statement};
+use crate::statement::ParserOptions;
 use crate::visit::{Visit, Visitor};
 
 /// Calls `qualifier` with the parts of each table name in a stored query, and replaces the name's qualifier with the
@@ -173,9 +173,7 @@ struct TableFinder {
 
 impl TableFinder {
     fn search(query: &str) -> Result<Self> {
-        let Statement::Query(parsed) = super::parse_statement(query, &ParserOptions::default())? else {
-            fail!(InternalError, "the stored text of a view is not a query");
-        };
+        let parsed = parse_view_query(query)?;
         let mut finder = Self::default();
         let _ = parsed.visit(&mut finder);
         Ok(finder)

@@ -6,13 +6,22 @@ use std::ops::ControlFlow;
 
 use model::quote::{quote_name, quote_with_backticks};
 use model::{Result, fail};
-use sqlparser::ast::ObjectNamePart;
+use sqlparser::ast::{ObjectNamePart, Query};
 use sqlparser::keywords::ALL_KEYWORDS;
 use sqlparser::tokenizer::Token;
 
 use super::{cursor, lexer, stored_text};
 use crate::statement::{ParserOptions, Statement};
 use crate::visit::visit_relations;
+
+/// Parses the text of a view, which may also look like the call of a procedure.
+pub(super) fn parse_view_query(text: &str) -> Result<Box<Query>> {
+    match super::parse_statement(text, &ParserOptions::default())? {
+        Statement::Query(query) => Ok(query),
+        Statement::Procedure(call) => Ok(Box::new(call.query)),
+        _ => fail!(InternalError, "the stored text of a view is not a query"),
+    }
+}
 
 /// Returns a stored query in which every reference to the database `old` is replaced with `new`. If `old`
 /// `is_also_schema`, a name of the form `old.t` refers to that schema and stays.
@@ -22,9 +31,7 @@ use crate::visit::visit_relations;
 /// Fails if the text is not a query.
 pub fn requalify(query: &str, old: &str, new: &str, is_also_schema: bool) -> Result<String> {
     let options = ParserOptions::default();
-    let Statement::Query(parsed) = super::parse_statement(query, &options)? else {
-        fail!(InternalError, "the stored text of a view is not a query");
-    };
+    let parsed = parse_view_query(query)?;
     // In `d.x`, `d` is a database only in a table reference. Elsewhere it is a table or alias with the column `x`.
     let mut tables = BTreeSet::new();
     let _ = visit_relations(&parsed, |name| {

@@ -144,6 +144,13 @@ impl Procedure {
         self.kind != ShowChunks
     }
 
+    /// Returns the error for a call in a place where it cannot be made before the query runs.
+    #[must_use]
+    pub fn misplaced_call(&self) -> model::Error {
+        model::error!(FeatureNotSupported, "{} is not supported in this place", self.name)
+            .with_hint("Call it in the select list of the outermost query, or as its only table.")
+    }
+
     /// Returns whether a call returns any number of rows.
     #[must_use]
     pub fn returns_set(&self) -> bool {
