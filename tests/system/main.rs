@@ -19,6 +19,7 @@ mod dialect;
 mod durability;
 mod equivalence;
 mod export;
+mod extreme_arguments;
 mod grafana;
 mod hosts;
 mod import;

@@ -94,6 +94,8 @@ sql_states! {
     InvalidEscapeSequence = "22025", Never;
     /// Division by zero.
     DivisionByZero = "22012", Never;
+    /// The offset of a window frame is negative or NaN.
+    InvalidPrecedingOrFollowingSize = "22013", Never;
     /// A parameter, setting or option has an invalid value.
     InvalidParameterValue = "22023", Never;
     /// An argument that must not be null was NULL.

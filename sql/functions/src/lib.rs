@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray, PrimitiveArray};
 
-use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType};
+use datafusion::arrow::datatypes::{ArrowPrimitiveType, DataType, Int64Type};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
 
@@ -69,6 +69,17 @@ pub fn invoke_on_arrays(
         DataType::List(_) => ColumnarValue::Scalar(ScalarValue::List(Arc::new(result.as_list::<i32>().clone()))),
         _ => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
     })
+}
+
+/// Raises the values of a bigint argument that are below `least` to it.
+pub(crate) fn raise_to(argument: &mut ColumnarValue, least: i64) {
+    match argument {
+        ColumnarValue::Scalar(ScalarValue::Int64(Some(number))) => *number = least.max(*number),
+        ColumnarValue::Array(array) if let Some(numbers) = array.as_primitive_opt::<Int64Type>() => {
+            *array = Arc::new(numbers.unary::<_, Int64Type>(|number| number.max(least)));
+        }
+        _ => {}
+    }
 }
 
 /// Converts an array to the numeric type `T`. A timestamp becomes the time since the epoch in its own unit (ms, µs or

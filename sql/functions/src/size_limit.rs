@@ -60,7 +60,7 @@ const FUNCTIONS: [(&str, SizeEstimator); 21] = [
     ("encode", estimate_encode),
     ("to_base64", estimate_escape),
     ("array_repeat", estimate_array_fill),
-    ("array_resize", estimate_array_fill),
+    ("array_resize", estimate_array_resize),
     ("range", estimate_range),
 ];
 
@@ -125,7 +125,11 @@ impl ScalarUDFImpl for SizeLimitedFunction {
         self.inner.simplify(args, info)
     }
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // DataFusion would allocate memory for a negative length as if it were a huge one.
+        if let ("lpad" | "rpad", [_, length, ..]) = (self.inner.name(), args.args.as_mut_slice()) {
+            crate::raise_to(length, 0);
+        }
         let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if scalar { 1 } else { args.number_rows };
         let arguments = args.args.iter().map(Argument::new).collect::<Result<Vec<_>>>()?;
@@ -336,6 +340,14 @@ fn estimate_repeat(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
 fn estimate_array_fill(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
     let [value, count, ..] = args else { return Ok(ResultSize::default()) };
     Ok(measure_rows(rows, |row| count.count(row).saturating_mul(value.bytes(row).len().saturating_add(8))))
+}
+
+/// Estimates the result size of `array_resize(array, size)`, and refuses a negative size.
+fn estimate_array_resize(args: &[Argument<'_>], rows: usize) -> Result<ResultSize> {
+    if args.get(1).is_some_and(|size| (0..rows).any(|row| size.number(row) < 0)) {
+        return Err(to_datafusion(error!(InvalidParameterValue, "the size of an array must not be negative")));
+    }
+    estimate_array_fill(args, rows)
 }
 
 /// Estimates the result size of `range(end)`, `range(start, end)` and `range(start, end, step)`.

@@ -123,7 +123,7 @@ impl Grammar {
             0 => format!("({a} + {})", self.expression(Type::Numeric, scope, depth)),
             1 => format!("({a} - {})", self.expression(Type::Int, scope, depth)),
             2 => format!("({a} * {})", self.expression(Type::Numeric, scope, depth)),
-            3 => format!("({a} / {})", self.pick(&["4", "0.5", "-8", "10.0"])),
+            3 => format!("({a} / {})", self.pick(&["4", "0.5", "-8", "10.0", "1e2", "5e-1"])),
             4 => format!("round({a}, {})", self.below(3)),
             5 => format!("{}::numeric", self.expression(Type::Int, scope, depth)),
             _ => format!("(- {a})"),

@@ -49,7 +49,7 @@ impl Type {
     pub(super) fn literals(self) -> &'static [&'static str] {
         match self {
             Self::Int => &["0", "1", "2", "3", "(-1)", "7", "40"],
-            Self::Numeric => &["0.5", "1.25", "(-2.75)", "10.00", "3.0"],
+            Self::Numeric => &["0.5", "1.25", "(-2.75)", "10.00", "3.0", "1e1", "2.5e2", "(-125e-2)"],
             Self::Double => &["0.5::float8", "1e3::float8", "(-0.25)::float8"],
             Self::Text => &["'a'", "'b'", "''", "'Ab c'", "'2'", "'%b%'"],
             Self::Bool => &["true", "false"],

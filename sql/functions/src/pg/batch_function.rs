@@ -54,8 +54,13 @@ impl BatchFunction {
         ScalarUDF::from(Self { name, returns, body, signature: Signature::new(arguments, Volatility::Immutable) })
     }
 
-    /// Creates a function that accepts any number of arguments. `returns` must reject unsupported argument types.
+    /// Creates a function that accepts one or more arguments. `returns` must reject unsupported argument types.
     pub(super) fn udf(name: &'static str, returns: ReturnFieldFn, body: Body) -> ScalarUDF {
+        ScalarUDF::from(Self { name, returns, body, signature: Signature::variadic_any(Volatility::Stable) })
+    }
+
+    /// Like [`Self::udf`], for a function that may also have no arguments.
+    pub(super) fn with_optional_arguments(name: &'static str, returns: ReturnFieldFn, body: Body) -> ScalarUDF {
         let any = [Signature::nullary(Volatility::Stable), Signature::variadic_any(Volatility::Stable)];
         let one_of = any.into_iter().map(|signature| signature.type_signature).collect();
         ScalarUDF::from(Self { name, returns, body, signature: Signature::one_of(one_of, Volatility::Stable) })

@@ -26,6 +26,7 @@ mod percentile;
 mod prometheus;
 mod quoting;
 mod regexp;
+mod row_count;
 pub mod scalar;
 pub mod series;
 mod session_state;
@@ -113,7 +114,7 @@ fn all() -> Vec<ScalarUDF> {
         time::justify::functions(),
         coalesce::null_counters(),
         time::ranges::functions(),
-        vec![hashtext::function(), levenshtein::function(), regexp::like_any::function()],
+        vec![hashtext::function(), levenshtein::function(), regexp::like_any::function(), row_count::function()],
         vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
     ];
     lists.concat()

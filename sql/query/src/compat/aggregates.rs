@@ -1,12 +1,16 @@
 //! Rewrites aggregates into an `array_agg` that collects the input and a scalar function that reduces the array to one
 //! value.
 
+use std::collections::HashSet;
+use std::sync::OnceLock;
+
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
     ObjectName, OrderByExpr, WindowFrameBound, WindowSpec, WindowType,
 };
 
 use syntax::build::{boolean, call, ordered, text};
+use syntax::functions::{self, FunctionKind};
 use syntax::visit::{any_expr, has_subquery};
 
 /// Rewrites an aggregate call into `array_agg` of its argument.
@@ -94,4 +98,24 @@ pub(super) fn unquote_numbers(function: &mut Function) {
             *result = syntax::build::number(value);
         }
     }
+}
+
+/// Returns whether `name` is an aggregate function, either DataFusion's or ours.
+pub(crate) fn is_aggregate_name(name: &str) -> bool {
+    static NAMES: OnceLock<HashSet<String>> = OnceLock::new();
+    let names = NAMES.get_or_init(|| {
+        let stock = datafusion::functions_aggregate::all_default_aggregate_functions();
+        let ours = sql_functions::aggregate::all();
+        let functions = stock.iter().map(std::convert::AsRef::as_ref).chain(ours.iter());
+        functions.flat_map(|f| f.aliases().iter().cloned().chain([f.name().to_owned()])).collect()
+    });
+    names.contains(name)
+}
+
+/// Like [`is_aggregate_name`], but includes the aggregates that become other calls before DataFusion sees them.
+pub(crate) fn is_written_aggregate(name: &str) -> bool {
+    const REWRITTEN: &str = "variance every percentile_disc json_agg jsonb_agg json_object_agg jsonb_object_agg";
+    is_aggregate_name(name)
+        || REWRITTEN.split(' ').any(|known| known == name)
+        || functions::Function::lookup(name).is_some_and(|known| known.kind == FunctionKind::Aggregate)
 }

@@ -5,15 +5,17 @@
 //!
 //! Start reading at [`simplify_if_empty`].
 
+use std::ops::ControlFlow;
+
 use sqlparser::ast::{
-    DataType, Expr, FunctionArg, FunctionArgExpr, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
-    TableFactor, TableWithJoins,
+    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, GroupByExpr, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, TableFactor, TableWithJoins,
 };
 
 use super::subqueries::is_scalar_aggregate;
 use super::system_name;
 use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
-use syntax::visit::any_expr;
+use syntax::visit::{VisitMut, VisitorMut, any_expr, any_table};
 
 /// System catalogs that are always empty, because this server has no such objects.
 const EMPTY_CATALOGS: [&str; 12] = [
@@ -66,15 +68,50 @@ fn is_empty_catalog(table: &TableFactor) -> bool {
         TableFactor::Table { name, args: None, .. } => {
             system_name(name).is_some_and(|name| EMPTY_CATALOGS.contains(&name.as_str()))
         }
+        TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(|array| *array == null_array()),
         TableFactor::Table { name, args: Some(args), .. } if system_name(name).as_deref() == Some("unnest") => {
-            let unset = |arg: &FunctionArg| match arg {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => is_always_null(expr),
-                _ => false,
-            };
-            args.args.iter().all(unset)
+            args.args == [FunctionArg::Unnamed(FunctionArgExpr::Expr(null_array()))]
         }
-        TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
         _ => false,
+    }
+}
+
+fn null_array() -> Expr {
+    typed_null(DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Text), None)))
+}
+
+/// Replaces the arrays that FROM unnests with NULL, if they are catalog columns that never have another value. In a
+/// query that reads none of those catalogs, such a name is an ordinary column.
+pub(super) fn replace_unset_arrays(query: &mut Query) {
+    struct Replacer;
+    impl VisitorMut for Replacer {
+        type Break = ();
+
+        fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+            let array = match table {
+                TableFactor::UNNEST { array_exprs, .. } if array_exprs.len() == 1 => &mut array_exprs[0],
+                TableFactor::Table { name, args: Some(args), .. } if system_name(name).as_deref() == Some("unnest") => {
+                    let [FunctionArg::Unnamed(FunctionArgExpr::Expr(array))] = &mut args.args[..] else {
+                        return ControlFlow::Continue(());
+                    };
+                    array
+                }
+                _ => return ControlFlow::Continue(()),
+            };
+            if is_always_null(array) {
+                *array = null_array();
+            }
+            ControlFlow::Continue(())
+        }
+    }
+
+    const CATALOGS: [&str; 5] = ["pg_attribute", "pg_tablespace", "pg_proc", "pg_roles", "pg_class"];
+    let has_unset_arrays = |table: &TableFactor| match table {
+        TableFactor::Table { name, .. } => system_name(name).is_some_and(|name| CATALOGS.contains(&name.as_str())),
+        _ => false,
+    };
+    if any_table(query, has_unset_arrays) {
+        let _ = query.visit(&mut Replacer);
     }
 }
 
@@ -98,7 +135,15 @@ pub(super) fn is_always_empty(query: &Query) -> bool {
 }
 
 fn is_empty_select(select: &Select) -> bool {
-    !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog)
+    // HAVING and the empty grouping set make a row out of no rows, as an aggregate does.
+    let is_grouping_set =
+        |key: &Expr| matches!(key, Expr::Tuple(_) | Expr::GroupingSets(_) | Expr::Rollup(_) | Expr::Cube(_));
+    let may_make_row = match &select.group_by {
+        GroupByExpr::Expressions(keys, _) if keys.is_empty() => select.having.is_some(),
+        GroupByExpr::Expressions(keys, modifiers) => !modifiers.is_empty() || keys.iter().all(is_grouping_set),
+        GroupByExpr::All(_) => true,
+    };
+    !may_make_row && !is_scalar_aggregate(select) && select.from.iter().any(joins_empty_catalog)
 }
 
 /// Simplifies a recursive CTE `first UNION ALL recursive_part` to `first` if the recursive part can return no rows, for

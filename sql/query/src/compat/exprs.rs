@@ -9,13 +9,19 @@ use sqlparser::ast::{
 };
 
 use super::rows::to_record;
-use super::{aggregates, casts, datetime, json, system_name, tables};
+use super::{aggregates, casts, datetime, json, numbers, system_name, tables};
 use sql_functions::pg::{COMPARED_ARRAY, QUANTIFIED, parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, is_placeholder, number, take, text};
 
 /// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
 /// subexpressions must have been rewritten already.
 pub(super) fn rewrite(expr: &mut Expr) {
+    // Parentheses do not make a subquery a single value here.
+    if let Expr::AnyOp { right, .. } | Expr::AllOp { right, .. } = expr {
+        while let Expr::Nested(inner) = right.as_mut() {
+            **right = take(inner);
+        }
+    }
     let replacement = match expr {
         Expr::BinaryOp { left, op, right } => {
             unqualify_operator(op);
@@ -77,7 +83,7 @@ pub(super) fn rewrite(expr: &mut Expr) {
             casts::rewrite(&mut inner, &mut typed.data_type.clone())
         }),
         Expr::Identifier(ident) => rewrite_keyword_function(ident),
-        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => cast_oversized_number(digits),
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => numbers::rewrite_literal(digits),
         _ => None,
     };
 
@@ -144,18 +150,6 @@ fn rewrite_like_escape(pattern: &mut Expr, escape: &mut Option<ValueWithSpan>) {
         Value::SingleQuotedString(_) => *pattern = call("pg_like_escape", vec![take(pattern), Expr::Value(character)]),
         _ => *escape = Some(character),
     }
-}
-
-/// Casts a number literal to double precision if it has more digits than our `numeric` supports.
-fn cast_oversized_number(digits: &str) -> Option<Expr> {
-    const DIGITS_MAX: i64 = 70;
-    let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
-    let exponent: i64 = exponent.parse().unwrap_or(i64::MAX);
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let count = |part: &str| i64::try_from(part.len()).unwrap_or(i64::MAX);
-    let whole = count(whole).saturating_add(exponent).max(0);
-    let scale = count(fraction).saturating_sub(exponent).max(0);
-    (whole.saturating_add(scale) > DIGITS_MAX).then(|| cast(text(digits), DataType::DoublePrecision))
 }
 
 /// Returns the name of the function that implements an operator.
@@ -347,7 +341,7 @@ fn rewrite_function(function: &mut Function) -> Option<Expr> {
             let [digits] = <[Expr; 1]>::try_from(args()?).ok()?;
             Some(call("pg_precision", vec![call(&name, Vec::new()), digits]))
         }
-        "percentile_cont" | "percentile_disc" => rewrite_percentile(function, &name, args()?.pop()?),
+        "percentile_cont" | "percentile_disc" => rewrite_percentile(function, &name, args()?.try_into().ok()?),
         // DataFusion's versions affect only the first match.
         "array_remove" => Some(call("pg_array_remove", args()?)),
         "array_replace" => Some(call("array_replace_all", args()?)),
@@ -383,8 +377,9 @@ fn fold_to_number(args: &[Expr]) -> Option<Expr> {
 }
 
 /// Rewrites `percentile_cont(fraction) WITHIN GROUP (ORDER BY x)` into a function over the array of all values of `x`.
-fn rewrite_percentile(function: &mut Function, name: &str, fraction: Expr) -> Option<Expr> {
-    let [order] = <[OrderByExpr; 1]>::try_from(std::mem::take(&mut function.within_group)).ok()?;
+fn rewrite_percentile(function: &mut Function, name: &str, [fraction]: [Expr; 1]) -> Option<Expr> {
+    let [order] = <[OrderByExpr; 1]>::try_from(function.within_group.clone()).ok()?;
+    function.within_group.clear();
     let descending = syntax::build::boolean(order.options.asc == Some(false));
     function.name = ObjectName::from(vec![Ident::new("array_agg")]);
     if let FunctionArguments::List(list) = &mut function.args {
@@ -485,7 +480,7 @@ fn ranking_result_type(function: &Function) -> Option<DataType> {
 fn is_fraction(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) | Expr::UnaryOp { expr: inner, .. } => is_fraction(inner),
-        Expr::Value(value) => matches!(&value.value, Value::Number(digits, _) if digits.contains(['.', 'e', 'E'])),
+        Expr::Value(value) => matches!(&value.value, Value::Number(digits, _) if digits.contains('.')),
         Expr::Function(function) => system_name(&function.name).as_deref() == Some("pg_numeric"),
         _ => false,
     }

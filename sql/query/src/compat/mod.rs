@@ -7,7 +7,7 @@
 //!
 //! Start reading at [`rewrite`].
 
-mod aggregates;
+pub(crate) mod aggregates;
 mod arrays;
 mod casts;
 mod datetime;
@@ -15,6 +15,7 @@ pub(crate) mod deep_nesting;
 mod empty_catalogs;
 mod exprs;
 mod json;
+mod numbers;
 mod patterns;
 pub(crate) mod periods;
 mod role_recursion;
@@ -46,6 +47,7 @@ pub use ties::tied_count;
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
 pub fn rewrite(query: &mut Query, postgres_values: bool, counter: &mut usize) -> model::Result<()> {
+    empty_catalogs::replace_unset_arrays(query);
     let mut rewriter = CompatRewriter { has_arrays: false, postgres_values, counter, nesting: Default::default() };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
@@ -73,12 +75,14 @@ impl VisitorMut for CompatRewriter<'_> {
             *query = rewritten;
         }
         if let ast::SetExpr::Select(select) = query.body.as_mut() {
+            remove_default_quantifier(select);
             stop_on_error(windows::expand_named_windows(select, query.order_by.as_mut()))?;
         }
         stop_on_error(ties::rewrite(query))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<model::Error> {
+        remove_default_quantifier(select);
         empty_catalogs::simplify_if_empty(select);
         // The lists in GROUP BY must not be taken for rows.
         stop_on_error(subtotals::flatten_keys(&mut select.group_by))?;
@@ -115,6 +119,9 @@ impl VisitorMut for CompatRewriter<'_> {
         if let Expr::Function(call) = expr {
             timescale::unqualify_function(&mut call.name);
             exprs::mark_searched_array(call);
+            if let ast::FunctionArguments::List(list) = &mut call.args {
+                list.duplicate_treatment.take_if(|quantifier| *quantifier == ast::DuplicateTreatment::All);
+            }
         }
         casts::spell_out_char_cast(expr);
         casts::spell_out_array_cast(expr);
@@ -146,6 +153,11 @@ impl VisitorMut for CompatRewriter<'_> {
         deep_nesting::bind(operands, expr);
         ControlFlow::Continue(())
     }
+}
+
+/// Removes the ALL of `SELECT ALL`, which later passes would take for a kind of DISTINCT.
+fn remove_default_quantifier(select: &mut Select) {
+    select.distinct.take_if(|quantifier| *quantifier == ast::Distinct::All);
 }
 
 fn stop_on_error(result: model::Result<()>) -> ControlFlow<model::Error> {

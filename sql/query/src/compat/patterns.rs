@@ -12,7 +12,8 @@ fn find_patterns(like: &Expr) -> Option<(&Expr, bool)> {
     let (Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. }) = like else { return None };
     match &**pattern {
         Expr::Function(call) if system_name(&call.name).as_deref() == Some("all") => {
-            Some((arguments(call)?.into_iter().next()?, true))
+            let [patterns] = arguments(call)?[..] else { return None };
+            Some((patterns, true))
         }
         patterns => any.then(|| (strip_parentheses(patterns), false)),
     }
@@ -24,7 +25,7 @@ pub(super) fn rewrite(like: &mut Expr) {
     let collect = |query| {
         Expr::Function(Function { args: FunctionArguments::Subquery(query), ..build::function("array", Vec::new()) })
     };
-    match &**pattern {
+    match strip_parentheses(pattern) {
         Expr::Subquery(query) if *any => **pattern = collect(query.clone()),
         Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
             if system_name(name).as_deref() == Some("all") =>

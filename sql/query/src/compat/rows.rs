@@ -7,7 +7,7 @@
 use model::{Result, error, fail};
 use sqlparser::ast::{BinaryOperator, Expr, Ident, Query, Select, SelectItem, UnaryOperator};
 
-use super::subqueries::calls_common_aggregate;
+use super::subqueries::calls_aggregate;
 use super::system_name;
 use crate::copies::CopyMark;
 use syntax::build::{self, arguments, call, empty_query, select_from_rows, strip_parentheses};
@@ -97,7 +97,7 @@ fn compare_with_subquery(row: &[&Expr], op: &BinaryOperator, query: &Query, name
     }
 
     // Otherwise the comparison moves into the subquery, where `count(*)` or a window would see the subquery's rows.
-    if row.iter().any(|field| calls_common_aggregate(field) || any_expr(*field, build::is_window_call)) {
+    if row.iter().any(|field| calls_aggregate(field) || any_expr(*field, build::is_window_call)) {
         fail!(FeatureNotSupported, "a row with an aggregate or window function cannot be compared with this subquery");
     }
     let comparison = compare_rows(row, op, &columns.iter().collect::<Vec<_>>())?;

@@ -8,6 +8,7 @@ use sqlparser::ast::{
 
 use syntax::build::{as_string_literal, call, cast, is_placeholder};
 use syntax::pgtype::PgType;
+use syntax::pgvalue::numeric;
 
 /// Returns `unnest(pg_series(…))`, which replaces `generate_series` in a select list.
 pub(super) fn unnest_series(args: Vec<Expr>) -> Expr {
@@ -59,13 +60,13 @@ fn integer_literal(expr: &Expr) -> Option<i64> {
 }
 
 /// Returns the number of digits after the decimal point of a number literal.
-fn literal_scale(expr: &Expr) -> Option<usize> {
+fn literal_scale(expr: &Expr) -> Option<u8> {
     match expr {
         Expr::Nested(inner) => literal_scale(inner),
         Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr } => literal_scale(expr),
         Expr::Value(value) => match &value.value {
-            Value::Number(digits, _) if digits.bytes().all(|b| b.is_ascii_digit() || b == b'.') => {
-                Some(digits.split_once('.')?.1.len()).filter(|scale| *scale <= 18)
+            Value::Number(digits, _) if digits.contains(['.', 'e', 'E']) => {
+                numeric::parse(digits).map(|(_, scale)| scale).filter(|scale| *scale <= 18)
             }
             _ => None,
         },
@@ -110,7 +111,7 @@ fn cast_arguments(args: Vec<Expr>) -> Vec<Expr> {
     let has_fraction = types.iter().any(is_fractional) || args.iter().any(|arg| literal_scale(arg).is_some());
     let parameter_type = if has_fraction { DataType::Numeric(ExactNumberInfo::None) } else { DataType::BigInt(None) };
     let cast_argument = |arg: Expr| match literal_scale(&arg) {
-        Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale as i64))),
+        Some(scale) => cast(arg, DataType::Numeric(ExactNumberInfo::PrecisionAndScale(38, scale.into()))),
         None if narrow => cast(arg, DataType::Int(None)),
         None if is_placeholder(&arg) => cast(arg, parameter_type.clone()),
         None => arg,

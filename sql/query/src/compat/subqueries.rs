@@ -19,33 +19,15 @@ pub(super) fn is_scalar_aggregate(select: &Select) -> bool {
     };
     // Without GROUP BY, an aggregate returns a row even for empty input.
     let aggregate = |item: &SelectItem| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => calls_common_aggregate(expr),
+        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => calls_aggregate(expr),
         _ => false,
     };
     !grouped && select.projection.iter().any(aggregate)
 }
 
-/// Returns whether an expression calls one of the common aggregate functions, outside of its subqueries.
-pub(super) fn calls_common_aggregate(expr: &Expr) -> bool {
-    const NAMES: [&str; 16] = [
-        "count",
-        "sum",
-        "min",
-        "max",
-        "avg",
-        "array_agg",
-        "string_agg",
-        "bool_and",
-        "bool_or",
-        "every",
-        "json_agg",
-        "jsonb_agg",
-        "jsonb_object_agg",
-        "json_object_agg",
-        "first",
-        "last",
-    ];
-    let is_known = |name: String| NAMES.iter().any(|known| *known == name);
+/// Returns whether an expression calls an aggregate function, outside of its subqueries.
+pub(super) fn calls_aggregate(expr: &Expr) -> bool {
+    let is_known = |name: String| super::aggregates::is_written_aggregate(&name);
     any_own_expr(expr, |part| {
         matches!(part, Expr::Function(call)
             if call.over.is_none() && system_name(&call.name).is_some_and(is_known))

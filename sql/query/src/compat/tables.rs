@@ -2,8 +2,8 @@
 
 use model::{Result, error, fail};
 use sqlparser::ast::{
-    ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName, Query, Select,
-    TableAlias, TableAliasColumnDef, TableFactor,
+    ArrayElemTypeDef, BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, Ident, JoinOperator, ObjectName,
+    Query, Select, TableAlias, TableAliasColumnDef, TableFactor,
 };
 
 use super::{json, system_name};
@@ -11,13 +11,12 @@ use syntax::build::{self, WHOLE_ROW, arguments, call, fold_ident};
 use syntax::visit::{any_own_expr, find_expr};
 
 /// Functions that are implemented as system tables, as pairs of function name and table name.
-const TABLE_FUNCTIONS: [(&str, &str); 6] = [
+const TABLE_FUNCTIONS: [(&str, &str); 5] = [
     ("pg_available_extension_versions", "pg_available_extension_versions"),
     ("pg_get_keywords", "perf_keywords"),
     ("pg_show_all_settings", "pg_settings"),
     ("pg_timezone_names", "pg_timezone_names"),
     ("pg_lock_status", "pg_locks"),
-    ("pg_stat_get_activity", "pg_stat_activity"),
 ];
 
 /// The columns of `aclexplode`, each with the function that returns its values as a list.
@@ -58,7 +57,7 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
     };
     let (Some(function), Some(args)) = (function, args) else { return Ok(()) };
 
-    if let Some((_, rows)) = TABLE_FUNCTIONS.iter().find(|(name, _)| *name == function) {
+    if let Some((_, rows)) = TABLE_FUNCTIONS.iter().find(|(name, _)| *name == function && args.is_empty()) {
         let schema = if rows.starts_with("perf_") { "performance_schema" } else { "pg_catalog" };
         *table = build::table(ObjectName::from(vec![Ident::new(schema), Ident::new(*rows)]), alias.take());
     } else if function == "pg_available_extensions" {
@@ -68,16 +67,37 @@ pub(crate) fn rewrite(table: &mut TableFactor) -> Result<()> {
         let select = Select { projection, ..build::select_star(vec![Ident::new("pg_catalog"), Ident::new(&function)]) };
         let alias = alias.take().or_else(|| Some(build::alias(&function)));
         *table = TableFactor::Derived { lateral: false, subquery: Box::new(build::query(select)), alias, sample: None };
-    } else if let Some(subquery) = super::timescale::expand_report(&function, &args)? {
+    } else if let Some(subquery) =
+        expand_activity(&function, &args)?.or(super::timescale::expand_report(&function, &args)?)
+    {
         let alias = alias.take().or_else(|| Some(build::alias(&function)));
         *table = TableFactor::Derived { lateral: true, subquery, alias, sample: None };
     } else if function == "generate_series" {
         *table = super::series::rewrite_table_call(args, has_ordinality, alias.take());
+        return Ok(());
     } else if function != "range" {
         let alias = alias.take().unwrap_or_else(|| build::alias(&function));
         *table = function_subquery(&function, args, has_ordinality, alias)?;
+        return Ok(());
+    }
+    if has_ordinality {
+        fail!(FeatureNotSupported, "WITH ORDINALITY is not supported for function {function}");
     }
     Ok(())
+}
+
+/// Returns the query that `pg_stat_get_activity(pid)` stands for. With NULL, it lists all sessions.
+fn expand_activity(function: &str, args: &[Expr]) -> Result<Option<Box<Query>>> {
+    let ("pg_stat_get_activity", [pid]) = (function, args) else { return Ok(None) };
+    // A column of the view would capture the name.
+    if any_own_expr(pid, |part| matches!(part, Expr::Identifier(_))) {
+        fail!(FeatureNotSupported, "a column in the argument of {function} needs the name of its table");
+    }
+    let pid = build::cast(pid.clone(), DataType::Int(None));
+    let wanted = call("coalesce", vec![pid, build::column("pid")]);
+    let selection = Some(build::binary(build::column("pid"), BinaryOperator::Eq, wanted));
+    let sessions = build::select_star(vec![Ident::new("pg_catalog"), Ident::new("pg_stat_activity")]);
+    Ok(Some(Box::new(build::query(Select { selection, ..sessions }))))
 }
 
 /// Removes LATERAL from the right side of RIGHT and FULL joins. That side cannot refer to the left one, and DataFusion
@@ -118,7 +138,7 @@ fn function_subquery(
         lists.into_iter().map(|(name, list)| ((name.unwrap_or(unnamed).to_owned(), unnest(&list)), list)).unzip()
     } else {
         let value = call(function, args);
-        if super::subqueries::calls_common_aggregate(&value) {
+        if super::subqueries::calls_aggregate(&value) {
             fail!(GroupingError, "aggregate functions are not allowed in functions in FROM");
         }
         (vec![(table_name.clone(), value)], Vec::new())

@@ -1,7 +1,9 @@
 //! Rewrites `FETCH FIRST n ROWS WITH TIES` into a condition on the rank of each row.
 
 use model::{Result, error, fail};
-use sqlparser::ast::{BinaryOperator, DataType, Expr, LimitClause, OrderByKind, Query, SelectItem, SetExpr, Value};
+use sqlparser::ast::{
+    BinaryOperator, DataType, Distinct, Expr, LimitClause, OrderBy, OrderByKind, Query, SelectItem, SetExpr, Value,
+};
 use syntax::build::{self, binary, fold_ident};
 use syntax::parser::WITH_TIES;
 
@@ -20,8 +22,9 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
         fail!(SyntaxError, "WITH TIES cannot be specified without ORDER BY clause");
     };
     let items = select_list(&query.body);
-    // Window functions run before DISTINCT, set operations and set-returning functions.
-    let ranks_in_place = matches!(&*query.body, SetExpr::Select(select) if select.distinct.is_none())
+    // Window functions run before QUALIFY, DISTINCT, set operations and set-returning functions.
+    let keeps_rows = |select: &sqlparser::ast::Select| select.distinct.is_none() && select.qualify.is_none();
+    let ranks_in_place = matches!(&*query.body, SetExpr::Select(select) if keeps_rows(select))
         && !items.iter().filter_map(named_expr).any(|(_, expr)| contains_set_returning(expr));
     let mut keys = order.clone();
     for key in &mut keys {
@@ -30,9 +33,14 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
         }
     }
     if !ranks_in_place {
-        order.clone_from(&keys);
+        // DISTINCT ON needs the order to choose its rows.
+        let kind = OrderByKind::Expressions(std::mem::replace(order, keys.clone()));
+        let chooses_rows =
+            matches!(&*query.body, SetExpr::Select(select) if matches!(select.distinct, Some(Distinct::On(_))));
+        let order_by = chooses_rows.then_some(OrderBy { kind, interpolate: None });
+        let rows = Query { order_by, ..build::query_from_body((*query.body).clone()) };
         let mut outer = build::select_star(Vec::new());
-        outer.from = build::from(build::derived(build::query_from_body((*query.body).clone()), "ranked"));
+        outer.from = build::from(build::derived(rows, "ranked"));
         *query.body = SetExpr::Select(Box::new(outer));
     }
 

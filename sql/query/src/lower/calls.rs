@@ -145,12 +145,13 @@ fn lower_aggregate(function: &Function, name: &str, args: &[Expr], expr: &Expr, 
         }
         "group_concat" => {
             let mut joined = call("string_agg", vec![build::call("pg_text", vec![args[0].clone()]), args[1].clone()]);
-            if let Expr::Function(Function { args: FunctionArguments::List(list), over: None, .. }) = &mut joined {
-                list.clauses.extend(
-                    scope
-                        .key()
-                        .map(|key| FunctionArgumentClause::OrderBy(vec![build::ordered(scope.row_key(&key), true)])),
-                );
+            if let Expr::Function(Function { args: FunctionArguments::List(list), over, .. }) = &mut joined
+                && let FunctionArguments::List(written) = &function.args
+            {
+                let time = scope.key().filter(|_| over.is_none());
+                let by_time =
+                    time.map(|key| FunctionArgumentClause::OrderBy(vec![build::ordered(scope.row_key(&key), true)]));
+                list.clauses.extend(written.clauses.first().cloned().or(by_time));
             }
             joined
         }

@@ -221,7 +221,8 @@ fn rewrite_call(function: &mut Function) -> Option<Expr> {
             return Some(call("array_to_string", vec![texts, separator]));
         }
         "to_unixtimestamp" => {
-            let text = args().filter(|args| args.get(1) != Some(&build::number(1)))?.swap_remove(0);
+            let text =
+                args().filter(|args| args.get(1).is_none_or(|as_time| *as_time == build::number(0)))?.swap_remove(0);
             return Some(Expr::Nested(Box::new(build::binary(
                 cast_to_timestamptz(text),
                 BinaryOperator::Minus,

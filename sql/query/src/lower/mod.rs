@@ -14,6 +14,7 @@ mod dialect;
 mod expand;
 mod expressions;
 mod group;
+pub(crate) mod ignored_clauses;
 mod join;
 mod json;
 mod naming;

@@ -13,7 +13,9 @@
 use std::cell::RefCell;
 
 use model::{Cause, Error, Result, error};
-use sqlparser::ast::{BinaryOperator, Distinct, Expr, GroupByExpr, OrderBy, OrderByExpr, OrderByKind};
+use sqlparser::ast::{
+    BinaryOperator, Distinct, Expr, GroupByExpr, OrderBy, OrderByExpr, OrderByKind, WindowSpec, WindowType,
+};
 
 use super::calls::integer_in_range;
 use super::expressions::{at_expr, function_name, plain_args, require_time_column};
@@ -426,8 +428,14 @@ impl RowQueryBuilder<'_> {
 
     /// Rewrites an aggregate call so that it is computed over the window that contains the row.
     fn lower_aggregate(&self, call: &sqlparser::ast::Function) -> Result<Expr> {
-        let args = plain_args(call).unwrap_or_default().into_iter().map(|arg| self.rewrite(arg.clone()));
-        Ok(build::over(&call.name.to_string(), args.collect::<Result<_>>()?, self.row_set_keys(), Vec::new()))
+        let window = WindowSpec {
+            window_name: None,
+            partition_by: self.row_set_keys(),
+            order_by: Vec::new(),
+            window_frame: None,
+        };
+        let over = Some(WindowType::WindowSpec(window));
+        self.rewrite(Expr::Function(sqlparser::ast::Function { over, ..call.clone() }))
     }
 
     /// Replaces the generated column `_first` with the earliest time in the row's window, and `_last` with the latest.
@@ -503,7 +511,9 @@ impl RowQueryBuilder<'_> {
     /// Returns the conditions that select the rows of TOP, BOTTOM, TAIL, SAMPLE or UNIQUE. Among equal values, the
     /// earlier row wins.
     fn selection_conditions(&self, call: &Expr) -> Result<Vec<Expr>> {
-        let Some((_, name, args)) = as_row_function(call) else { return Ok(Vec::new()) };
+        let Some((_, name, args)) = as_row_function(call) else {
+            return Err(Error::internal("expression is not a row function call"));
+        };
         let count_max = if name == "sample" { 1000 } else { 100 };
         let count = args
             .get(1)

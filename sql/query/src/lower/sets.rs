@@ -55,7 +55,7 @@ impl SetOpChain {
         // same kind.
         let is_one = |operator: SetOperator, this: SetQuantifier, beside: Option<SetQuantifier>| match beside {
             None => operator == op && can_chain(op, this, quantifier),
-            Some(beside) => operator == op && this == beside && op != SetOperator::Except,
+            Some(beside) => operator == op && this == beside && !is_difference(op),
         };
         let mut sides = Vec::new();
         let mut open = vec![(*right, Some(quantifier)), (*left, None)];
@@ -75,7 +75,7 @@ impl SetOpChain {
     /// Combines the inputs, which must be lowered already, into one query with the columns `outs`.
     pub(super) fn combine(self, outs: &[QueryColumn]) -> SetExpr {
         let Self { op, quantifier, sides } = self;
-        if matches!(op, SetOperator::Intersect | SetOperator::Except) {
+        if op != SetOperator::Union {
             return build_grouping(op, quantifier == SetQuantifier::All, sides, outs);
         }
         let mut rows = union_all(sides);
@@ -85,6 +85,11 @@ impl SetOpChain {
         }
         rows
     }
+}
+
+/// Returns whether an operator is EXCEPT, or its other name MINUS.
+fn is_difference(op: SetOperator) -> bool {
+    matches!(op, SetOperator::Except | SetOperator::Minus)
 }
 
 /// Returns whether `a op b op c` can run as one operation over three inputs. `this` and `next` are the quantifiers (ALL
@@ -97,8 +102,8 @@ fn can_chain(op: SetOperator, this: SetQuantifier, next: SetQuantifier) -> bool 
             this == SetQuantifier::All && (next == this || distinct(next)) || distinct(this) && distinct(next)
         }
         // Each EXCEPT ALL removes duplicates from the result of the previous one, so they cannot be merged.
-        SetOperator::Except => distinct(this) && distinct(next),
-        _ => this == next || distinct(this) && distinct(next),
+        SetOperator::Except | SetOperator::Minus => distinct(this) && distinct(next),
+        SetOperator::Intersect => this == next || distinct(this) && distinct(next),
     }
 }
 
@@ -123,7 +128,7 @@ fn union_all(sides: Vec<SetExpr>) -> SetExpr {
 
 /// Builds INTERSECT or EXCEPT as a grouping SELECT over the union of all inputs.
 fn build_grouping(op: SetOperator, is_all: bool, sides: Vec<SetExpr>, outs: &[QueryColumn]) -> SetExpr {
-    let name = SIDE_MARKERS[usize::from(op == SetOperator::Except)].1;
+    let name = SIDE_MARKERS[usize::from(is_difference(op))].1;
     let count = sides.len() as i64;
     let all_rows = union_all((1..).zip(sides).map(|(at, side)| add_side_column(side, at, name)).collect());
     let columns: Vec<Expr> = (0..outs.len()).map(|at| build::column(&column_name(at))).collect();
@@ -148,7 +153,7 @@ fn build_grouping(op: SetOperator, is_all: bool, sides: Vec<SetExpr>, outs: &[Qu
     // Keep a group if only the first input has it (EXCEPT), or if all inputs do (INTERSECT).
     let side = |function: &str| build::call(function, vec![build::column(SIDE_COLUMN)]);
     let kept = match op {
-        SetOperator::Except => build::binary(side("max"), BinaryOperator::Eq, build::number(1)),
+        _ if is_difference(op) => build::binary(side("max"), BinaryOperator::Eq, build::number(1)),
         _ if count == 2 => build::binary(side("min"), BinaryOperator::NotEq, side("max")),
         _ => build::binary(count_inputs_with_row(), BinaryOperator::Eq, build::number(count)),
     };
@@ -224,7 +229,7 @@ pub(super) fn check_order(order_by: &Option<OrderBy>, outs: &[QueryColumn]) -> R
     Ok(())
 }
 
-/// Casts the literals of LIMIT and OFFSET to integers, and rejects column references and subqueries in them.
+/// Casts the constants of LIMIT and OFFSET to integers, and rejects column references and subqueries in them.
 pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error> {
     let Some(LimitClause::LimitOffset { limit, offset, .. }) = clause else { return Ok(()) };
     let exprs = limit
@@ -245,7 +250,7 @@ pub(super) fn check_limit(clause: &mut Option<LimitClause>) -> Result<(), Error>
                 Value::SingleQuotedString(_) => true,
                 _ => false,
             },
-            _ => false,
+            other => !syntax::visit::any_expr(other, build::is_placeholder),
         };
         if odd {
             let inner = std::mem::replace(expr, build::number(0));

@@ -65,6 +65,7 @@ pub use explain::ExplainOptions;
 pub use planned_query::PlannedQuery;
 pub use snapshots::TransactionSnapshot;
 
+use crate::lower::ignored_clauses::reject_ignored_clauses;
 use crate::lower::{LoweredQuery, lower};
 use crate::tables::{LayoutCache, PlanContext, names, system};
 use crate::tree::PlanTree;
@@ -187,15 +188,19 @@ impl Planner {
     /// Returns whether a function with this name is built in, or the name is reserved for one.
     #[must_use]
     pub fn has_function(&self, name: &str) -> bool {
-        let registry = self.states.registry();
-        registry.scalar_functions().contains_key(name)
-            || registry.aggregate_functions().contains_key(name)
-            || registry.window_functions().contains_key(name)
+        self.is_registered(name)
             || sql_context::catalogs::static_rows::function_oid(name).is_some()
             || syntax::functions::Function::lookup(name).is_some()
             || sql_context::catalogs::names::is_reserved(name)
             || name.starts_with("__")
             || name.starts_with("pg_")
+    }
+
+    fn is_registered(&self, name: &str) -> bool {
+        let registry = self.states.registry();
+        registry.scalar_functions().contains_key(name)
+            || registry.aggregate_functions().contains_key(name)
+            || registry.window_functions().contains_key(name)
     }
 
     /// Returns the memory pools of queries and of statements in progress.
@@ -317,6 +322,9 @@ impl Planner {
         names: &'a names::ResolvedNames,
         context: Arc<PlanContext>,
     ) -> Result<Draft<'a>> {
+        // The calls that the parser makes of clauses also start with `__`, but are no functions.
+        let is_built_in = |name: &str| self.is_registered(name) || !name.starts_with("__") && self.has_function(name);
+        reject_ignored_clauses(query, &is_built_in)?;
         let context = context.with_precision(names.table_precision());
         let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {
@@ -346,7 +354,7 @@ impl Planner {
             .map_err(from_datafusion)?
         {
             Some(value) => Ok(value),
-            None => fail!(FeatureNotSupported, "frame offset must be a constant"),
+            None => fail!(FeatureNotSupported, "frame offset must be a constant with a valid value"),
         }
     }
 

@@ -8,10 +8,10 @@ use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::markers::{Duration, Unit, duration_expr};
-use super::preprocess::is_word;
+use super::preprocess::{is_word, starts_query};
 
 /// The words that start one of TDengine's clauses. They cannot be table aliases without AS.
 const CLAUSE_WORDS: &[&str] = &[
@@ -97,7 +97,7 @@ impl Dialect for MarigraphDialect {
             (0..2).for_each(|_| parser.advance_token());
             return Some(parser.parse_prefix());
         }
-        if is_values_subquery_ahead(parser) {
+        if is_values_subquery_ahead(parser) || is_compound_subquery_ahead(parser) {
             return Some(parser.parse_query().map(Expr::Subquery));
         }
         if is_trim_with_keyword_ahead(parser) {
@@ -168,11 +168,11 @@ impl Dialect for MarigraphDialect {
             return matches!(keyword, Keyword::SESSION | Keyword::RANGE)
                 && parser.peek_token_ref().token != Token::LParen;
         }
-        *keyword == Keyword::TOP || POSTGRES.is_table_factor_alias(explicit, keyword, parser)
+        is_foreign_keyword_alias(*keyword, parser) || POSTGRES.is_table_factor_alias(explicit, keyword, parser)
     }
 
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
-        matches!(keyword, Keyword::TOP | Keyword::VIEW | Keyword::SORT | Keyword::CLUSTER)
+        is_foreign_keyword_alias(*keyword, parser)
             || (!matches!(keyword, Keyword::FOR | Keyword::ON) && POSTGRES.is_column_alias(keyword, parser))
     }
 
@@ -240,6 +240,28 @@ impl Dialect for MarigraphDialect {
 
     fn supports_select_wildcard_with_alias(&self) -> bool {
         POSTGRES.supports_select_wildcard_with_alias()
+    }
+}
+
+/// Returns whether the word that has just been read is an alias, although sqlparser reserves it for the syntax of
+/// another database. PostgreSQL allows these words as aliases without AS.
+fn is_foreign_keyword_alias(keyword: Keyword, parser: &Parser) -> bool {
+    use Keyword::{
+        ANTI, CLUSTER, CONNECT, DISTRIBUTE, EXCLUDE, EXPLAIN, FORMAT, GLOBAL, MATCH_RECOGNIZE, MINUS, OPEN, OUTPUT,
+        PIVOT, PREWHERE, SAMPLE, SEMI, SETTINGS, SORT, START, TOP, UNPIVOT, VIEW,
+    };
+    let next = parser.peek_token_ref();
+    match keyword {
+        EXCLUDE | EXPLAIN | FORMAT | GLOBAL | MATCH_RECOGNIZE | OPEN | OUTPUT | PREWHERE | SETTINGS | TOP | VIEW => {
+            true
+        }
+        CLUSTER | CONNECT | DISTRIBUTE | SORT => !is_word(next, "BY"),
+        ANTI | SEMI => !is_word(next, "JOIN"),
+        PIVOT | UNPIVOT => next.token != Token::LParen,
+        START => !is_word(next, "WITH"),
+        SAMPLE => !is_word(next, "SYSTEM") && !is_word(next, "BERNOULLI"),
+        MINUS => !starts_query(next) && !is_word(next, "ALL") && !is_word(next, "DISTINCT"),
+        _ => false,
     }
 }
 
@@ -368,24 +390,37 @@ fn distinct_ahead(parser: &Parser) -> Option<bool> {
 /// Looks ahead for `[NOT] IN ((SELECT …), x)`. Returns whether it has NOT, or `None` if it does not come next. It needs
 /// special handling because sqlparser would take the subquery to be the whole list.
 fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
-    let is = |token: &Token, words: &[Keyword]| {
-        matches!(token, Token::Word(word)
-            if word.quote_style.is_none() && words.contains(&word.keyword))
-    };
-    let ahead = parser.peek_tokens_ref::<5>().map(|token| &token.token);
-    let negated = is(ahead[0], &[Keyword::NOT]);
+    let negated = is_word(parser.peek_token_ref(), "NOT");
     let start = usize::from(negated);
-    let [word, outer, inner, query] = [0, 1, 2, 3].map(|at| ahead[start + at]);
-    let queries = [Keyword::SELECT, Keyword::WITH, Keyword::VALUES, Keyword::TABLE];
-    if !is(word, &[Keyword::IN]) || *outer != Token::LParen || *inner != Token::LParen || !is(query, &queries) {
+    if !is_word(parser.peek_nth_token_ref(start), "IN") || parser.peek_nth_token_ref(start + 1).token != Token::LParen {
         return None;
     }
+    // Anything that does not continue the query makes the subquery part of an expression.
+    let behind = peek_behind_subquery(parser, start + 2)?;
+    (behind.token != Token::RParen && !continues_query(&behind)).then_some(negated)
+}
+
+/// Returns whether a query such as `(SELECT …) UNION (SELECT …)` follows an opening parenthesis. sqlparser would end
+/// the expression after its first part.
+fn is_compound_subquery_ahead(parser: &Parser) -> bool {
+    // In other calls, ORDER BY belongs to an aggregate.
+    let is_quantified = || ["ANY", "SOME", "ALL"].iter().any(|word| is_word(parser.get_previous_token(), word));
+    parser.get_current_token().token == Token::LParen
+        && peek_behind_subquery(parser, 0)
+            .is_some_and(|behind| continues_query(&behind) && (!is_word(&behind, "ORDER") || is_quantified()))
+}
+
+/// Returns the token after the subquery in parentheses that starts `start` tokens ahead, if one does.
+fn peek_behind_subquery(parser: &Parser, start: usize) -> Option<TokenWithSpan> {
     // Peeking by reference would rescan from the current position on every call.
-    let token = |at| parser.peek_nth_token_no_skip(at).token;
-    let mut depth = 1;
-    let mut end = start + 3;
+    let token = |at| parser.peek_nth_token_no_skip(at);
+    let mut depth = (start..).take_while(|at| token(*at).token == Token::LParen).count();
+    let mut end = start + depth;
+    if depth == 0 || !starts_query(&token(end)) {
+        return None;
+    }
     while depth > 0 {
-        match token(end) {
+        match token(end).token {
             Token::LParen => depth += 1,
             Token::RParen => depth -= 1,
             Token::EOF => return None,
@@ -393,18 +428,11 @@ fn subquery_list_ahead(parser: &Parser) -> Option<bool> {
         }
         end += 1;
     }
-    // These keywords continue the query. Anything else makes the subquery part of an expression.
-    let more = [
-        Keyword::UNION,
-        Keyword::INTERSECT,
-        Keyword::EXCEPT,
-        Keyword::ORDER,
-        Keyword::LIMIT,
-        Keyword::OFFSET,
-        Keyword::FETCH,
-    ];
-    let behind = token(end);
-    (behind != Token::RParen && !is(&behind, &more)).then_some(negated)
+    Some(token(end))
+}
+
+fn continues_query(token: &TokenWithSpan) -> bool {
+    ["UNION", "INTERSECT", "EXCEPT", "ORDER", "LIMIT", "OFFSET", "FETCH"].iter().any(|word| is_word(token, word))
 }
 
 /// Returns whether ISNULL comes next. PostgreSQL reserves the word, so it cannot be an alias without AS.

@@ -378,7 +378,7 @@ pub(crate) fn check_depth(tokens: &[TokenWithSpan]) -> Result<usize> {
                 // does, because it is not associative.
                 let is_all = tokens.get(at + 1).is_some_and(|next| is_word(next, "ALL"));
                 let before = set_kind.replace((token.token.clone(), is_all));
-                if is_word(token, "EXCEPT") || before != set_kind {
+                if is_word(token, "EXCEPT") || is_word(token, "MINUS") || before != set_kind {
                     set_depth += 1;
                 }
                 if set_depth > DEPTH_MAX {
@@ -421,7 +421,8 @@ fn precedes_table(token: &TokenWithSpan) -> bool {
         || token.token == Token::Comma
 }
 
-fn starts_query(token: &TokenWithSpan) -> bool {
+/// Returns whether a query can start with `token`.
+pub(super) fn starts_query(token: &TokenWithSpan) -> bool {
     let Token::Word(word) = &token.token else { return token.token == Token::LParen };
     matches!(word.keyword, Keyword::SELECT | Keyword::WITH | Keyword::VALUES | Keyword::TABLE)
 }
@@ -449,7 +450,7 @@ fn nesting_effect(token: &Token) -> NestingEffect {
             Keyword::AND | Keyword::OR => NestingEffect::Chain,
             Keyword::NOT | Keyword::IS | Keyword::IN | Keyword::LIKE => NestingEffect::Operator,
             Keyword::COLLATE | Keyword::AT => NestingEffect::Operator,
-            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT => NestingEffect::SetOperation,
+            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT | Keyword::MINUS => NestingEffect::SetOperation,
             _ => NestingEffect::Neutral,
         },
         Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::SemiColon => {

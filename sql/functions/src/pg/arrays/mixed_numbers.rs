@@ -71,7 +71,11 @@ impl ScalarUDFImpl for MixedNumbers {
         Ok(fields.iter().map(|field| field.data_type().clone()).collect())
     }
 
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // A search that starts before the array starts at its first element.
+        if let ("array_position", [_, _, start]) = (self.inner.name(), args.args.as_mut_slice()) {
+            crate::raise_to(start, 1);
+        }
         self.inner.invoke_with_args(args)
     }
 }

@@ -111,7 +111,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         }),
         BatchFunction::udf("array_dims", |fields| same_type(fields).and(text_type(fields)), array_dims),
         BatchFunction::udf("array_ndims", int4_type, array_ndims),
-        BatchFunction::udf("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
+        BatchFunction::with_optional_arguments("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
         BatchFunction::udf(INTEGER_ARGUMENT, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(
@@ -134,7 +134,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
             _ => map_lengths(args, count, |n| (n > 0).then_some(1)),
         }),
         BatchFunction::udf("cardinality", int4_type, cardinality),
-        BatchFunction::udf("pg_array_remove", same_type, array_remove),
+        BatchFunction::udf("pg_array_remove", array_remove_type, array_remove),
         BatchFunction::udf("pg_subscripts", subscripts_type, subscripts),
         single_element_function().as_ref().clone(),
         BatchFunction::udf("pg_array", same_type, null_to_empty),
@@ -162,6 +162,13 @@ fn compared_array_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 fn int4_type(_: &[FieldRef]) -> Result<FieldRef> {
     Ok(Arc::new(field("length", PgType::INT4, true)))
+}
+
+fn array_remove_type(fields: &[FieldRef]) -> Result<FieldRef> {
+    match fields {
+        [_, _] => same_type(fields),
+        _ => Err(super::batch_function::undefined_function("array_remove", fields)),
+    }
 }
 
 fn text_type(_: &[FieldRef]) -> Result<FieldRef> {

@@ -23,10 +23,14 @@ use syntax::pgvalue::{ValueSettings, value_text};
 /// Returns the functions that build JSON.
 pub(crate) fn functions() -> Vec<ScalarUDF> {
     vec![
-        BatchFunction::udf("json_build_object", |_| json_result_field(PgType::JSON), build_object),
-        BatchFunction::udf("jsonb_build_object", |_| json_result_field(PgType::JSONB), build_object),
-        BatchFunction::udf("json_build_array", |_| json_result_field(PgType::JSON), build_array),
-        BatchFunction::udf("jsonb_build_array", |_| json_result_field(PgType::JSONB), build_array),
+        BatchFunction::with_optional_arguments("json_build_object", |_| json_result_field(PgType::JSON), build_object),
+        BatchFunction::with_optional_arguments(
+            "jsonb_build_object",
+            |_| json_result_field(PgType::JSONB),
+            build_object,
+        ),
+        BatchFunction::with_optional_arguments("json_build_array", |_| json_result_field(PgType::JSON), build_array),
+        BatchFunction::with_optional_arguments("jsonb_build_array", |_| json_result_field(PgType::JSONB), build_array),
         BatchFunction::udf("to_json", |fields| unary_result_field(fields, PgType::JSON), convert),
         BatchFunction::udf("to_jsonb", |fields| unary_result_field(fields, PgType::JSONB), convert),
         BatchFunction::udf("row_to_json", container_result_field, convert),

@@ -2,6 +2,7 @@
 //! PostgreSQL, numerics stay numerics, doubles round half to even, integers become doubles, and an undefined result is
 //! an error.
 
+mod divisors;
 mod scale;
 mod width_bucket;
 
@@ -72,6 +73,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     ];
     functions.extend(double_functions().into_iter().map(RowFunction::udf));
     functions.extend(scale::functions());
+    functions.extend(divisors::functions());
     functions.push(width_bucket::function());
     functions.push(float_normalizer().as_ref().clone());
     functions.push(number_negation().as_ref().clone());

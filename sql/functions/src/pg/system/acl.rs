@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Int64Array, ListArray, StringArray, StructArray};
 use arrow::buffer::OffsetBuffer;
+use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion::common::{Result, exec_err};
 use datafusion::logical_expr::ScalarUDF;
@@ -129,6 +130,7 @@ fn aclexplode(_: &Call<'_>, args: &[ArrayRef], count: usize, result: &FieldRef) 
         let before = privileges.len();
         let items =
             lists.as_ref().filter(|lists| arrow::array::Array::is_valid(*lists, row)).map(|lists| lists.value(row));
+        let items = items.map(|items| cast(&items, &DataType::Utf8)).transpose()?;
         let items = items.iter().flat_map(|items| items.as_string::<i32>().iter().flatten());
         for (grantee, letters, grantor) in items.filter_map(acls::parse_item) {
             for (letter, name) in PRIVILEGES {

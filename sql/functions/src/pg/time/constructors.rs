@@ -41,7 +41,7 @@ pub(super) fn functions() -> [ScalarUDF; 5] {
             |fields| result_field("make_time", fields, fields.len() == 3 && accepts(fields, 2), PgType::TIME),
             |call, args, rows, _| construct::<Time64MicrosecondType, 2>(call, args, rows, make_time),
         ),
-        BatchFunction::udf(
+        BatchFunction::with_optional_arguments(
             "make_interval",
             |fields| result_field("make_interval", fields, fields.len() <= 7 && accepts(fields, 6), PgType::INTERVAL),
             |call, args, rows, _| construct::<IntervalMonthDayNanoType, 6>(call, args, rows, make_interval),

@@ -76,7 +76,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
     let batch_functions = vec![
         truncate::function(),
         BatchFunction::udf("age", age_type, age),
-        BatchFunction::udf(
+        BatchFunction::with_optional_arguments(
             "current_time",
             |fields| result_field("current_time", fields, fields.is_empty(), PgType::TIME),
             |call, _, rows, _| Ok(Arc::new(Time64MicrosecondArray::from_value(local_now(call)?.1 / 1000, rows))),
@@ -109,7 +109,7 @@ fn parse_literal(call: &Call<'_>, args: &[Cell], pg_type: PgType) -> Result<Cell
 /// Returns the function `timezone(zone, x)`.
 pub fn zone_function() -> &'static Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
-        LazyLock::new(|| Arc::new(BatchFunction::udf("timezone", timezone_type, timezone)));
+        LazyLock::new(|| Arc::new(BatchFunction::with_optional_arguments("timezone", timezone_type, timezone)));
     &FUNCTION
 }
 

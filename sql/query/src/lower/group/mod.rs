@@ -10,9 +10,6 @@ pub(crate) mod dependent_columns;
 pub(crate) mod empty_groups;
 pub(crate) mod histogram;
 
-use std::collections::HashSet;
-use std::sync::OnceLock;
-
 use model::schema::RelationKind;
 use model::{Result, fail};
 use sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, OrderBy, OrderByKind};
@@ -25,6 +22,7 @@ use super::window::{
     PartitionRange, apply_default_order, apply_partition_limits, columns_in, is_output, replace_exprs,
 };
 use super::{Lowering, has_group_by};
+pub(super) use crate::compat::aggregates::is_aggregate_name;
 use sql_functions::pg::AS_NULLABLE;
 use syntax::build;
 use syntax::build::fold_ident;
@@ -413,18 +411,6 @@ pub(super) fn resolve_positions(group_by: &mut GroupByExpr, list: &[SelectColumn
         }
     }
     crate::compat::subtotals::flatten_keys(group_by)
-}
-
-/// Returns whether `name` is an aggregate function, either DataFusion's or ours.
-pub(super) fn is_aggregate_name(name: &str) -> bool {
-    static NAMES: OnceLock<HashSet<String>> = OnceLock::new();
-    let names = NAMES.get_or_init(|| {
-        let stock = datafusion::functions_aggregate::all_default_aggregate_functions();
-        let ours = sql_functions::aggregate::all();
-        let functions = stock.iter().map(std::convert::AsRef::as_ref).chain(ours.iter());
-        functions.flat_map(|f| f.aliases().iter().cloned().chain([f.name().to_owned()])).collect()
-    });
-    names.contains(name)
 }
 
 /// Returns whether `expr` itself is an aggregate call without OVER.

@@ -66,11 +66,10 @@ impl Lowering<'_> {
             JoinConstraint::Natural => {
                 scope.has_natural_join = true;
                 // Hidden columns have the same names in all tables, so expand NATURAL over the visible columns only.
-                let left_columns: Vec<_> =
-                    scope.items[first..before].iter().flat_map(|item| &item.columns).cloned().collect();
-                let right = scope.items[before..].iter().flat_map(|item| &item.columns);
-                let shared = right.filter(|c| c.in_star && left_columns.iter().any(|l| l.in_star && l.name == c.name));
-                let shared: Vec<String> = shared.map(|column| column.name.clone()).collect();
+                // The shared ones have the order of the left side.
+                let [mut shared, right] =
+                    [first..before, before..scope.items.len()].map(|side| scope.subscope(side).list_visible_names());
+                shared.retain(|name| right.contains(name));
                 let name = |name: &String| ObjectName(vec![ObjectNamePart::Identifier(build::ident(name))]);
                 *constraint = match merge_using_columns(&shared, scope, left, &kind)? {
                     Some(condition) => JoinConstraint::On(condition),

@@ -386,7 +386,15 @@ impl Scope {
 
     /// Expands `*` into an expression and a name for each column.
     pub(super) fn expand_star(&self) -> Vec<(Expr, String)> {
-        let joined = self.items.len() > 1;
+        self.list_columns(self.items.len() > 1)
+    }
+
+    /// Returns the names of all columns that are not hidden, in the order of `*`.
+    pub(super) fn list_visible_names(&self) -> Vec<String> {
+        self.list_columns(false).into_iter().map(|(_, name)| name).collect()
+    }
+
+    fn list_columns(&self, joined: bool) -> Vec<(Expr, String)> {
         let mut expansion = Vec::new();
         for place in &self.order {
             match place {

@@ -481,8 +481,8 @@ pub(super) fn apply_partition_limits(
         }
         order.extend(ascending(times));
         let rank = build::over("row_number", Vec::new(), partition.to_vec(), order);
-        let offset = offset.map_or_else(|| build::number(0), |offset| limit_as_bigint(offset, 0));
-        add_bounds(rank, offset, limit.map(|limit| limit_as_bigint(limit, i64::MAX / 2)), &mut conditions);
+        let offset = offset.map_or_else(|| build::number(0), |offset| limit_as_bigint(offset, "OFFSET", 0));
+        add_bounds(rank, offset, limit.map(|limit| limit_as_bigint(limit, "LIMIT", i64::MAX / 2)), &mut conditions);
     }
 
     if slices.limit.is_some() || slices.offset > 0 {
@@ -494,11 +494,16 @@ pub(super) fn apply_partition_limits(
     parts.select.qualify = build::all_of(conditions);
 }
 
-/// Converts a LIMIT or OFFSET expression to a bigint. NULL becomes `absent`, as if the clause were omitted.
-fn limit_as_bigint(expr: Expr, absent: i64) -> Expr {
+/// Converts the expression of `clause`, LIMIT or OFFSET, to a bigint that fails if it is negative. NULL becomes
+/// `absent`, as if the clause were omitted.
+fn limit_as_bigint(expr: Expr, clause: &str, absent: i64) -> Expr {
     match &expr {
         Expr::Value(value) if matches!(value.value, sqlparser::ast::Value::Number(..)) => expr,
-        _ => build::call("coalesce", vec![build::cast(expr, DataType::BigInt(None)), build::number(absent)]),
+        _ => {
+            let count =
+                build::call("__row_count", vec![build::cast(expr, DataType::BigInt(None)), build::text(clause)]);
+            build::call("coalesce", vec![count, build::number(absent)])
+        }
     }
 }
 

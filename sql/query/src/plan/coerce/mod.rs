@@ -67,7 +67,7 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction, WindowFunction
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
+use datafusion::logical_expr::{Cast, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
 use sql_functions::aggregate::irreversible;
 use sql_functions::pg::INTEGER_ARGUMENT;
 use sqlparser::ast::BinaryOperator;
@@ -146,6 +146,7 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
             rewriter.normalize_sort_zeros(&mut sort.expr);
             sort.expr = rewriter.separate_null_order(std::mem::take(&mut sort.expr));
         }
+        LogicalPlan::Distinct(Distinct::On(distinct)) => zeros::normalize_distinct_zeros(&rewriter, distinct),
         LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
         _ => {}
     }
@@ -274,6 +275,16 @@ fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     })
 }
 
+/// Limits the number of centroids of an approximate percentile, because DataFusion allocates them all at once.
+fn limit_centroids(name: &str, args: &mut [Expr]) {
+    if let ("approx_percentile_cont", [_, _, centroids])
+    | ("approx_percentile_cont_with_weight", [_, _, _, centroids]) = (name, args)
+    {
+        let limit = Expr::Literal(10_000_i64.into(), None);
+        *centroids = datafusion::functions::core::least().call(vec![std::mem::take(centroids), limit]);
+    }
+}
+
 /// Gives the untyped parameters of LIMIT or OFFSET the type bigint.
 fn type_limit_parameters(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
@@ -336,6 +347,7 @@ impl Coercer<'_> {
                     mistakes::check_filter(self, call.params.filter.as_deref());
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
+                    limit_centroids(&name, &mut call.params.args);
                     if let Some(function) =
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
@@ -360,7 +372,7 @@ impl Coercer<'_> {
     }
 
     fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {
-        let argument = call.args.pop().unwrap_or_default();
+        let Some(argument) = call.args.pop() else { return internal_err!("{INTEGER_ARGUMENT} has no argument") };
         match self
             .expr_type(&argument)
             .filter(|argument_type| argument_type.arrow.is_floating() || argument_type.arrow.is_decimal())
@@ -413,6 +425,7 @@ impl Coercer<'_> {
         mistakes::check_filter(self, call.params.filter.as_deref());
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
+        limit_centroids(call.fun.name(), &mut call.params.args);
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
@@ -453,7 +466,7 @@ impl Coercer<'_> {
         })
     }
 
-    fn coerce_call(&self, call: ScalarFunction) -> Result<Expr> {
+    fn coerce_call(&self, mut call: ScalarFunction) -> Result<Expr> {
         if is_conversion(&call.func) {
             return Ok(casts::coerce_conversion(self, call));
         }
@@ -461,6 +474,7 @@ impl Coercer<'_> {
             let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
         }
+        check_vector_arguments(self, &call)?;
         if let Some(time) = times::cast_text_with_nanos(&call, self.context) {
             return Ok(time);
         }
@@ -500,8 +514,8 @@ impl Coercer<'_> {
         if let Some(subtraction) = provisional_times::resume_time_subtraction(self, &call)? {
             return Ok(subtraction);
         }
-        if call.name() == QUANTIFIED {
-            return Ok(call.args.into_iter().next().unwrap_or_default());
+        if call.name() == QUANTIFIED && call.args.len() == 1 {
+            return Ok(call.args.swap_remove(0));
         }
         if let (UNIQUE_KEY, [key]) = (call.name(), call.args.as_slice()) {
             return Ok(keys::build_unique_key(self, key.clone()));
@@ -536,12 +550,11 @@ fn coerce_operator_chain(
     args: Vec<Expr>,
 ) -> Result<Expr> {
     let mut args = args.into_iter();
-    let Some(first) = args.next() else { return internal_err!("operator call has no arguments") };
-    steps
-        .iter()
-        .filter_map(|step| operators::operator_of(step))
-        .zip(args)
-        .try_fold(first, |left, (op, right)| coercer.coerce_binary(left, op, right))
+    let operators: Vec<_> = steps.iter().filter_map(|step| operators::operator_of(step)).collect();
+    let Some(first) = args.next().filter(|_| operators.len() == args.len()) else {
+        return internal_err!("a chain of operators has the wrong number of operands");
+    };
+    operators.into_iter().zip(args).try_fold(first, |left, (op, right)| coercer.coerce_binary(left, op, right))
 }
 
 /// Rewrites the calls that need the type which PostgreSQL gives their argument. Returns `None` for other calls.
@@ -595,25 +608,13 @@ fn is_text(value: &ScalarValue) -> bool {
     matches!(value, ScalarValue::Utf8(_) | ScalarValue::LargeUtf8(_) | ScalarValue::Utf8View(_))
 }
 
-/// Converts a number literal to numeric if DataFusion gave it a type that PostgreSQL lacks: an integer above the bigint
-/// range, or a decimal with a negative scale, such as `1e3`.
+/// Converts an integer literal above the range of bigint to numeric. DataFusion gives it an unsigned type.
 fn coerce_number_literal(value: ScalarValue, metadata: Option<FieldMetadata>) -> Transformed<Expr> {
-    let wide = |value: &ScalarValue, digits: u8| value.cast_to(&DataType::Decimal128(digits, 0)).ok();
-    let better = match &value {
-        ScalarValue::UInt64(Some(n)) if i64::try_from(*n).is_err() => wide(&value, 20),
-        ScalarValue::Decimal128(_, precision, scale) if *scale < 0 => {
-            let digits = i16::from(*precision) - i16::from(*scale);
-            match u8::try_from(digits).ok().filter(|digits| *digits <= 38) {
-                Some(digits) => wide(&value, digits),
-                None => value.cast_to(&DataType::Decimal256(76, 0)).ok(),
-            }
+    match value {
+        ScalarValue::UInt64(Some(number)) if i64::try_from(number).is_err() => {
+            Transformed::yes(Expr::Literal(ScalarValue::Decimal128(Some(number.into()), 20, 0), metadata))
         }
-        ScalarValue::Decimal256(_, _, scale) if *scale < 0 => value.cast_to(&DataType::Decimal256(76, 0)).ok(),
-        _ => None,
-    };
-    match better {
-        Some(better) => Transformed::yes(Expr::Literal(better, metadata)),
-        None => Transformed::no(Expr::Literal(value, metadata)),
+        other => Transformed::no(Expr::Literal(other, metadata)),
     }
 }
 
@@ -657,4 +658,26 @@ fn as_aggregate_call(expr: &Expr) -> Option<(&str, &[Expr])> {
         Expr::WindowFunction(call) => Some((call.fun.name(), &call.params.args)),
         _ => None,
     }
+}
+
+/// Refuses an array of several dimensions in DataFusion's functions on vectors, which assume that it has one.
+fn check_vector_arguments(coercer: &Coercer<'_>, call: &ScalarFunction) -> Result<()> {
+    const VECTOR_FUNCTIONS: [&str; 9] = [
+        "array_add",
+        "array_subtract",
+        "array_scale",
+        "array_normalize",
+        "array_sum",
+        "array_avg",
+        "array_product",
+        "cosine_distance",
+        "inner_product",
+    ];
+    let is_matrix =
+        |arg| coercer.arrow_type(arg).is_some_and(|arrow| datafusion::common::utils::list_ndims(&arrow) > 1);
+    if VECTOR_FUNCTIONS.contains(&call.name()) && call.args.iter().any(is_matrix) {
+        let error = model::error!(UndefinedFunction, "function {} takes arrays of one dimension", call.name());
+        return Err(sql_context::error::to_datafusion(error));
+    }
+    Ok(())
 }

@@ -179,6 +179,9 @@ fn is_unknown(expr: Option<&Expr>) -> bool {
 /// Converts the columns of `plan` to the types in `to`.
 pub(super) fn convert_columns(plan: LogicalPlan, to: &[ExprType], context: &PlanContext) -> Result<LogicalPlan> {
     let from = column_types(&plan);
+    if from.len() != to.len() {
+        return datafusion::common::internal_err!("cannot convert {} columns to {} types", from.len(), to.len());
+    }
     let same = |(from, to): (&ExprType, &ExprType)| {
         !from.is_unknown()
             && from.arrow == to.arrow

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::DataType;
-use datafusion::common::Result;
+use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::error::DataFusionError;
 use datafusion::functions_nested::expr_fn::array_compact;
 use datafusion::logical_expr::expr::{NullTreatment, ScalarFunction, WindowFunction};
@@ -60,6 +60,8 @@ const NUMERIC_FUNCTIONS: &[&str] = &[
     "signum",
     "div",
     "mod",
+    "gcd",
+    "lcm",
     "to_char",
     "pg_text",
     "pg_varchar",
@@ -180,7 +182,8 @@ impl Coercer<'_> {
         if holds_nanos(&to.arrow) || to.arrow.is_temporal() && self.context.precision() == Precision::Nano {
             exprs = exprs.into_iter().map(|expr| parse_with_nanos(self, expr, &to)).collect::<Result<_>>()?;
             drop_nanos_beside_distant(self, &mut exprs);
-            types = exprs.iter().filter_map(|expr| self.expr_type(expr)).collect();
+            let converted_types: Option<_> = exprs.iter().map(|expr| self.expr_type(expr)).collect();
+            types = converted_types.ok_or_else(|| internal_datafusion_err!("a converted time has no type"))?;
             to = common_type(construct, &types).map_err(fault)?;
         }
 
@@ -360,6 +363,12 @@ impl Coercer<'_> {
                 return Ok(octet_length().call(args));
             }
             "nullif" => return self.coerce_nullif(&func, args),
+            "age"
+                if args.len() == 2
+                    && args.iter().any(|time| matches!(self.arrow_type(time), Some(DataType::Timestamp(_, None)))) =>
+            {
+                ""
+            }
             "pg_bytea_substring" if args.first().and_then(|value| self.arrow_type(value)) != Some(DataType::Binary) => {
                 return self.coerce_arguments(ScalarFunction::new_udf(datafusion::functions::unicode::substr(), args));
             }
@@ -368,7 +377,7 @@ impl Coercer<'_> {
             name => {
                 self.check_text_arguments(name, &args)?;
                 let args = self.decimals_to_doubles(name, self.coerce_time_arguments(name, args)?);
-                return rebuild(args);
+                return rebuild(widen_small_integers(self, name, args));
             }
         };
         rebuild(self.unify_exprs(construct, args)?)
@@ -426,11 +435,14 @@ impl Coercer<'_> {
         let (Some(left_type), Some(right_type)) = (self.expr_type(left), self.expr_type(right)) else {
             return Ok(args);
         };
+        // Intervals are compared by their lengths, which are numbers.
+        let is_interval = |side: &ExprType| matches!(side.arrow, DataType::Interval(_) | DataType::Duration(_));
         match self.coerce_binary(left.clone(), Operator::Eq, right.clone())? {
-            Expr::BinaryExpr(binary) if !matches!(left_type.arrow, DataType::Interval(_)) => {
+            Expr::BinaryExpr(binary) if binary.op == Operator::Eq && !is_interval(&left_type) => {
                 Ok(vec![*binary.left, *binary.right])
             }
             _ if left_type.arrow == right_type.arrow => Ok(args),
+            _ if left_type.arrow.is_temporal() => self.unify_exprs("NULLIF", args),
             _ => Err(undefined_operator(&left_type, "=", &right_type)),
         }
     }
@@ -450,4 +462,17 @@ impl Coercer<'_> {
         };
         args.into_iter().map(convert_decimal).collect()
     }
+}
+
+/// Casts the smallints and unsigned integers that stand for an integer parameter, which some of DataFusion's
+/// functions would refuse.
+fn widen_small_integers(coercer: &Coercer<'_>, name: &str, mut args: Vec<Expr>) -> Vec<Expr> {
+    let Some(signature) = Signature::find(name, args.len()) else { return args };
+    let is_small = |given: DataType| given.is_integer() && !matches!(given, DataType::Int32 | DataType::Int64);
+    for (parameter, arg) in signature.bind(&mut args) {
+        if parameter == Parameter::Fixed(PgType::INT4) && coercer.arrow_type(arg).is_some_and(is_small) {
+            *arg = cast_to(std::mem::take(arg), DataType::Int64);
+        }
+    }
+    args
 }

@@ -3,8 +3,8 @@
 
 use datafusion::common::ScalarValue;
 use datafusion::common::utils::normalize_float_zero_scalar;
-use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunctionParams, InList, Sort, WindowFunctionParams};
+use datafusion::logical_expr::{DistinctOn, Expr};
 
 use super::Coercer;
 use super::operators::call;
@@ -77,4 +77,12 @@ fn is_zero_or_nan(expr: &Expr) -> Option<bool> {
         }
         _ => None,
     }
+}
+
+/// Turns -0 into 0 in the sort keys of DISTINCT ON, whose own keys must remain equal to the first sort keys.
+pub(super) fn normalize_distinct_zeros(coercer: &Coercer<'_>, distinct: &mut DistinctOn) {
+    let Some(order) = &mut distinct.sort_expr else { return };
+    coercer.normalize_sort_zeros(order);
+    let sort_keys = order.iter_mut().map(|sort| &mut sort.expr).take(distinct.on_expr.len());
+    sort_keys.chain(&mut distinct.on_expr).for_each(|key| coercer.normalize_zero(key));
 }

@@ -222,12 +222,8 @@ impl SubqueryRewriter<'_> {
         // out to be such a NULL.
         let is_joinable = is_joinable && (!in_subquery.negated || is_column(&in_subquery.expr));
         if is_joinable && row_fields(&in_subquery.expr).is_none() {
-            // Below an OR, DataFusion would select an unqualified column of the subquery twice.
-            let output = in_subquery.subquery.subquery.head_output_expr()?;
-            if is_uncorrelated
-                && !is_conjunct
-                && output.is_some_and(|output| output.column_refs().iter().any(|column| column.relation.is_none()))
-            {
+            // Below an OR, DataFusion would select an unqualified column of the subquery twice. Coercion may add one.
+            if is_uncorrelated && !is_conjunct {
                 in_subquery.subquery = to_subquery(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(
                     in_subquery.subquery.subquery,
                     "__members",

@@ -1,4 +1,5 @@
-//! Window frames with EXCLUDE, or with the bounds of a [`LocalFrame`], which DataFusion lacks.
+//! Window frames with EXCLUDE, with the bounds of a [`LocalFrame`] or with a start that may pass the end, and
+//! `nth_value` with a computed number. DataFusion lacks them all.
 //!
 //! Such a call is planned as an ordinary one, with EXCLUDE as a partition key. Once its types are final, it
 //! becomes a function that receives the whole frame of each row and leaves out the excluded rows.
@@ -15,8 +16,8 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{
-    Accumulator, Expr, ExprSchemable, LogicalPlan, PartitionEvaluator, Signature, Volatility, WindowFunctionDefinition,
-    WindowUDF, WindowUDFImpl, lit,
+    Accumulator, Expr, ExprSchemable, LogicalPlan, PartitionEvaluator, Signature, Volatility, WindowFrame,
+    WindowFrameBound, WindowFunctionDefinition, WindowUDF, WindowUDFImpl, lit,
 };
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
@@ -71,8 +72,10 @@ pub(crate) fn apply(plan: LogicalPlan, zone: TimeZone) -> Result<LogicalPlan> {
 
 fn replace_call(mut call: WindowFunction, schema: &DFSchema, zone: TimeZone) -> Result<WindowFunction> {
     let local_frame = LocalFrame::new(&call.params, schema, zone);
+    let is_replaced =
+        has_computed_number(&call, schema)? || local_frame.is_some() || may_be_inverted(&call.params.window_frame);
     let exclusion =
-        call.params.partition_by.iter().find_map(parse_marker).or(local_frame.and(Some(Exclusion::NoOthers)));
+        call.params.partition_by.iter().find_map(parse_marker).or(is_replaced.then_some(Exclusion::NoOthers));
     let Some(exclusion) = exclusion else { return Ok(call) };
     let result = Expr::from(call.clone()).to_field(schema)?.1;
     let params = &mut call.params;
@@ -97,6 +100,32 @@ fn replace_call(mut call: WindowFunction, schema: &DFSchema, zone: TimeZone) -> 
     }))
     .into();
     Ok(call)
+}
+
+/// Returns whether the start of a frame may pass its end, because its intervals mix signs or units.
+fn may_be_inverted(frame: &WindowFrame) -> bool {
+    let distance = |bound: &WindowFrameBound| {
+        let (offset, sign) = match bound {
+            WindowFrameBound::Preceding(offset) => (offset, -1),
+            WindowFrameBound::Following(offset) => (offset, 1),
+            WindowFrameBound::CurrentRow => return Some([0; 3]),
+        };
+        let ScalarValue::IntervalMonthDayNano(Some(length)) = offset else { return None };
+        Some([length.months.into(), length.days.into(), length.nanoseconds].map(|part| i128::from(part) * sign))
+    };
+    let bounds = distance(&frame.start_bound).zip(distance(&frame.end_bound));
+    bounds.is_some_and(|(start, end)| start.iter().zip(&end).any(|(start, end)| start > end))
+}
+
+/// Returns whether a call is `nth_value` with a number that is NULL, zero or not an integer literal.
+fn has_computed_number(call: &WindowFunction, schema: &DFSchema) -> Result<bool> {
+    let ("nth_value", [_, number]) = (call.fun.name(), call.params.args.as_slice()) else { return Ok(false) };
+    let number_type = number.get_type(schema)?;
+    if !number_type.is_integer() && !number_type.is_null() && !number_type.is_string() {
+        return Err(to_datafusion(error!(UndefinedFunction, "the second argument of nth_value must be an integer")));
+    }
+    Ok(number_type.is_string()
+        || number.as_literal().is_none_or(|number| number.is_null() || number.to_string() == "0"))
 }
 
 /// Applies `inner` to frames without their excluded rows. Its arguments are those of `inner`, and then the FILTER.
@@ -238,6 +267,7 @@ impl PartitionEvaluator for ExcludingEvaluator {
             Some((local, times)) => local.correct(&sql_functions::to_numbers(times)?, self.row, frame, &self.frame)?,
             None => frame.clone(),
         };
+        let frame = frame.start..frame.end.max(frame.start);
         let parts = self.split_frame(&frame);
         let previous = std::mem::replace(&mut self.frame, frame.clone());
         let read_rows = |rows: Range<usize>| {

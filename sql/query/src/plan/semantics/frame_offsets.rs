@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::ScalarValue;
+use model::types::interval::length_nanos;
 use model::{Result, error, fail};
 use sqlparser::ast::{
     BinaryOperator, DataType, Expr, Function, Interval, Query, Value, WindowFrameBound, WindowFrameUnits, WindowSpec,
@@ -26,7 +27,7 @@ fn edit_windows(query: &mut Query, mut edit: impl FnMut(&mut WindowSpec) -> Resu
     visited.break_value().map_or(Ok(()), Err)
 }
 
-/// Returns the offsets of a window's frame that are not literals.
+/// Returns the offsets of a window's frame that need to be evaluated and checked: all but short integer literals.
 fn computed_offsets(window: &mut WindowSpec) -> impl Iterator<Item = &mut Expr> {
     let bounds = window
         .window_frame
@@ -37,8 +38,8 @@ fn computed_offsets(window: &mut WindowSpec) -> impl Iterator<Item = &mut Expr> 
         WindowFrameBound::CurrentRow => None,
     });
     offsets.filter(|offset| match offset {
-        Expr::Value(value) => !matches!(value.value, Value::Number(..)),
-        other => !matches!(other, Expr::Interval(_)),
+        Expr::Value(value) => !matches!(&value.value, Value::Number(digits, _) if digits.parse::<u32>().is_ok()),
+        _ => true,
     })
 }
 
@@ -99,8 +100,12 @@ fn to_literal(value: &ScalarValue) -> Result<Expr> {
         other => syntax::pgvalue::scalar_text(other, &Arc::default())?
             .ok_or_else(|| error!(NullValueNotAllowed, "frame offset must not be null"))?,
     };
-    if text.split(' ').any(|part| part.starts_with('-')) {
-        fail!(InvalidParameterValue, "frame offset must not be negative");
+    let is_negative = match value {
+        ScalarValue::IntervalMonthDayNano(Some(length)) => length_nanos(*length) < 0,
+        _ => text.starts_with('-') || text == "NaN",
+    };
+    if is_negative {
+        fail!(InvalidPrecedingOrFollowingSize, "frame offset must not be negative or NaN");
     }
     // DataFusion parses the text in the type that the frame needs, which may also be a number.
     Ok(Expr::Interval(Interval {
