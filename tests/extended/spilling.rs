@@ -60,7 +60,8 @@ const ASOF_JOIN: &str =
     "SELECT count(b.pad) FROM s a ASOF JOIN s b ON a.id = b.id AND a.ts > b.ts WHERE a.v = b.v + 20";
 
 /// A WITH query that is computed once for two readers.
-const SHARED: &str = "WITH w AS MATERIALIZED (SELECT pad FROM s) SELECT count(pad) FROM (SELECT pad FROM w UNION ALL SELECT pad FROM w) q";
+const SHARED: &str = "WITH w AS MATERIALIZED (SELECT pad FROM s)
+    SELECT count(pad) FROM (SELECT pad FROM w UNION ALL SELECT pad FROM w) q";
 
 const SPILL_METRIC: &str = "marigraph_spilled_bytes_total";
 

@@ -4,6 +4,12 @@
 //! copies of a query have the same name, which no other query has. [`crate::plan::sharing`] then decides whether they
 //! may run separately.
 
+use std::ops::ControlFlow;
+
+use sqlparser::ast::{Expr, Select};
+use syntax::build;
+use syntax::visit::visit_own_expressions_mut;
+
 const COPY_SUFFIX: &str = "\u{1}copy";
 const MATERIALIZED_SUFFIX: &str = "\u{1}materialized";
 
@@ -28,4 +34,17 @@ impl CopyMark {
         let marks = [(COPY_SUFFIX, Self::SameRows), (MATERIALIZED_SUFFIX, Self::Materialized)];
         marks.into_iter().find(|(suffix, _)| name.ends_with(suffix)).map(|(_, mark)| mark)
     }
+}
+
+/// Marks the scalar subqueries of an operand that is about to be copied. `counter` numbers the names of the statement.
+pub(crate) fn mark_subqueries(operand: &mut Expr, counter: &mut usize) {
+    let _: ControlFlow<()> = visit_own_expressions_mut(operand, |part| {
+        if let Expr::Subquery(query) = part {
+            *counter += 1;
+            let name = CopyMark::SameRows.build_name("operand", *counter);
+            let rows = build::derived(std::mem::replace(query, build::empty_query()), &name);
+            **query = build::query(Select { from: build::from(rows), ..build::select_star(Vec::new()) });
+        }
+        ControlFlow::Continue(())
+    });
 }

@@ -274,15 +274,24 @@ async fn restarts() {
         let middle = first + share / 2;
         for (moment, seeds) in [("input", first..middle), ("output", middle..first + share)] {
             let options = with_partitions(2).env("FAILPOINTS", &format!("query.restart=return({moment})"));
-            check_with_safe_defaults(dataset, &options, seeds, generate).await;
+            let server = check_with_safe_defaults(dataset, &options, seeds, generate).await;
+            let runs = "CREATE SEQUENCE runs; CREATE TABLE one (n int); INSERT INTO one VALUES (1)";
+            let client = with_setup(server.connect("postgres").await, runs).await;
+            assert_eq!(tests::column(&client, "SELECT nextval('runs') FROM one").await, ["2"], "it runs twice");
         }
     }
 }
 
-async fn check_with_safe_defaults(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: Generator) {
+async fn check_with_safe_defaults(
+    dataset: Dataset,
+    options: &Options,
+    seeds: Range<u64>,
+    generate: Generator,
+) -> Server {
     let server = Server::start_temporary(options).await;
     load_databases(&server, dataset, &seeds, None).await;
     check_server(&server, SAFE_DEFAULTS, dataset, seeds, generate).await;
+    server
 }
 
 #[tokio::test]

@@ -15,7 +15,8 @@ const TABLES: &str = "
     CREATE VIEW some_devices AS SELECT DISTINCT dev FROM hits LIMIT 10;
     CREATE VIEW random_devices AS SELECT dev FROM hits GROUP BY dev ORDER BY random() LIMIT 10;
     INSERT INTO pairs SELECT n, nullif(n % 5, 4), 'b' || nullif(n % 4, 3) FROM generate_series(0, 23) g (n);
-    INSERT INTO others SELECT n, nullif(n * 7 % 6, 5), 'b' || nullif(n % 5, 4), n * 5 % 7 FROM generate_series(0, 17) g (n)";
+    INSERT INTO others SELECT n, nullif(n * 7 % 6, 5), 'b' || nullif(n % 5, 4), n * 5 % 7
+    FROM generate_series(0, 17) g (n)";
 const OUR_TABLES: &str = "
     SELECT create_hypertable('events', 'at', chunk_time_interval => interval '1 day');
     ALTER TABLE events SET (timescaledb.compress, timescaledb.compress_segmentby = 'dev');

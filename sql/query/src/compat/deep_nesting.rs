@@ -1,7 +1,7 @@
 //! Keeps the planning of deeply nested expressions from taking exponential time.
 //!
 //! - Comparisons of rows, and those with ANY or ALL, are planned as several tests of the same operand. If they are
-//!   nested, their operands are bound to variables: `__bind(operand, (variable) -> tests)`.
+//!   nested or volatile, their operands are bound to variables: `__bind(operand, (variable) -> tests)`.
 //! - DataFusion derives the type of a CASE and whether it can be NULL in two separate walks, each of which starts both
 //!   again below a function call. A nested CASE therefore gets a form for which it needs only the first.
 //!
@@ -14,7 +14,9 @@ use sqlparser::ast::{
 
 use super::rows::row_fields;
 use super::system_name;
+use crate::copies::mark_subqueries;
 use syntax::build::{self, call, strip_parentheses, take};
+use syntax::function_class::has_volatile_call;
 use syntax::visit::{any_expr, for_each_expr_mut};
 
 /// The function that evaluates its last argument, with the others as the values of its variables.
@@ -56,7 +58,7 @@ impl NestingTracker {
 
     /// Leaves an expression. Returns the operands that it has replaced with variables, which the caller must pass to
     /// [`bind`] after its own rewrites.
-    pub(super) fn leave(&mut self, expr: &mut Expr) -> Vec<Expr> {
+    pub(super) fn leave(&mut self, expr: &mut Expr, counter: &mut usize) -> Vec<Expr> {
         let mut levels = self.enclosing.pop().unwrap_or_default();
         let mut operands = Vec::new();
         if let Expr::Case { operand, conditions, .. } = expr {
@@ -66,8 +68,11 @@ impl NestingTracker {
             }
         } else if let Some(sides) = list_copied_sides(expr) {
             levels.copying = levels.copying.saturating_add(1);
-            if levels.copying > COPYING_LEVELS_MAX {
-                sides.into_iter().for_each(|side| replace_operands(side, &mut operands));
+            for side in sides {
+                replace_operands(side, levels.copying > COPYING_LEVELS_MAX, &mut operands);
+                if row_fields(side).is_some() {
+                    mark_subqueries(side, counter);
+                }
             }
         }
         if let Some(outer) = self.enclosing.last_mut() {
@@ -112,20 +117,21 @@ fn list_copied_sides(expr: &mut Expr) -> Option<Vec<&mut Expr>> {
     }
 }
 
-/// Moves one side of a comparison, or its fields or elements, to `operands`.
-fn replace_operands(side: &mut Expr, operands: &mut Vec<Expr>) {
+/// Moves one side of a comparison, or its fields or elements, to `operands` if they are volatile, or large and
+/// in a nested comparison.
+fn replace_operands(side: &mut Expr, is_nested: bool, operands: &mut Vec<Expr>) {
     let is_row = row_fields(side).is_some();
     match side {
-        Expr::Nested(inner) => replace_operands(inner, operands),
+        Expr::Nested(inner) => replace_operands(inner, is_nested, operands),
         Expr::Tuple(parts) | Expr::Array(sqlparser::ast::Array { elem: parts, .. }) => {
-            parts.iter_mut().for_each(|part| replace_operands(part, operands));
+            parts.iter_mut().for_each(|part| replace_operands(part, is_nested, operands));
         }
         Expr::Function(row) if is_row => {
-            list_arguments(&mut row.args).for_each(|part| replace_operands(part, operands))
+            list_arguments(&mut row.args).for_each(|part| replace_operands(part, is_nested, operands))
         }
         _ => {
             let mut small = 0..BOUND_NODES_MIN;
-            if any_expr(side, |_| small.next().is_none()) {
+            if is_nested && any_expr(side, |_| small.next().is_none()) || has_volatile_call(side) {
                 operands.push(std::mem::replace(side, call(&variable_name(operands.len()), Vec::new())));
             }
         }

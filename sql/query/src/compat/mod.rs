@@ -138,7 +138,7 @@ impl VisitorMut for CompatRewriter<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<model::Error> {
         self.has_arrays |= matches!(expr, Expr::Array(_));
-        let operands = self.nesting.leave(expr);
+        let operands = self.nesting.leave(expr, self.counter);
         match windows::reject_undefined_window(expr)
             .and_then(|()| datetime::order_named_arguments(expr))
             .and_then(|()| rows::rewrite(expr, self.counter))

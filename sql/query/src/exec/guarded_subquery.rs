@@ -45,8 +45,8 @@ pub(crate) fn defer_errors(
         return Ok(plan);
     }
 
-    // DataFusion runs equal subqueries once, and compares scans by name. So equal ones must get the same scan, and others
-    // another name.
+    // DataFusion runs equal subqueries once, and compares scans by name. So equal ones must get the same scan, and
+    // others another name.
     let deferred = Mutex::new(HashMap::new());
     let defer = |branch: Expr| {
         branch.transform_up(|part| match part {

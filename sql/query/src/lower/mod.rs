@@ -114,7 +114,7 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext, counter:
     // The bodies of user functions can have any syntax, so they are expanded before that is rewritten.
     if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
         let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
-        user_objects::expand_query(query, database, path, context)?;
+        user_objects::expand_query(query, database, path, context, counter)?;
     }
     calls::lower_unit_arguments(query)?;
     crate::compat::rewrite(query, context.postgres_values, counter)
@@ -435,7 +435,7 @@ fn apply_column_aliases(mut outs: Vec<QueryColumn>, alias: &mut TableAlias) -> R
         fail!(
             InvalidColumnReference,
             "table \"{}\" has {has} columns available but {given} columns specified",
-            alias.name.value
+            sql_context::error::strip_name_suffix(&alias.name.value)
         );
     }
     for (out, column) in outs.iter_mut().zip(&alias.columns) {

@@ -18,6 +18,7 @@ use syntax::parser::{list_arguments, parse_expression};
 use syntax::statement::definitions::DefinitionKind;
 use syntax::visit::{VisitMut, for_each_expr, visit_expressions_mut};
 
+use crate::copies::mark_subqueries;
 use crate::tables::PlanContext;
 
 /// The deepest nesting of function bodies.
@@ -42,7 +43,7 @@ const BYTES_PER_NODE: usize = 256;
 ///
 /// If a call fits no function, or cannot be expanded.
 pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath, double_division: bool) -> Result<()> {
-    Expander { database, path, double_division, checks_integers: false, depth: 0, nodes: 0 }.run(query)
+    Expander { database, path, double_division, checks_integers: false, depth: 0, nodes: 0, counter: None }.run(query)
 }
 
 /// Applies [`expand`] to a query with the session's settings.
@@ -51,10 +52,11 @@ pub(super) fn expand_query(
     database: &Database,
     path: &SearchPath,
     context: &PlanContext,
+    counter: &mut usize,
 ) -> Result<()> {
     let double_division = context.double_division;
     let checks_integers = context.has_safe_defaults && !context.double_division;
-    Expander { database, path, double_division, checks_integers, depth: 0, nodes: 0 }.run(query)
+    Expander { database, path, double_division, checks_integers, depth: 0, nodes: 0, counter: Some(counter) }.run(query)
 }
 
 fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
@@ -98,6 +100,8 @@ struct Expander<'a> {
     checks_integers: bool,
     depth: usize,
     nodes: usize,
+    /// Numbers the names of the statement, if the result will be planned.
+    counter: Option<&'a mut usize>,
 }
 
 /// Turns the calls in FROM into subqueries, in which they are expressions.
@@ -199,6 +203,11 @@ impl Expander<'_> {
         if given.len() < arguments.len() {
             // A default may call a function that turns out to be volatile.
             arguments.iter_mut().try_for_each(|argument| self.expand_tree(argument))?;
+        }
+
+        // The body may use an argument several times.
+        if let Some(counter) = &mut self.counter {
+            arguments.iter_mut().for_each(|argument| mark_subqueries(argument, counter));
         }
 
         // A division in the body follows the setting under which the function was created, not that of the session.

@@ -7,7 +7,7 @@ use datafusion::common::Result;
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison};
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ident};
+use datafusion::logical_expr::{Expr, Filter, Join, JoinType, LogicalPlan, Projection, ident};
 use sql_context::error::{to_datafusion, unsupported_subquery};
 
 use super::members::row_fields;
@@ -23,8 +23,7 @@ pub(super) fn move_operands_to_input(
 ) -> Result<Option<LogicalPlan>> {
     let [input] = node.inputs()[..] else {
         // Equal subqueries in a join condition share their value, but calls do not.
-        let is_volatile = node.any_expr(|expr| find_operand(expr).is_some_and(Expr::is_volatile));
-        return if is_volatile { Err(to_datafusion(unsupported_subquery())) } else { Ok(None) };
+        return if has_volatile_operand(node) { Err(to_datafusion(unsupported_subquery())) } else { Ok(None) };
     };
     if !node.any_expr(|expr| find_operand(expr).is_some_and(|operand| !is_repeatable_expr(operand))) {
         return Ok(None);
@@ -58,6 +57,23 @@ pub(super) fn move_operands_to_input(
 
     let input = prepare(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(input.clone()))?))?;
     node.data.map_children(|_| Ok(Transformed::yes(input.clone())))?.data.recompute_schema().map(Some)
+}
+
+/// Moves the condition of an inner join to a filter above it, if it has a volatile operand.
+pub(super) fn filter_volatile_join(node: LogicalPlan) -> Result<LogicalPlan> {
+    match &node {
+        LogicalPlan::Join(join @ Join { join_type: JoinType::Inner, filter: Some(condition), .. })
+            if has_volatile_operand(&node) =>
+        {
+            let pairs = Arc::new(LogicalPlan::Join(Join { filter: None, ..join.clone() }));
+            Filter::try_new(condition.clone(), pairs).map(LogicalPlan::Filter)
+        }
+        _ => Ok(node),
+    }
+}
+
+fn has_volatile_operand(node: &LogicalPlan) -> bool {
+    node.any_expr(|expr| find_operand(expr).is_some_and(Expr::is_volatile))
 }
 
 fn find_operand(expr: &Expr) -> Option<&Expr> {

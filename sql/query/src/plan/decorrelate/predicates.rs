@@ -25,7 +25,7 @@ use datafusion::logical_expr::{
 };
 
 use super::members::{Members, row_fields};
-use super::operands::move_operands_to_input;
+use super::operands::{filter_volatile_join, move_operands_to_input};
 use super::{datafusion_can_decorrelate, has_subqueries, is_min_or_max, node_has_subqueries, outer_columns};
 use crate::copies::CopyMark;
 use crate::plan::sharing::is_repeatable;
@@ -60,6 +60,7 @@ fn expand_node(node: LogicalPlan, has_chars: bool, names: &AliasGenerator) -> Re
     };
     let output = Arc::clone(node.schema());
     let input = merge_schema(&node.inputs());
+    let node = filter_volatile_join(node)?;
     let node = rewrite(node, &|expr| super::guarded::copy_guards(expr, &input))?;
     let node = move_operands_to_input(&node, names, |list| expand_node(list, has_chars, names))?.unwrap_or(node);
 

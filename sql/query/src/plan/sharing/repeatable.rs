@@ -1,17 +1,21 @@
 //! The one test of whether a plan may be copied.
 
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan};
+use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, TableScan};
 
 use super::Barrier;
 use crate::exec::work_table::reads_outer_work_table;
 use crate::plan::asof_join::is_asof_join;
 use crate::plan::decorrelate::{as_subquery, outer_columns};
+use crate::plan::scans::table_of;
 use crate::tree::{PlanTree, Tree, strip_aliases};
 
 /// The aggregates whose result depends neither on the order of the rows nor on how threads divide them.
 const EXACT_AGGREGATES: [&str; 9] =
     ["count", "min", "max", "bool_and", "bool_or", "bit_and", "bit_or", "bit_xor", "grouping"];
+
+/// The first letters of the system tables that show what the server is doing, which no snapshot holds still.
+const LIVE_TABLES: [&str; 4] = ["pg_stat", "pg_locks", "perf_", "ins_"];
 
 /// Returns whether every run of a plan returns the same rows from the same snapshot. It must leave no choice among
 /// rows, as a LIMIT with ties does, and compute no value whose last digits depend on their order.
@@ -56,7 +60,7 @@ fn any_unshared_node(plan: &LogicalPlan, matches: impl Fn(&LogicalPlan) -> bool)
 /// Returns whether the rows of an operator follow from those of its inputs, in whatever order these come.
 fn is_deterministic_operator(node: &LogicalPlan) -> bool {
     match node {
-        LogicalPlan::TableScan(scan) => scan.fetch.is_none(),
+        LogicalPlan::TableScan(scan) => scan.fetch.is_none() && !reads_live_state(scan),
         LogicalPlan::Sort(sort) => sort.fetch.is_none(),
         LogicalPlan::Join(join) => !is_asof_join(join),
         LogicalPlan::Aggregate(aggregate) => aggregate.aggr_expr.iter().all(|call| is_exact(call, aggregate)),
@@ -73,6 +77,10 @@ fn is_deterministic_operator(node: &LogicalPlan) -> bool {
         | LogicalPlan::SubqueryAlias(_) => true,
         _ => false,
     }
+}
+
+fn reads_live_state(scan: &TableScan) -> bool {
+    table_of(scan).is_none() && LIVE_TABLES.iter().any(|start| scan.table_name.table().starts_with(start))
 }
 
 fn is_exact(call: &Expr, aggregate: &Aggregate) -> bool {

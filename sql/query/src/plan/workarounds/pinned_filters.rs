@@ -2,7 +2,8 @@
 //!
 //! DataFusion pushes a predicate below aggregations, windows and joins unless one of its columns prevents that. But
 //! `random()` must be evaluated once for each row at the predicate's original position, and an aggregation without
-//! GROUP BY returns a row even if a predicate below it removes all input. Below a barrier, a predicate would remove rows that other readers need.
+//! GROUP BY returns a row even if a predicate below it removes all input. Below a barrier, a predicate would remove
+//! rows that other readers need.
 //!
 //! Without this module, the SQL case `query/planner_rules` fails at:
 //!
