@@ -83,6 +83,19 @@ pub trait DataPlane: Send + Sync {
         require(self.inner()).change_catalog(change)
     }
 
+    /// Finds the reasons for which a write would be refused, as far as they are known in advance. Call it for all parts
+    /// of a write that is not atomic, before the first one is sent.
+    ///
+    /// # Errors
+    ///
+    /// The error that the write would have.
+    fn check_write<'a>(&'a self, batch: &'a WriteBatch) -> BoxFuture<'a, Result<()>> {
+        match self.inner() {
+            Some(inner) => inner.check_write(batch),
+            None => Box::pin(async { Ok(()) }),
+        }
+    }
+
     /// Writes a batch, and returns the outcome for each vgroup that it affects.
     ///
     /// # Errors

@@ -2,16 +2,22 @@
 
 use std::sync::Arc;
 
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use serde::{Deserialize, Serialize};
 
 use crate::Name;
 use crate::error::Error;
+use crate::error::sqlstate::SqlState;
 use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
 use crate::second_key::SecondKey;
 use crate::time::TimeRange;
 use crate::types::{DataType, Value};
+
+/// The largest row, in bytes. It fills a log entry of 16 MiB, except for what the entry and a replication link add.
+const ROW_BYTES_MAX: usize = (16 << 20) - (4 << 10);
+/// The most bytes that a log entry needs for one cell, besides its text or binary value.
+const CELL_BYTES: usize = 64;
 
 /// A batch of changes to one database. It is atomic within each vgroup, but not across vgroups.
 #[derive(Clone, Debug)]
@@ -214,6 +220,13 @@ impl WriteColumn {
         let masked = self.absent.clone().and_then(|absent| arrow::compute::nullif(&self.values, &absent.into()).ok());
         masked.unwrap_or_else(|| Arc::clone(&self.values))
     }
+
+    /// Returns the most bytes that a log entry needs for the values from row `start` to before row `end`.
+    fn measure_values(&self, start: usize, end: usize) -> usize {
+        let texts = self.values.as_string_opt::<i32>().map(|texts| texts.value_offsets());
+        let offsets = texts.or_else(|| Some(self.values.as_binary_opt::<i32>()?.value_offsets()));
+        CELL_BYTES + offsets.map_or(0, |offsets| (offsets[end] - offsets[start]) as usize)
+    }
 }
 
 impl RowBatch {
@@ -237,6 +250,27 @@ impl RowBatch {
             + self.rows() * 12
             + self.tables.len() * 64
     }
+
+    /// Checks that each row fits in a log entry.
+    ///
+    /// # Errors
+    ///
+    /// 54001 if a row is too large.
+    pub fn check_row_sizes(&self) -> Result<(), Error> {
+        let measure = |start, end| self.columns.iter().map(|column| column.measure_values(start, end)).sum::<usize>();
+        if measure(0, self.rows()) <= ROW_BYTES_MAX {
+            return Ok(());
+        }
+        match (0..self.rows()).map(|row| measure(row, row + 1)).find(|bytes| *bytes > ROW_BYTES_MAX) {
+            Some(bytes) => {
+                crate::fail!(
+                    StatementTooComplex,
+                    "row is too large: it has {bytes} bytes, the maximum is {ROW_BYTES_MAX}"
+                )
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 impl WriteBatch {
@@ -244,6 +278,11 @@ impl WriteBatch {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.changes.iter().map(Change::bytes).sum()
+    }
+
+    /// Returns the changes that write rows.
+    pub fn row_batches(&self) -> impl Iterator<Item = &RowBatch> {
+        self.changes.iter().filter_map(|change| if let Change::Rows(rows) = change { Some(rows) } else { None })
     }
 }
 
@@ -302,8 +341,8 @@ impl Outcome {
     ///
     /// # Errors
     ///
-    /// The error of the first vgroup whose part was rejected or has an unknown outcome. If other vgroups applied their
-    /// parts, the error's detail reports that.
+    /// The error of the first vgroup whose outcome is unknown, or else of the first whose part was rejected. If other
+    /// vgroups applied their parts, the error's detail reports that.
     pub fn total(&self) -> Result<Effect, Error> {
         let mut total = Effect::default();
         let mut applied = 0;
@@ -313,13 +352,13 @@ impl Outcome {
                 applied += 1;
             }
         }
-        let failed = self.shards.iter().find_map(|share| share.result.as_ref().err().map(|e| (share.vgroup, e)));
-        match failed {
+        let failures = self.shards.iter().filter_map(|share| Some((share.vgroup, share.result.as_ref().err()?)));
+        match failures.min_by_key(|(_, error)| error.state() != SqlState::StatementCompletionUnknown) {
             None => Ok(total),
             Some((_, error)) if applied == 0 => Err(error.clone()),
             Some((vgroup, error)) => {
                 let vgroup_count = self.shards.len();
-                Err(error.clone().with_detail(format!(
+                Err(error.clone().add_detail(&format!(
                     "{applied} of {vgroup_count} vgroups applied their part of the write ({} rows written), but vgroup \
                          {} did not: writes are atomic within a vgroup, not across vgroups",
                     total.written, vgroup.0

@@ -1,4 +1,4 @@
-//! Tracks whether a statement has passed its point of no return, so that an interruption cannot hide a change.
+//! Tracks whether a statement has passed its point of no return, so that no interruption or error hides a change.
 //!
 //! A statement is stopped by dropping its future. That is harmless until one of its changes may have reached a log. The
 //! code that proposes changes says when that is, with [`PendingChange`] and [`record_change`]. It finds the statement's
@@ -32,7 +32,8 @@ struct Progress {
     has_changed: bool,
     /// Whether the same is true of an earlier step.
     has_earlier_changes: bool,
-    written_rows: u64,
+    /// The rows that were written or deleted, or `None` if no change is known to be applied.
+    applied_rows: Option<u64>,
     /// When the last change was applied, or else when the first one was proposed.
     last_advance: Option<Instant>,
 }
@@ -45,14 +46,14 @@ impl Progress {
     }
 }
 
-/// What a statement leaves behind if it is dropped now.
+/// What a statement leaves behind that does not succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remains {
     /// It has changed nothing.
     Nothing,
-    /// Its complete steps stay applied, and have written this number of rows.
-    EarlierSteps(u64),
-    /// It is past its point of no return, and has written at least this number of rows.
+    /// Some of its changes stay applied, and have written or deleted this number of rows.
+    Applied(u64),
+    /// It is past its point of no return, and has changed at least this number of rows.
     Unknown(u64),
 }
 
@@ -72,11 +73,19 @@ impl ChangeTracker {
     #[must_use]
     pub fn remains(&self) -> Remains {
         let progress = self.0.lock();
+        let rows = progress.applied_rows.unwrap_or(0);
         match progress.stall_deadline() {
-            Some(_) => Remains::Unknown(progress.written_rows),
-            None if progress.has_earlier_changes => Remains::EarlierSteps(progress.written_rows),
+            Some(_) => Remains::Unknown(rows),
+            None if progress.has_earlier_changes => Remains::Applied(rows),
             None => Remains::Nothing,
         }
+    }
+
+    /// Returns what a statement leaves behind that has failed by itself. If the outcome of a change is still unknown
+    /// then, its error says so already.
+    #[must_use]
+    pub fn remains_of_failure(&self) -> Remains {
+        self.0.lock().applied_rows.map_or(Remains::Nothing, Remains::Applied)
     }
 
     /// Continues the tracked `work` after an interruption, for as long as it is past its point of no return and makes
@@ -132,7 +141,7 @@ impl Drop for PendingChange {
 /// The outcome of a change that cannot be ruled out.
 #[derive(Clone, Copy, Debug)]
 pub enum ChangeOutcome {
-    /// It was applied, and has written this number of rows.
+    /// It was applied, and has written or deleted this number of rows.
     Applied(u64),
     /// It may have been applied.
     Unknown,
@@ -144,8 +153,33 @@ pub fn record_change(outcome: ChangeOutcome) {
     let mut progress = tracker.0.lock();
     progress.has_changed = true;
     if let ChangeOutcome::Applied(rows) = outcome {
-        progress.written_rows += rows;
+        *progress.applied_rows.get_or_insert(0) += rows;
         progress.last_advance = Some(Instant::now());
+    }
+}
+
+/// Returns whether a change of the running statement is known to be applied, so that it must not run again.
+#[must_use]
+pub fn has_applied_changes() -> bool {
+    find_tracker().is_some_and(|tracker| tracker.remains_of_failure() != Remains::Nothing)
+}
+
+/// A moment of the running statement, for DDL that removes its own object again if a later step fails.
+#[derive(Clone, Copy)]
+pub struct UndoPoint(Option<u64>);
+
+impl UndoPoint {
+    /// Returns the present moment.
+    #[must_use]
+    pub fn now() -> Self {
+        Self(find_tracker().and_then(|tracker| tracker.0.lock().applied_rows))
+    }
+
+    /// Records that all changes since this moment were undone.
+    pub fn record_undo(self) {
+        if let Some(tracker) = find_tracker() {
+            tracker.0.lock().applied_rows = self.0;
+        }
     }
 }
 
@@ -221,6 +255,6 @@ mod tests {
             complete_step();
             sleep(SECOND).await;
         };
-        assert_eq!(interrupt(two_steps).await, (Some(Remains::EarlierSteps(10)), SECOND));
+        assert_eq!(interrupt(two_steps).await, (Some(Remains::Applied(10)), SECOND));
     }
 }

@@ -7,14 +7,15 @@
 //!
 //! Each task has a name, which identifies it in the log, in the alert and in the failpoint `task.panic`.
 //!
-//! A [`ChangeTracker`] decides when an interrupted statement may be dropped.
+//! A [`ChangeTracker`] decides when an interrupted statement may be dropped, and knows what a failed one has applied.
 
 mod changes;
 mod critical;
 mod restart;
 mod task_set;
 
-pub use changes::{ChangeOutcome, ChangeTracker, PendingChange, Remains, complete_step, record_change, untracked};
+pub use changes::{ChangeOutcome, ChangeTracker, PendingChange, Remains, UndoPoint};
+pub use changes::{complete_step, has_applied_changes, record_change, untracked};
 pub use critical::{CriticalSection, abort_on_critical_panics, run_critical};
 pub use restart::{describe_recent_panics, keep_running};
 pub use task_set::TaskSet;

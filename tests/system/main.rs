@@ -30,6 +30,7 @@ mod logins;
 mod manual;
 mod mutable_functions;
 mod panics;
+mod partial_writes;
 mod prepared_inserts;
 mod process;
 mod restore;

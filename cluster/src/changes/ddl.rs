@@ -5,6 +5,7 @@ use model::catalog::{CatalogChange, CatalogOutcome, User};
 use model::schema::{RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
 use model::{DatabaseId, Result, Suid, fail};
+use supervisor::UndoPoint;
 
 use super::ChangeExecutor;
 use crate::catalog::passwords;
@@ -34,9 +35,10 @@ impl ChangeExecutor {
             }
             CatalogChange::CreateRelation { database, name, kind, .. } => {
                 self.check_no_child_named(*database, name).await?;
+                let start = UndoPoint::now();
                 let outcome = self.router.commit_change(change.clone()).await?;
                 if let (CatalogOutcome::Relation(suid), RelationKind::Normal | RelationKind::Plain) = (&outcome, kind) {
-                    self.create_series(*database, *suid, name).await?;
+                    self.create_series(*database, *suid, name, Some(start)).await?;
                 }
                 Ok(outcome)
             }
@@ -102,6 +104,7 @@ impl ChangeExecutor {
         {
             self.check_no_child_named(database, name).await?;
         }
+        let start = (edit.relations.len() + edit.views.len() + edit.dropped.len() == 1).then(UndoPoint::now);
         let defined = self.router.commit_change(change.clone()).await?;
         for suid in edit.dropped.iter().filter(|suid| catalog.relation(**suid).is_some()) {
             self.drop_series(Some(database), *suid).await;
@@ -111,7 +114,7 @@ impl ChangeExecutor {
             // A new relation without a series name has no rows of its own.
             for (relation, suid) in created.zip(first.0..).filter(|(relation, _)| relation.series() != relation.name) {
                 self.drop_previous_holder(database, Suid(suid), relation).await;
-                self.create_series(database, Suid(suid), relation.series()).await?;
+                self.create_series(database, Suid(suid), relation.series(), start).await?;
             }
         }
         Ok(defined)
@@ -152,8 +155,14 @@ impl ChangeExecutor {
     }
 
     /// Creates a new normal or plain table in the vgroup that will store its rows. If that fails, removes the table
-    /// from the catalog again.
-    async fn create_series(&self, database: DatabaseId, suid: Suid, name: &str) -> Result<()> {
+    /// from the catalog again. `start` is the moment to which that returns, unless the edit has changed more.
+    async fn create_series(
+        &self,
+        database: DatabaseId,
+        suid: Suid,
+        name: &str,
+        start: Option<UndoPoint>,
+    ) -> Result<()> {
         let tables = vec![NewTable { name: name.to_owned(), tags: Vec::new() }];
         let change = Change::CreateTables { suid, tables, if_not_exists: true };
         let created = match self.router.execute_write(WriteBatch { database, changes: vec![change] }).await {
@@ -169,6 +178,7 @@ impl ChangeExecutor {
                         "{error}; dropping the incomplete table also failed: {drop_error}"
                     )));
                 }
+                start.into_iter().for_each(UndoPoint::record_undo);
                 Err(error)
             }
         }

@@ -134,9 +134,8 @@ impl ChangeExecutor {
             let recorded = match self.router.mnode_leader_error() {
                 Some(error) => Err(error),
                 None => {
-                    self.router
-                        .commit_change(RecoveryChange::DestructiveDdl(database, statement, origin_ms).into())
-                        .await
+                    let record = RecoveryChange::DestructiveDdl(database, statement, origin_ms);
+                    supervisor::untracked(self.router.commit_change(record.into())).await
                 }
             };
             if let Err(error) = recorded {

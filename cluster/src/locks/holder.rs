@@ -297,7 +297,7 @@ impl LockClient {
     /// no longer commit.
     async fn fence_announced_edit(&self, lock: &Lock) -> Result<()> {
         if let Some(fence) = self.build_fence(lock)
-            && let Err(error) = Box::pin(self.service.router.commit_change(fence)).await
+            && let Err(error) = supervisor::untracked(Box::pin(self.service.router.commit_change(fence))).await
         {
             self.service.router.sync_catalog().await?;
             if self.build_fence(lock).is_some() {

@@ -109,6 +109,10 @@ impl DataPlane for Plane {
         }
     }
 
+    fn check_write<'a>(&'a self, batch: &'a WriteBatch) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.links.check_write(batch))
+    }
+
     fn write(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Outcome>> {
         Box::pin(async move {
             if matches!(batch.changes.last(), Some(model::write::Change::Watch(_))) {

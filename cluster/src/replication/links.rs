@@ -160,6 +160,15 @@ impl LinkManager {
         Ok(outcome)
     }
 
+    /// Makes the checks of [`Self::write`] that need no log entry.
+    pub(crate) async fn check_write(&self, batch: &WriteBatch) -> Result<()> {
+        let catalog = self.changes.writable_catalog()?;
+        if let Some(guard) = OwnershipGuard::new(&catalog, batch) {
+            guard.check_before_write(self).await?;
+        }
+        self.router.check_write(&catalog, batch).await
+    }
+
     /// Executes a client's write. In a replicated database, also checks that this cluster owns the plain tables
     /// involved, and waits for the sink if the link is synchronous.
     pub(crate) async fn write(&self, batch: WriteBatch) -> Result<Outcome> {

@@ -6,6 +6,7 @@ use model::replication::Mode;
 use model::replication::partner::{Ownership, TableRole};
 use model::write::{Change, WriteBatch};
 use model::{Catalog, DatabaseId, Result, Suid, error};
+use supervisor::untracked;
 
 use super::links::LinkManager;
 use super::takeover::PlainTableOwnership;
@@ -42,7 +43,7 @@ impl OwnershipGuard {
             match catalog.ownership(self.database, *suid).role {
                 TableRole::Original => catalog.check_writable(self.database, *suid)?,
                 _ if catalog.inbound(self.database).is_none() => {
-                    drop(Box::pin(PlainTableOwnership::new(manager, self.database).claim(*suid)).await?)
+                    drop(untracked(Box::pin(PlainTableOwnership::new(manager, self.database).claim(*suid))).await?)
                 }
                 // Deletes are allowed, because they are how an operator discards the diverged rows.
                 TableRole::Unchecked | TableRole::Diverged if *only_deletes => {}

@@ -8,6 +8,7 @@ mod read;
 pub(crate) mod read_index;
 mod sharding;
 mod write;
+mod write_check;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

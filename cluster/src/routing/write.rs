@@ -23,6 +23,7 @@ use crate::raft::group::{PendingProposal, ProposeError};
 use crate::vgroup::Replica;
 use crate::vgroup::entry_batch::{BatchStep, ENTRY_BATCH_BYTES_MAX, EntryBatch, estimate_bytes, split_into_entries};
 use crate::vgroup::replica::{ReplicaError, WriteRules, into_applied, locks_lost};
+use crate::vgroup::resolve::other_parent_error;
 
 /// The maximum number of retries for a write whose table was dropped after the leader looked it up. A few are enough,
 /// because a retry is rejected in the same way only if another drop races with it.
@@ -84,7 +85,9 @@ impl Attempt {
     /// Tells the running statement what this attempt has changed.
     fn record(&self) {
         match self {
-            Self::Applied(ApplyOutcome::Done(effect)) => record_change(ChangeOutcome::Applied(effect.written)),
+            Self::Applied(ApplyOutcome::Done(effect)) => {
+                record_change(ChangeOutcome::Applied(effect.written + effect.deleted));
+            }
             Self::Applied(ApplyOutcome::Rejected(Rejection::Forgotten)) | Self::Unknown(_) => {
                 record_change(ChangeOutcome::Unknown);
             }
@@ -143,7 +146,7 @@ impl Router {
         if outcome.shards.iter().any(|shard| shard.result.is_ok()) {
             outcome.refused = all_shares.and_then(|shares| find_refused_part(&catalog, shares, &outcome));
             for error in outcome.shards.iter_mut().filter_map(|shard| shard.result.as_mut().err()) {
-                *error = error.clone().after_partial_write();
+                *error = forbid_resending(error.clone());
             }
         }
         Ok(outcome)
@@ -278,7 +281,7 @@ impl Router {
              before this error",
             total.written
         );
-        Err(if applied_parts > 0 { error.after_partial_write() } else { error }.add_detail(&message))
+        Err(if applied_parts > 0 { forbid_resending(error) } else { error }.add_detail(&message))
     }
 
     /// Returns the unique id of a new write, by which retries are recognized: this process's writer id and its next
@@ -564,6 +567,14 @@ fn find_refused_part(
     (!refused.changes.is_empty()).then_some(refused)
 }
 
+/// Adapts an error to a write that was partly applied. After 40001, the caller would send all of it again.
+fn forbid_resending(error: Error) -> Error {
+    match error.state() {
+        SqlState::SerializationFailure => error.with_state(SqlState::StatementCompletionUnknown),
+        _ => error,
+    }
+}
+
 /// Returns the 40003 error for a write whose outcome is unknown, which the client must check.
 fn outcome_unknown(vgroup: VgroupId, why: &str) -> Error {
     error!(StatementCompletionUnknown, "it is not known whether vgroup {} applied the write", vgroup.0)
@@ -571,12 +582,12 @@ fn outcome_unknown(vgroup: VgroupId, why: &str) -> Error {
         .with_hint("Check whether the rows were written, or retry the write: rows with the same key replace each other")
 }
 
-fn rejection_error(vgroup: VgroupId, rejection: Rejection) -> Error {
+pub(super) fn rejection_error(vgroup: VgroupId, rejection: Rejection) -> Error {
     match rejection {
         Rejection::Stale => error!(UndefinedTable, "a target table was dropped during the write"),
         Rejection::WrongVgroup => vgroup_gone_error(vgroup),
         Rejection::TableExists(name) => error!(DuplicateTable, "table \"{name}\" already exists"),
-        Rejection::OtherRelation(name) => error!(DuplicateTable, "table \"{name}\" exists in another super table"),
+        Rejection::OtherRelation(name) => other_parent_error(&name),
         Rejection::NoTable(name) => error!(UndefinedTable, "table \"{name}\" does not exist"),
         Rejection::Fenced => error!(SerializationFailure, "the stream or consumer group was taken over or dropped"),
         Rejection::RowIdsExhausted => error!(ProgramLimitExceeded, "a table has used up its row ids or chunk numbers")

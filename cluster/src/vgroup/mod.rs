@@ -11,7 +11,7 @@ pub(crate) mod lock_table;
 mod machine;
 mod pending_deletes;
 pub(crate) mod replica;
-mod resolve;
+pub(crate) mod resolve;
 mod scan;
 pub(crate) mod series_limits;
 mod shard;

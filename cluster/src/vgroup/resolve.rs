@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use model::command::{Chunk, Operation, TableCreation, Target};
 use model::write::{Keys, Tables};
-use model::{Name, Result, Suid, TimeRange, error, fail};
+use model::{Name, Result, Suid, TimeRange, error};
 use storage::Halt;
 use storage::entry::{Item, Rows};
 use storage::vnode::{TableId, Vnode};
@@ -216,17 +216,27 @@ fn resolve_target(
 ) -> Result<Target> {
     match (table_id, target) {
         (Some(table_id), _) if table_id.suid == suid => Ok(Target::Existing { uid: table_id.uid, sid: table_id.sid }),
-        (Some(_), Target::Create(_)) => fail!(DuplicateTable, "table \"{name}\" exists in another super table"),
+        (Some(_), Target::Create(_)) => Err(other_parent_error(name)),
         (None, Target::Create(creation)) => {
             let creation = TableCreation { uid: uids.next(), ..creation.as_ref().clone() };
             Ok(Target::Create(creation.into()))
         }
-        (_, Target::Existing { .. }) => Err(error!(UndefinedTable, "table \"{name}\" does not exist")
-            .with_detail(
-                "The table was not created because the statement has no tags for it, or it was dropped concurrently.",
-            )
-            .with_hint("Specify its tags in the statement, or create it first: CREATE TABLE … USING … TAGS (…)")),
+        (_, Target::Existing { .. }) => Err(missing_table_error(name)),
     }
+}
+
+/// Returns the error for rows whose child table belongs to another super table.
+pub(crate) fn other_parent_error(name: &str) -> model::Error {
+    error!(DuplicateTable, "table \"{name}\" exists in another super table")
+}
+
+/// Returns the error for rows whose table neither exists nor can be created.
+pub(crate) fn missing_table_error(name: &str) -> model::Error {
+    error!(UndefinedTable, "table \"{name}\" does not exist")
+        .with_detail(
+            "The table was not created because the statement has no tags for it, or it was dropped concurrently.",
+        )
+        .with_hint("Specify its tags in the statement, or create it first: CREATE TABLE … USING … TAGS (…)")
 }
 
 /// Converts a storage failure on this dnode to the error that a client receives.

@@ -105,15 +105,11 @@ impl Error {
         self.state() == SqlState::CannotConnectNow && self.fields().message.starts_with("the scan on dnode ")
     }
 
-    /// Adapts the error to a write that was partly applied. Clients retry after a serialization failure, so that
-    /// becomes an unknown outcome.
+    /// Replaces the SQLSTATE.
     #[must_use]
-    pub fn after_partial_write(mut self) -> Self {
-        if self.0.state != SqlState::SerializationFailure {
-            return self;
-        }
-        self.0.state = SqlState::StatementCompletionUnknown;
-        self.with_hint("A part of the rows was written. Check which ones before you retry.")
+    pub fn with_state(mut self, state: SqlState) -> Self {
+        self.0.state = state;
+        self
     }
 
     /// Adds a hint on how to fix the problem.

@@ -12,7 +12,7 @@ use syntax::statement::ParsedStatement;
 use tracing::{Instrument, Span};
 
 use super::ServerComponents;
-use super::error::HttpResult;
+use super::error::{HttpError, HttpResult};
 use super::listener::Peer;
 use super::login::Client;
 use crate::audit::SessionAuditor;
@@ -44,17 +44,34 @@ pub(super) struct RequestGuard {
     span: Span,
 }
 
+/// The error of a request's work.
+pub(super) trait RequestError: From<model::Error> {
+    /// Replaces the error that the client gets.
+    fn map_error(self, replace: impl FnOnce(model::Error) -> model::Error) -> Self;
+}
+
+impl RequestError for model::Error {
+    fn map_error(self, replace: impl FnOnce(Self) -> Self) -> Self {
+        replace(self)
+    }
+}
+
+impl RequestError for HttpError {
+    fn map_error(self, replace: impl FnOnce(model::Error) -> model::Error) -> Self {
+        Self::new(self.status, replace(self.error))
+    }
+}
+
 impl RequestGuard {
-    pub(super) async fn run<T, E: From<model::Error>>(
-        &mut self,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E> {
+    pub(super) async fn run<T, E: RequestError>(&mut self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let work = async { Ok(Box::pin(work).await) };
-        match self.statements.run_until(self.peer.until_disconnected(), work).instrument(self.span.clone()).await {
+        let outcome = self.statements.run_until(self.peer.until_disconnected(), work).instrument(self.span.clone());
+        let result = match outcome.await {
             Ok(result) => result,
             Err(WireError::Statement(error) | WireError::Fatal(error)) => Err(error.into()),
             Err(WireError::Disconnected) => Err(error!(ConnectionFailure, "the client has disconnected").into()),
-        }
+        };
+        result.map_err(|failure| failure.map_error(|error| self.statements.describe_failure(error)))
     }
 }
 

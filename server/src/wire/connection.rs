@@ -193,7 +193,7 @@ where
             self.start_statement_timeout();
             match self.guard.run(&mut self.input, self.session.check_pending_tags()).await {
                 Err(WireError::Statement(error)) => {
-                    self.report_error(&error);
+                    self.report_error(error);
                     self.skipping = true;
                     return Ok(());
                 }
@@ -226,7 +226,7 @@ where
         match result {
             Ok(()) => self.audit(SessionAuditor::succeed),
             Err(WireError::Statement(error)) if error.state() != SqlState::ConnectionFailure => {
-                self.report_error(&error);
+                self.report_error(error);
                 self.skipping = !is_simple;
             }
             Err(stop) => return Err(stop),
@@ -329,7 +329,8 @@ where
     }
 
     /// Reports an error to the client, and aborts the open transaction, if there is one.
-    pub(super) fn report_error(&mut self, error: &model::Error) {
+    fn report_error(&mut self, error: model::Error) {
+        let error = &self.guard.describe_failure(error);
         metrics::counter!("marigraph_pg_errors_total", "sqlstate" => error.state().code()).increment(1);
         match error.state() {
             // A syntax error quotes the statement, which may contain a password.
@@ -586,7 +587,7 @@ where
         let should_commit = !std::mem::take(&mut self.skipping);
         if std::mem::take(&mut self.implicit) {
             match self.end_implicit(should_commit).await {
-                Err(WireError::Statement(error)) => self.report_error(&error),
+                Err(WireError::Statement(error)) => self.report_error(error),
                 result => result?,
             }
         }

@@ -1,7 +1,8 @@
 //! Interrupts running statements on a cancel request, `statement_timeout`, a client disconnect, a shutdown or a panic.
 //!
 //! A statement is stopped by dropping its future. Once it has proposed a change, it is allowed to finish instead, so
-//! that an error never hides a write. [`ChangeTracker`] knows that point.
+//! that an error never hides a write. [`ChangeTracker`] knows that point. If the statement fails there by itself,
+//! [`describe_remains`] adds what it has applied to its error.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -11,7 +12,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use model::{Error, error};
+use model::error::sqlstate::Retry;
+use model::{Error, SqlState, error};
 use supervisor::{ChangeTracker, Remains};
 use tokio::io::AsyncRead;
 use tokio::sync::watch;
@@ -19,6 +21,8 @@ use tokio::time::Instant;
 
 use super::frame::{Disconnected, Input};
 use super::registry::CancelSignal;
+
+const CHECK_HINT: &str = "Check what the statement has changed before you retry it.";
 
 /// The shutdown phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,24 +212,45 @@ impl StatementGuard {
             Interruption::Disconnect => return WireError::Disconnected,
         };
 
-        let error = match remains {
-            Remains::Nothing => error,
-            Remains::EarlierSteps(rows) => {
-                error.add_detail(&format!("The changes that had taken effect stay applied, including {rows} rows"))
-            }
-            // A terminated connection ends after this error, when it waits for the next message.
-            Remains::Unknown(rows) => return WireError::Statement(outcome_unknown(&error, rows)),
-        };
-        if interruption == Interruption::Termination { WireError::Fatal(error) } else { WireError::Statement(error) }
+        // The changes are reported once.
+        self.changes.reset();
+        match remains {
+            // A terminated connection ends after 40003, when it waits for the next message.
+            Remains::Nothing if interruption == Interruption::Termination => WireError::Fatal(error),
+            _ => WireError::Statement(describe_remains(error, remains)),
+        }
     }
+
+    /// Returns the error that the client gets for the running statement. Every error must pass through here once.
+    pub(crate) fn describe_failure(&self, error: Error) -> Error {
+        describe_remains(error, self.changes.remains_of_failure())
+    }
+}
+
+/// Makes an error tell what its statement has changed. No SQLSTATE then promises that a retry is safe.
+fn describe_remains(error: Error, remains: Remains) -> Error {
+    let rows = match remains {
+        Remains::Nothing => return error,
+        Remains::Unknown(rows) => return outcome_unknown(&error, rows),
+        Remains::Applied(rows) => rows,
+    };
+    let state = error.state();
+    let error = error.add_detail(&format!("The changes that had taken effect stay applied, including {rows} rows"));
+    if state.retry() != Retry::Later {
+        return error;
+    }
+    error
+        .with_state(SqlState::StatementCompletionUnknown)
+        .add_detail(&format!("The rest failed with SQLSTATE {}", state.code()))
+        .with_hint(CHECK_HINT)
 }
 
 /// Returns the error of a statement that `cause` has stopped after its point of no return.
 fn outcome_unknown(cause: &Error, written_rows: u64) -> Error {
     let cause = &cause.fields().message;
     error!(StatementCompletionUnknown, "the statement was interrupted, and it is not known whether it took effect")
-        .with_detail(format!("At least {written_rows} rows were written. The interruption was: {cause}"))
-        .with_hint("Check what the statement has changed before you retry it.")
+        .with_detail(format!("At least {written_rows} rows were changed. The interruption was: {cause}"))
+        .with_hint(CHECK_HINT)
 }
 
 fn flatten_panic<T>(result: std::thread::Result<Result<T, WireError>>) -> Result<T, WireError> {

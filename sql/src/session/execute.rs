@@ -289,7 +289,10 @@ impl Session {
             // Such a transaction has only buffered its writes.
             let is_interrupted = self.context.transaction.is_single_statement()
                 && outcome.as_ref().is_err_and(model::Error::is_interrupted_scan);
-            if retries == 0 || !(is_interrupted || has_conflict && self.context.locks.guards().is_err()) {
+            if retries == 0
+                || supervisor::has_applied_changes()
+                || !(is_interrupted || has_conflict && self.context.locks.guards().is_err())
+            {
                 return outcome;
             }
 

@@ -131,9 +131,10 @@ impl StagingBuffer {
     ///
     /// # Errors
     ///
-    /// A disk error; 53400 if temporary files would exceed their limit; 53200 if the table names alone do not fit in
-    /// memory.
+    /// A disk error; 54001 if a row is too large; 53400 if temporary files would exceed their limit; 53200 if the table
+    /// names alone do not fit in memory.
     pub(crate) async fn push(&mut self, batch: InsertBatch) -> Result<()> {
+        batch.rows.check_row_sizes()?;
         self.rows += batch.rows.rows() as u64;
         self.order.add(&batch.rows);
         self.caller_reserved.free();

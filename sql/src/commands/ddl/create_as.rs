@@ -84,6 +84,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     let mut staged = stage_query(context, &target, &provisional, &query, Vec::new(), &[]).await?;
     let count = staged.rows();
 
+    let start = supervisor::UndoPoint::now();
     create_table_in(context, create, series).await?;
     let found = resolve::table(context.plane(), &context.name_scope(), &table, Need::Any(Privileges::INSERT)).await?;
     let relation = found.relation()?;
@@ -100,6 +101,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
         }
     } else if let Err(error) = write_staged(context, staged, false).await {
         context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
+        start.record_undo();
         return Err(error);
     }
     Ok(format!("SELECT {count}"))

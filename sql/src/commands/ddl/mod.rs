@@ -308,6 +308,7 @@ async fn create_relation(
         comment: create.comment,
         if_not_exists: create.if_not_exists,
     };
+    let start = supervisor::UndoPoint::now();
     let defined = context.create_objects(change).await?;
     if let CatalogOutcome::Relation(suid) = defined
         && kind != RelationKind::Super
@@ -320,6 +321,7 @@ async fn create_relation(
             // A child table has taken the name in the meantime. Do not leave the relation behind without its
             // series.
             context.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
+            start.record_undo();
             return Err(error);
         }
     }

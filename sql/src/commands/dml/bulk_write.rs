@@ -17,6 +17,7 @@ use crate::staging::{StagedRows, StagingBuffer};
 use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
 use crate::statement::scan_retry::ScanRetries;
+use crate::statement::txn::writes::check_writes;
 use crate::values::group_by_database;
 use syntax::insert::InsertBatch;
 use syntax::pgtype::PgType;
@@ -103,29 +104,31 @@ pub(crate) async fn write_staged(
         return Ok(effective);
     }
 
-    let checks_tags_first = !is_update
-        && context.settings().has_safe_defaults()
-        && !staged.relations().all(|suid| is_plain_table(context, suid));
-    if checks_tags_first {
-        // A refusal must come before the first group is written.
+    let has_time_series = !staged.relations().all(|suid| is_plain_table(context, suid));
+    let checks_tags_first = !is_update && context.settings().has_safe_defaults() && has_time_series;
+    // A refusal must come before the first group is written.
+    let checks_writes_first = !context.transaction.is_open() && has_time_series;
+    if checks_tags_first || checks_writes_first {
         let mut reader = staged.read_spilled();
         while let Some(batches) = reader.next().await? {
-            Box::pin(ignored_input::check_tags(context, &batches)).await?;
+            if checks_tags_first {
+                Box::pin(ignored_input::check_tags(context, &batches)).await?;
+            }
+            if checks_writes_first {
+                check_writes(context, &group_by_database(batches)).await?;
+            }
         }
     }
 
     // Each group is written while the next one is read from the temporary file.
     let mut reader = staged.read_spilled();
     let mut group = reader.next().await?;
-    let mut written = 0;
     let mut effective = 0;
     while let Some(batches) = group {
-        let rows: u64 = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
         duplicates.iter_mut().for_each(|duplicates| duplicates.add(&batches));
         let (outcome, next) = futures::join!(write_batches(context, batches, !checks_tags_first), reader.next());
-        effective += outcome.map_err(|error| partial_write_error(context, error, written, staged.rows()))?;
-        written += rows;
-        group = next.map_err(|error| partial_write_error(context, error, written, staged.rows()))?;
+        effective += outcome?;
+        group = next?;
     }
 
     report_duplicates(context, duplicates);
@@ -135,17 +138,6 @@ pub(crate) async fn write_staged(
 /// Returns whether a relation is a plain table, the only kind with constraints.
 pub(super) fn is_plain_table(context: &StatementContext, suid: model::Suid) -> bool {
     context.plane().catalog().relation(suid).is_some_and(|(_, relation)| !relation.is_time_series())
-}
-
-/// Adds a detail to `error` that reports how many rows were written before it.
-fn partial_write_error(context: &StatementContext, error: model::Error, written: u64, rows: u64) -> model::Error {
-    if context.transaction.is_open() {
-        return error;
-    }
-    let error = if written > 0 { error.after_partial_write() } else { error };
-    error.add_detail(&format!(
-        "Large statements are written in groups: {written} of {rows} rows were written before the error"
-    ))
 }
 
 /// Writes rows whose constraints have been checked, with one write for each database. Returns the number of rows
@@ -161,8 +153,12 @@ async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>
         Box::pin(ignored_input::check_tags(context, &batches)).await?;
     }
 
+    let writes = group_by_database(batches);
+    if writes.len() > 1 && !context.transaction.is_open() {
+        check_writes(context, &writes).await?;
+    }
     let mut written = 0;
-    for write in group_by_database(batches) {
+    for write in writes {
         written += context.write(write).await?.written;
     }
     Ok(if context.transaction.is_open() { rows } else { written })

@@ -60,6 +60,7 @@ pub(crate) async fn create(
     let create =
         CreateTable { table: name.clone(), if_not_exists: view.if_not_exists, constraints, ..CreateTable::default() };
     let names = view.columns.into_iter().map(|name| ColumnName { name, position: view.name.position }).collect();
+    let start = supervisor::UndoPoint::now();
     Box::pin(create_table_as(context, CreateTableAs { create, names, query, no_data: true })).await?;
 
     let Some(table) = find(context, &name).await?.filter(|_| view.waits && !database.has_object(&stored)) else {
@@ -74,6 +75,7 @@ pub(crate) async fn create(
             .plane
             .change_catalog(model::catalog::CatalogChange::DropRelation { suid: table.relation.suid })
             .await?;
+        start.record_undo();
     }
     outcome
 }

@@ -28,25 +28,30 @@ impl PendingDdl {
     pub(crate) async fn commit(self, context: &StatementContext, batches: &mut Vec<WriteBatch>) -> Result<()> {
         let edits = self.0.prepare_commit().await?;
         context.announce_edits(&edits.values().collect::<Vec<_>>()).await?;
-        let mut has_written = false;
-        let describe = |error: model::Error, has_written| if has_written { error.after_partial_write() } else { error };
         for WriteBatch { database, changes } in batches.iter_mut() {
             let Some(edit) = edits.get(database) else { continue };
             changes.retain(|change| !edit.dropped.contains(&change.suid()));
             let defined: BTreeSet<Suid> = edit.relations.iter().map(|relation| relation.suid).collect();
             let changes: Vec<_> = changes.extract_if(.., |change| defined.contains(&change.suid())).collect();
-            if !changes.is_empty() {
-                let written = context.write_under_locks(WriteBatch { database: *database, changes }, false).await;
-                written.map_err(|error| describe(error, has_written))?;
-                has_written = true;
+            if changes.is_empty() {
+                continue;
             }
+
+            // Nobody sees the rows of a new table unless its definition commits.
+            let is_hidden = changes.iter().all(|change| self.0.has_created(change.suid()));
+            let write = context.write_under_locks(WriteBatch { database: *database, changes }, false);
+            if is_hidden {
+                supervisor::untracked(write).await?
+            } else {
+                write.await?
+            };
         }
+
         batches.retain(|batch| !batch.changes.is_empty());
         for (database, edit) in edits {
-            self.0.commit(database, edit).await.map_err(|error| describe(error, has_written))?;
-            has_written = true;
+            self.0.commit(database, edit).await?;
         }
-        self.0.commit_access().await.map_err(|error| describe(error, has_written))
+        self.0.commit_access().await
     }
 }
 

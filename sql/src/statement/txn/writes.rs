@@ -1,7 +1,7 @@
 //! Buffers a transaction's writes, and sends them to the cluster under its locks.
 
 use futures::future::BoxFuture;
-use model::write::{Change, Effect, NewTable, TableRef, WriteBatch};
+use model::write::{Change, Effect, NewTable, RowBatch, TableRef, WriteBatch};
 use model::{Catalog, Result, SqlState, fail};
 
 use crate::statement::StatementContext;
@@ -28,18 +28,20 @@ impl StatementContext {
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let (mut batches, _reserved) = self.transaction.finish()?;
 
-        let has_ddl = self.pending_ddl.is_some();
+        // An UPDATE may have enlarged a row that the transaction has inserted.
+        batches.iter().flat_map(WriteBatch::row_batches).try_for_each(RowBatch::check_row_sizes)?;
+        if batches.len() > 1 || self.pending_ddl.is_some() {
+            check_writes(self, &batches).await?;
+        }
+
         if let Some(pending) = self.pending_ddl.take() {
             Box::pin(pending.commit(self, &mut batches)).await?;
         } else if batches.is_empty() && self.locks.excludes_writers() {
             self.locks.verify().await?;
         }
 
-        // Each database has its own batch, so an error after the first leaves a part of the transaction written.
-        for (index, batch) in batches.into_iter().enumerate() {
-            self.store(batch)
-                .await
-                .map_err(|error| if index > 0 || has_ddl { error.after_partial_write() } else { error })?;
+        for batch in batches {
+            self.store(batch).await?;
         }
         Ok(())
     }
@@ -47,6 +49,7 @@ impl StatementContext {
     /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
     /// zero counts.
     pub(crate) async fn write(&mut self, batch: WriteBatch) -> Result<Effect> {
+        batch.row_batches().try_for_each(RowBatch::check_row_sizes)?;
         let catalog = self.plane().catalog();
         for change in &batch.changes {
             let keys = match change {
@@ -94,6 +97,9 @@ impl StatementContext {
     /// Sends the final changes of a statement or transaction to the cluster, provided that its keys are valid and its
     /// locks are held.
     pub(crate) async fn store(&mut self, batch: WriteBatch) -> Result<Effect> {
+        if may_be_divided(&self.plane().catalog(), &batch) {
+            self.plane().check_write(&batch).await?;
+        }
         if !self.locks.is_in_use() {
             return self.plane().write(batch).await?.total();
         }
@@ -118,18 +124,7 @@ impl StatementContext {
         batch: WriteBatch,
         checks_keys: bool,
     ) -> BoxFuture<'_, Result<(Effect, Vec<model::lock::WriteGuard>)>> {
-        Box::pin(async move {
-            let mut applied = None;
-            match write_until_applied(self, batch, checks_keys, &mut applied).await {
-                Ok(guards) => Ok((applied.unwrap_or_default(), guards)),
-                Err(error) if applied.is_some() => {
-                    Err(model::error!(StatementCompletionUnknown, "only some vgroups applied the write")
-                        .with_detail(error.fields().message.clone())
-                        .with_hint("Check which rows were written before you retry."))
-                }
-                Err(error) => Err(error),
-            }
-        })
+        Box::pin(write_until_applied(self, batch, checks_keys))
     }
 
     /// Creates the missing child tables of an `INSERT … USING` in a transaction, so that later statements can find them
@@ -158,6 +153,25 @@ impl StatementContext {
         }
         create_children(self, WriteBatch { database: batch.database, changes }).await.map(drop)
     }
+}
+
+/// Checks the batches of a statement or transaction that stores them one after the other.
+pub(crate) async fn check_writes(context: &StatementContext, batches: &[WriteBatch]) -> Result<()> {
+    for batch in batches {
+        batch.row_batches().try_for_each(RowBatch::check_row_sizes)?;
+        context.plane().check_write(batch).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a batch may take several log entries, of which one could be refused for its time series. Locks keep
+/// plain tables as they were when their rows were checked.
+fn may_be_divided(catalog: &Catalog, batch: &WriteBatch) -> bool {
+    let has_several_tables = batch.changes.len() > 1 || batch.row_batches().any(|rows| rows.tables.len() > 1);
+    let has_several_vgroups = || catalog.database_by_id(batch.database).is_some_and(|found| found.vgroups.len() > 1);
+    has_several_tables
+        && batch.row_batches().any(|rows| PlainTable::find(catalog, rows.suid).is_none())
+        && (has_several_vgroups() || batch.bytes() >= LARGE_WRITE_BYTES)
 }
 
 /// Writes a batch that creates child tables at once, also in a transaction. Returns how many of them are new.
@@ -189,19 +203,19 @@ fn has_results(catalog: &Catalog, batch: &WriteBatch) -> bool {
     batch.changes.iter().any(|change| matches!(change, Change::Rows(rows) if catalog.stream(rows.suid).is_some()))
 }
 
-/// Does the work of [`StatementContext::write_under_locks`], and adds what each attempt has written to `applied`. If
-/// only some vgroups have lost the locks, only they get the batch again.
+/// Does the work of [`StatementContext::write_under_locks`]. If only some vgroups have lost the locks, only they get
+/// the batch again.
 async fn write_until_applied(
     context: &StatementContext,
     mut batch: WriteBatch,
     checks_keys: bool,
-    applied: &mut Option<Effect>,
-) -> Result<Vec<model::lock::WriteGuard>> {
+) -> Result<(Effect, Vec<model::lock::WriteGuard>)> {
     let catalog = context.plane().catalog();
     let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
     // Without a guard, rows that cannot conflict survive a failover between two of their log entries.
     let is_guarded = has_plain_rows && (context.locks.excludes_writers() || batch.bytes() < LARGE_WRITE_BYTES);
 
+    let mut applied = Effect::default();
     let mut attempts = 0;
     loop {
         if attempts > 0 || !is_guarded || context.locks.guards()?.0.len() > 1 {
@@ -224,11 +238,7 @@ async fn write_until_applied(
         if let Ok(outcome) = &mut outcome
             && let Some(refused) = outcome.refused.take().filter(|_| may_retry)
         {
-            outcome
-                .shards
-                .iter()
-                .flat_map(|shard| &shard.result)
-                .for_each(|effect| *applied.get_or_insert_default() += *effect);
+            outcome.shards.iter().flat_map(|shard| &shard.result).for_each(|effect| applied += *effect);
             if checks_keys {
                 context.keys.lock().await.forget_stored_keys(&catalog, batch.database, &refused.hashes);
             }
@@ -239,7 +249,10 @@ async fn write_until_applied(
         // If the write was refused as a whole because a lock was lost, the next attempt takes the locks again.
         match outcome.and_then(|outcome| outcome.total()) {
             Err(error) if may_retry && error.state() == SqlState::SerializationFailure => {}
-            written => return written.map(|effect| *applied.get_or_insert_default() += effect).map(|()| guards),
+            written => {
+                applied += written?;
+                return Ok((applied, guards));
+            }
         }
     }
 }
