@@ -6,6 +6,7 @@
 mod access_control;
 mod aggregate_cache;
 mod audit;
+mod batched_executions;
 mod cardinality;
 mod catalogs;
 mod clients;

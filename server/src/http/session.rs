@@ -157,6 +157,7 @@ impl HttpSession {
     }
 
     fn start_timers(&mut self, shown: &str, text: Arc<StatementText>) {
+        self.sql.begin_message();
         self.seat.activity.set_active(shown);
         self.timer = Some(StatementTimer::start(text));
         self.guard.statements.begin_statement(self.sql.context.settings().statement_timeout());

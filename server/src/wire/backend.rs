@@ -126,7 +126,7 @@ pub(crate) trait WireSession: Send {
         false
     }
     /// Executes a prepared statement once for each list of parameters. Returns `None`, without an effect, if the caller
-    /// must use [`WireSession::execute`] for each.
+    /// must use [`WireSession::execute`] for each. It observes the statement timeout by itself.
     fn execute_batch<'a>(
         &'a mut self,
         _prepared: &'a Self::Prepared,
@@ -144,6 +144,8 @@ pub(crate) trait WireSession: Send {
     /// Finishes a COPY FROM whose data is complete, and returns its command tag.
     fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>>;
 
+    /// See [`Session::begin_message`].
+    fn begin_message(&mut self) {}
     /// Makes the next statement part of an implicit transaction, unless it is inside an explicit one. Called before
     /// each statement of a multi-statement query or a pipeline, so that they commit together.
     fn begin_implicit(&mut self);

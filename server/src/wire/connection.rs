@@ -168,10 +168,15 @@ where
         }
     }
 
-    /// Ends the implicit transaction, and commits it if `should_commit`.
+    /// Ends the implicit transaction, and commits it if `should_commit`. The commit has a timeout of its own.
     async fn end_implicit(&mut self, should_commit: bool) -> Result<(), WireError> {
+        if !should_commit {
+            // The client has its error, so nothing may interrupt the rollback and cause a second one.
+            return Ok(self.session.end_implicit(false).await?);
+        }
         self.audit(|auditor, _| auditor.watch(Some("COMMIT"), ""));
-        self.guard.run(&mut self.input, self.session.end_implicit(should_commit)).await?;
+        self.guard.set_timeout(self.session.statement_timeout());
+        self.guard.run(&mut self.input, self.session.end_implicit(true)).await?;
         self.audit(SessionAuditor::succeed);
         Ok(())
     }
@@ -179,6 +184,8 @@ where
     /// Handles one message. Returns false if the client sent Terminate.
     async fn handle_message(&mut self) -> Result<bool, WireError> {
         let (kind, message) = self.next_message().await?;
+        // No timeout outlasts its message, and an error tells only of its own message's changes.
+        self.guard.begin_statement(None);
         if let Some(tag) = self.held_completion.take() {
             self.complete_insert(&tag, kind).await?;
         }
@@ -390,7 +397,6 @@ where
 
         // From here on, a cancel request applies to the client's next statement, or to nothing.
         self.guard.cancel.clear();
-        self.guard.begin_statement(None);
         self.session.run_deferred().await;
         self.start_idle_timeout();
         Ok(())
@@ -417,6 +423,7 @@ where
             self.end_implicit(!self.skipping).await?;
         }
 
+        self.session.begin_message();
         self.begin_statement(&text);
         let session = &mut self.session;
         let parsing = async {
@@ -444,8 +451,7 @@ where
             // Roll back, and report the original error rather than one from the rollback.
             Err(WireError::Statement(error)) => {
                 self.session.fail();
-                self.guard.deadline = None;
-                let _ = self.guard.run(&mut self.input, self.session.end_implicit(false)).await;
+                let _ = self.end_implicit(false).await;
                 Err(WireError::Statement(error))
             }
             result => result,

@@ -141,7 +141,8 @@ impl WireSession for Session {
         prepared: &'a Arc<PreparedStatement>,
         executions: Vec<Vec<Parameter>>,
     ) -> BoxFuture<'a, Result<Option<Vec<Outcome>>>> {
-        Self::execute_batch(self, prepared, executions)
+        let timeout = self.statement_timeout();
+        Self::execute_batch(self, prepared, executions, timeout)
     }
 
     fn run_once(&mut self, parsed: ParsedStatement) -> BoxFuture<'_, Result<Outcome>> {
@@ -150,6 +151,10 @@ impl WireSession for Session {
 
     fn finish_copy(&mut self, copy: CopyIn) -> BoxFuture<'_, Result<String>> {
         Self::finish_copy(self, copy)
+    }
+
+    fn begin_message(&mut self) {
+        Self::begin_message(self);
     }
 
     fn begin_implicit(&mut self) {

@@ -174,6 +174,7 @@ where
     }
 
     async fn prepare(&mut self, text: &str, types: &[u32]) -> Result<Statement<S>, WireError> {
+        self.session.begin_message();
         self.start_statement_timeout();
         // FETCH, MOVE or CLOSE may name a portal. It becomes a cursor of the session before the statement is prepared.
         if self.portals.keys().any(|name| !name.is_empty()) {
@@ -184,10 +185,7 @@ where
         }
 
         self.audit(|auditor, _| auditor.watch(None, text));
-        let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await;
-        // The time until the client binds does not count towards the statement timeout.
-        self.guard.deadline = None;
-        let prepared = prepared?;
+        let prepared = self.guard.run(&mut self.input, self.session.prepare_text(text, types)).await?;
 
         let empty_description = || StatementDescription { parameters: Vec::new(), columns: None };
         let description = prepared.as_ref().map_or_else(empty_description, |prepared| self.session.describe(prepared));
@@ -303,6 +301,7 @@ where
 
     /// Runs or resumes a portal. The portal is removed from the map while it runs, so a failure discards it.
     async fn execute(&mut self, execute: &Execute) -> Result<(), WireError> {
+        self.session.begin_message();
         let name = execute.name.clone().unwrap_or_default();
         // Zero or a negative number means no limit.
         let limit = u64::try_from(execute.max_rows).ok().filter(|limit| *limit > 0);
@@ -478,7 +477,12 @@ where
         }
         let executions: Vec<_> = std::iter::once(first.to_vec()).chain(following).collect();
         let count = executions.len();
-        match self.guard.run(&mut self.input, self.session.execute_batch(prepared, executions)).await? {
+
+        // The time of the batch does not count against its first execution.
+        self.guard.set_timeout(None);
+        let outcomes = self.guard.run(&mut self.input, self.session.execute_batch(prepared, executions)).await?;
+        self.start_statement_timeout();
+        match outcomes {
             Some(outcomes) => {
                 metrics::counter!("marigraph_pg_batched_executions_total").increment(count as u64);
                 self.batch_outcomes.extend(outcomes.into_iter().map(Some));

@@ -65,7 +65,7 @@ pub(crate) struct StatementGuard {
     pub(crate) cancel: Arc<CancelSignal>,
     phase: watch::Receiver<ServerPhase>,
     /// The time at which the running statement times out.
-    pub(crate) deadline: Option<Instant>,
+    deadline: Option<Instant>,
     changes: ChangeTracker,
 }
 
@@ -91,8 +91,13 @@ impl StatementGuard {
 
     /// Prepares for a new statement, which may run for `timeout` and has changed nothing yet.
     pub(crate) fn begin_statement(&mut self, timeout: Option<Duration>) {
-        self.deadline = timeout.map(|timeout| Instant::now() + timeout);
+        self.set_timeout(timeout);
         self.changes.reset();
+    }
+
+    /// Lets the running statement go on for `timeout` from now.
+    pub(crate) fn set_timeout(&mut self, timeout: Option<Duration>) {
+        self.deadline = timeout.map(|timeout| Instant::now() + timeout);
     }
 
     /// Waits until the shutdown has reached `phase`.

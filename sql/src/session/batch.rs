@@ -1,8 +1,11 @@
 //! Runs a batch of executions under a savepoint, so that they can run again one by one if any of them fails.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
-use model::Result;
+use model::{Result, error};
 use syntax::statement::Statement;
+use tokio::time::Instant;
 
 use super::Session;
 use super::tick_parameters::convert_tick_parameters;
@@ -21,7 +24,8 @@ impl Session {
     /// [`PreparedStatement::batch_limit`] lists.
     ///
     /// Returns `None`, without an effect, if the caller must use [`Session::execute`] for each list instead. That is
-    /// also how an error reaches the execution that has caused it.
+    /// also how an error reaches the execution that has caused it, and how each gets its own `timeout` if the batch
+    /// takes longer than that.
     ///
     /// # Errors
     ///
@@ -30,19 +34,16 @@ impl Session {
         &'a mut self,
         prepared: &'a PreparedStatement,
         executions: Vec<Vec<Parameter>>,
+        timeout: Option<Duration>,
     ) -> BoxFuture<'a, Result<Option<Vec<Outcome>>>> {
         Box::pin(async move {
-            let statement = &prepared.parsed.statement;
-            self.admit_execution(prepared).await?;
-            self.context.begin_data_access(statement)?;
-            self.context.locks.take_last_release().await;
-            choose_snapshot(&mut self.context, statement).await?;
-            authorize(&self.context, statement).await?;
-            flush_pending_rows(&mut self.context).await?;
+            let deadline = timeout.map(|timeout| Instant::now() + timeout);
+            let admitted = run_until(deadline, admit_batch(self, prepared)).await;
+            admitted.ok_or_else(|| error!(QueryCanceled, "canceling statement due to statement timeout"))??;
 
             self.context.transaction.enter_inline_block();
             self.run_transaction_control(Statement::Savepoint(SAVEPOINT.to_owned())).await?;
-            let outcomes = Box::pin(try_batch(self, prepared, executions)).await;
+            let outcomes = run_until(deadline, Box::pin(try_batch(self, prepared, executions))).await.flatten();
             if outcomes.is_none() {
                 self.context.steps = Default::default();
                 self.run_transaction_control(Statement::RollbackTo(SAVEPOINT.to_owned())).await?;
@@ -52,6 +53,26 @@ impl Session {
             Ok(outcomes)
         })
     }
+}
+
+/// Returns the output of `work`, or `None` if the deadline passes first.
+async fn run_until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// Does what the first execution would do before it builds its rows.
+async fn admit_batch(session: &mut Session, prepared: &PreparedStatement) -> Result<()> {
+    let statement = &prepared.parsed.statement;
+    session.admit_execution(prepared).await?;
+    let context = &mut session.context;
+    context.begin_data_access(statement)?;
+    context.locks.take_last_release().await;
+    choose_snapshot(context, statement).await?;
+    authorize(context, statement).await?;
+    flush_pending_rows(context).await
 }
 
 async fn try_batch(

@@ -99,6 +99,15 @@ impl Session {
         })
     }
 
+    /// Records the time of a message that prepares or runs statements.
+    pub fn begin_message(&mut self) {
+        let time_us = Some(wall_clock_us());
+        self.context.statement_us = time_us;
+        if !self.context.transaction.is_open() {
+            (self.context.now_us, self.message_start_us) = (time_us, time_us);
+        }
+    }
+
     /// Prepares the session for a statement, and starts a transaction for it if none is open.
     pub(super) fn begin_statement(&mut self, parsed: &ParsedStatement) {
         self.context.refresh_read_only();
@@ -119,7 +128,7 @@ impl Session {
         self.context.settings.end_transaction();
         self.rollback_settings = self.context.settings.snapshot();
         self.cursors.start_transaction();
-        self.context.now_us = Some(wall_clock_us());
+        self.context.now_us = Some(self.message_start_us.unwrap_or_else(wall_clock_us));
     }
 
     /// Ends a transaction, reverting SET LOCAL and closing cursors without HOLD. Unless it has committed, its SETs and
@@ -135,7 +144,7 @@ impl Session {
         self.context.settings.end_transaction();
         self.rollback_settings = self.context.settings.snapshot();
         self.cursors.start_transaction();
-        self.context.now_us = None;
+        (self.context.now_us, self.message_start_us) = (None, None);
         self.context.notifier().end_transaction(has_committed, &*self.context.engine.plane);
     }
 

@@ -45,6 +45,8 @@ pub struct Session {
     reported_settings: Arc<Settings>,
     /// The settings at the start of the transaction, which ROLLBACK restores.
     rollback_settings: Arc<Settings>,
+    /// The value of `now()` for a transaction that starts with the client's last message.
+    message_start_us: Option<i64>,
 }
 
 impl Session {
@@ -62,6 +64,7 @@ impl Session {
                 statements: NamedStatements::new(&context),
                 reported_settings: context.settings(),
                 rollback_settings: context.settings(),
+                message_start_us: None,
                 context,
             })
         })

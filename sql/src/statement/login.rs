@@ -108,6 +108,7 @@ impl StatementContext {
             notices_at_skip: None,
             warnings: Default::default(),
             now_us: None,
+            statement_us: None,
             has_warned_of_rounding: false,
             text: Arc::from(""),
             schema_auditor: OnceLock::new(),

@@ -90,6 +90,8 @@ pub struct StatementContext {
     pub(crate) has_warned_of_rounding: bool,
     /// The value of `now()` in the current transaction.
     pub(crate) now_us: Option<i64>,
+    /// The value of `statement_timestamp()`: the time of the client's last message.
+    pub(crate) statement_us: Option<i64>,
     /// The text of the running statement, for error positions.
     pub(crate) text: Arc<str>,
     pub(crate) schema_auditor: OnceLock<Box<dyn SchemaAuditor>>,

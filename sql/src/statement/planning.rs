@@ -35,7 +35,9 @@ impl StatementContext {
                 (user.clone(), database.clone(), Default::default());
             // Without the session's settings and sequences, the query cannot act for the user who refreshes it.
             let base = CatalogContext::new(Arc::clone(&context.catalog), self.shared_plane(), &database, user);
-            context.catalogs = Some(Arc::new(CatalogContext { settings, now_us: context.now_us, ..base }));
+            let statement_us = self.statement_us;
+            context.catalogs =
+                Some(Arc::new(CatalogContext { settings, now_us: context.now_us, statement_us, ..base }));
         }
         Arc::new(context)
     }
@@ -134,6 +136,7 @@ impl StatementContext {
         context.locks = Arc::downgrade(&self.locks);
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();
+        context.statement_us = self.statement_us;
         context.started_ms = self.engine.started_ms;
         context.variables = self.engine.settings.variables.clone();
         context.observer = self.engine.settings.observer.clone();

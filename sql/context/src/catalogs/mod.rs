@@ -71,6 +71,8 @@ pub struct CatalogContext {
     pub address: String,
     /// The value of `now()`, in microseconds since the epoch.
     pub now_us: i64,
+    /// The value of `statement_timestamp()`, or `None` if it is that of `now()`.
+    pub statement_us: Option<i64>,
     /// The server's start time, in milliseconds since the epoch.
     pub started_ms: i64,
     /// Lists the server's client sessions for tables such as `pg_stat_activity`. With `None`, only the current session
@@ -137,6 +139,7 @@ impl CatalogContext {
             backend: 0,
             address: String::new(),
             now_us: 0,
+            statement_us: None,
             started_ms: 0,
             observer: None,
             variables: None,

@@ -14,20 +14,25 @@ use model::schema::Table;
 use model::{Result, error};
 use sql_context::access::Need;
 use sql_context::plain_table::PlainTable;
-use sqlparser::ast::Expr;
+use sql_query::lower::user_objects;
+use sqlparser::ast::{Expr, SelectItem};
 use syntax::build;
+use syntax::function_class::FunctionClass;
 use syntax::insert::InsertBatch;
 use syntax::insert::template::{InsertBuffer, InsertTemplate};
+use syntax::parser::{nextval_argument, parse_expression};
 use syntax::statement::Insert;
 use syntax::visit::{any_expr, has_subquery};
 
-use super::defaults::{fill_all_defaults, uses_sequence};
+use super::defaults::fill_all_defaults;
 use super::identity;
 use super::insert::{resolve_insert_tables, table_names, write_batches};
 use super::inserted_rows::{resolve_returning, return_inserted_rows};
 use super::prepared_insert::append_rows;
 use super::upsert::{Upsert, WrittenRows};
 use crate::commands::completion::finish_statement;
+use crate::commands::objects::default_expression;
+use crate::commands::objects::definitions::expand_functions;
 use crate::statement::StatementContext;
 use crate::statement::plan_cache::select_lists::evaluate_list;
 use crate::statement::resolve;
@@ -37,9 +42,9 @@ use crate::values::{BoundParameters, Outcome, Rows};
 /// The clauses that a batch evaluates once have no parameters.
 const NO_PARAMETERS: BoundParameters<'static> = BoundParameters { values: &[], types: &[] };
 
-/// Returns whether the text and the table of an INSERT allow batches.
+/// Returns whether the text and the table of an INSERT allow batches. Each batch checks the rest.
 pub(crate) async fn allows_batches(context: &StatementContext, insert: &Insert, template: &InsertTemplate) -> bool {
-    if !has_independent_executions(insert, template) {
+    if has_parameter_in_clauses(insert) {
         return false;
     }
     // The rows of a time series are collected without a batch (see `prepared_insert`).
@@ -48,16 +53,61 @@ pub(crate) async fn allows_batches(context: &StatementContext, insert: &Insert, 
     found.is_ok_and(|found| found.iter().flatten().any(|table| table.plain_table().is_some()))
 }
 
-fn has_independent_executions(insert: &Insert, template: &InsertTemplate) -> bool {
-    let sees_earlier_rows = |expr: &Expr| has_subquery(expr) || uses_sequence(expr);
-    let differs_by_execution = |expr: &Expr| build::is_placeholder(expr) || sees_earlier_rows(expr);
+fn has_parameter_in_clauses(insert: &Insert) -> bool {
     let mut conflict_expressions = insert
         .on_conflict
         .iter()
         .flat_map(|clause| clause.assignments.iter().map(|(_, value)| value).chain(&clause.condition));
-    !any_expr(&template.expressions, sees_earlier_rows)
-        && !any_expr(&insert.returning, differs_by_execution)
-        && !conflict_expressions.any(|expr| any_expr(expr, differs_by_execution))
+    any_expr(&insert.returning, build::is_placeholder)
+        || conflict_expressions.any(|expr| any_expr(expr, build::is_placeholder))
+}
+
+/// Returns whether the expressions that a batch evaluates for all rows at once give what each execution would compute.
+/// Defaults and users' functions can change after the statement was prepared.
+fn has_independent_executions(
+    context: &StatementContext,
+    insert: &Insert,
+    template: &InsertTemplate,
+    table: &PlainTable,
+    upsert: Option<&Upsert<'_>>,
+) -> Result<bool> {
+    let PlainTable { database, relation } = table;
+    let updates = upsert.into_iter().flat_map(Upsert::list_expressions).map(SelectItem::UnnamedExpr);
+    let clauses = expand_functions(context, Vec::from_iter(insert.returning.iter().cloned().chain(updates)))?;
+    let checks = relation.checks().map(|check| parse_expression(&check.expression).map(SelectItem::UnnamedExpr));
+    let mut checks = checks.collect::<Result<Vec<_>>>()?;
+    user_objects::expand(&mut checks, database, &Default::default(), true)?;
+    if any_expr(&clauses, depends_on_order) || any_expr(&checks, depends_on_order) {
+        return Ok(false);
+    }
+
+    // Defaults are computed column by column, so each sequence can serve only one call.
+    let mut sequences = HashSet::new();
+    for (at, column) in relation.columns.iter().enumerate() {
+        if column.default.is_some() && !template.assigns(at, &column.name) {
+            let is_dependent = |expr: &Expr| match nextval_argument(expr) {
+                Some(sequence) => !sequences.insert(sequence.to_owned()),
+                None => depends_on_order(expr),
+            };
+            if any_expr(&default_expression(database, relation, column)?, is_dependent) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether it matters for which execution an expression is evaluated, without regard to its operands.
+fn depends_on_order(expr: &Expr) -> bool {
+    let Expr::Function(call) = expr else { return has_subquery(expr) };
+    match build::fold_name_parts(&call.name).pop().unwrap_or_default().as_str() {
+        "gen_random_uuid" | "rand" | "random" | "uuid" => false,
+        "currval" | "lastval" | "pg_sequence_last_value" | "statement_timestamp" => true,
+        _ => {
+            let class = FunctionClass::of_call(call);
+            class.is_volatile() || class.is_called_for_effect() || has_subquery(expr)
+        }
+    }
 }
 
 /// Runs the executions in an open transaction, and returns the outcome of each.
@@ -75,8 +125,11 @@ pub(crate) async fn run_batch(
     let batches = build_rows(context, insert, template, executions).await?;
     let (found, _) = resolve_returning(context, insert).await?;
     let upsert = Upsert::new(context, insert, &found)?;
-    let has_own_references = found.plain_table().is_none_or(|table| references_itself(&table));
-    if has_own_references || upsert.as_ref().is_some_and(Upsert::may_change_keys) {
+    let table = found.plain_table().ok_or_else(cannot_batch)?;
+    if references_itself(&table)
+        || upsert.as_ref().is_some_and(Upsert::may_change_keys)
+        || !has_independent_executions(context, insert, template, &table, upsert.as_ref())?
+    {
         return Err(cannot_batch());
     }
 
@@ -121,6 +174,7 @@ async fn build_rows(
     let mut buffer = InsertBuffer::new(context.plane().catalog(), context.literal_context());
     let target = buffer.add_template(template, table).ok_or_else(cannot_batch)?;
     for bound in executions {
+        // Only a list that reads neither the session nor a moving clock is compiled.
         let computed = evaluate_list(context, &template.expressions, bound).await.ok_or_else(cannot_batch)?;
         append_rows(&mut buffer, target, bound, &computed, &settings)?;
     }

@@ -277,7 +277,7 @@ pub(super) fn expand_sequence_defaults(
 }
 
 /// Returns whether an expression advances or reads a sequence.
-pub(super) fn uses_sequence(value: &ast::Expr) -> bool {
+fn uses_sequence(value: &ast::Expr) -> bool {
     calls_any(value, &SEQUENCE_FUNCTIONS)
 }
 

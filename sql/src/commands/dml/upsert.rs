@@ -68,8 +68,7 @@ pub(super) async fn describe(
     let Some(upsert) = Upsert::new(context, insert, &found)? else {
         return check_time_series_clause(insert, clause, found.relation()?).map(|()| declared_or_text(&types));
     };
-    let values = upsert.assignments.iter().map(|(_, value)| value).chain(&clause.condition);
-    if !values.into_iter().any(has_parameter) {
+    if !upsert.list_expressions().iter().any(has_parameter) {
         return Ok(declared_or_text(&types));
     }
 
@@ -154,6 +153,11 @@ impl<'a> Upsert<'a> {
             return Ok(Vec::new());
         }
         Ok(self.arbiters[0].compute(context, proposed).await?.hashes)
+    }
+
+    /// Returns the values and the condition of DO UPDATE.
+    pub(super) fn list_expressions(&self) -> Vec<Expr> {
+        self.assignments.iter().map(|(_, value)| value).chain(self.condition).cloned().collect()
     }
 
     /// Returns whether DO UPDATE may change the value of a unique key.
@@ -359,9 +363,13 @@ impl<'a> Upsert<'a> {
         if accepted.is_empty() {
             return Ok((old.slice(0, 0), Vec::new()));
         }
-        let (origins, partners): (_, Vec<_>) =
+        let (origins, partners): (Vec<_>, Vec<_>) =
             accepted.values().iter().map(|row| decision.conflicts[*row as usize]).unzip();
-        if partners.iter().collect::<HashSet<_>>().len() < partners.len() {
+
+        // No later proposed row may meet an updated one, whether or not it satisfies the WHERE clause.
+        let last_origins: HashMap<_, _> =
+            decision.conflicts.iter().map(|(origin, partner)| (partner, origin)).collect();
+        if origins.iter().zip(&partners).any(|(origin, partner)| last_origins[partner] != origin) {
             return Err(affected_twice());
         }
 

@@ -55,9 +55,12 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         })
         .volatile(),
         RowFunction::new("statement_timestamp", "", PgType::TIMESTAMPTZ, |call, _| {
+            let session = call.context()?;
+            Ok(Cell::Int(session.statement_us.unwrap_or(session.now_us)))
+        }),
+        RowFunction::new("transaction_timestamp", "", PgType::TIMESTAMPTZ, |call, _| {
             Ok(Cell::Int(call.context()?.now_us))
-        })
-        .aliased_as(&["transaction_timestamp"]),
+        }),
         // DataFusion's `now` has nanoseconds and no zone. Operators would be planned for that type.
         RowFunction::new("now", "", PgType::TIMESTAMPTZ, |call, _| Ok(Cell::Int(call.context()?.now_us)))
             .aliased_as(&["current_timestamp"]),

@@ -65,6 +65,7 @@ pub(super) struct SessionValues {
     database: String,
     user: String,
     now_us: i64,
+    statement_us: Option<i64>,
     time_zone: Option<String>,
     batch_rows: usize,
     /// The values of [`FUNCTION_SETTINGS`].
@@ -77,6 +78,7 @@ impl SessionValues {
             database: session.database.clone(),
             user: session.user.clone(),
             now_us: session.now_us,
+            statement_us: session.statement_us,
             time_zone: config.options().execution.time_zone.clone(),
             batch_rows: config.batch_size(),
             settings: FUNCTION_SETTINGS.iter().map(|name| session.setting(name).unwrap_or_default()).collect(),
@@ -87,6 +89,7 @@ impl SessionValues {
         let mut session =
             CatalogContext::new(worker.plane.catalog(), Arc::clone(&worker.plane), self.database, self.user);
         session.now_us = self.now_us;
+        session.statement_us = self.statement_us;
         let mut values = FUNCTION_SETTINGS.iter().zip(&self.settings);
         session.settings.update(|settings| values.try_for_each(|(name, value)| settings.set(name, value, false)))?;
         let mut config = worker.states.registry().config().clone().with_batch_size(self.batch_rows);
