@@ -12,6 +12,7 @@ mod cold_storage;
 mod column_types;
 mod composite_keys;
 mod dashboard_plans;
+mod ddl_races;
 mod disk_space;
 mod drills;
 mod durability;

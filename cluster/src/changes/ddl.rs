@@ -50,6 +50,7 @@ impl ChangeExecutor {
                 let database = self.context.catalog().relation(*suid).map(|(database, _)| database.id);
                 let suid = *suid;
                 let outcome = self.router.commit_change(change).await?;
+                self.announce_drop().await;
                 self.drop_series(database, suid).await;
                 Ok(outcome)
             }
@@ -106,6 +107,9 @@ impl ChangeExecutor {
         }
         let start = (edit.relations.len() + edit.views.len() + edit.dropped.len() == 1).then(UndoPoint::now);
         let defined = self.router.commit_change(change.clone()).await?;
+        if !edit.dropped.is_empty() {
+            self.announce_drop().await;
+        }
         for suid in edit.dropped.iter().filter(|suid| catalog.relation(**suid).is_some()) {
             self.drop_series(Some(database), *suid).await;
         }
@@ -118,6 +122,11 @@ impl ChangeExecutor {
             }
         }
         Ok(defined)
+    }
+
+    /// Tells all dnodes of a DROP before its rows are deleted. Their queries would otherwise find an empty table.
+    async fn announce_drop(&self) {
+        self.router.announce_definitions(&self.peers.unreachable_dnodes()).await;
     }
 
     /// Finishes the DROP of a table that had the series name of the new table `suid`, if it is still in progress.

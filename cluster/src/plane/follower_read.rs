@@ -39,6 +39,18 @@ impl FollowerReadPlane {
         Some(self.plane.catalog().dnodes.get(&place.dnode)?.endpoint.clone())
     }
 
+    /// Returns the staleness that a scan can tolerate. A replica must have the values with which the last ALTER TABLE
+    /// has filled its columns.
+    fn limit_staleness(&self, vgroup: VgroupId) -> Duration {
+        let catalog = self.plane.catalog();
+        let database = catalog.vgroups.get(&vgroup).and_then(|vgroup| catalog.database_by_id(vgroup.database));
+        let tables = database.into_iter().flat_map(|database| database.tables());
+        let altered = tables.filter(|table| !table.is_time_series() && table.version > 1);
+        let Some(altered_ms) = altered.map(|table| table.altered_ms).max() else { return self.staleness };
+        let age_ms = self.plane.context.world.clock.now_ms() - altered_ms;
+        self.staleness.min(Duration::from_millis(age_ms.try_into().unwrap_or(0)))
+    }
+
     /// Looks up table names in the nearest replica of a vgroup, and falls back to the leader.
     pub(super) async fn look_up_in_vgroup(
         &self,
@@ -78,7 +90,8 @@ impl DataPlane for FollowerReadPlane {
     fn scan(&self, vgroup: VgroupId, request: ScanRequest) -> BoxFuture<'_, Result<RowStream>> {
         Box::pin(async move {
             self.plane.context.check_running()?;
-            for (place, target) in self.plane.read_indexes.eligible_replicas(vgroup, self.staleness).await? {
+            let staleness = self.limit_staleness(vgroup);
+            for (place, target) in self.plane.read_indexes.eligible_replicas(vgroup, staleness).await? {
                 let Some(endpoint) = self.endpoint(place) else { continue };
                 // Ignore errors. If the request itself is invalid, the leader reports that too.
                 if let Ok(Ok(rows)) =

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use model::catalog::integrity::IntegrityChange;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::lock::{LockHolder, LockScope, WriteGuard};
 use model::notification::NotificationBus;
@@ -104,6 +105,9 @@ impl DataPlane for Plane {
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
         if is_definition(&change) {
             Box::pin(self.define_everywhere(self.links.define(change)))
+        } else if matches!(change, CatalogChange::Integrity(IntegrityChange::AnnounceEdits(_))) {
+            // Readers on all dnodes must know of it before rows are written for the new definitions.
+            Box::pin(untracked(self.define_everywhere(self.links.define(change))))
         } else {
             Box::pin(untracked(self.links.define(change)))
         }

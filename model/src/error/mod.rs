@@ -41,6 +41,8 @@ pub enum Cause {
     FrozenObject,
     /// An aggregate, window or row function is called in this clause, which does not allow it.
     MisplacedCall(&'static str),
+    /// This object has changed since a query was planned with it, or is about to change.
+    ChangedDefinition(crate::Suid),
 }
 
 /// The database objects that an error is about, as separate fields, so that programs need not parse the message.
@@ -103,6 +105,12 @@ impl Error {
     #[must_use]
     pub fn is_interrupted_scan(&self) -> bool {
         self.state() == SqlState::CannotConnectNow && self.fields().message.starts_with("the scan on dnode ")
+    }
+
+    /// Returns the object of a [`Cause::ChangedDefinition`]. A new plan avoids such an error.
+    #[must_use]
+    pub fn changed_definition(&self) -> Option<crate::Suid> {
+        if let Some(Cause::ChangedDefinition(suid)) = self.0.cause { Some(suid) } else { None }
     }
 
     /// Replaces the SQLSTATE.

@@ -21,7 +21,7 @@ use tracing::{Instrument, Span};
 
 use super::backend::WireSession;
 use super::charset::Charset;
-use super::extended::{Portal, Statement};
+use super::extended::{Portal, Statement, UnnamedColumns};
 use super::frame::{Disconnected, Input};
 use super::guard::{ServerPhase, StatementGuard, WireError};
 use super::output::Output;
@@ -51,6 +51,8 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     statement_counter: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
     pub(super) statements: HashMap<String, Arc<Statement<S>>>,
+    /// What the client may know about the columns of the unnamed statement.
+    pub(super) unnamed_columns: UnnamedColumns,
     /// Portals by name; the unnamed one is the empty name.
     pub(super) portals: HashMap<String, Portal<S>>,
     /// An implicit transaction is open, to be ended by Sync.
@@ -94,6 +96,7 @@ where
             output,
             guard,
             statements: HashMap::new(),
+            unnamed_columns: UnnamedColumns::Fixed,
             portals: HashMap::new(),
             implicit: false,
             skipping: false,
@@ -376,6 +379,7 @@ where
     pub(super) async fn send_ready(&mut self) -> Result<(), WireError> {
         self.queue_notices();
         self.report_settings();
+        self.unnamed_columns = UnnamedColumns::Fixed;
         let status = self.session.status();
         if status == TransactionStatus::Idle {
             self.portals.clear();

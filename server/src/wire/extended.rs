@@ -5,6 +5,7 @@
 //! by itself. That is cheaper, and reports a failed commit before CommandComplete. Consecutive executions of one INSERT
 //! can run as a batch (see [`Connection::start_batch`]).
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use pgwire::messages::extendedquery::{
 };
 use sql::values::{Outcome, Parameter};
 use sql_context::catalogs::session_objects::CursorInfo;
+use syntax::pgtype::OutputColumn;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::backend::{StatementDescription, WireSession};
@@ -76,6 +78,16 @@ impl<S: WireSession> Statement<S> {
         };
         std::mem::take(&mut bind.parameters).into_iter().enumerate().map(to_parameter).collect()
     }
+}
+
+/// The result columns of the unnamed statement. In PostgreSQL, locks keep them as they are from Parse to Execute. Here
+/// DDL can come in between, so the execution decides them as long as the client has not seen others.
+pub(super) enum UnnamedColumns {
+    Undescribed,
+    /// One RowDescription with these format codes was queued at these positions of the output.
+    Described(Range<usize>, Vec<i16>),
+    /// They must stay as they were prepared.
+    Fixed,
 }
 
 /// A prepared statement with bound parameters, and the state of its execution.
@@ -155,6 +167,7 @@ where
         let name = parse.name.unwrap_or_default();
         if name.is_empty() {
             self.statements.remove("");
+            self.unnamed_columns = UnnamedColumns::Undescribed;
         } else if self.session.stored_statement(&name).is_some() {
             return Err(error!(DuplicatePreparedStatement, "prepared statement \"{name}\" already exists").into());
         }
@@ -256,10 +269,7 @@ where
             let statement = self.find_statement(name).await?;
             let types = statement.description.parameters.iter().map(|pg_type| pg_type.oid).collect();
             self.output.put(&ParameterDescription::new(types));
-            match &statement.description.columns {
-                Some(columns) => self.output.put_row_description(columns, |_| false),
-                None => self.output.put(&NoData::new()),
-            }
+            self.describe_columns(&statement, Vec::new());
             return Ok(());
         }
 
@@ -268,10 +278,7 @@ where
             return Err(error!(ProtocolViolation, "invalid DESCRIBE message subtype {kind}").into());
         }
         match self.portals.get(name) {
-            Some(portal) => match &portal.statement.description.columns {
-                Some(columns) => self.output.put_row_description(columns, |at| is_binary(&portal.formats, at)),
-                None => self.output.put(&NoData::new()),
-            },
+            Some(portal) => self.describe_columns(&Arc::clone(&portal.statement), portal.formats.clone()),
             // Cursors of DECLARE are portals too.
             None => {
                 let (columns, binary) = self.session.cursor(name).ok_or_else(|| unknown_portal(name))?;
@@ -279,6 +286,42 @@ where
             }
         }
         Ok(())
+    }
+
+    fn describe_columns(&mut self, statement: &Arc<Statement<S>>, formats: Vec<i16>) {
+        let Some(columns) = &statement.description.columns else { return self.output.put(&NoData::new()) };
+        let start = self.output.position();
+        self.output.put_row_description(columns, |at| is_binary(&formats, at));
+        if self.is_unnamed(statement) {
+            self.unnamed_columns = match self.unnamed_columns {
+                UnnamedColumns::Undescribed => UnnamedColumns::Described(start..self.output.position(), formats),
+                _ => UnnamedColumns::Fixed,
+            };
+        }
+    }
+
+    fn is_unnamed(&self, statement: &Arc<Statement<S>>) -> bool {
+        self.statements.get("").is_some_and(|unnamed| Arc::ptr_eq(unnamed, statement))
+    }
+
+    /// Makes sure that the client reads the rows of an execution by their `actual` columns.
+    fn settle_columns(&mut self, statement: &Arc<Statement<S>>, actual: &[OutputColumn]) -> Result<()> {
+        let Some(described) = &statement.description.columns else { return Ok(()) };
+        let checked = check_result_types(described, actual);
+        if !self.is_unnamed(statement) {
+            return checked;
+        }
+
+        let has_same_names =
+            || described.iter().map(|column| &column.name).eq(actual.iter().map(|column| &column.name));
+        let is_revised = match std::mem::replace(&mut self.unnamed_columns, UnnamedColumns::Fixed) {
+            UnnamedColumns::Undescribed => true,
+            UnnamedColumns::Described(positions, formats) if checked.is_err() || !has_same_names() => self
+                .output
+                .replace(positions, |output| output.put_row_description(actual, |at| is_binary(&formats, at))),
+            _ => false,
+        };
+        if is_revised { Ok(()) } else { checked }
     }
 
     fn close(&mut self, close: &Close) -> Result<()> {
@@ -448,9 +491,7 @@ where
 
         match outcome {
             Outcome::Rows(rows) => {
-                if let Some(described) = &statement.description.columns {
-                    check_result_types(described, &rows.columns)?;
-                }
+                self.settle_columns(&statement, &rows.columns)?;
                 let formats = &portal.formats;
                 check_formats(formats, rows.columns.len(), "result", || {
                     "query has a different number of columns".to_owned()

@@ -1,6 +1,8 @@
 //! Buffers the messages to a client. They are sent at 64 KiB, when the client waits for them, or when the protocol
 //! requires a flush.
 
+use std::ops::Range;
+
 use bytes::{BufMut, BytesMut};
 use model::Error;
 use pgwire::messages::Message;
@@ -28,18 +30,35 @@ const FIELD_BYTES_MAX: usize = 6_000;
 pub(crate) struct Output<W> {
     writer: W,
     buffer: BytesMut,
+    /// The number of bytes that have left the buffer.
+    sent_bytes: usize,
     /// The client's text encoding.
     pub(crate) charset: Charset,
 }
 
 impl<W: AsyncWrite + Unpin> Output<W> {
     pub(crate) fn new(writer: W) -> Self {
-        Self { writer, buffer: BytesMut::new(), charset: Charset::Utf8 }
+        Self { writer, buffer: BytesMut::new(), sent_bytes: 0, charset: Charset::Utf8 }
     }
 
     /// Returns the buffer, to append a message to.
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
+    }
+
+    /// Returns the position of the next message among all bytes for the client.
+    pub(crate) fn position(&self) -> usize {
+        self.sent_bytes + self.buffer.len()
+    }
+
+    /// Replaces the messages at `positions` with those that `put` appends. Returns false if it is too late for that.
+    pub(crate) fn replace(&mut self, positions: Range<usize>, put: impl FnOnce(&mut Self)) -> bool {
+        let Some(start) = positions.start.checked_sub(self.sent_bytes) else { return false };
+        let later = self.buffer.split_off(start + positions.len());
+        self.buffer.truncate(start);
+        put(self);
+        self.buffer.extend_from_slice(&later);
+        true
     }
 
     /// Appends a pgwire message. A message that is too long for its type is logged and omitted, since that is a bug in
@@ -58,7 +77,7 @@ impl<W: AsyncWrite + Unpin> Output<W> {
         while !self.buffer.is_empty() {
             match self.writer.write_buf(&mut self.buffer).await {
                 Ok(0) | Err(_) => return Err(Disconnected),
-                Ok(_) => {}
+                Ok(bytes) => self.sent_bytes += bytes,
             }
         }
         if self.buffer.capacity() > KEEP_BYTES_MAX {

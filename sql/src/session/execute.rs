@@ -24,7 +24,7 @@ use crate::commands::{run_ddl, run_ddl_in_block, streams};
 use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
-use crate::statement::scan_retry::{ScanRetries, await_first_rows};
+use crate::statement::scan_retry::{PlanRetries, ScanRetries, await_first_rows};
 use crate::statement::txn::isolation::choose_snapshot;
 use crate::statement::txn::read_only::await_definitions;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
@@ -256,8 +256,8 @@ impl Session {
     async fn run_and_finish(
         &mut self,
         prepared: &PreparedStatement,
-        mut parameters: Vec<Parameter>,
-        is_fresh: bool,
+        parameters: Vec<Parameter>,
+        mut is_fresh: bool,
     ) -> Result<Outcome> {
         let is_repeatable = match &prepared.parsed.statement {
             Statement::Insert(insert) => insert.on_conflict.is_some(),
@@ -268,12 +268,14 @@ impl Session {
         };
 
         self.context.locks.take_last_release().await;
+        let had_snapshot = self.context.snapshot.is_some();
         choose_snapshot(&mut self.context, &prepared.parsed.statement).await?;
+        // A plan must not be older than the snapshot that it reads.
+        is_fresh &= had_snapshot || self.context.snapshot.is_none();
 
         let mut retries = if is_repeatable && !self.context.transaction.is_open() { WRITE_ATTEMPTS_MAX } else { 0 };
         loop {
-            let values = if retries > 0 { parameters.clone() } else { std::mem::take(&mut parameters) };
-            let outcome = match self.run(prepared, values, is_fresh).await {
+            let outcome = match run_with_current_definitions(self, prepared, &parameters, is_fresh).await {
                 // A running query may still take locks. They are released when its rows have been sent.
                 Ok(Outcome::Rows(rows)) if rows.tag == "SELECT" && !self.context.transaction.is_open() => {
                     Ok(Outcome::Rows(rows))
@@ -361,6 +363,47 @@ impl Session {
         };
         inserted.map_err(|error| syntax::message::shift_position(error, offset))
     }
+}
+
+/// Runs a statement, and plans it again if DDL has overtaken it before it has returned or changed anything.
+async fn run_with_current_definitions(
+    session: &mut Session,
+    prepared: &PreparedStatement,
+    parameters: &[Parameter],
+    mut is_fresh: bool,
+) -> Result<Outcome> {
+    let is_query = matches!(prepared.parsed.statement, Statement::Query(_) | Statement::CachedQuery);
+    let count_changes = |context: &StatementContext| context.transaction.changes_since(0).len();
+    let changes_before = count_changes(&session.context);
+    let mut retries = PlanRetries::default();
+    loop {
+        let error = match session.run(prepared, parameters.to_vec(), is_fresh).await {
+            Err(error) if reads_before_any_effect(&prepared.parsed.statement) => error,
+            outcome => return outcome,
+        };
+
+        let context = &mut session.context;
+        let is_alone = context.transaction.is_single_statement();
+        let is_undone = is_query || is_alone || count_changes(context) == changes_before;
+        if !is_undone || supervisor::has_applied_changes() || !retries.should_retry(context, &error).await? {
+            return Err(error);
+        }
+        context.steps = Default::default();
+        if is_alone {
+            session.abort_transaction();
+            session.begin_statement(&prepared.parsed);
+        }
+        is_fresh = false;
+    }
+}
+
+/// Returns whether a statement has no effect before its queries have started, except for buffered writes.
+fn reads_before_any_effect(statement: &Statement) -> bool {
+    use Statement::{CachedQuery, Compound, Copy, CreateTableAs, Declare, Execute, Explain, Query};
+    use Statement::{Insert, InsertUnparsed, InsertValues, Merge, Modify};
+    matches!(statement, Query(_) | CachedQuery | Declare { .. } | Explain { .. } | Execute { .. } | Copy(_))
+        || matches!(statement, Insert(_) | InsertUnparsed | InsertValues | Modify(_) | Merge(_))
+        || matches!(statement, Compound(_) | CreateTableAs(_))
 }
 
 /// Starts a query. In a cluster, waits for its first rows, and starts again if a failover interrupts it before.

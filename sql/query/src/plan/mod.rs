@@ -131,6 +131,7 @@ impl Draft<'_> {
             columns: output::describe_plan(&plan),
             plan,
             parameters: Vec::new(),
+            definitions: Arc::clone(self.names.used_definitions(&self.context)),
             context: self.context,
             catalogs: self.catalogs,
             dependencies: Arc::new(PlanDependencies::new(self.names)),
@@ -427,6 +428,8 @@ impl Planner {
     pub async fn execute(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         for _ in 0..SPLIT_RETRIES_MAX {
             match self.start_query(planned, values.clone()).await {
+                // Only the caller can plan the query again.
+                Err(error) if error.changed_definition().is_some() => return Err(error),
                 // A vgroup has been split or has lost the snapshot. Refresh the catalog and retry.
                 Err(error) if error.state() == model::SqlState::SerializationFailure => self.plane.refresh().await?,
                 outcome => return outcome,
@@ -437,8 +440,8 @@ impl Planner {
 
     /// Starts a query.
     ///
-    /// During a vgroup split, and if another plan would need less memory, this waits for the first batch. The query can
-    /// then be retried after a failure, because the client has not seen any rows yet.
+    /// If it reads stored tables, or if another plan would need less memory, this waits for the first batch. The query
+    /// can then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let mut planned = self.bind_frames(planned, &values).await?.map_or(Cow::Borrowed(planned), Cow::Owned);
         let snapshots = QuerySnapshots::choose(self, &planned.plan)?;
@@ -469,13 +472,21 @@ impl Planner {
             return Ok((plan.schema(), self.run_with_slot(plan, state.task_ctx(), QuerySlot::non_blocking())?));
         }
 
-        let may_restart = snapshots.can_be_replaced() || self.plane.catalog().pending_vgroups().next().is_some();
+        let may_restart = scans::reads_stored_table(&planned.plan);
         let mut strategy = Strategy::FASTEST;
         let mut built = None;
 
         // A query that turns out too small for stages keeps the plan that was built to measure it.
         if let Some(worker) = self.worker_for(&planned.context) {
             match Box::pin(self.start_stages(worker, planned, &values, snapshots)).await? {
+                Staging::Running(run) if !snapshots.has_own() => {
+                    let schema = run.plan.schema();
+                    let mut rows = planned.definitions.guard_result(&self.plane, run.into_stream());
+                    return match rows.next().await {
+                        Some(Err(error)) if error.changed_definition().is_some() => Err(error),
+                        first => Ok((schema, futures::stream::iter(first).chain(rows).boxed())),
+                    };
+                }
                 Staging::Running(run) => return Ok((run.plan.schema(), run.into_stream())),
                 Staging::Declined { state, plan, strategy: used, .. } => {
                     strategy = used;

@@ -8,6 +8,7 @@ use model::{DataPlane, Precision, Result};
 use super::dependencies::PlanDependencies;
 use super::scans::all_tables;
 use crate::tables::names::TableLookup;
+use crate::tables::used_definitions::UsedDefinitions;
 use crate::tables::{PlanContext, system};
 use sql_context::catalogs::CatalogContext;
 use syntax::pgtype::{OutputColumn, PgType};
@@ -30,6 +31,7 @@ pub struct PlannedQuery {
     /// The table names that were looked up in vgroups, with the results.
     pub(crate) lookups: Arc<[TableLookup]>,
     pub(crate) dependencies: Arc<PlanDependencies>,
+    pub(crate) definitions: Arc<UsedDefinitions>,
     /// The query, if its window frames have parameters. `plan` then only describes the result.
     pub(crate) unbound_frames: Option<Arc<sqlparser::ast::Query>>,
 }

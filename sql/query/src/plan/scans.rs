@@ -33,6 +33,11 @@ pub(super) fn all_tables(plan: &LogicalPlan, holds: impl Fn(&RelationTable) -> b
     })
 }
 
+/// Returns whether a plan or one of its subqueries reads a stored table.
+pub(super) fn reads_stored_table(plan: &LogicalPlan) -> bool {
+    plan.any_node(|node| matches!(node, LogicalPlan::TableScan(scan) if table_of(scan).is_some()))
+}
+
 /// Returns the table and the conditions of each scan, or `None` if the plan reads anything but stored tables.
 pub(super) fn list_scans(plan: &LogicalPlan) -> Option<Vec<(RelationTable, Vec<Expr>)>> {
     let mut scans = Vec::new();

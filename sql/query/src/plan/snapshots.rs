@@ -20,6 +20,7 @@ use super::Planner;
 use super::scans::{map_tables, table_of};
 use crate::exec::snapshot_plane::{Opener, SnapshotPlane};
 use crate::tables::table::RelationTable;
+use crate::tables::used_definitions::UsedDefinitions;
 use crate::tree::PlanTree;
 
 /// Keeps a snapshot open until it is dropped. The data plane cannot do that, because cached plans hold on to it.
@@ -58,7 +59,7 @@ impl TransactionSnapshot {
     ///
     /// # Errors
     ///
-    /// If a vgroup with plain tables has no leader.
+    /// If a vgroup with plain tables has no leader, or if one of them has changed since `catalog`.
     pub async fn open(
         plane: &Arc<dyn DataPlane>,
         id: SnapshotId,
@@ -82,6 +83,9 @@ impl TransactionSnapshot {
             );
         }
         try_join_all(vgroups.into_iter().map(|vgroup| lease.plane.open(vgroup))).await?;
+        if let Some(database) = catalog.database(database) {
+            UsedDefinitions::from_plain_tables(database).check(&**plane).await?;
+        }
         Ok(Self { lease, catalog, has_own_ddl: AtomicBool::new(false) })
     }
 
@@ -170,8 +174,8 @@ impl QuerySnapshots {
         self.transaction.is_none() && self.statement.is_none()
     }
 
-    /// Returns whether a lost snapshot can be replaced by running the query again.
-    pub(super) fn can_be_replaced(&self) -> bool {
+    /// Returns whether the query takes a snapshot of its own.
+    pub(super) fn has_own(&self) -> bool {
         self.statement.is_some()
     }
 

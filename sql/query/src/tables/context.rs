@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::changed_rows::ChangedRowsTable;
 use super::layout::LayoutCache;
+use super::names::ResolvedNames;
 use super::table::{RelationTable, RelationTableArgs};
 use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;
@@ -293,18 +294,18 @@ impl PlanContext {
     }
 
     /// Returns the table provider through which this statement reads `relation`, or only its child table `child`.
-    /// `catalog` is the version in which the relation was found.
     pub(crate) fn table_provider(
         &self,
         plane: &Arc<dyn DataPlane>,
-        catalog: &Arc<Catalog>,
+        names: &ResolvedNames,
         database: &Arc<Database>,
         relation: &Arc<Relation>,
         child: Option<&str>,
     ) -> RelationTable {
+        let plane = self.follower_read.as_ref().map_or(plane, |near| &near.plane);
         RelationTable::new(RelationTableArgs {
-            plane: self.follower_read.as_ref().map_or(plane, |near| &near.plane),
-            catalog,
+            plane: &names.used_definitions(self).guard_scans(plane),
+            catalog: &names.catalog,
             database,
             relation,
             child,

@@ -16,6 +16,7 @@ pub mod system;
 pub mod table;
 mod text_bounds;
 pub(crate) mod unique_tags;
+pub(crate) mod used_definitions;
 
 pub use context::{FollowerRead, PlanContext};
 pub use layout::LayoutCache;

@@ -7,7 +7,7 @@
 //! Start reading at [`resolve`].
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use model::catalog::{Catalog, Database, View};
 use model::quote::quote_standard_literal;
@@ -20,6 +20,7 @@ use sqlparser::ast::Query;
 use super::PlanContext;
 use super::context::TablePrecision;
 use super::query_size::{QuerySize, ReferenceCounts, TableReferences, collect_references};
+use super::used_definitions::UsedDefinitions;
 use crate::tables::real_time;
 use sql_context::catalogs::names::quote_ident;
 use sql_context::catalogs::namespaces::qualified_name;
@@ -71,6 +72,7 @@ pub struct ResolvedNames {
     pub(crate) size: QuerySize,
     /// The columns of views, if the statement reads a system catalog that lists them.
     pub(crate) views: Arc<sql_context::catalogs::ViewColumns>,
+    definitions: OnceLock<Arc<UsedDefinitions>>,
 }
 
 /// Names that were looked up in vgroups, with the results. These can change without a new catalog version, so a cached
@@ -113,6 +115,11 @@ impl ResolvedNames {
         });
         let written = self.tables.keys().flat_map(|(_, parts)| parts).cloned();
         found.map(|name| model::schema::namespace::split_name(name).1.to_owned()).chain(written).collect()
+    }
+
+    /// Returns the definitions that must still hold when the statement's scans start.
+    pub(crate) fn used_definitions(&self, context: &PlanContext) -> &Arc<UsedDefinitions> {
+        self.definitions.get_or_init(|| Arc::new(UsedDefinitions::from_tables(self.tables.values(), context)))
     }
 
     /// Returns the timestamp precision of the statement's tables.
@@ -197,6 +204,7 @@ async fn try_resolve(
         lookups: Vec::new(),
         size: QuerySize::default(),
         views: Arc::default(),
+        definitions: OnceLock::new(),
     };
     let mut missing = BTreeSet::new();
     let mut root = collect_references(query);

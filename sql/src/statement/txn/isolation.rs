@@ -8,6 +8,7 @@ use syntax::statement::Statement;
 
 use super::read_only::accesses_data;
 use crate::statement::StatementContext;
+use crate::statement::scan_retry::PlanRetries;
 
 /// Takes the transaction's snapshot at its first statement, and decides whether `statement` reads it.
 pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &Statement) -> Result<()> {
@@ -15,17 +16,13 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
     if !context.transaction.is_open() || !accesses_data(statement) {
         return Ok(());
     }
-    let plane = &context.engine.plane;
     let settings = context.settings.snapshot();
     if context.snapshot.is_none()
         && !context.transaction.is_dirty()
         && is_repeatable(settings.get("transaction_isolation").unwrap_or_default())
         && (settings.is_read_only() || settings.postgres_isolation())
-        && let Some(id) = plane.new_snapshot_id()
     {
-        let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
-        context.snapshot =
-            Some(Arc::new(Box::pin(TransactionSnapshot::open(plane, id, catalog, &context.database)).await?));
+        context.snapshot = Box::pin(take_snapshot(context)).await?.map(Arc::new);
     }
     match statement {
         // These must see every row.
@@ -35,6 +32,20 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
         _ => context.planner.snapshot.clone_from(&context.snapshot),
     }
     Ok(())
+}
+
+/// Returns `None` until all dnodes support snapshots.
+async fn take_snapshot(context: &StatementContext) -> Result<Option<TransactionSnapshot>> {
+    let plane = &context.engine.plane;
+    let mut retries = PlanRetries::default();
+    while let Some(id) = plane.new_snapshot_id() {
+        let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
+        match TransactionSnapshot::open(plane, id, catalog, &context.database).await {
+            Err(error) if retries.should_retry(context, &error).await? => {}
+            opened => return opened.map(Some),
+        }
+    }
+    Ok(None)
 }
 
 fn is_repeatable(level: &str) -> bool {

@@ -237,7 +237,7 @@ impl Lowering<'_> {
         }
 
         let oid = crate::tables::system::table_oid(relation.suid);
-        let provider = self.context.table_provider(self.plane, &self.names.catalog, database, relation, child);
+        let provider = self.context.table_provider(self.plane, self.names, database, relation, child);
         let unique_name = self.unique_name(child.unwrap_or(&relation.name));
         self.stored_tables.insert(unique_name.clone(), provider.with_condition(condition));
         let is_time_series = relation.is_time_series();

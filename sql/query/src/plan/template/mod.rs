@@ -425,7 +425,7 @@ impl Planner {
         }
 
         let mut schema = plan.schema();
-        let may_restart = snapshots.can_be_replaced() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
+        let may_restart = !template.scans.is_empty() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
         let mut stream =
             snapshots.keep_for(if runs_inline { inline::run(&plan, tasks)? } else { self.run_plan(plan, tasks)? });
         if let Some((list, compiled)) = outputs {
@@ -433,7 +433,7 @@ impl Planner {
         }
 
         // Wait for the first batch if planning from scratch could avoid a failure: it can choose a plan that needs less
-        // memory, or take a new snapshot.
+        // memory, take a new snapshot, or use newer definitions.
         if may_restart || template.outputs.is_some() {
             stream = match stream.next().await {
                 Some(Err(error))
