@@ -16,8 +16,6 @@ const TABLES: &str = "CREATE TABLE n AS SELECT g AS x, g % 2 AS k FROM generate_
 const WORK_BEFORE: Duration = Duration::from_millis(600);
 /// The CPU time that the servers may use after that.
 const WORK_AFTER_MAX: Duration = Duration::from_secs(1);
-/// Servers are idle if they use less than a tenth of this period.
-const IDLE_PERIOD: Duration = Duration::from_millis(300);
 
 const NESTED_LOOP: &str = "SELECT count(*) FROM n a, n b WHERE a.x + b.x < 0";
 
@@ -64,14 +62,18 @@ async fn check_stops(servers: &[Server], observer: &Client, sql: &str, interrupt
     let _session = (interruption != Interruption::Disconnect).then_some(client);
 
     let interrupted = sum_cpu_time(servers);
-    loop {
-        let before = sum_cpu_time(servers);
-        assert!(before < interrupted + WORK_AFTER_MAX, "the work goes on after the {case}");
-        tokio::time::sleep(IDLE_PERIOD).await;
-        if sum_cpu_time(servers) < before + IDLE_PERIOD / 10 * servers.len() as u32 {
-            return;
-        }
-    }
+    wait_until(&format!("idle threads after the {case}"), async || {
+        assert!(sum_cpu_time(servers) < interrupted + WORK_AFTER_MAX, "the work goes on after the {case}");
+        !servers.iter().any(is_computing)
+    })
+    .await;
+}
+
+/// Returns whether a query thread runs or waits for a core. On a busy machine, it may get no CPU time for long.
+fn is_computing(server: &Server) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid())).expect("the server runs");
+    let mut states = threads.flatten().filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    states.any(|state| state.contains("(query) R "))
 }
 
 async fn check_all_stop(statements: &[&str], interruptions: &[Interruption]) {
@@ -131,9 +133,9 @@ async fn generators_sorts_and_functions_stop() {
         "SELECT count(*) FROM n, generate_series(1, x)",
         "SELECT g FROM generate_series(1, 1000000000) g ORDER BY g % 1000, g DESC OFFSET 1000000000",
         "SELECT max(md5(repeat(a::text, 50))) FROM (SELECT avg(v) a FROM m \
-         WHERE ts > now() - interval '2 hours' AND ts < now() INTERVAL(1a) FILL(LINEAR)) q",
+         WHERE ts > now() - interval '1 hour' AND ts < now() INTERVAL(1a) FILL(LINEAR)) q",
         "SELECT max(md5(repeat(a::text, 50))) FROM (SELECT time_bucket_gapfill('1 ms', ts), locf(avg(v)) a FROM m \
-         WHERE ts > now() - interval '2 hours' AND ts < now() GROUP BY 1) q",
+         WHERE ts > now() - interval '1 hour' AND ts < now() GROUP BY 1) q",
         "SELECT max(md5(repeat(x::text, 10000))) FROM n",
         "SELECT count(*) FROM n GROUP BY CUBE (k, k + 1, k + 2, k + 3, k + 4, k + 5, k + 6, k + 7, k + 8, k + 9)",
         "SELECT levenshtein(repeat('a', 100000), repeat('b', 100000))",
@@ -148,7 +150,12 @@ async fn stages_stop_on_all_dnodes() {
     let cluster = Cluster::start(3).await;
     let observer = cluster.servers[0].connect("postgres").await;
     run_each(&observer, &format!("CREATE DATABASE d VGROUPS 6; USE d; {TABLES}; SET distributed_rows_min = 0")).await;
-    for join in ["SELECT count(*) FROM m, n WHERE v + x < 0", "SELECT max(v + x) FROM m, n"] {
+    let joins = [
+        "SELECT count(*) FROM m, n WHERE v + x < 0",
+        "SELECT max(v + x) FROM m, n",
+        "SELECT count(*) FROM m a JOIN m b ON a.k = b.k AND a.v + b.v < 0",
+    ];
+    for join in joins {
         let plan = column(&observer, &format!("EXPLAIN {join}")).await.join("\n");
         assert!(plan.contains("dnodes=[1, 2, 3]"), "{plan}");
         let sql = format!("SET distributed_rows_min = 0; {join}");

@@ -33,6 +33,7 @@ use super::boilerplate::plan_methods;
 use super::gapfill::{Buckets, GapFill};
 use super::interpolation::{self, LinePoint, Rounding};
 use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
 use sql_functions::floats;
 use sql_functions::grid::{IntervalWindows, parse_duration_ticks};
 use syntax::parser::markers::FillMode;
@@ -123,6 +124,7 @@ impl FillParams {
         }
         let starts = cast(rows.column(0), &DataType::Int64)?;
         let starts = starts.as_primitive::<Int64Type>().values();
+        check_cancelled()?;
         let (ticks, source) = merge_grid(grid, starts);
         let mut columns: Vec<ArrayRef> = vec![cast(&Int64Array::from(ticks.clone()), schema.field(0).data_type())?];
         let first = UInt64Array::from(vec![0; ticks.len()]);
@@ -130,6 +132,7 @@ impl FillParams {
             columns.push(take(rows.column(at), &first, None)?);
         }
         for (at, column) in rows.columns()[1 + self.groups..].iter().enumerate() {
+            check_cancelled()?;
             columns.push(match &self.grid {
                 FillGrid::Windows(_) => self.fill_column(column, &self.values[at], &source, &ticks)?,
                 FillGrid::Buckets(buckets) => buckets.methods[at].apply(column, &source, &ticks)?,
@@ -210,13 +213,14 @@ fn interpolate_linear(column: &ArrayRef, source: &[Option<u64>], ticks: &[i64]) 
     let mut left = None;
     for (to, row) in source.iter().enumerate() {
         let Some(row) = row.map(|row| row as usize).filter(|row| column.is_valid(*row)) else { continue };
+        check_cancelled()?;
         if let Some((from, before)) = left.replace((to, row)) {
             (from + 1..to).for_each(|at| points[at] = Some(LinePoint::new([before, row], ticks, [from, at, to])));
         }
     }
     let lines = interpolation::interpolate(column, points, Rounding::Fill)?;
     let values = take(column, &UInt64Array::from(source.to_vec()), None)?;
-    let has_row: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
+    let has_row: BooleanArray = interpolation::collect_rows(source.iter().map(|row| Some(row.is_some())))?;
     Ok(zip(&has_row, &values, &lines)?)
 }
 

@@ -63,11 +63,12 @@ fn interpolate(values: &ArrayRef, source: &[Option<u64>], starts: &[i64]) -> Res
     let present: Vec<usize> = (0..source.len()).filter(|at| source[*at].is_some()).collect();
     let mut points = vec![None; source.len()];
     for ends in present.windows(2) {
+        check_cancelled()?;
         let from = ends[0];
         let to = ends[1];
         (from + 1..to).for_each(|at| points[at] = Some(LinePoint::new([from, to], starts, [from, at, to])));
     }
-    let has_rows: BooleanArray = source.iter().map(|row| Some(row.is_some())).collect();
+    let has_rows: BooleanArray = interpolation::collect_rows(source.iter().map(|row| Some(row.is_some())))?;
     Ok(zip(&has_rows, values, &interpolation::interpolate(values, points, Rounding::Gapfill)?)?)
 }
 

@@ -67,7 +67,7 @@ pub(super) fn interpolate_partition(
             before = std::iter::from_fn(|| behind.next_if(|sample| sample.time < *point)).last().or(before);
             find_point_source(filling, *point, before, ahead.peek().copied())
         });
-        let found: Vec<PointSource> = found.collect();
+        let found: Vec<PointSource> = interpolation::collect_rows(found)?;
         kept.iter_mut().zip(&found).for_each(|(kept, found)| *kept |= !matches!(found, PointSource::Nothing));
         let times =
             found.iter().map(|found| if let PointSource::Sample(sample) = found { Some(sample.time) } else { None });

@@ -5,6 +5,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Float64Type};
 use datafusion::common::Result;
 
+use sql_context::memory::query_context::check_cancelled;
 use sql_functions::to_numbers;
 
 /// A point on the line between the values of two rows.
@@ -32,6 +33,14 @@ pub(super) enum Rounding {
     Gapfill,
 }
 
+/// Collects one item for each row of a filled partition, which can have millions, unless the query ends meanwhile.
+pub(super) fn collect_rows<T, C: FromIterator<T>>(items: impl Iterator<Item = T>) -> Result<C> {
+    const CHECK_ROWS: usize = 8192;
+    let unfinished = items.enumerate().take_while(|(row, _)| row % CHECK_ROWS != 0 || check_cancelled().is_ok());
+    let rows = unfinished.map(|(_, item)| item).collect();
+    check_cancelled().map(|()| rows)
+}
+
 /// Returns the value at each point, in the type of `values`. It is NULL unless both rows have a value.
 pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rounding: Rounding) -> Result<ArrayRef> {
     let data_type = values.data_type();
@@ -47,7 +56,7 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
             let total = from.checked_mul(span - elapsed)?.checked_add(to.checked_mul(elapsed)?)?;
             (total + if rounding == Rounding::Gapfill { total.signum() * (span / 2) } else { 0 }).checked_div(span)
         };
-        let results: Decimal128Array = points.map(|point| point.and_then(compute)).collect();
+        let results: Decimal128Array = collect_rows(points.map(|point| point.and_then(compute)))?;
         return Ok(cast(&results.with_precision_and_scale(38, 0)?, data_type)?);
     }
     let doubles = to_numbers::<Float64Type>(values)?;
@@ -61,5 +70,6 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
             Rounding::Interp | Rounding::Gapfill => from + (to - from) * elapsed / span,
         }
     };
-    Ok(cast(&points.map(|point| point.map(compute)).collect::<Float64Array>(), data_type)?)
+    let results: Float64Array = collect_rows(points.map(|point| point.map(compute)))?;
+    Ok(cast(&results, data_type)?)
 }
