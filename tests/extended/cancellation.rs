@@ -12,7 +12,7 @@ const TABLES: &str = "CREATE TABLE n AS SELECT g AS x, g % 2 AS k FROM generate_
     CREATE STABLE m (ts timestamptz, v int) TAGS (k int); \
     INSERT INTO m (tbname, ts, v, k) SELECT 't' || x % 6, now() - x * interval '1 s', x, x % 6 FROM n";
 
-/// The CPU time after which a statement is interrupted.
+/// The CPU time after which a statement is interrupted on one server. A cluster takes longer to start its stages.
 const WORK_BEFORE: Duration = Duration::from_millis(600);
 /// The CPU time that the servers may use after that.
 const WORK_AFTER_MAX: Duration = Duration::from_secs(1);
@@ -44,7 +44,10 @@ async fn check_stops(servers: &[Server], observer: &Client, sql: &str, interrupt
     let start = sum_cpu_time(servers);
     client.send(&raw::query(sql));
     if interruption != Interruption::Timeout {
-        wait_until(&format!("work before the {case}"), async || sum_cpu_time(servers) > start + WORK_BEFORE).await;
+        wait_until(&format!("work before the {case}"), async || {
+            sum_cpu_time(servers) > start + WORK_BEFORE * servers.len().pow(2) as u32
+        })
+        .await;
     }
     match interruption {
         Interruption::Cancel => run(observer, &format!("SELECT pg_cancel_backend({pid})")).await,
