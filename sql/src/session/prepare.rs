@@ -161,14 +161,7 @@ impl Session {
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
 
-        crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
-        if matches!(parsed.statement, Statement::CreateTable(_) | Statement::AlterTable { .. }) {
-            crate::commands::defaults::check_unsized_char(&mut self.context, &parsed.text);
-        }
-        if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
-            let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
-            self.context.warn("01000", &message);
-        }
+        self.check_text(&parsed, types)?;
 
         // A text that resembled a cached query has not been parsed. It must be parsed now if no cached plan fits.
         let mut parsed = match &parsed.statement {
@@ -193,6 +186,11 @@ impl Session {
             },
             _ => parsed,
         };
+
+        self.context
+            .planner
+            .check_clauses(&mut parsed.statement)
+            .map_err(|error| shift_position(error, parsed.offset))?;
 
         // Describing a query, an UPDATE or a DELETE requires its plan, which is kept for the execution.
         if let Statement::Query(query) = &parsed.statement {
@@ -228,6 +226,19 @@ impl Session {
             _ => (None, None),
         };
         Ok(PreparedStatement { parsed, parameters, columns, insert, batch, plan: PlanCell::default() })
+    }
+
+    /// Warns of the likely mistakes in the text of a statement and its declared types, or refuses them.
+    fn check_text(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<()> {
+        crate::commands::defaults::check_duration_units(&mut self.context, &parsed.text)?;
+        if matches!(parsed.statement, Statement::CreateTable(_) | Statement::AlterTable { .. }) {
+            crate::commands::defaults::check_unsized_char(&mut self.context, &parsed.text);
+        }
+        if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
+            let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
+            self.context.warn("01000", &message);
+        }
+        Ok(())
     }
 
     /// Returns the parameter types and the result columns of a statement that keeps no plan.

@@ -11,7 +11,8 @@ use sqlparser::ast::{
     SetQuantifier, TableFactor,
 };
 use syntax::functions::{self, FunctionKind};
-use syntax::visit::{Visit, Visitor, break_on};
+use syntax::statement::Statement;
+use syntax::visit::{VisitorMut, break_on};
 
 use super::expressions::{at_expr, called_name, function_name};
 use crate::compat::aggregates::is_written_aggregate;
@@ -32,46 +33,49 @@ const INTERNAL_FUNCTIONS: [&str; 6] =
 /// The internal functions whose names the parser also gives to the calls that stand for clauses.
 const PARSER_MARKERS: &str = "__session __state_window __event_window __count_window";
 
-/// Checks a query as it was written. `is_built_in` tells whether a function with some name exists.
+/// Checks a statement as its client wrote it. Stored SQL must not come here, because earlier releases have accepted
+/// these clauses. `is_built_in` tells whether a function with some name exists.
 ///
 /// # Errors
 ///
 /// 42809 for a clause of aggregates or windows in the call of another function, and 0A000 for other clauses.
-pub(crate) fn reject_ignored_clauses(query: &Query, is_built_in: &dyn Fn(&str) -> bool) -> Result<()> {
-    query.visit(&mut ClauseChecker { is_built_in }).break_value().map_or(Ok(()), Err)
+pub(crate) fn reject_ignored_clauses(statement: &mut Statement, is_built_in: &dyn Fn(&str) -> bool) -> Result<()> {
+    if let Statement::Explain { statement, .. } = statement {
+        return reject_ignored_clauses(statement, is_built_in);
+    }
+    let mut checker = ClauseChecker { is_built_in, error: None };
+    let _ = statement.visit_trees(&mut checker);
+    checker.error.map_or(Ok(()), Err)
 }
 
 struct ClauseChecker<'a> {
     is_built_in: &'a dyn Fn(&str) -> bool,
+    error: Option<Error>,
 }
 
-fn refuse(clause: Option<&str>) -> ControlFlow<Error> {
-    break_on(clause.map(|clause| error!(FeatureNotSupported, "{clause} is not supported")))
-}
+impl VisitorMut for ClauseChecker<'_> {
+    type Break = ();
 
-impl Visitor for ClauseChecker<'_> {
-    type Break = Error;
-
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Error> {
-        refuse(query.for_clause.as_ref().map(|_| "FOR XML, FOR JSON or FOR BROWSE"))?;
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        self.refuse(query.for_clause.as_ref().map(|_| "FOR XML, FOR JSON or FOR BROWSE"))?;
         let mut bodies = vec![&*query.body];
         while let Some(body) = bodies.pop() {
             let SetExpr::SetOperation { op, set_quantifier, left, right } = body else { continue };
             let is_by_name =
                 !matches!(set_quantifier, SetQuantifier::None | SetQuantifier::All | SetQuantifier::Distinct);
-            refuse((is_by_name && *op != SetOperator::Union).then_some("INTERSECT or EXCEPT with BY NAME"))?;
+            self.refuse((is_by_name && *op != SetOperator::Union).then_some("INTERSECT or EXCEPT with BY NAME"))?;
             bodies.extend([&**left, &**right]);
         }
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<Error> {
-        refuse(select.into.as_ref().map(|_| "SELECT INTO in this place"))?;
-        refuse(select.connect_by.first().map(|_| "START WITH or CONNECT BY"))
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        self.refuse(select.into.as_ref().map(|_| "SELECT INTO in this place"))?;
+        self.refuse(select.connect_by.first().map(|_| "START WITH or CONNECT BY"))
     }
 
-    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<Error> {
-        refuse(match table {
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        self.refuse(match &*table {
             TableFactor::Table { with_hints, .. } if !with_hints.is_empty() => Some("WITH (…) after a table"),
             TableFactor::Table { args: None, with_ordinality: true, .. } => Some("WITH ORDINALITY after a table"),
             TableFactor::Table { args: Some(_), sample: Some(_), .. } => Some("TABLESAMPLE after a function"),
@@ -79,15 +83,15 @@ impl Visitor for ClauseChecker<'_> {
         })
     }
 
-    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {
-        match expr {
-            Expr::Function(call) => break_on(self.check_call(call).err().map(|error| at_expr(error, expr))),
-            Expr::Cast { format: Some(_), .. } => refuse(Some("CAST with FORMAT")),
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        match &*expr {
+            Expr::Function(call) => self.stop_at(self.check_call(call).err().map(|error| at_expr(error, expr))),
+            Expr::Cast { format: Some(_), .. } => self.refuse(Some("CAST with FORMAT")),
             Expr::Like { any, pattern, escape_char: Some(_), .. }
             | Expr::ILike { any, pattern, escape_char: Some(_), .. }
                 if *any || called_name(pattern).as_deref() == Some("all") =>
             {
-                refuse(Some("ESCAPE after LIKE ANY or LIKE ALL"))
+                self.refuse(Some("ESCAPE after LIKE ANY or LIKE ALL"))
             }
             _ => ControlFlow::Continue(()),
         }
@@ -95,6 +99,14 @@ impl Visitor for ClauseChecker<'_> {
 }
 
 impl ClauseChecker<'_> {
+    fn refuse(&mut self, clause: Option<&str>) -> ControlFlow<()> {
+        self.stop_at(clause.map(|clause| error!(FeatureNotSupported, "{clause} is not supported")))
+    }
+
+    fn stop_at(&mut self, error: Option<Error>) -> ControlFlow<()> {
+        break_on(error).map_break(|error| self.error = Some(error))
+    }
+
     fn check_call(&self, call: &Function) -> Result<()> {
         // The internal functions rely on the rewrites for valid arguments. Only a written name has a position.
         if let Some(written) = call.name.0.last().and_then(|part| part.as_ident())

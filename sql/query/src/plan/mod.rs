@@ -204,6 +204,17 @@ impl Planner {
             || registry.window_functions().contains_key(name)
     }
 
+    /// Refuses the clauses of a client's statement that planning would drop.
+    ///
+    /// # Errors
+    ///
+    /// 0A000 or 42809 for such a clause, and 42883 for a call of an internal function.
+    pub fn check_clauses(&self, statement: &mut syntax::statement::Statement) -> Result<()> {
+        // The calls that the parser makes of clauses also start with `__`, but are no functions.
+        let is_built_in = |name: &str| self.is_registered(name) || !name.starts_with("__") && self.has_function(name);
+        reject_ignored_clauses(statement, &is_built_in)
+    }
+
     /// Returns the memory pools of queries and of statements in progress.
     #[must_use]
     pub fn memory(&self) -> &SqlMemory {
@@ -323,9 +334,6 @@ impl Planner {
         names: &'a names::ResolvedNames,
         context: Arc<PlanContext>,
     ) -> Result<Draft<'a>> {
-        // The calls that the parser makes of clauses also start with `__`, but are no functions.
-        let is_built_in = |name: &str| self.is_registered(name) || !name.starts_with("__") && self.has_function(name);
-        reject_ignored_clauses(query, &is_built_in)?;
         let context = context.with_precision(names.table_precision());
         let mut catalogs = system::catalog_context(&self.plane, &names.catalog, &context);
         if !names.views.is_empty() {

@@ -91,7 +91,9 @@ pub(crate) async fn create(
 /// Plans the query of a new view. As in PostgreSQL, the owner's privileges are checked only when the view is read.
 pub(super) async fn plan_definition(context: &StatementContext, query: &str) -> Result<PlannedQuery> {
     let planning = context.plan_context().with_read_access(ReadAccess::Deferred).with_findings();
-    context.planner.plan_query(&*parse_internal_query(query)?, planning, &[]).await
+    let query = parse_internal_query(query)?;
+    context.planner.check_clauses(&mut syntax::statement::Statement::Query(query.clone()))?;
+    context.planner.plan_query(&query, planning, &[]).await
 }
 
 /// Returns the form in which the query of a view is stored, and whether it reads a temporary table.

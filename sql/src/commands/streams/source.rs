@@ -126,6 +126,7 @@ impl BoundSource {
         if !planned.parameters.is_empty() {
             return Err(refuse("parameters"));
         }
+        context.planner.check_clauses(&mut Statement::Query(Box::new(build::query(select.clone()))))?;
         check_stable_calls(context, select)?;
         Ok(Self { table: Arc::clone(table), database: found.database, query, planned })
     }
