@@ -7,8 +7,10 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, 
 use async_trait::async_trait;
 use datafusion::catalog::{CatalogProvider, MemoryCatalogProvider, SchemaProvider, TableProvider};
 use datafusion::common::alias::AliasGenerator;
+use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::execution::{FunctionRegistry, SessionStateBuilder};
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::parser::Statement as DfStatement;
 use futures::future::BoxFuture;
@@ -26,6 +28,7 @@ use crate::plan::coerce::coerce;
 use crate::plan::decorrelate;
 use crate::plan::provider::SqlTypePlanner;
 use crate::tables::PlanContext;
+use crate::tree::PlanTree;
 use sql_context::catalogs::{CatalogContext, names, table_provider};
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::{OidNames, ValueSettings, value_text};
@@ -314,9 +317,21 @@ pub(crate) async fn run(
     let planning = PlanContext::new(Arc::clone(&context.catalog), "power", context.now_us);
     let plan = decorrelate::expand_predicates(plan).and_then(|plan| coerce(plan, &planning));
     let plan = plan.and_then(|plan| decorrelate::rewrite_as_joins(plan, &AliasGenerator::new()));
-    let plan = plan.map_err(|error| format!("plan: {error}"))?;
+    let plan = plan.and_then(remove_barriers).map_err(|error| format!("plan: {error}"))?;
     let frame = session.execute_logical_plan(plan).await.map_err(|error| format!("execute: {error}"))?;
     frame.collect().await.map_err(|error| format!("run: {error}"))
+}
+
+/// Removes the nodes that make copies of a subplan share their rows. DataFusion's own planner does not know them, and
+/// the fixture's tables never change.
+fn remove_barriers(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan> {
+    let remove_barrier = |node| {
+        Ok(match &node {
+            LogicalPlan::Extension(barrier) => Transformed::yes(barrier.node.inputs()[0].clone()),
+            _ => Transformed::no(node),
+        })
+    };
+    Ok(plan.rewrite_nodes_up(remove_barrier)?.data)
 }
 
 /// Formats rows as `psql -A -t` does: values separated by `|`, and NULL as an empty string.
