@@ -80,8 +80,9 @@ fn count_readers(plan: &LogicalPlan, readers: &mut HashMap<String, usize>) -> Re
 
 /// Returns whether the select list of a subquery has a call that must happen even if nothing reads its result.
 fn has_side_effects(plan: &LogicalPlan) -> bool {
+    let sleeps = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.name() == "pg_sleep");
     match plan {
-        LogicalPlan::Projection(_) if plan.any_expr(is_called_for_effect) => true,
+        LogicalPlan::Projection(_) if plan.any_expr(|expr| is_called_for_effect(expr) || sleeps(expr)) => true,
         LogicalPlan::SubqueryAlias(_) => false,
         _ => plan.inputs().into_iter().any(has_side_effects),
     }
