@@ -7,6 +7,7 @@ use model::catalog::{CatalogChange, Database};
 use model::options::DatabaseOptions;
 use model::replication::{Action, Alteration, Mode, Replica, ReplicationChange, ReplicationCommand, Url};
 use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, feature_level};
+use supervisor::UndoPoint;
 
 use super::link_owners::is_refusal_of_copy;
 use super::link_setup::ReverseReplicaStep;
@@ -188,6 +189,7 @@ impl ReplicationService {
         }
 
         let name = name.unwrap_or_else(|| unused_replica_name(&catalog, &in_use));
+        let before_creation = UndoPoint::now();
         // Create it stopped until its databases are linked. Otherwise they would be discovered as new databases.
         self.changes
             .change_replication(ReplicationChange::Create(name.clone(), Replica { stopped: true, ..replica.clone() }))
@@ -204,10 +206,16 @@ impl ReplicationService {
 
         if result.is_err() {
             // If the cleanup fails too, SHOW REPLICAS shows what remains.
+            let mut is_undone = true;
             if let Some(opposite) = self.context.catalog().partners.reverse_replicas.get(&name) {
-                let _ = self.request_reverse_step(&client, ReverseReplicaStep::Drop(opposite.clone())).await;
+                is_undone =
+                    self.request_reverse_step(&client, ReverseReplicaStep::Drop(opposite.clone())).await.is_ok();
             }
-            let _ = self.drop_replica(&name, &replica, true).await;
+            is_undone &= self.drop_replica(&name, &replica, true).await.is_ok();
+            // A database that was created for a link stays.
+            if is_undone && self.context.catalog().databases.keys().eq(catalog.databases.keys()) {
+                before_creation.record_undo();
+            }
         }
         result
     }
