@@ -166,7 +166,7 @@ impl StandbyFollower {
     async fn record_standby_problems(&self, problems: Vec<String>) {
         let message = (!problems.is_empty()).then(|| problems.join("; "));
         if self.context.catalog().recovery.standby.as_ref().is_some_and(|standby| standby.error != message) {
-            // If this fails, it is recorded after the next step. A status is no change that PROMOTE STANDBY must report.
+            // If this fails, it is recorded after the next step. PROMOTE STANDBY does not count it as a change.
             let _ =
                 supervisor::untracked(self.router.apply_recovery_change(RecoveryChange::StandbyError(message))).await;
         }
