@@ -39,6 +39,7 @@ pub(crate) async fn create(
     // The view is an empty plain table at first, whose properties hold the query and the settings that it needs.
     let name = resolve::full_name(&database, &stored);
     let query = parse_internal_query(&text)?;
+    context.planner.check_clauses(&mut syntax::statement::Statement::Query(query.clone()))?;
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &database, &text)).await? } else { None };
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
     let is_real_time = view.is_real_time && buckets.is_some() && allows_real_time(context, &database);
