@@ -149,6 +149,25 @@ async fn generators_sorts_and_functions_stop() {
 }
 
 #[tokio::test]
+async fn calls_with_long_arguments_stop() {
+    let patterns: Vec<_> = (0..3000).map(|number| format!("'%a{number}%'")).collect();
+    let long_literal = "_".repeat(20_000);
+    let statements: [&str; _] = [
+        "SELECT max(btrim(repeat('a', 100000) || x, repeat('b', 100000) || 'a')) FROM n",
+        "SELECT repeat('a', 3000000) ILIKE '%' || repeat('_', 20000) || 'b%'",
+        &format!("SELECT repeat('a', 3000000) LIKE '%{long_literal}b%'"),
+        &format!("SELECT count(*) FROM n WHERE repeat(x::text, 40) ILIKE ANY (ARRAY[{}])", patterns.join(", ")),
+        "SELECT repeat('ab', 2000000) SIMILAR TO '%a' || repeat('_', 5000) || '%c'",
+        "SELECT repeat('ab', 2000000) ~ ('a' || repeat('.', 5000) || '.*[cd]')",
+        "SELECT count(*) FROM n WHERE (SELECT array_agg(x) FROM n) @> array_append((SELECT array_agg(x) FROM n), k)",
+        "SELECT max(array_position((SELECT array_agg(x) FROM n), a.x + b.x)) FROM n a, n b",
+        "SELECT jsonb_agg(x::text) - array_agg(x::text) FROM n",
+        "SELECT max(to_char(ts, repeat('YYYY', 10000))) FROM m",
+    ];
+    check_all_stop(&statements, &[Interruption::Cancel]).await;
+}
+
+#[tokio::test]
 async fn stages_stop_on_all_dnodes() {
     let cluster = Cluster::start(3).await;
     let observer = cluster.servers[0].connect("postgres").await;

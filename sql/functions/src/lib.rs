@@ -12,6 +12,7 @@ pub mod concatenation;
 pub mod equal_runs;
 pub mod floats;
 pub mod grid;
+pub mod long_values;
 mod normal_form;
 pub mod pg;
 pub mod portable;
@@ -21,6 +22,7 @@ pub mod streaming;
 pub mod strict;
 pub mod timeseries;
 pub mod window;
+mod wrapper;
 
 use std::sync::Arc;
 

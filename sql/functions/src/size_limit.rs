@@ -10,18 +10,16 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::Buffer;
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, FieldRef, Int64Type};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::FunctionRegistry;
 use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
 use model::error;
 use regex::Regex;
 
 use super::pg::compile_regex;
+use super::wrapper::wrap_function;
 use sql_context::error::to_datafusion;
 use sql_context::memory::query_context;
 
@@ -71,87 +69,51 @@ const FUNCTIONS: [(&str, SizeEstimator); 21] = [
 /// Fails if one of the functions is missing from the registry.
 pub fn limit_result_sizes(registry: &mut dyn FunctionRegistry) -> Result<()> {
     for (name, estimate) in FUNCTIONS {
-        let inner = registry.udf(name)?;
-        registry.register_udf(Arc::new(ScalarUDF::from(SizeLimitedFunction { inner, estimate })))?;
+        registry.register_udf(limit_size(registry.udf(name)?, estimate))?;
     }
     Ok(())
 }
 
 /// Wraps a function that concatenates its arguments, so that the size of its result is limited.
 pub(crate) fn limit_concatenation(inner: ScalarUDF) -> Arc<ScalarUDF> {
-    Arc::new(ScalarUDF::from(SizeLimitedFunction { inner: Arc::new(inner), estimate: estimate_concat }))
+    limit_size(Arc::new(inner), estimate_concat)
 }
 
-/// A wrapper that checks the estimated result size and reserves memory before it calls a scalar function.
-struct SizeLimitedFunction {
-    inner: Arc<ScalarUDF>,
+fn limit_size(inner: Arc<ScalarUDF>, estimate: SizeEstimator) -> Arc<ScalarUDF> {
+    wrap_function(inner, move |function, args| invoke_with_limit(function, estimate, args))
+}
+
+/// Checks the estimated size of the result and reserves memory, and then calls `function`.
+fn invoke_with_limit(
+    function: &ScalarUDF,
     estimate: SizeEstimator,
-}
-
-impl std::fmt::Debug for SizeLimitedFunction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.inner.fmt(f)
+    mut args: ScalarFunctionArgs,
+) -> Result<ColumnarValue> {
+    // DataFusion would allocate memory for a negative length as if it were a huge one.
+    if let ("lpad" | "rpad", [_, length, ..]) = (function.name(), args.args.as_mut_slice()) {
+        crate::raise_to(length, 0);
     }
-}
-
-crate::identify_by!(SizeLimitedFunction, |function| &function.inner);
-
-impl ScalarUDFImpl for SizeLimitedFunction {
-    fn name(&self) -> &str {
-        self.inner.name()
+    let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
+    let rows = if scalar { 1 } else { args.number_rows };
+    let arguments = args.args.iter().map(Argument::new).collect::<Result<Vec<_>>>()?;
+    let size = estimate(&arguments, rows)?;
+    drop(arguments);
+    if size.longest > VALUE_BYTES_MAX {
+        return Err(to_datafusion(error!(ProgramLimitExceeded, "requested length too large")));
     }
-
-    fn aliases(&self) -> &[String] {
-        self.inner.aliases()
+    // The longest value is counted twice, because it exists in two copies while it is appended to the result.
+    let bytes = size.total.saturating_add(size.longest);
+    let small = if scalar { query_context::CONSTANT_BYTES_MAX } else { SMALL_BYTES };
+    let room = if bytes > small { query_context::reserve_batch(function.name(), bytes, rows)? } else { None };
+    if scalar && room.is_some() {
+        // A consumer that needs an array will copy the scalar once for each row.
+        query_context::check_row_width(size.longest, 1, args.number_rows)?;
     }
-
-    fn signature(&self) -> &Signature {
-        self.inner.signature()
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.inner.return_type(types)
-    }
-
-    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        self.inner.return_field_from_args(args)
-    }
-
-    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
-        self.inner.coerce_types(types)
-    }
-
-    fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        self.inner.simplify(args, info)
-    }
-
-    fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // DataFusion would allocate memory for a negative length as if it were a huge one.
-        if let ("lpad" | "rpad", [_, length, ..]) = (self.inner.name(), args.args.as_mut_slice()) {
-            crate::raise_to(length, 0);
-        }
-        let scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
-        let rows = if scalar { 1 } else { args.number_rows };
-        let arguments = args.args.iter().map(Argument::new).collect::<Result<Vec<_>>>()?;
-        let size = (self.estimate)(&arguments, rows)?;
-        drop(arguments);
-        if size.longest > VALUE_BYTES_MAX {
-            return Err(to_datafusion(error!(ProgramLimitExceeded, "requested length too large")));
-        }
-        // The longest value is counted twice, because it exists in two copies while it is appended to the result.
-        let bytes = size.total.saturating_add(size.longest);
-        let small = if scalar { query_context::CONSTANT_BYTES_MAX } else { SMALL_BYTES };
-        let room = if bytes > small { query_context::reserve_batch(self.name(), bytes, rows)? } else { None };
-        if scalar && room.is_some() {
-            // A consumer that needs an array will copy the scalar once for each row.
-            query_context::check_row_width(size.longest, 1, args.number_rows)?;
-        }
-        let value = self.inner.invoke_with_args(args)?;
-        Ok(match (value, room) {
-            (ColumnarValue::Array(texts), Some(room)) => ColumnarValue::Array(attach_reservation(texts, room)),
-            (value, _) => value,
-        })
-    }
+    let value = function.invoke_with_args(args)?;
+    Ok(match (value, room) {
+        (ColumnarValue::Array(texts), Some(room)) => ColumnarValue::Array(attach_reservation(texts, room)),
+        (value, _) => value,
+    })
 }
 
 /// Attaches a memory reservation to a string array, so that the memory is released when the array is dropped.

@@ -18,10 +18,15 @@ use model::error;
 use super::casts::type_label::TypeLabel;
 use super::scalar::Call;
 use crate::invoke_on_arrays;
+use crate::long_values::invoke_in_slices;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
+use sql_context::memory::query_context::check_cancelled;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::NumericShape;
+
+/// A longer format takes so long for each row that the statement must be able to stop in between.
+const SHORT_FORMAT_BYTES_MAX: usize = 256;
 
 /// Computes the result field from the argument fields.
 pub(super) type ReturnFieldFn = fn(&[FieldRef]) -> Result<FieldRef>;
@@ -107,8 +112,10 @@ impl ScalarUDFImpl for BatchFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let call = Call::from_args(&args);
-        invoke_on_arrays(&args, |arrays, count| (self.body)(&call, arrays, count, &args.return_field))
+        invoke_in_slices(args, |args| {
+            let call = Call::from_args(&args);
+            invoke_on_arrays(&args, |arrays, count| (self.body)(&call, arrays, count, &args.return_field))
+        })
     }
 }
 
@@ -152,6 +159,9 @@ pub(super) fn map_parsed<P, V, R>(
     let mut results = Vec::with_capacity(texts.len());
     let mut last: Option<(&str, P)> = None;
     for (text, value) in texts.as_string::<i32>().iter().zip(values) {
+        if text.is_some_and(|text| text.len() > SHORT_FORMAT_BYTES_MAX) {
+            check_cancelled()?;
+        }
         results.push(match (text.zip(value), &last) {
             (None, _) => None,
             (Some((text, value)), Some((known, parsed))) if *known == text => apply(parsed, value)?,

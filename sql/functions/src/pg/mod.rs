@@ -57,6 +57,7 @@ pub use lag_lead::varying_lag_lead;
 pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation};
 pub use null_fields::NULL_FIELDS;
 pub use payloads::bytea_substring;
+pub use regexp::like::like_function;
 pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;
@@ -114,7 +115,8 @@ fn all() -> Vec<ScalarUDF> {
         time::justify::functions(),
         coalesce::null_counters(),
         time::ranges::functions(),
-        vec![hashtext::function(), levenshtein::function(), regexp::like_any::function(), row_count::function()],
+        vec![regexp::like::like_any_function(), like_function().as_ref().clone()],
+        vec![hashtext::function(), levenshtein::function(), row_count::function()],
         vec![similar::function(), any::function(), coalesce::function(), infinity::difference().as_ref().clone()],
     ];
     lists.concat()

@@ -7,6 +7,8 @@ use syntax::parser::chains::build_balanced;
 
 use super::system_name;
 
+const EXPANDED_PATTERNS_MAX: usize = 64;
+
 /// Returns the patterns of a quantified LIKE, and whether all of them must match.
 fn find_patterns(like: &Expr) -> Option<(&Expr, bool)> {
     let (Expr::Like { any, pattern, .. } | Expr::ILike { any, pattern, .. }) = like else { return None };
@@ -36,13 +38,13 @@ pub(super) fn rewrite(like: &mut Expr) {
     }
 }
 
-/// Returns the expression that replaces a quantified LIKE. The elements of `ARRAY[…]` each get their own LIKE, which
-/// is faster.
+/// Returns the expression that replaces a quantified LIKE. The elements of a short `ARRAY[…]` each get their own
+/// LIKE, which is faster.
 pub(super) fn expand(like: &Expr) -> Option<Expr> {
     let (patterns, needs_all) = find_patterns(like)?;
     let (Expr::Like { negated, expr: text, .. } | Expr::ILike { negated, expr: text, .. }) = like else { return None };
     let elements = match patterns {
-        Expr::Array(array) if !array.elem.is_empty() => &array.elem,
+        Expr::Array(array) if (1..=EXPANDED_PATTERNS_MAX).contains(&array.elem.len()) => &array.elem,
         _ => {
             let options = [matches!(like, Expr::ILike { .. }), *negated, needs_all].map(boolean);
             return Some(call(

@@ -20,7 +20,8 @@ use crate::tables::PlanContext;
 use crate::tree::Tree;
 
 /// Functions with these words in their names can take any time or memory, so they need a query's thread and limits.
-const UNBOUNDED_WORDS: [&str; 8] = ["repeat", "pad", "replace", "regexp", "format", "pg_substring", "series", "array"];
+const UNBOUNDED_WORDS: [&str; 9] =
+    ["repeat", "pad", "replace", "regexp", "pg_like", "format", "pg_substring", "series", "array"];
 
 /// Returns whether an expression means the same in every statement for which [`PlanContext::is_plan_compatible`] holds.
 pub(super) fn is_shareable(expr: &Expr, schema: &DFSchema) -> bool {
@@ -162,7 +163,7 @@ fn is_ordinary_time(text: &str) -> bool {
         && numbers.all(|digits| digits.len() <= 6)
 }
 
-fn is_unbounded(expr: &Expr) -> bool {
+pub(super) fn is_unbounded(expr: &Expr) -> bool {
     let is_unbounded = |part: &Expr| {
         Ok(match part {
             Expr::ScalarFunction(call) => UNBOUNDED_WORDS.iter().any(|word| call.name().contains(word)),

@@ -696,6 +696,7 @@ pub(crate) fn register_functions(
     state.register_udf(Arc::new(sql_functions::asof_marker::function()))?;
     state.register_higher_order_function(Arc::clone(&semantics::shared_operands::binding::BIND_FUNCTION))?;
     sql_functions::pg::register(state)?;
+    sql_functions::long_values::shorten_calls(state)?;
     sql_functions::size_limit::limit_result_sizes(state)
 }
 

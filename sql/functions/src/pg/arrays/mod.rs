@@ -180,7 +180,7 @@ fn regtype(_: &[FieldRef]) -> Result<FieldRef> {
 }
 
 /// Returns an argument as a list array, or `None` if it is an untyped NULL.
-pub(super) fn as_list_array(array: &ArrayRef) -> Result<Option<ListArray>> {
+pub(crate) fn as_list_array(array: &ArrayRef) -> Result<Option<ListArray>> {
     match array.data_type() {
         DataType::Null => Ok(None),
         DataType::List(_) => Ok(Some(array.as_list::<i32>().clone())),

@@ -32,6 +32,7 @@ pub fn operators() -> &'static [Arc<ScalarUDF>; 3] {
                 let numbered = call.fields.get(1).is_some_and(|argument| argument.data_type().is_integer());
                 let mut json = parse_jsonb(&args[0])?;
                 for key in keys {
+                    check_cancelled()?;
                     json = remove_key(json, &key, numbered)?;
                 }
                 Ok(json.to_string().into())

@@ -1,6 +1,7 @@
 //! Regular expression functions, such as `regexp_replace`, `regexp_match` and `substring(text from pattern)`.
 
-pub(super) mod like_any;
+pub(super) mod like;
+mod long_search;
 pub(crate) mod regex_translate;
 pub(crate) mod similar;
 
@@ -77,7 +78,8 @@ fn row_functions() -> Vec<RowFunction> {
             let subject = text(&args[0])?;
             let regex = compile_regex(text(&args[1])?, "").map_err(to_datafusion)?;
             // Use the first capture group if the pattern has one.
-            let found = regex.captures(subject).and_then(|found| found.get(usize::from(found.len() > 1)));
+            let found =
+                find_matches(&regex, subject, 0).next().and_then(|found| found.get(usize::from(found.len() > 1)));
             Ok(found.map_or(Cell::Null, |found| found.as_str().into()))
         }),
     ]
@@ -90,7 +92,7 @@ fn batch_functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("regexp_match", texts_type, |_, args, count, _| {
             build_lists(args, count, |regex, given, flags, out| {
                 reject_global_flag("regexp_match", flags)?;
-                if let Some(found) = regex.captures(given) {
+                if let Some(found) = find_matches(regex, given, 0).next() {
                     append_groups(&found, out.values());
                     out.append(true);
                 } else {
@@ -185,8 +187,9 @@ fn byte_offset(given: &str, start: i64) -> usize {
 /// directly follow another match. Each search can read the whole text, so they end when the result is no longer needed.
 fn find_matches<'a>(regex: &'a Regex, given: &'a str, from: usize) -> impl Iterator<Item = Captures<'a>> {
     let mut at = from;
+    let may_match = long_search::may_match(regex, given).unwrap_or(false);
     std::iter::from_fn(move || {
-        check_cancelled().ok()?;
+        check_cancelled().ok().filter(|()| may_match)?;
         let found = (at <= given.len()).then(|| regex.captures_at(given, at)).flatten()?;
         let whole = found.get(0)?;
         at = match whole.end() {
@@ -320,7 +323,7 @@ fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
                 compile_regex(pattern, flags).map_err(to_datafusion)?
             }
         };
-        out.append_value(regex.is_match(text));
+        out.append_value(long_search::is_match(&regex, text)?);
         known = Some((pattern, flags, regex));
     }
     Ok(Arc::new(out.finish()))

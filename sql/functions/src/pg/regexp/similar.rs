@@ -56,7 +56,7 @@ fn similar(_: &Call<'_>, args: &[ArrayRef], count: usize, _: &FieldRef) -> Resul
                 regex
             }
         };
-        out.append_value(regex.is_match(values.value(row)));
+        out.append_value(super::long_search::is_match(&regex, values.value(row))?);
     }
     Ok(std::sync::Arc::new(out.finish()))
 }

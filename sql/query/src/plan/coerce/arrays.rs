@@ -3,7 +3,7 @@
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::functions_nested::expr_fn::{array_has_any, make_array};
+use datafusion::functions_nested::expr_fn::make_array;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, Operator, lit};
@@ -126,8 +126,16 @@ impl Coercer<'_> {
         };
         let left = adopt(left, &right)?;
         let right = adopt(right, &left)?;
+        let has_arrays = [&left, &right].map(|side| self.arrow_type(side).is_some_and(|side| list_ndims(&side) > 0));
+        let [contains, overlaps] = sql_functions::long_values::containment_functions();
         Ok(match op {
-            BinaryOperator::PGOverlap => PlannerResult::Planned(array_has_any(left, right)),
+            BinaryOperator::PGOverlap => PlannerResult::Planned(call(overlaps, vec![left, right])),
+            BinaryOperator::AtArrow if has_arrays == [true; 2] => {
+                PlannerResult::Planned(call(contains, vec![left, right]))
+            }
+            BinaryOperator::ArrowAt if has_arrays == [true; 2] => {
+                PlannerResult::Planned(call(contains, vec![right, left]))
+            }
             op => PlannerResult::Original(RawBinaryExpr { op, left, right }),
         })
     }

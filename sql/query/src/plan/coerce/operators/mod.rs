@@ -4,6 +4,7 @@
 //! Start reading at [`Coercer::coerce_binary`].
 
 mod categories;
+mod like;
 mod timestamps;
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr::{InSubquery, ScalarFunction};
-use datafusion::logical_expr::{Between, BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility};
+use datafusion::logical_expr::{Between, BinaryExpr, Expr, Operator, ScalarUDF, Volatility};
 use model::error;
 
 use super::distant_comparisons::convert_in_subquery;
@@ -585,24 +586,6 @@ impl Coercer<'_> {
             }
         }
         Ok(Expr::InSubquery(InSubquery { expr, subquery, negated }))
-    }
-
-    /// Checks the operand types of `expr LIKE pattern`. PostgreSQL defines it only for text.
-    pub(super) fn coerce_like(&self, like: Like) -> Result<Like> {
-        let (Some(text_type), Some(pattern)) = (self.expr_type(&like.expr), self.expr_type(&like.pattern)) else {
-            return Ok(like);
-        };
-        let other = |side: &ExprType| !side.is_unknown() && matches!(category(side.pg), 'N' | 'B' | 'D' | 'T');
-        if other(&text_type) || other(&pattern) {
-            let op = match (like.case_insensitive, like.negated) {
-                (false, false) => "~~",
-                (false, true) => "!~~",
-                (true, false) => "~~*",
-                (true, true) => "!~~*",
-            };
-            return Err(undefined_operator(&text_type, op, &pattern));
-        }
-        Ok(Like { expr: Box::new(self.with_padding(*like.expr)), ..like })
     }
 
     /// Converts `expr` to a boolean condition. If that fails, the error refers to the enclosing syntax as `construct`.
