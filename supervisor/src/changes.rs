@@ -34,6 +34,8 @@ struct Progress {
     has_earlier_changes: bool,
     /// The rows that were written or deleted, or `None` if no change is known to be applied.
     applied_rows: Option<u64>,
+    /// Whether the transaction has made a change that its rollback does not undo.
+    has_side_effects: bool,
     /// When the last change was applied, or else when the first one was proposed.
     last_advance: Option<Instant>,
 }
@@ -46,7 +48,7 @@ impl Progress {
     }
 }
 
-/// What a statement leaves behind that does not succeed.
+/// The changes that a failed or interrupted statement leaves behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remains {
     /// It has changed nothing.
@@ -63,10 +65,16 @@ impl ChangeTracker {
         TRACKER.scope(Some(self.clone()), work)
     }
 
-    /// Forgets all changes, because the next statement begins.
+    /// Forgets all changes except side effects, because the next statement begins.
     pub fn reset(&self) {
         let mut progress = self.0.lock();
-        *progress = Progress { pending: progress.pending, ..Progress::default() };
+        *progress =
+            Progress { pending: progress.pending, has_side_effects: progress.has_side_effects, ..Progress::default() };
+    }
+
+    /// Returns whether [`record_side_effect`] was called, and forgets that. Call it when a transaction fails or ends.
+    pub fn take_side_effects(&self) -> bool {
+        std::mem::take(&mut self.0.lock().has_side_effects)
     }
 
     /// Returns what the statement leaves behind if it is dropped now.
@@ -155,6 +163,13 @@ pub fn record_change(outcome: ChangeOutcome) {
     if let ChangeOutcome::Applied(rows) = outcome {
         *progress.applied_rows.get_or_insert(0) += rows;
         progress.last_advance = Some(Instant::now());
+    }
+}
+
+/// Records a change that outlasts a failure of its transaction, but does not keep that from being run again.
+pub fn record_side_effect() {
+    if let Some(tracker) = find_tracker() {
+        tracker.0.lock().has_side_effects = true;
     }
 }
 

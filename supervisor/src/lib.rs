@@ -15,7 +15,7 @@ mod restart;
 mod task_set;
 
 pub use changes::{ChangeOutcome, ChangeTracker, PendingChange, Remains, UndoPoint};
-pub use changes::{complete_step, has_applied_changes, record_change, untracked};
+pub use changes::{complete_step, has_applied_changes, record_change, record_side_effect, untracked};
 pub use critical::{CriticalSection, abort_on_critical_panics, run_critical};
 pub use restart::{describe_recent_panics, keep_running};
 pub use task_set::TaskSet;

@@ -109,6 +109,28 @@ async fn error_after_a_step_of_ddl_says_so() {
 }
 
 #[tokio::test]
+async fn error_tells_of_changes_that_are_not_rolled_back() {
+    let (_server, client) = start_connected().await;
+    run_each(&client, "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (g INT); CREATE TABLE p (k int PRIMARY KEY)").await;
+    for (message, leaves_changes) in [
+        ("INSERT INTO c USING m TAGS (1) VALUES (now, 1); SELECT 1 / 0", true),
+        ("INSERT INTO c USING m TAGS (1) VALUES (now, 1); SELECT 1 / 0", false),
+        ("ALTER TABLE c SET TAG g = 2; SELECT 1 / 0", true),
+        ("BEGIN; CREATE USER u; INSERT INTO p VALUES (1), (1); COMMIT", true),
+        ("BEGIN; INSERT INTO p VALUES (1); COMMIT AND CHAIN; SELECT 1 / 0", false),
+        ("CREATE TABLE q AS SELECT 1 AS k; ALTER TABLE p ADD COLUMN v int DEFAULT 1; SELECT 1 / 0", false),
+    ] {
+        let error = client.batch_execute(message).await.unwrap_err();
+        let detail = error.as_db_error().unwrap().detail().unwrap_or_default();
+        assert_eq!(detail.contains("are not rolled back"), leaves_changes, "{message}: {detail}");
+        run(&client, "ROLLBACK").await;
+    }
+
+    run(&client, "ALTER TABLE c SET TAG g = 3; SELECT 1").await;
+    assert_eq!(run_until_error(&client, "SELECT 1 / 0").await.1, "");
+}
+
+#[tokio::test]
 async fn commit_that_loses_a_leader_halfway_is_not_to_be_retried() {
     let mut cluster = Cluster::start_with(3, |_| Options::default().set("leader_wait_ms=2000")).await;
     let admin = cluster.servers[0].connect("postgres").await;

@@ -177,6 +177,7 @@ impl HttpSession {
         // This also releases the statement's locks.
         self.sql.take_parameter_changes();
         if self.sql.context.status() == TransactionStatus::Idle {
+            self.guard.statements.end_transaction();
             self.auditor.iter_mut().for_each(SessionAuditor::end_transaction);
         }
         self.guard.statements.begin_statement(None);

@@ -51,7 +51,7 @@ pub(crate) struct Connection<S: WireSession, R, W> {
     statement_counter: metrics::Counter,
     /// Prepared statements by name; the unnamed one is the empty name.
     pub(super) statements: HashMap<String, Arc<Statement<S>>>,
-    /// What the client may know about the columns of the unnamed statement.
+    /// Whether the columns of the unnamed statement can still change without the client noticing.
     pub(super) unnamed_columns: UnnamedColumns,
     /// Portals by name; the unnamed one is the empty name.
     pub(super) portals: HashMap<String, Portal<S>>,
@@ -382,6 +382,7 @@ where
         self.unnamed_columns = UnnamedColumns::Fixed;
         let status = self.session.status();
         if status == TransactionStatus::Idle {
+            self.guard.end_transaction();
             self.portals.clear();
             std::mem::take(&mut self.paused_timers).into_values().for_each(|timer| self.record_time(timer, Ok(0)));
             self.audit(|auditor, _| auditor.end_transaction());

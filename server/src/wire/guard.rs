@@ -23,6 +23,7 @@ use super::frame::{Disconnected, Input};
 use super::registry::CancelSignal;
 
 const CHECK_HINT: &str = "Check what the statement has changed before you retry it.";
+const SIDE_EFFECTS_DETAIL: &str = "New child tables and DDL that took effect at once are not rolled back";
 
 /// The shutdown phase of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -228,7 +229,13 @@ impl StatementGuard {
 
     /// Returns the error that the client gets for the running statement. Every error must pass through here once.
     pub(crate) fn describe_failure(&self, error: Error) -> Error {
-        describe_remains(error, self.changes.remains_of_failure())
+        let error = describe_remains(error, self.changes.remains_of_failure());
+        if self.changes.take_side_effects() { error.add_detail(SIDE_EFFECTS_DETAIL) } else { error }
+    }
+
+    /// Keeps later errors from telling of the changes of a transaction that has ended.
+    pub(crate) fn end_transaction(&self) {
+        self.changes.take_side_effects();
     }
 }
 
@@ -240,7 +247,8 @@ fn describe_remains(error: Error, remains: Remains) -> Error {
         Remains::Applied(rows) => rows,
     };
     let state = error.state();
-    let error = error.add_detail(&format!("The changes that had taken effect stay applied, including {rows} rows"));
+    let count = if rows == 0 { String::new() } else { format!(", including {rows} rows") };
+    let error = error.add_detail(&format!("The changes that had taken effect stay applied{count}"));
     if state.retry() != Retry::Later {
         return error;
     }

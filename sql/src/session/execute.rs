@@ -138,6 +138,10 @@ impl Session {
         self.context.begin_data_access(&prepared.parsed.statement)?;
         let outcome = self.run_and_finish(prepared, parameters, is_fresh).await;
         if outcome.is_ok() {
+            let is_commit = matches!(prepared.parsed.statement, Statement::Commit { .. });
+            if self.context.transaction.is_open() && !is_commit && supervisor::has_applied_changes() {
+                supervisor::record_side_effect();
+            }
             after_commit(&mut self.context).await?;
         }
         outcome.map_err(|error| shift_position(error, prepared.parsed.offset))

@@ -179,6 +179,9 @@ pub(crate) async fn create_children(context: &mut StatementContext, batch: Write
     // The tables stay after any error of the statement, so they may also stay if it is canceled.
     let effect = supervisor::untracked(context.engine.plane.write(batch)).await.and_then(|outcome| outcome.total());
     let created = effect.map_err(explain_unwritten_rows)?.created;
+    if created > 0 {
+        supervisor::record_side_effect();
+    }
     if created > 0 && context.transaction.is_block() {
         context.notice(
             "00000",
