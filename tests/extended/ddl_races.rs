@@ -22,7 +22,7 @@ const HAS_NO_NULL: &str = "SELECT count(v) = count(*) AS ok FROM t";
 const HAS_ONE_ROW: &str = "SELECT count(*) = 1 AS ok FROM t";
 const PLAIN_TABLE: &str = "CREATE TABLE t (at timestamptz, v int); INSERT INTO t VALUES (now(), 1)";
 
-const MIGRATIONS: [Migration; 9] = [
+const MIGRATIONS: [Migration; 11] = [
     Migration { setup: PLAIN_TABLE, round: RETYPE, query: HAS_NO_NULL },
     Migration {
         setup: "CREATE TABLE t (at timestamptz NOT NULL, v int) WITH (tsdb.hypertable, tsdb.partition_column = 'at')",
@@ -45,6 +45,18 @@ const MIGRATIONS: [Migration; 9] = [
         round: "ALTER TABLE t ALTER COLUMN v SET NOT NULL; ALTER TABLE t ALTER COLUMN v DROP NOT NULL;
             INSERT INTO t VALUES (now(), NULL); DELETE FROM t WHERE v IS NULL",
         query: "SELECT sum(v) = count(*) FILTER (WHERE v IS NOT NULL) AS ok FROM t",
+    },
+    Migration {
+        setup: "CREATE TABLE r (v int); INSERT INTO r VALUES (0); CREATE VIEW t AS SELECT v FROM r WHERE v = 0",
+        round: "BEGIN; TRUNCATE r; INSERT INTO r VALUES (#); CREATE OR REPLACE VIEW t AS SELECT v FROM r WHERE v = #;
+            COMMIT",
+        // As in PostgreSQL, an older snapshot is read through the newest view.
+        query: "SELECT count(*) = 1 OR current_setting('transaction_isolation') <> 'read committed' AS ok FROM t",
+    },
+    Migration {
+        setup: "CREATE TABLE r (v int); INSERT INTO r VALUES (0); CREATE TABLE t (v int); INSERT INTO t VALUES (0)",
+        round: "BEGIN; ALTER TABLE t ADD COLUMN c# int; UPDATE t SET v = #; UPDATE r SET v = #; COMMIT",
+        query: "SELECT count(*) = 1 AS ok FROM t JOIN r USING (v)",
     },
     Migration {
         setup: "CREATE STABLE m0 (ts TIMESTAMP, v INT) TAGS (g INT); INSERT INTO c0 USING m0 TAGS (1) VALUES (now, 1);

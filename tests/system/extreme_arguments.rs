@@ -28,7 +28,7 @@ const TYPES: [(&str, &str); 14] = [
     ("bytea", "|\\xff00|abc"),
     ("boolean", "t|f"),
 ];
-/// What `{count}` stands for: a constant as it is written in LIMIT or in a frame.
+/// The values of `{count}`: constants as they are written in LIMIT or in a frame.
 const COUNTS: &str = "0|1|1|2|-1|1e1|1.5|NULL|4294967296|9223372036854775807|-9223372036854775808|\
                       18446744073709551615|1e30|'x'|'NaN'::float8";
 const ROWS: usize = 40;

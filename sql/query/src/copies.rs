@@ -13,7 +13,7 @@ use syntax::visit::visit_own_expressions_mut;
 const COPY_SUFFIX: &str = "\u{1}copy";
 const MATERIALIZED_SUFFIX: &str = "\u{1}materialized";
 
-/// What the name of a derived table says about its copies.
+/// The mark in a derived table's name that decides whether its copies share their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyMark {
     /// All copies must return the same rows.

@@ -8,6 +8,7 @@
 
 mod asof_join;
 pub mod coerce;
+mod commit_barrier;
 pub mod compiled;
 pub(crate) mod decorrelate;
 mod dependencies;
@@ -67,6 +68,7 @@ pub use snapshots::TransactionSnapshot;
 
 use crate::lower::ignored_clauses::reject_ignored_clauses;
 use crate::lower::{LoweredQuery, lower};
+use crate::tables::context::ReadAccess;
 use crate::tables::{LayoutCache, PlanContext, names, system};
 use crate::tree::PlanTree;
 use dependencies::PlanDependencies;
@@ -113,6 +115,9 @@ pub struct Planner {
     worker: Option<Arc<Worker>>,
     /// The snapshot of the session's transaction, while a statement that reads it is running.
     pub snapshot: Option<Arc<TransactionSnapshot>>,
+    /// The lock that hides the session's COMMIT from other queries, while that runs.
+    pub commit_lock: Option<Arc<dyn model::lock::LockHolder>>,
+    ended_commits: Arc<commit_barrier::EndedCommits>,
 }
 
 /// A query that has been lowered, and has no plan yet.
@@ -177,6 +182,8 @@ impl Planner {
             views: Arc::default(),
             worker: None,
             snapshot: None,
+            commit_lock: None,
+            ended_commits: Arc::default(),
         })
     }
 
@@ -247,6 +254,11 @@ impl Planner {
         let mut may_refresh = !context.has_private_catalog;
         loop {
             let mut names = names::resolve(self.plane.as_ref(), query, &context).await?;
+            if context.follower_read.is_none()
+                && !matches!(context.read_access, ReadAccess::Deferred | ReadAccess::Unchecked)
+            {
+                Box::pin(self.await_commits(context.backend, names.plain_tables().collect())).await?;
+            }
             names.views = self.view_columns(&names, &context).await;
             let refusal = match self.plan_resolved(query, names, Arc::clone(&context), parameter_types, values).await {
                 Err(error) if may_refresh && STALE_CATALOG_STATES.contains(&error.state()) => error,

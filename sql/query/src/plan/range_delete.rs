@@ -28,7 +28,8 @@ impl Planner {
         planned: &PlannedQuery,
         values: Vec<ScalarValue>,
     ) -> Result<Option<(Tables, TimeRange)>> {
-        let (planner, unbound) = (self.clone(), planned.clone());
+        let planner = self.clone();
+        let unbound = planned.clone();
         let optimize = move || {
             let bound = planner.bind_parameters(&unbound, values.clone())?;
             let state = planner.states.for_optimizing(&bound, &unbound.context, &unbound.catalogs);

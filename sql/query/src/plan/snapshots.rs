@@ -14,6 +14,7 @@ use model::schema::Relation;
 use model::snapshot::{SNAPSHOT_LEASE, SnapshotAction, SnapshotId};
 use model::{Catalog, DataPlane, Result, VgroupId, fail};
 use sql_context::error::from_datafusion;
+use sql_context::plain_table::PlainTable;
 use tokio::sync::oneshot;
 
 use super::Planner;
@@ -61,11 +62,13 @@ impl TransactionSnapshot {
     ///
     /// If a vgroup with plain tables has no leader, or if one of them has changed since `catalog`.
     pub async fn open(
-        plane: &Arc<dyn DataPlane>,
+        planner: &Planner,
+        backend: i32,
         id: SnapshotId,
         catalog: Arc<Catalog>,
         database: &str,
     ) -> Result<Self> {
+        let plane = &planner.plane;
         let known = Arc::clone(&catalog);
         let opener = Box::new(move |vgroup| {
             let tables = known.database_by_id(known.vgroups.get(&vgroup)?.database)?.relations.values();
@@ -75,12 +78,9 @@ impl TransactionSnapshot {
         let lease = SnapshotLease::start(plane, id, Some(opener));
         let mut vgroups = BTreeSet::new();
         if let Some(database) = catalog.database(database) {
-            vgroups.extend(
-                database
-                    .tables()
-                    .filter(|table| !table.is_time_series())
-                    .flat_map(|table| catalog.list_vgroups(database, table)),
-            );
+            let tables: Vec<_> = database.tables().filter_map(|table| PlainTable::new(database, table)).collect();
+            vgroups.extend(tables.iter().flat_map(|table| catalog.list_vgroups(database, &table.relation)));
+            planner.await_commits(backend, tables).await?;
         }
         try_join_all(vgroups.into_iter().map(|vgroup| lease.plane.open(vgroup))).await?;
         if let Some(database) = catalog.database(database) {

@@ -40,7 +40,7 @@ async fn take_snapshot(context: &StatementContext) -> Result<Option<TransactionS
     let mut retries = PlanRetries::default();
     while let Some(id) = plane.new_snapshot_id() {
         let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
-        match TransactionSnapshot::open(plane, id, catalog, &context.database).await {
+        match TransactionSnapshot::open(&context.planner, context.login.backend, id, catalog, &context.database).await {
             Err(error) if retries.should_retry(context, &error).await? => {}
             opened => return opened.map(Some),
         }

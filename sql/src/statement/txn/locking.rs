@@ -84,6 +84,7 @@ impl StatementContext {
     /// Releases the locks and forgets the keys of a transaction that has ended.
     pub(crate) fn release_transaction_locks(&mut self) {
         (*self.keys.get_mut(), self.partial_write_guards) = Default::default();
+        self.planner.commit_lock = None;
         self.locks.end_transaction();
     }
 }

@@ -7,11 +7,12 @@ use model::access::AccessChange;
 use model::catalog::CatalogChange;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::relations::RelationEdit;
-use model::write::WriteBatch;
+use model::write::{Change, WriteBatch};
 use model::{DatabaseId, Result, Suid, fail, feature_level};
 
 use super::overlay::SchemaOverlay;
 use crate::statement::StatementContext;
+use sql_context::plain_table::PlainTable;
 
 /// The uncommitted DDL of a transaction. Dropping it rolls the DDL back.
 pub(crate) struct PendingDdl(pub(crate) Arc<SchemaOverlay>);
@@ -25,8 +26,17 @@ impl Drop for PendingDdl {
 impl PendingDdl {
     /// Writes the transaction's rows of the tables that it has defined, and then commits the definitions. Leaves the
     /// other rows in `batches`, so that a crash cannot keep the record of a migration without the migration.
-    pub(crate) async fn commit(self, context: &StatementContext, batches: &mut Vec<WriteBatch>) -> Result<()> {
+    pub(crate) async fn commit(self, context: &mut StatementContext, batches: &mut Vec<WriteBatch>) -> Result<()> {
         let edits = self.0.prepare_commit().await?;
+        let catalog = context.plane().catalog();
+        let is_edited = |suid| {
+            edits.values().any(|edit| edit.dropped.contains(&suid) || edit.relations.iter().any(|new| new.suid == suid))
+        };
+        let written: BTreeSet<Suid> = batches.iter().flat_map(|batch| &batch.changes).map(Change::suid).collect();
+        let written_last = written.into_iter().filter(|suid| !is_edited(*suid));
+        let written_last = written_last.filter_map(|suid| PlainTable::find(&catalog, suid)).collect();
+        context.planner.lock_commit(context.login.backend, written_last).await?;
+
         context.announce_edits(&edits.values().collect::<Vec<_>>()).await?;
         for WriteBatch { database, changes } in batches.iter_mut() {
             let Some(edit) = edits.get(database) else { continue };

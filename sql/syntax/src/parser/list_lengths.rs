@@ -9,7 +9,7 @@ pub const LIST_ITEMS_MAX: usize = i16::MAX as usize;
 
 /// The list that is being read at one level of parentheses.
 struct OpenList {
-    /// What the list is called in an error, or `None` if it holds data and may have any length.
+    /// The list's name in an error, or `None` if it holds data and may have any length.
     kind: Option<&'static str>,
     items: usize,
 }
