@@ -163,6 +163,7 @@ async fn calls_with_long_arguments_stop() {
         "SELECT max(array_position((SELECT array_agg(x) FROM n), a.x + b.x)) FROM n a, n b",
         "SELECT jsonb_agg(x::text) - array_agg(x::text) FROM n",
         "SELECT max(to_char(ts, repeat('YYYY', 10000))) FROM m",
+        "SELECT to_char(now(), repeat('YYYY', 2000000))",
     ];
     check_all_stop(&statements, &[Interruption::Cancel]).await;
 }

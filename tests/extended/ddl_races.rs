@@ -22,7 +22,7 @@ const HAS_NO_NULL: &str = "SELECT count(v) = count(*) AS ok FROM t";
 const HAS_ONE_ROW: &str = "SELECT count(*) = 1 AS ok FROM t";
 const PLAIN_TABLE: &str = "CREATE TABLE t (at timestamptz, v int); INSERT INTO t VALUES (now(), 1)";
 
-const MIGRATIONS: [Migration; 11] = [
+const MIGRATIONS: [Migration; 12] = [
     Migration { setup: PLAIN_TABLE, round: RETYPE, query: HAS_NO_NULL },
     Migration {
         setup: "CREATE TABLE t (at timestamptz NOT NULL, v int) WITH (tsdb.hypertable, tsdb.partition_column = 'at')",
@@ -56,6 +56,11 @@ const MIGRATIONS: [Migration; 11] = [
     Migration {
         setup: "CREATE TABLE r (v int); INSERT INTO r VALUES (0); CREATE TABLE t (v int); INSERT INTO t VALUES (0)",
         round: "BEGIN; ALTER TABLE t ADD COLUMN c# int; UPDATE t SET v = #; UPDATE r SET v = #; COMMIT",
+        query: "SELECT count(*) = 1 AS ok FROM t JOIN r USING (v)",
+    },
+    Migration {
+        setup: "CREATE TABLE r (v int); INSERT INTO r VALUES (0); CREATE TABLE t (v int); INSERT INTO t VALUES (0)",
+        round: "BEGIN; COMMENT ON TABLE t IS '#'; UPDATE t SET v = #; UPDATE r SET v = #; COMMIT",
         query: "SELECT count(*) = 1 AS ok FROM t JOIN r USING (v)",
     },
     Migration {
@@ -161,6 +166,15 @@ async fn reads_beside_ddl_on_three_dnodes() {
         migration.race(&cluster.servers, &format!("d{number}"), "SET plan_cache = on");
     }
     MIGRATIONS[0].race(&cluster.servers, "stages", "SET distributed_rows_min = 0");
+}
+
+#[tokio::test]
+async fn snapshot_refuses_a_table_that_another_session_has_created_since() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let [mut reader, mut author] = [0, 1].map(|_| RawClient::connect(server.port, "postgres"));
+    run_all(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; CREATE TABLE own AS SELECT 1 AS v; SELECT * FROM own");
+    run_all(&mut author, "CREATE TABLE t AS SELECT 1 AS v");
+    assert!(reader.query("SELECT * FROM t").iter().any(|line| line.starts_with("error 40001")));
 }
 
 #[tokio::test]

@@ -114,6 +114,15 @@ impl TransactionSnapshot {
         let Some((_, then)) =
             self.catalog.relation(table.suid).filter(|(_, then)| !then.is_time_series() && !then.is_hidden())
         else {
+            // The transaction's own new tables are still hidden.
+            let is_committed = self.lease.plane.catalog().relation(table.suid).is_some_and(|(_, now)| !now.is_hidden());
+            if is_committed && !table.is_time_series() {
+                fail!(
+                    SerializationFailure,
+                    "table \"{}\" was created after the transaction took its snapshot",
+                    table.name
+                );
+            }
             return Ok(false);
         };
         // ALTER TABLE has filled or checked the other columns in rows that the snapshot lacks.

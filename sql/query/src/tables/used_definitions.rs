@@ -28,8 +28,8 @@ pub(crate) struct UsedDefinitions {
     children: Vec<(DatabaseId, Suid, String)>,
     /// The source of the newest catalog, if the transaction has uncommitted DDL.
     overlay: Option<DdlOverlay>,
-    /// Whether a time series may get more columns and tags.
-    allows_additions: bool,
+    /// Whether the check is repeated until the query ends, so that it must tolerate harmless changes.
+    spans_query: bool,
 }
 
 impl UsedDefinitions {
@@ -108,8 +108,12 @@ impl UsedDefinitions {
         if Arc::ptr_eq(old, new) {
             return true;
         }
+        // The COMMIT of any edit may have written this table's rows, and not yet those of the others.
+        if old.version != new.version && !old.is_time_series() && !self.spans_query && self.overlay.is_none() {
+            return false;
+        }
 
-        let has_same_columns = if self.allows_additions && old.is_time_series() {
+        let has_same_columns = if self.spans_query && old.is_time_series() {
             new.columns.starts_with(&old.columns) && new.tags.starts_with(&old.tags)
         } else {
             (&old.columns, &old.tags) == (&new.columns, &new.tags)
@@ -128,7 +132,7 @@ impl UsedDefinitions {
     /// Checks the definitions before each batch and at the end of a result whose scans run on other dnodes. That spans
     /// the whole query, so it tolerates the columns that schemaless writes keep adding.
     pub(crate) fn guard_result(&self, plane: &Arc<dyn DataPlane>, rows: RowStream) -> RowStream {
-        let definitions = Self { allows_additions: true, ..self.clone() };
+        let definitions = Self { spans_query: true, ..self.clone() };
         let state = (rows, definitions, Arc::clone(plane));
         futures::stream::try_unfold(state, |(mut rows, definitions, plane)| async move {
             let batch = rows.next().await;

@@ -58,7 +58,8 @@ impl Keyword {
 /// (nanoseconds) is a keyword only if `tdengine` is set.
 pub(super) fn parse(mut text: &str, tdengine: bool) -> Vec<Element> {
     let mut elements = Vec::new();
-    while !text.is_empty() {
+    // Nobody sees the result of a statement that has ended.
+    while !text.is_empty() && (elements.len() < 256 || sql_context::memory::query_context::check_cancelled().is_ok()) {
         let prefix = ["FM", "TM"].into_iter().find(|prefix| take_keyword(&mut text, prefix).is_some());
         let mut known = KEYWORDS.iter().filter(|name| tdengine || **name != "NS");
         if let Some((name, case)) = known.find_map(|name| Some((*name, take_keyword(&mut text, name)?))) {
