@@ -27,9 +27,7 @@ enum Right<'a> {
     ManageUser(&'a str),
     CreateDatabase,
     OwnDatabase(&'a str),
-    /// Ownership of the database, or default access.
-    MaintainDatabase(&'a str),
-    /// The same for the database of a compaction.
+    /// Ownership of the database of a compaction.
     StopCompaction(u64),
     Backup,
     Replication,
@@ -48,8 +46,8 @@ fn required_right(statement: &Statement) -> Right<'_> {
         S::CreateDatabase { .. } => Right::CreateDatabase,
         S::AlterDatabase { name, .. } | S::RenameDatabase(name, _) | S::DropDatabase { name, .. }
         | S::Preset { owner: Some(PresetOwner::Database(name)), .. }
-        | S::Comment(CommentTarget::Database(name), _) => Right::OwnDatabase(name),
-        S::Flush(name) | S::Compact { name, .. } | S::Trim(name) => Right::MaintainDatabase(name),
+        | S::Comment(CommentTarget::Database(name), _)
+        | S::Flush(name) | S::Compact { name, .. } | S::Trim(name) => Right::OwnDatabase(name),
         S::KillCompact(id) => Right::StopCompaction(*id),
 
         S::AlterUser { name, options } if sets_only_password(options) => Right::OwnAccount(name),
@@ -114,12 +112,10 @@ pub(crate) async fn authorize(context: &StatementContext, statement: &Statement)
 /// Returns the database that a right is about, if it exists.
 async fn find_database(context: &StatementContext, right: Right<'_>) -> Result<Option<DatabaseId>> {
     Ok(match right {
-        Right::OwnDatabase(name) | Right::MaintainDatabase(name) => {
-            match resolve::database(context.plane(), name).await {
-                Err(error) if error.state() == model::SqlState::InvalidCatalogName => None,
-                found => Some(found?.id),
-            }
-        }
+        Right::OwnDatabase(name) => match resolve::database(context.plane(), name).await {
+            Err(error) if error.state() == model::SqlState::InvalidCatalogName => None,
+            found => Some(found?.id),
+        },
         Right::StopCompaction(id) => match context.plane().admin(Command::Status).await? {
             Reply::Status(status) => {
                 status.compacts.iter().find(|compaction| compaction.id == id).map(|compaction| compaction.database)
@@ -143,8 +139,7 @@ fn check_right(
     let (is_allowed, action) = match right {
         _ if principal.is_superuser() || owns_database => return Ok(()),
         Right::Nothing | Right::PerObject => return Ok(()),
-        Right::MaintainDatabase(_) | Right::StopCompaction(_) if principal.has_default_access() => return Ok(()),
-        Right::OwnDatabase(name) | Right::MaintainDatabase(name) => match (database, statement) {
+        Right::OwnDatabase(name) => match (database, statement) {
             (Some(_), _) => fail!(InsufficientPrivilege, "must be owner of database {name}"),
             // DROP DATABASE checks the owner again, in case the database is created meanwhile.
             (None, Statement::DropDatabase { if_exists: true, .. }) => return Ok(()),

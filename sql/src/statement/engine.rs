@@ -34,7 +34,6 @@ pub struct Engine {
     /// Cached plans for frequently repeated query texts.
     pub(super) plans: Arc<plan_cache::SharedPlans>,
     pub(crate) ingest: IngestState,
-    pub(crate) missing_privileges: Arc<sql_context::access::MissingPrivileges>,
 }
 
 impl Engine {
@@ -52,7 +51,6 @@ impl Engine {
             row_locks: Default::default(),
             serial_keys: Default::default(),
             plans: Default::default(),
-            missing_privileges: Arc::default(),
         })
     }
 

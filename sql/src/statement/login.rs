@@ -80,7 +80,6 @@ impl StatementContext {
             apply_at_login(settings, &engine.plane.catalog(), &login, &database)
         })?;
         settings.set_read_only_reason(read_only_reason);
-        settings.follow_database(&database, &*engine.plane);
 
         Ok(Self {
             engine: engine.clone(),
@@ -110,6 +109,7 @@ impl StatementContext {
             now_us: None,
             statement_us: None,
             has_warned_of_rounding: false,
+            origin: Default::default(),
             text: Arc::from(""),
             schema_auditor: OnceLock::new(),
             implied_objects: Default::default(),
@@ -142,10 +142,9 @@ fn cached_login_database(plane: &dyn DataPlane, login: &Login) -> Option<String>
 /// database's.
 fn apply_at_login(settings: &mut Settings, catalog: &Catalog, login: &Login, database: &str) -> Result<()> {
     let database_presets = catalog.database(database).and_then(|database| catalog.presets.databases.get(&database.id));
-    let mut database_values = database_presets.map(|presets| presets.settings.clone()).unwrap_or_default();
-    // Unlike the other settings, this one follows USE.
-    database_values.remove(model::catalog::defaults::DEFAULTS);
-    for values in std::iter::once(&database_values).chain(catalog.presets.users.get(&login.user)) {
+    let database_values = database_presets.map(|presets| &presets.settings);
+    for stored in database_values.into_iter().chain(catalog.presets.users.get(&login.user)) {
+        let values = catalog.read_settings(stored);
         // Skip revoked roles and the settings of other server versions, so that they cannot prevent logins.
         let before = settings.clone();
         let is_valid = |(name, value): &(&String, &String)| before.clone().set_at_startup(name, value).is_ok();

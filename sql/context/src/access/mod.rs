@@ -3,18 +3,15 @@
 //! Queries call an [`AccessCheck`] when they are lowered, so a cached plan needs no further check. Other statements
 //! state their [`Need`] when they resolve a name.
 
-mod missing;
 pub mod tags;
 
-use model::access::{Object, Permission, PrivilegeMode, Privileges, TagCondition};
+use model::access::{Object, Permission, Privileges, TagCondition};
 use model::catalog::Database;
 use model::catalog::attributes::Attribute;
 use model::schema::ChildTable;
 use model::schema::namespace::{is_temporary_schema, split_name};
 use model::schema::sequence::Sequence;
 use model::{Catalog, DataPlane, Result, SqlState, error};
-
-pub use missing::MissingPrivileges;
 
 /// The right that a statement needs on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,8 +32,6 @@ pub struct AccessCheck<'a> {
     pub catalog: &'a Catalog,
     /// The user whose rights are checked.
     pub user: &'a str,
-    /// Receives what only default access allows.
-    pub missing: &'a MissingPrivileges,
 }
 
 /// Checks that a user may connect to a database, or name it from another one. An unknown database passes.
@@ -62,9 +57,7 @@ impl AccessCheck<'_> {
         if database.name != current {
             check_connect(self.catalog, self.user, &database.name)?;
         }
-        let (Object::Relation(suid), PrivilegeMode::Strict) = (object, self.catalog.access.mode()) else {
-            return Ok(());
-        };
+        let Object::Relation(suid) = object else { return Ok(()) };
         // A dot in the name of a child table does not stand for a schema.
         let (schema, _) = split_name(database.relations.get_by_suid(*suid).map_or(name, |record| &record.name));
         let is_closed = |object| !self.catalog.principal(self.user).may_enter(Privileges::USAGE, database.id, &object);
@@ -111,13 +104,8 @@ impl AccessCheck<'_> {
             Object::Database | Object::Contents | Object::Defaults { .. } => "database",
         };
 
-        match (principal.granted_permission(privileges, database.id, object), need) {
+        match (principal.permission(privileges, database.id, object), need) {
             (Permission::Full, _) => Ok(None),
-            // Default access allows it, but the missing privilege is recorded for `ins_missing_privileges`.
-            _ if principal.has_default_access() => {
-                self.missing.record(self.user, database.id, object, privileges);
-                Ok(None)
-            }
             (Permission::Conditional(condition), Need::Any(_)) => Ok(Some(condition)),
             (_, Need::Any(_)) => Err(error!(InsufficientPrivilege, "permission denied for {} {local}", noun())),
             _ => Err(error!(InsufficientPrivilege, "must be owner of {} {local}", noun())),

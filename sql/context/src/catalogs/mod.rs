@@ -90,8 +90,6 @@ pub struct CatalogContext {
     pub listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
-    /// The privileges that users with default access have used on this dnode.
-    pub missing_privileges: Arc<crate::access::MissingPrivileges>,
     /// The values of sequences.
     pub sequences: Option<Arc<dyn namespaces::SequenceValues>>,
 }
@@ -148,7 +146,6 @@ impl CatalogContext {
             fetched: FetchedFacts::default(),
             listed: Arc::default(),
             objects: None,
-            missing_privileges: Arc::default(),
             sequences: None,
         }
     }

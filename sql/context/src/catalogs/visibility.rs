@@ -1,4 +1,4 @@
-//! Decides which system tables a user may read, and which objects they list for a restricted user.
+//! Decides which system tables a user may read, and which objects they list for that user.
 
 use std::sync::Arc;
 
@@ -32,10 +32,6 @@ const FILTERED_TABLES: [&str; 16] = [
     "perf_keywords",
 ];
 
-/// The further tables that a user with SYSINFO 0 may read, unless the user is restricted.
-const TABLES_WITHOUT_SYSINFO: [&str; 7] =
-    ["ins_qnodes", "ins_snodes", "ins_functions", "perf_apps", "perf_consumers", "pg_authid", "pg_shadow"];
-
 /// Checks that `user` may read these columns of a system table. `None` means all columns.
 pub fn check_access(
     catalog: &model::Catalog,
@@ -51,15 +47,12 @@ pub fn check_access(
         _ if relation.schema == super::hypertables::SCHEMA => true,
         name => relation.oid < super::relations::TDENGINE_OID || FILTERED_TABLES.contains(&name),
     };
-    let principal = catalog.principal(user);
-    if is_open || principal.is_member_of(MONITOR) {
+    if is_open || catalog.principal(user).is_member_of(MONITOR) {
         return Ok(());
     }
-    let hint = if principal.is_restricted() && relation.name != "ins_user_privileges" {
+    let hint = if relation.name != "ins_user_privileges" {
         "A superuser can grant access with GRANT pg_monitor TO …."
-    } else if catalog.users.get(user).is_some_and(|user| user.sysinfo)
-        || TABLES_WITHOUT_SYSINFO.contains(&relation.name)
-    {
+    } else if catalog.users.get(user).is_some_and(|user| user.sysinfo) {
         return Ok(());
     } else {
         "A superuser can grant access with ALTER USER … SYSINFO 1."
@@ -69,8 +62,7 @@ pub fn check_access(
 
 /// Returns whether the user may see URLs, all sizes, and the sessions and grants of other users.
 pub fn can_monitor(context: &CatalogContext) -> bool {
-    let principal = context.principal();
-    !principal.is_restricted() || principal.is_member_of(MONITOR)
+    context.principal().is_member_of(MONITOR)
 }
 
 /// Returns whether the user has any right on an object of the current database.

@@ -1,20 +1,12 @@
 //! Sets the attributes of users and databases, and keeps a user with CREATEROLE from giving more than it has.
 
-use model::access::PrivilegeMode;
 use model::catalog::CatalogChange;
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::{PresetChange, PresetOwner};
-use model::{Catalog, Precision, Result, fail, feature_level};
+use model::{Catalog, Precision, Result, fail};
 use syntax::statement::{DatabaseOption, UserOptions};
 
 use crate::statement::StatementContext;
-
-pub(super) fn check_supported(catalog: &Catalog) -> Result<()> {
-    if catalog.level < feature_level::ATTRIBUTES {
-        return Err(feature_level::upgrade_required("has no limits for users, CREATEROLE or strict privileges"));
-    }
-    Ok(())
-}
 
 fn to_entry((attribute, value): (Attribute, Option<i64>)) -> (String, Option<String>) {
     (attribute.key().to_owned(), value.map(|value| value.to_string()))
@@ -43,13 +35,11 @@ pub(super) fn plan_user_attributes(
         let parse = || syntax::literal::parse_timestamp(text, Precision::Milli, &context.literal_context());
         values.push((Attribute::ValidUntil, (!text.eq_ignore_ascii_case("infinity")).then(parse).transpose()?));
     }
-    // pg_dumpall writes NOCREATEROLE for every user, which older clusters accept too.
     values.retain(|(attribute, value)| *value != catalog.user_attribute(name, *attribute));
     entries.extend(values.into_iter().map(to_entry));
     if entries.is_empty() {
         return Ok(None);
     }
-    check_supported(&catalog)?;
     Ok(Some(CatalogChange::Preset(PresetChange::Attributes(PresetOwner::User(name.to_owned()), entries))))
 }
 
@@ -87,26 +77,18 @@ pub(super) fn check_may_grant_role(catalog: &Catalog, manager: &str, role: &str)
     Ok(())
 }
 
-/// Checks, before anything is changed, that the options on child tables can be set.
+/// Checks, before anything is changed, that the user may set the options on child tables.
 pub(crate) fn check_cardinality_options(context: &StatementContext, given: &[DatabaseOption]) -> Result<()> {
-    let catalog = context.plane().catalog();
-    for option in given {
-        match option {
-            DatabaseOption::Attribute(Attribute::MaxTables, _) if !catalog.is_superuser(&context.current_user()) => {
-                model::fail!(InsufficientPrivilege, "must be superuser to set MAX_TABLES of a database");
-            }
-            DatabaseOption::Attribute(attribute, Some(_)) if Attribute::CARDINALITY.contains(attribute) => {
-                check_supported(&catalog)?
-            }
-            _ => {}
-        }
+    let sets_limit = given.iter().any(|option| matches!(option, DatabaseOption::Attribute(Attribute::MaxTables, _)));
+    if sets_limit && !context.plane().catalog().is_superuser(&context.current_user()) {
+        fail!(InsufficientPrivilege, "must be superuser to set MAX_TABLES of a database");
     }
     Ok(())
 }
 
 /// Stores the attributes among the options of CREATE DATABASE or ALTER DATABASE.
 pub(crate) async fn set_database_attributes(
-    context: &mut StatementContext,
+    context: &StatementContext,
     name: &str,
     given: &[DatabaseOption],
 ) -> Result<()> {
@@ -114,23 +96,13 @@ pub(crate) async fn set_database_attributes(
     let mut entries = Vec::new();
     for option in given {
         let DatabaseOption::Attribute(attribute, value) = *option else { continue };
-        if value == catalog.database(name).and_then(|database| catalog.database_attribute(database.id, attribute)) {
-            continue;
+        if value != catalog.database(name).and_then(|database| catalog.database_attribute(database.id, attribute)) {
+            entries.push(to_entry((attribute, value)));
         }
-        // Earlier versions ignored these options.
-        if value.is_some()
-            && !Attribute::CARDINALITY.contains(&attribute)
-            && catalog.access.mode() < PrivilegeMode::Strict
-        {
-            context.notice("00000", "limits on connections are ignored, because privileges is not 'strict'".to_owned());
-            continue;
-        }
-        entries.push(to_entry((attribute, value)));
     }
     if entries.is_empty() {
         return Ok(());
     }
-    check_supported(&catalog)?;
     let change = PresetChange::Attributes(PresetOwner::Database(name.to_owned()), entries);
     context.engine.plane.change_catalog(CatalogChange::Preset(change)).await.map(drop)
 }

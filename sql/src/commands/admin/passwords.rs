@@ -11,7 +11,7 @@ use syntax::statement::UserOptions;
 const VERIFIER_PREFIX: &str = "SCRAM-SHA-256$";
 /// The most iterations in a client's verifier. The server repeats them to recognize an empty password.
 const ITERATIONS_MAX: u32 = 100_000;
-/// The maximum length of a verifier, and of any password while privileges are enforced.
+/// The maximum length of a password or a verifier.
 const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Returns the password that `options` specify. `None` leaves it unchanged, and `Some(None)` removes it.
@@ -21,7 +21,7 @@ pub(super) fn new_password(
     options: &UserOptions,
 ) -> Result<Option<Option<ScramVerifier>>> {
     let Some(password) = &options.password else { return Ok(None) };
-    if catalog.access.enforced && !catalog.principal(&context.current_user()).is_superuser() {
+    if !catalog.principal(&context.current_user()).is_superuser() {
         check_own_password(password.as_deref().unwrap_or_default(), context.engine.settings.password_length_min)?;
     }
     let Some(password) = password else { return Ok(Some(None)) };
@@ -29,11 +29,10 @@ pub(super) fn new_password(
         context.notice("00000", "empty string is not a valid password, clearing password".to_owned());
         return Ok(Some(None));
     }
-    let hashed = password.strip_prefix(VERIFIER_PREFIX);
-    if password.len() > PASSWORD_BYTES_MAX && (catalog.access.enforced || hashed.is_some()) {
+    if password.len() > PASSWORD_BYTES_MAX {
         fail!(ProgramLimitExceeded, "a password can be at most {PASSWORD_BYTES_MAX} bytes long");
     }
-    let verifier = match hashed {
+    let verifier = match password.strip_prefix(VERIFIER_PREFIX) {
         Some(text) => parse_verifier(text).ok_or_else(|| {
             error!(InvalidParameterValue, "invalid SCRAM-SHA-256 verifier").with_hint(format!(
                 "Write {VERIFIER_PREFIX}iterations:salt$StoredKey:ServerKey, with at most {ITERATIONS_MAX} \
@@ -48,7 +47,7 @@ pub(super) fn new_password(
 /// Keeps users from removing their own password or choosing a short one. A verifier does not reveal the length.
 fn check_own_password(password: &str, length_min: usize) -> Result<()> {
     if password.is_empty() {
-        fail!(InsufficientPrivilege, "only a superuser can remove a password while privileges are enforced");
+        fail!(InsufficientPrivilege, "only a superuser can remove a password");
     }
     if password.chars().count() < length_min && !password.starts_with(VERIFIER_PREFIX) {
         fail!(InvalidParameterValue, "password must be at least {length_min} characters long");

@@ -3,14 +3,14 @@
 use model::access::{AccessChange, BUILT_IN_ROLES};
 use model::catalog::user::UserFields;
 use model::catalog::{CatalogChange, User};
-use model::{Catalog, DataPlane, Result, error, fail, feature_level};
+use model::{Catalog, DataPlane, Result, error, fail};
 
 use super::grants;
 use super::passwords::new_password;
 use crate::statement::{StatementContext, notice_skipped};
 use syntax::statement::UserOptions;
 
-/// The most users and roles in a cluster that enforces privileges.
+/// The most users and roles in a cluster.
 const USERS_MAX: usize = 10_000;
 
 /// Runs CREATE USER.
@@ -28,19 +28,16 @@ pub(crate) async fn create_user(
 
     let creator = context.current_user();
     let is_delegated = !catalog.is_superuser(&creator);
-    if catalog.access.enforced || is_delegated {
-        check_new_user(&catalog, name)?;
-    }
+    check_new_user(&catalog, name)?;
 
-    // A user that is not created by a superuser never has default access.
-    let privileges = model::access::Privileges::NONE;
-    let grantee = name.to_owned();
-    let restriction = AccessChange::Privileges { grants: false, privileges, object: None, condition: None, grantee };
-    let mut access = Vec::from_iter(is_delegated.then_some(restriction));
+    let mut access = Vec::new();
     for role in grants::resolve_roles(context, &options.in_roles)? {
-        grants::check_supported(&catalog)?;
         super::attributes::check_may_grant_role(&catalog, &creator, &role)?;
         access.push(AccessChange::Membership { grants: true, role, member: name.to_owned() });
+    }
+    grants::keep_default_access(context, &access).await?;
+    if !catalog.access.enforced {
+        access.push(AccessChange::end_default_access(name));
     }
 
     let new_user = User {
@@ -61,11 +58,6 @@ pub(crate) async fn create_user(
     } else {
         create_in_steps(&*context.engine.plane, user, setup).await?;
     }
-
-    if options.enabled != Some(false) && context.engine.plane.catalog().principal(name).has_default_access() {
-        let rule = "it can read and change all data until its first GRANT or REVOKE";
-        context.notice("00000", format!("user \"{name}\" has default access: {rule}"));
-    }
     Ok("CREATE ROLE".to_owned())
 }
 
@@ -79,13 +71,12 @@ pub(crate) async fn alter_user(context: &mut StatementContext, name: &str, optio
         check_manages(context, &catalog, name)?;
     }
     let fields = user_fields(context, &catalog, options)?;
-    let change = if catalog.level >= feature_level::ALTER_USER {
-        CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields }
-    } else {
-        CatalogChange::PutUser { user: fields.apply_to(user.clone()), create: false }
-    };
+    // Before the conversion, a superuser who is demoted would get default access.
+    let restriction = (user.superuser && options.superuser == Some(false) && !catalog.access.is_restricted(name))
+        .then(|| CatalogChange::Access(vec![AccessChange::end_default_access(name)]));
+    let change = CatalogChange::AlterUser { name: name.to_owned(), created_ms: user.created_ms, fields };
     let attributes = super::attributes::plan_user_attributes(context, name, options)?;
-    for change in [change].into_iter().chain(attributes) {
+    for change in restriction.into_iter().chain([change]).chain(attributes) {
         context.engine.plane.change_catalog(change).await?;
     }
     Ok("ALTER ROLE".to_owned())
@@ -139,7 +130,7 @@ async fn create_in_steps(plane: &dyn DataPlane, user: User, setup: Vec<CatalogCh
     plane.change_catalog(CatalogChange::PutUser { user, create: false }).await.map(drop)
 }
 
-/// Checks the name and the number of users. Earlier releases limited neither.
+/// Checks the name and the number of users.
 fn check_new_user(catalog: &Catalog, name: &str) -> Result<()> {
     if name.starts_with("pg_") || BUILT_IN_ROLES.contains(&name) || ["public", "none"].contains(&name) {
         fail!(ReservedName, "role name \"{name}\" is reserved");

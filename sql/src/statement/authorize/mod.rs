@@ -41,7 +41,7 @@ impl StatementContext {
 
 impl Authorizer<'_> {
     fn check_in<'a>(&'a self, catalog: &'a Catalog) -> AccessCheck<'a> {
-        AccessCheck { catalog, user: &self.user, missing: &self.context.engine.missing_privileges }
+        AccessCheck { catalog, user: &self.user }
     }
 
     /// Checks a need on an object that the statement names.

@@ -40,10 +40,8 @@ pub enum AccessStatement {
     ReassignOwned(Vec<RoleName>, RoleName),
     /// DROP OWNED.
     DropOwned(Vec<RoleName>),
-    /// `ALTER SYSTEM SET privileges`.
-    Enforce(model::access::PrivilegeMode),
-    /// `ALTER SYSTEM SET defaults`, with whether the value is 2.
-    SafeDefaults(bool),
+    /// ALTER SYSTEM SET or RESET of this removed setting, which changes nothing.
+    RemovedSetting(String),
 }
 
 /// OWNER TO of a schema, table, view or sequence.
@@ -156,7 +154,7 @@ impl AccessStatement {
             Self::SetDatabaseOwner(..) => "ALTER DATABASE",
             Self::ReassignOwned(..) => "REASSIGN OWNED",
             Self::DropOwned(_) => "DROP OWNED",
-            Self::Enforce(_) | Self::SafeDefaults(_) => "ALTER SYSTEM",
+            Self::RemovedSetting(_) => "ALTER SYSTEM",
         }
     }
 }

@@ -49,7 +49,7 @@ async fn check_tables(
     tables_max: Option<u64>,
 ) -> Result<()> {
     let catalog = plane.catalog();
-    if !catalog.access.is_restricted(user) && catalog.users.contains_key(user) && tables_max.is_none() {
+    if catalog.is_superuser(user) && tables_max.is_none() {
         return Ok(());
     }
 

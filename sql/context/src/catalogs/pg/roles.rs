@@ -8,13 +8,10 @@ use crate::catalogs::{CatalogContext, names};
 
 /// The role that stands for the owner of the current database.
 pub(crate) const DATABASE_OWNER: &str = "pg_database_owner";
-/// The role whose members are the users with default access. It exists only in the catalogs, for psql's `\du`.
-const DEFAULT_ACCESS: &str = "pg_default_access";
 
 /// Returns the roles that have no user record.
 pub(crate) fn list_built_in(context: &CatalogContext) -> impl Iterator<Item = &str> {
-    let implicit_roles: [&str; 2] = [DATABASE_OWNER, DEFAULT_ACCESS];
-    implicit_roles.into_iter().chain(BUILT_IN_ROLES).filter(|name| !context.catalog.users.contains_key(*name))
+    std::iter::once(DATABASE_OWNER).chain(BUILT_IN_ROLES).filter(|name| !context.catalog.users.contains_key(*name))
 }
 
 /// Returns the names of all users and roles.
@@ -25,13 +22,8 @@ pub fn list_roles(context: &CatalogContext) -> impl Iterator<Item = &str> {
 /// Returns whether `user` has the privileges of `role`.
 pub fn has_role(context: &CatalogContext, user: &str, role: &str) -> bool {
     let principal = context.catalog.principal(user);
-    let is_implied = match role {
-        DATABASE_OWNER => {
-            context.current_database().is_some_and(|database| principal.owns(database.id, &Object::Database))
-        }
-        DEFAULT_ACCESS => principal.has_default_access(),
-        _ => false,
-    };
+    let is_implied = role == DATABASE_OWNER
+        && context.current_database().is_some_and(|database| principal.owns(database.id, &Object::Database));
     is_implied || user == role || principal.is_member_of(role)
 }
 
@@ -43,14 +35,7 @@ pub(crate) fn list_memberships(context: &CatalogContext) -> impl Iterator<Item =
 
 /// Generates `pg_auth_members`.
 pub(crate) fn add_members(context: &CatalogContext, rows: &mut RowsBuilder) {
-    // pg_dumpall, which clears the search path, would write a GRANT of this role that no server accepts.
-    let shows_default_access = !super::dump::has_empty_search_path(context);
-    let users = context
-        .catalog
-        .users
-        .keys()
-        .filter(|name| shows_default_access && context.catalog.principal(name).has_default_access());
-    for (role, member) in list_memberships(context).chain(users.map(|name| (DEFAULT_ACCESS, name.as_str()))) {
+    for (role, member) in list_memberships(context) {
         rows.add([
             ("roleid", names::user_oid(role).into()),
             ("member", names::user_oid(member).into()),
@@ -69,9 +54,9 @@ pub(crate) fn add_applicable_roles(context: &CatalogContext, rows: &mut RowsBuil
 
 /// Generates `information_schema.enabled_roles`.
 pub(crate) fn add_enabled_roles(context: &CatalogContext, rows: &mut RowsBuilder) {
-    let is_restricted = context.principal().is_restricted();
+    let is_superuser = context.principal().is_superuser();
     let is_listed = |role: &&str| {
-        if is_restricted { has_role(context, &context.user, role) } else { context.catalog.users.contains_key(*role) }
+        if is_superuser { context.catalog.users.contains_key(*role) } else { has_role(context, &context.user, role) }
     };
     list_roles(context).filter(is_listed).for_each(|role| rows.add([("role_name", role.into())]));
 }

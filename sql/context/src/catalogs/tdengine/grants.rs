@@ -1,4 +1,4 @@
-//! Lists grants with their conditions on tags: `ins_user_privileges`, `ins_missing_privileges` and `pg_policy`.
+//! Lists grants with their conditions on tags: `ins_user_privileges` and `pg_policy`.
 
 use std::collections::HashMap;
 
@@ -66,8 +66,15 @@ pub(crate) fn add_user_privileges(context: &CatalogContext, rows: &mut RowsBuild
             ]);
         }
     };
-    for user in catalog.users.values().filter(|user| !catalog.principal(&user.name).is_restricted()) {
-        add(&user.name, if user.superuser { "all" } else { "default access" }, None);
+    for user in catalog.users.values() {
+        if user.superuser {
+            add(&user.name, "all", None);
+        } else if !catalog.access.is_restricted(&user.name) {
+            // The conversion has yet to store this grant.
+            let privileges =
+                name_privileges(Privileges::ALL.without(Object::Database.initial_privileges()), &Object::Contents);
+            privileges.iter().for_each(|privilege| add(&user.name, privilege, None));
+        }
     }
     roles::list_memberships(context).for_each(|(role, member)| add(member, "member", Some(role)));
     for (user, user_roles) in catalog.access.roles.iter() {
@@ -120,13 +127,6 @@ fn add_database_grants(context: &CatalogContext, database: &Database, rows: &mut
                 }
             }
         }
-    }
-}
-
-/// Generates `ins_missing_privileges`.
-pub(crate) fn add_missing_privileges(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for (user, statement) in context.missing_privileges.list(&context.catalog) {
-        rows.push(vec![user.into(), statement.into()]);
     }
 }
 

@@ -39,7 +39,6 @@ pub(super) async fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) -
         "ins_users" => users(context, rows),
         "ins_user_privileges" => grants::add_user_privileges(context, rows),
         "ins_user_limits" => grants::add_user_limits(context, rows),
-        "ins_missing_privileges" => grants::add_missing_privileges(context, rows),
         "ins_vgroups" => vgroups(context, rows).await?,
         "ins_vnodes" => vnodes(context, rows).await?,
         "ins_dnodes" => dnodes(context, rows).await?,

@@ -71,8 +71,7 @@ pub(crate) async fn transactions(context: &CatalogContext, rows: &mut RowsBuilde
     Ok(())
 }
 
-/// Fetches the progress of running backups and restores. If none is running, no request is sent, because older dnodes
-/// do not support the request.
+/// Fetches the progress of running backups and restores. If none is running, no request is sent.
 async fn fetch_backup_progress(context: &CatalogContext) -> Result<Vec<BackupProgress>> {
     let mut transactions = context.catalog.work.transactions.values();
     if transactions

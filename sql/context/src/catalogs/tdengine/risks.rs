@@ -133,27 +133,17 @@ pub(super) async fn add_risks(context: &CatalogContext, rows: &mut RowsBuilder) 
         }
     }
 
-    for user in catalog.users.values().filter(|user| user.enabled) {
+    for user in catalog.users.values() {
         let name = quote_ident(&user.name);
-        if user.password.is_none() {
-            let who = if catalog.has_safe_defaults() { "The server's account and root" } else { "Every local account" };
-            add(
-                "user",
-                &user.name,
-                (
-                    "password",
-                    format!("{who} can log in without a password."),
-                    format!("ALTER USER {name} PASSWORD '…'"),
-                ),
-            );
+        if user.enabled && user.password.is_none() {
+            let detail = "The server's account and root can log in without a password.".to_owned();
+            add("user", &user.name, ("password", detail, format!("ALTER USER {name} PASSWORD '…'")));
         }
-        if !user.superuser && !catalog.access.is_restricted(&user.name) {
-            let remedy = format!("GRANT {name} what it needs, or run ALTER SYSTEM SET privileges = 'strict'");
-            add(
-                "user",
-                &user.name,
-                ("access", "It has default access, so it can read, change and drop all data.".to_owned(), remedy),
-            );
+        // A role that cannot log in passes this grant to its members.
+        if catalog.principal(&user.name).has_all_everywhere(&user.name) {
+            let detail = "It has ALL ON *.*, so it can read, change and drop all data.".to_owned();
+            let remedy = format!("GRANT {name} what it needs, and run REVOKE ALL ON *.* FROM {name}");
+            add("user", &user.name, ("access", detail, remedy));
         }
     }
     Ok(())

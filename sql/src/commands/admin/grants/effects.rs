@@ -10,7 +10,7 @@ pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees:
     grantees.iter().for_each(|name| report_grantee(context, before, name));
     for user in after.users.keys() {
         let principal = after.principal(user);
-        if principal.is_restricted() && grantees.iter().any(|grantee| principal.is_member_of(grantee)) {
+        if !principal.is_superuser() && grantees.iter().any(|grantee| principal.is_member_of(grantee)) {
             report_narrowing(context, before, &after, user);
         }
     }
@@ -55,7 +55,7 @@ fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Ca
         after.access.databases.iter().flat_map(|(id, access)| access.acls.keys().map(move |object| (*id, object)))
     {
         let is_narrowed = |privileges| {
-            old.granted_permission(privileges, id, object) == Permission::Full
+            old.permission(privileges, id, object) == Permission::Full
                 && matches!(new.permission(privileges, id, object), Permission::Conditional(_))
         };
         if let Object::Relation(suid) = object
@@ -76,10 +76,6 @@ fn report_grantee(context: &mut StatementContext, before: &Catalog, name: &str) 
     let after = context.plane().catalog();
     let old = before.principal(name);
     let new = after.principal(name);
-    if old.has_default_access() && new.is_restricted() && before.users[name].enabled {
-        let rule = "it now has only the privileges that it was granted";
-        context.warn("01000", &format!("default access of user \"{name}\" has ended: {rule}"));
-    }
     if new.has_narrowed_grant() && !old.has_narrowed_grant() {
         let risk =
             "it reaches all rows through other users' views, in copies of the table, and once the condition is revoked";

@@ -8,9 +8,9 @@ mod targets;
 
 use std::collections::BTreeSet;
 
-use model::access::{AccessChange, PrivilegeMode};
+use model::access::AccessChange;
 use model::catalog::CatalogChange;
-use model::{Catalog, Result, fail, feature_level};
+use model::{Result, fail};
 
 use crate::statement::StatementContext;
 use syntax::statement::{AccessStatement, GrantStatement, RoleName};
@@ -19,9 +19,6 @@ use syntax::statement::{AccessStatement, GrantStatement, RoleName};
 pub(crate) async fn run(context: &mut StatementContext, statement: AccessStatement) -> Result<String> {
     let tag = statement.command_tag();
     let before = context.plane().refresh().await?;
-    if !matches!(statement, AccessStatement::SetOwner(_)) {
-        check_supported(&before)?;
-    }
     let changes = match statement {
         AccessStatement::Privileges(statement) => privileges::plan_grant(context, &statement).await?,
         AccessStatement::Membership { grants, roles, members } => plan_memberships(context, grants, &roles, &members)?,
@@ -29,13 +26,10 @@ pub(crate) async fn run(context: &mut StatementContext, statement: AccessStateme
         AccessStatement::SetDatabaseOwner(name, owner) => owners::plan_database_owner(context, &name, &owner).await?,
         AccessStatement::ReassignOwned(old, new) => owners::plan_reassignment(context, &old, &new).await?,
         AccessStatement::DropOwned(roles) => owners::plan_drop_owned(context, &roles).await?,
-        AccessStatement::SafeDefaults(are_safe) => {
-            check_alter_system(context)?;
-            return crate::commands::defaults::alter_system(context, are_safe).await.map(|()| tag.to_owned());
-        }
-        AccessStatement::Enforce(mode) => return set_enforcement(context, mode).await.map(|()| tag.to_owned()),
+        AccessStatement::RemovedSetting(_) => return check_alter_system(context).map(|()| tag.to_owned()),
     };
     let grantees: BTreeSet<String> = changes.iter().filter_map(find_grantee).cloned().collect();
+    keep_default_access(context, &changes).await?;
     context.change_access(changes).await?;
     effects::report(context, &before, &grantees);
     Ok(tag.to_owned())
@@ -48,12 +42,25 @@ const fn find_grantee(change: &AccessChange) -> Option<&String> {
     }
 }
 
-/// Fails while some dnodes cannot store privileges.
-pub(super) fn check_supported(catalog: &Catalog) -> Result<()> {
-    if catalog.level < feature_level::PRIVILEGES {
-        return Err(feature_level::upgrade_required("has no privileges"));
+/// Grants `ALL ON *.*` to the users in `changes` who still have it as unconverted default access, which any change of
+/// their grants or memberships ends. It does not wait for COMMIT, when it could undo another session's REVOKE.
+pub(super) async fn keep_default_access(context: &StatementContext, changes: &[AccessChange]) -> Result<()> {
+    let catalog = context.plane().catalog();
+    let roles = changes.iter().filter_map(|change| match change {
+        AccessChange::Membership { role, .. } => Some(role),
+        _ => None,
+    });
+    let users: BTreeSet<String> = roles
+        .chain(changes.iter().filter_map(find_grantee))
+        .filter(|user| !catalog.access.is_restricted(user) && catalog.principal(user).has_all_everywhere(user))
+        .cloned()
+        .collect();
+    if users.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let privileges = privileges::ON_CONTENTS;
+    let grant = |grantee| AccessChange::Privileges { grants: true, privileges, object: None, condition: None, grantee };
+    context.engine.plane.change_catalog(CatalogChange::Access(users.into_iter().map(grant).collect())).await.map(drop)
 }
 
 /// Returns the name that `role` stands for, whether or not such a role exists.
@@ -137,12 +144,4 @@ fn check_alter_system(context: &StatementContext) -> Result<()> {
         fail!(ActiveSqlTransaction, "ALTER SYSTEM cannot run inside a transaction block");
     }
     require_superuser(context, "run ALTER SYSTEM")
-}
-
-async fn set_enforcement(context: &StatementContext, mode: PrivilegeMode) -> Result<()> {
-    check_alter_system(context)?;
-    if mode == PrivilegeMode::Strict {
-        super::attributes::check_supported(&context.plane().catalog())?;
-    }
-    context.plane().change_catalog(CatalogChange::Access(mode.changes())).await.map(drop)
 }

@@ -9,34 +9,19 @@ use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::{Catalog, Result, SqlState, error, fail};
 
 use super::targets::AccessTarget;
-use super::{check_supported, resolve_own_role, resolve_role};
+use super::{resolve_own_role, resolve_role};
 use crate::commands::ddl::alter::alter_table;
 use crate::statement::{StatementContext, notice_skipped, resolve};
 use syntax::statement::{DatabaseOption, ObjectClass, RoleName, SetOwner};
 
-/// Turns a refused owner into a warning, unless privileges are enforced or the user is restricted. Earlier releases
-/// accepted and ignored every owner, and their scripts must keep working.
-fn tolerate_refusal<T>(context: &mut StatementContext, outcome: Result<T>) -> Result<Option<T>> {
-    let catalog = context.plane().catalog();
-    let is_strict = catalog.access.enforced || catalog.principal(&context.current_user()).is_restricted();
-    match check_supported(&catalog).and(outcome) {
-        Err(error) if !is_strict => {
-            context.warn("01000", &format!("the owner was not changed: {}", error.fields().message));
-            Ok(None)
-        }
-        outcome => outcome.map(Some),
-    }
-}
-
 /// Checks the owner that a CREATE statement names. Returns `None` if the object stays with its creator.
-pub(crate) fn choose_first_owner(context: &mut StatementContext, owner: Option<&RoleName>) -> Result<Option<String>> {
-    let Some(outcome) = owner.map(|owner| resolve_own_role(context, owner)) else { return Ok(None) };
-    tolerate_refusal(context, outcome)
+pub(crate) fn choose_first_owner(context: &StatementContext, owner: Option<&RoleName>) -> Result<Option<String>> {
+    owner.map(|owner| resolve_own_role(context, owner)).transpose()
 }
 
 /// Applies [`choose_first_owner`] to the options of CREATE DATABASE.
 pub(crate) async fn choose_database_owner(
-    context: &mut StatementContext,
+    context: &StatementContext,
     options: &[DatabaseOption],
 ) -> Result<Option<String>> {
     for option in options.iter().rev() {
@@ -51,15 +36,13 @@ pub(crate) async fn choose_database_owner(
 /// Checks an OWNER TO and runs the other actions of its ALTER TABLE. Returns the changes of owners.
 pub(super) async fn alter_object(context: &mut StatementContext, statement: SetOwner) -> Result<Vec<AccessChange>> {
     let SetOwner { kind, stable, name, owner, if_exists, changes } = statement;
-    let outcome = match AccessTarget::find(context, kind, &name).await {
+    let planned = match AccessTarget::find(context, kind, &name).await {
         Err(error) if if_exists && error.state() == SqlState::UndefinedTable => {
             notice_skipped(context, "00000", &format!("relation \"{}\" does not exist", name.name));
             return Ok(Vec::new());
         }
-        Err(error) if error.state() != SqlState::FeatureNotSupported => return Err(error),
-        found => found.and_then(|target| plan_owner(context, &target, &owner)),
+        found => plan_owner(context, &found?, &owner)?,
     };
-    let planned = tolerate_refusal(context, outcome)?.unwrap_or_default();
     if !changes.is_empty() {
         Box::pin(alter_table(context, &name, changes, stable, if_exists)).await?;
     }
@@ -73,8 +56,7 @@ pub(crate) async fn set_record_owner(
     record: &Arc<Relation>,
     owner: &RoleName,
 ) -> Result<()> {
-    let outcome = plan_owner(context, &AccessTarget::of_record(database, record), owner);
-    let changes = tolerate_refusal(context, outcome)?.unwrap_or_default();
+    let changes = plan_owner(context, &AccessTarget::of_record(database, record), owner)?;
     context.change_access(changes).await
 }
 

@@ -1,8 +1,8 @@
 //! Turns GRANT, REVOKE and ALTER DEFAULT PRIVILEGES into changes of the catalog.
 
-use model::access::{AccessChange, EVERYONE, Object, PrivilegeMode, Privileges, TagCondition};
+use model::access::{AccessChange, EVERYONE, Object, Privileges, TagCondition};
 use model::schema::RelationKind;
-use model::{DatabaseId, Result, error, fail};
+use model::{DatabaseId, Result, fail};
 
 use super::targets::AccessTarget;
 use super::{check_pair_count, require_superuser, resolve_own_role, resolve_role};
@@ -13,8 +13,10 @@ use syntax::statement::{GrantStatement, GrantTarget, ObjectClass, PrivilegeName,
 const ON_ROWS: Privileges = Privileges::WRITE.without(Privileges::USAGE).with(Privileges::SELECT);
 const ON_TABLE: Privileges = ON_ROWS.with(Privileges::REFERENCES).with(Privileges::TRIGGER);
 const ON_SEQUENCE: Privileges = Privileges::SELECT.with(Privileges::UPDATE).with(Privileges::USAGE);
-/// The privileges on a database that every user has.
+/// The privileges on a database that every user starts with.
 const ON_SESSION: Privileges = Privileges::CONNECT.with(Privileges::TEMPORARY);
+/// The meaning of ALL on `d.*` and `*.*`.
+pub(super) const ON_CONTENTS: Privileges = Privileges::ALL.without(ON_SESSION);
 
 /// Checks a statement and returns its changes.
 pub(super) async fn plan_grant(
@@ -35,32 +37,7 @@ pub(super) async fn plan_grant(
     for target in &statement.targets {
         planner.add_target(target).await?;
     }
-    if !planner.changes.is_empty() {
-        check_default_access_ends(planner.context, &planner.grantees)?;
-        if !statement.grants
-            && statement.grantees.contains(&RoleName::Public)
-            && !planner.context.plane().catalog().access.enforced
-        {
-            let remedy = "ALTER SYSTEM SET privileges = 'strict' ends it for all";
-            planner
-                .context
-                .warn("01000", &format!("REVOKE FROM PUBLIC does not limit users with default access: {remedy}"));
-        }
-    }
     Ok(planner.changes)
-}
-
-/// Fails if a restricted user would end another's default access. Any user can own a temporary table, and could
-/// otherwise lock applications out of all their data by a GRANT on it.
-fn check_default_access_ends(context: &StatementContext, grantees: &[String]) -> Result<()> {
-    let catalog = context.plane().catalog();
-    if catalog.principal(&context.current_user()).is_restricted()
-        && let Some(name) = grantees.iter().find(|name| catalog.principal(name).has_default_access())
-    {
-        return Err(error!(InsufficientPrivilege, "permission denied to end the default access of \"{name}\"")
-            .with_hint("A superuser can end it with REVOKE ALL ON *.*."));
-    }
-    Ok(())
 }
 
 /// Collects the changes of one statement.
@@ -102,12 +79,7 @@ impl GrantPlanner<'_> {
         if class == ObjectClass::Functions {
             return self.accept_execute();
         }
-        let contents = schema.list_contents(class);
-        if contents.is_empty() && schema.is_owned_by(self.context) {
-            // Default access ends even if there is nothing to grant yet.
-            return self.push_changes(Privileges::NONE, None, None);
-        }
-        contents.iter().try_for_each(|found| self.add_object(found))
+        schema.list_contents(class).iter().try_for_each(|found| self.add_object(found))
     }
 
     async fn add_defaults(&mut self, class: ObjectClass, creator: &RoleName, schema: Option<&str>) -> Result<()> {
@@ -129,32 +101,17 @@ impl GrantPlanner<'_> {
         if self.statement.privileges.iter().any(|name| !matches!(name, PrivilegeName::All | PrivilegeName::Execute)) {
             fail!(InvalidGrantOperation, "invalid privilege type for function");
         }
-        self.warn_if_revoked("EXECUTE");
+        if !self.statement.grants {
+            self.context.warn("01006", "revoking EXECUTE has no effect: every user has this privilege");
+        }
         Ok(())
     }
 
-    fn warn_if_revoked(&mut self, keyword: &str) {
-        if !self.statement.grants {
-            self.context.warn("01006", &format!("revoking {keyword} has no effect: every user has this privilege"));
-        }
-    }
-
-    /// Records that everyone loses initial privileges, and warns if a REVOKE leaves access in place.
+    /// Records that everyone loses initial privileges.
     fn plan_revocation(&mut self, target: &AccessTarget, privileges: Privileges) {
-        let catalog = self.context.plane().catalog();
         let is_from_everyone = self.grantees.iter().any(|name| name == EVERYONE);
-        let unchecked = match target.object {
-            _ if catalog.access.mode() == PrivilegeMode::Strict => Privileges::NONE,
-            Object::Database => ON_SESSION,
-            Object::Schema(_) => Privileges::USAGE,
-            _ => Privileges::NONE,
-        };
-        for (_, keyword) in privileges.within(unchecked).iter() {
-            self.context
-                .warn("01006", &format!("revoking {keyword} has no effect until privileges is set to 'strict'"));
-        }
         let initial = privileges.within(target.object.initial_privileges());
-        if is_from_everyone && initial != Privileges::NONE && catalog.level >= model::feature_level::ATTRIBUTES {
+        if is_from_everyone && initial != Privileges::NONE {
             self.changes.push(AccessChange::Privileges {
                 grants: true,
                 privileges: initial.to_revocation(),
@@ -254,9 +211,7 @@ impl GrantPlanner<'_> {
                 ("a condition on tags", ON_ROWS, P::WRITE.within(ON_ROWS), P::NONE)
             }
             Object::Database => ("database", ON_SESSION.with(P::CREATE), P::NONE, P::NONE),
-            Object::Contents => {
-                ("all tables", P::ALL.without(ON_SESSION), P::WRITE.with(P::CREATE).with(P::MANAGE), P::NONE)
-            }
+            Object::Contents => ("all tables", ON_CONTENTS, P::WRITE.with(P::CREATE).with(P::MANAGE), P::NONE),
             Object::Schema(_) => ("schema", P::USAGE.with(P::CREATE), P::NONE, P::MANAGE),
             Object::Sequence(..) | Object::Defaults { sequences: true, .. } => {
                 ("sequence", ON_SEQUENCE, P::WRITE.within(ON_SEQUENCE), P::MANAGE)

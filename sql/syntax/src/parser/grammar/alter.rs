@@ -1,6 +1,6 @@
 //! Parses ALTER, DROP and TRUNCATE statements.
 
-use model::{Result, error};
+use model::{Result, error, removed_settings};
 use sqlparser::tokenizer::Token;
 
 use super::constraint::{deferral, expression, is_table_constraint, storage_parameters, table_constraint};
@@ -24,8 +24,7 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some("INDEX") => super::index::alter(cursor),
         Some("REPLICA") => replica::alter(cursor),
         Some("DEFAULT") if cursor.eat_all(&["DEFAULT", "PRIVILEGES"]) => grant::default_privileges(cursor),
-        Some("SYSTEM") if cursor.eat_all(&["SYSTEM", "SET", "DEFAULTS"]) => grant::cluster_defaults(cursor),
-        Some("SYSTEM") if cursor.eat_all(&["SYSTEM", "SET", "PRIVILEGES"]) => grant::enforcement(cursor),
+        Some("SYSTEM") => system(cursor),
         Some("CLUSTER") if cursor.is(1, "WAL_ARCHIVE") || cursor.is(1, "ARCHIVE_INTERVAL") => {
             super::backup::archive_cluster(cursor)
         }
@@ -34,6 +33,26 @@ pub(super) fn alter(cursor: &mut Cursor<'_>) -> Result<Statement> {
         Some(what) => reject_object(cursor, "ALTER", what),
         None => Err(cursor.unexpected()),
     }
+}
+
+/// Parses ALTER SYSTEM, which accepts only the removed settings.
+fn system(cursor: &mut Cursor<'_>) -> Result<Statement> {
+    let name = match &cursor.peek(2).token {
+        Token::Word(word) if removed_settings::find_value(&word.value).is_some() => word.value.to_ascii_lowercase(),
+        _ => return reject_object(cursor, "ALTER", "SYSTEM"),
+    };
+    cursor.expect("SYSTEM")?;
+    let verb = cursor.eat_any(&["SET", "RESET"]).ok_or_else(|| cursor.unexpected())?;
+    cursor.skip();
+    if verb == "SET" {
+        if !cursor.eat_token(&Token::Eq) {
+            cursor.expect("TO")?;
+        }
+        if !cursor.eat("DEFAULT") {
+            removed_settings::accept(&name, &cursor.option_value()?)?;
+        }
+    }
+    Ok(AccessStatement::RemovedSetting(name).into())
 }
 
 fn table(cursor: &mut Cursor<'_>) -> Result<Statement> {

@@ -1,7 +1,7 @@
-//! Parses GRANT, REVOKE, ALTER DEFAULT PRIVILEGES, REASSIGN and DROP OWNED, and `ALTER SYSTEM SET privileges`.
+//! Parses GRANT, REVOKE, ALTER DEFAULT PRIVILEGES, REASSIGN OWNED and DROP OWNED.
 
 use model::access::Privileges;
-use model::{Error, Result, error, fail};
+use model::{Error, Result, fail};
 use sqlparser::tokenizer::Token;
 
 use super::objects::object_name;
@@ -99,30 +99,6 @@ pub(super) fn dumped_policy(cursor: &mut Cursor<'_>) -> Result<Statement> {
     }
     let condition = Some(Box::new(cursor.expr()?));
     Ok(AccessStatement::Privileges(GrantStatement { grants: true, privileges, targets, condition, grantees }).into())
-}
-
-/// Parses the part of `ALTER SYSTEM SET defaults` that follows these words.
-pub(super) fn cluster_defaults(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    if !cursor.eat_token(&Token::Eq) {
-        cursor.expect("TO")?;
-    }
-    match cursor.option_value()?.as_str() {
-        value @ ("1" | "2") => Ok(AccessStatement::SafeDefaults(value == "2").into()),
-        other => Err(error!(InvalidParameterValue, "invalid value for parameter \"defaults\": \"{other}\"")
-            .with_hint("Available values: 1, 2.")),
-    }
-}
-
-/// Parses the part of `ALTER SYSTEM SET privileges` that follows these words.
-pub(super) fn enforcement(cursor: &mut Cursor<'_>) -> Result<Statement> {
-    if !cursor.eat_token(&Token::Eq) {
-        cursor.expect("TO")?;
-    }
-    match cursor.option_value()?.to_ascii_lowercase().as_str() {
-        name if let Some(mode) = model::access::PrivilegeMode::parse(name) => Ok(AccessStatement::Enforce(mode).into()),
-        other => Err(error!(InvalidParameterValue, "invalid value for parameter \"privileges\": \"{other}\"")
-            .with_hint("Available values: open, enforced, strict.")),
-    }
 }
 
 /// Parses the keyword GRANT or REVOKE, and returns whether it is GRANT.
