@@ -69,10 +69,11 @@ pub(crate) fn add_user_privileges(context: &CatalogContext, rows: &mut RowsBuild
     for user in catalog.users.values() {
         if user.superuser {
             add(&user.name, "all", None);
-        } else if !catalog.access.is_restricted(&user.name) {
+        } else if !catalog.access.is_restricted(&user.name)
+            && catalog.principal(&user.name).has_all_everywhere(&user.name)
+        {
             // The conversion has yet to store this grant.
-            let privileges =
-                name_privileges(Privileges::ALL.without(Object::Database.initial_privileges()), &Object::Contents);
+            let privileges = name_privileges(Privileges::ALL_EVERYWHERE, &Object::Contents);
             privileges.iter().for_each(|privilege| add(&user.name, privilege, None));
         }
     }

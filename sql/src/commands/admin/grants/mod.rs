@@ -8,7 +8,7 @@ mod targets;
 
 use std::collections::BTreeSet;
 
-use model::access::AccessChange;
+use model::access::{AccessChange, Privileges};
 use model::catalog::CatalogChange;
 use model::{Result, fail};
 
@@ -58,7 +58,7 @@ pub(super) async fn keep_default_access(context: &StatementContext, changes: &[A
     if users.is_empty() {
         return Ok(());
     }
-    let privileges = privileges::ON_CONTENTS;
+    let privileges = Privileges::ALL_EVERYWHERE;
     let grant = |grantee| AccessChange::Privileges { grants: true, privileges, object: None, condition: None, grantee };
     context.engine.plane.change_catalog(CatalogChange::Access(users.into_iter().map(grant).collect())).await.map(drop)
 }

@@ -15,8 +15,6 @@ const ON_TABLE: Privileges = ON_ROWS.with(Privileges::REFERENCES).with(Privilege
 const ON_SEQUENCE: Privileges = Privileges::SELECT.with(Privileges::UPDATE).with(Privileges::USAGE);
 /// The privileges on a database that every user starts with.
 const ON_SESSION: Privileges = Privileges::CONNECT.with(Privileges::TEMPORARY);
-/// The meaning of ALL on `d.*` and `*.*`.
-pub(super) const ON_CONTENTS: Privileges = Privileges::ALL.without(ON_SESSION);
 
 /// Checks a statement and returns its changes.
 pub(super) async fn plan_grant(
@@ -189,9 +187,6 @@ impl GrantPlanner<'_> {
 
     fn bind_condition(&self, target: &AccessTarget) -> Result<Option<TagCondition>> {
         let Some(expr) = &self.statement.condition else { return Ok(None) };
-        if target.table().is_some_and(|record| record.topic().is_some()) {
-            crate::commands::streams::check_stream_state(self.context)?;
-        }
         let Some(stable) = target
             .table()
             .map(|record| target.database.tagged_table(record))
@@ -211,7 +206,7 @@ impl GrantPlanner<'_> {
                 ("a condition on tags", ON_ROWS, P::WRITE.within(ON_ROWS), P::NONE)
             }
             Object::Database => ("database", ON_SESSION.with(P::CREATE), P::NONE, P::NONE),
-            Object::Contents => ("all tables", ON_CONTENTS, P::WRITE.with(P::CREATE).with(P::MANAGE), P::NONE),
+            Object::Contents => ("all tables", P::ALL_EVERYWHERE, P::WRITE.with(P::CREATE).with(P::MANAGE), P::NONE),
             Object::Schema(_) => ("schema", P::USAGE.with(P::CREATE), P::NONE, P::MANAGE),
             Object::Sequence(..) | Object::Defaults { sequences: true, .. } => {
                 ("sequence", ON_SEQUENCE, P::WRITE.within(ON_SEQUENCE), P::MANAGE)
