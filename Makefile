@@ -26,7 +26,7 @@ NEXTEST    = $(DEV_CARGO) nextest run $(FEATURES)
 # nextest if it is installed, unless there are ARGS, which are arguments of `cargo test`.
 RUN_TESTS  = $(if $(ARGS),$(CARGO_TEST),$(if $(shell $(CARGO) nextest --version 2>/dev/null),$(NEXTEST),$(CARGO_TEST) --no-fail-fast))
 
-.PHONY: help demo serve run cluster test test-extended test-long test-all lint verify fix slt system unit quick random \
+.PHONY: help demo serve cluster test test-extended test-long test-all lint verify fix slt system unit quick random \
 	simulate chaos soak faults replicas drill partitions test-clients test-kafka test-upgrade profile bench bench-build bench-cold \
 	bench-page bench-peers manual console-vendor console-images package test-packages licenses setup setup-test setup-peers
 
@@ -42,13 +42,10 @@ demo: setup           ## Builds an unoptimized server, starts it on sample data 
 	@$(DEV_CARGO) build --workspace $(FEATURES) --test cli
 	@exec target/debug/marigraph demo $(ARGS)
 
-serve:                ## Builds the optimized server and starts it with defaults = 2 on 127.0.0.1:5433, with its data in ./data.
-run:                  ## Does the same with the defaults of version 1.0.
-
-serve run: setup
+serve: setup          ## Builds the optimized server and starts it on 127.0.0.1:5433, with its data in ./data.
 	@test -x $(BIN) || echo "The first build compiles DataFusion and RocksDB, which takes long; the next one is quick."
 	@$(CARGO) build --release -p marigraph
-	@exec $(BIN) serve $(if $(filter serve,$@),--set defaults=2) $(ARGS)
+	@exec $(BIN) serve $(ARGS)
 
 cluster: setup        ## Builds the server and starts three dnodes of one cluster on this machine, in ./data-cluster.
 	@$(CARGO) build --release -p marigraph

@@ -24,8 +24,7 @@ COPY --from=build /usr/local/bin/marigraph /source/containers/entrypoint /usr/lo
 # The data is in a subdirectory, because the root of a volume may belong to another user.
 ENV MARIGRAPH_DATA_DIR=/var/lib/marigraph/data \
     MARIGRAPH_PG_LISTEN=0.0.0.0:5433 \
-    MARIGRAPH_HTTP_LISTEN=0.0.0.0:6041 \
-    MARIGRAPH_PRIVILEGES=enforced
+    MARIGRAPH_HTTP_LISTEN=0.0.0.0:6041
 USER 10001
 VOLUME /var/lib/marigraph
 EXPOSE 5433 6030 6041

@@ -14,9 +14,6 @@ x-settings: &settings
   ROOT_PASSWORD: ${ROOT_PASSWORD:?set a password for root in containers/.env}
   PEERS: dnode1 dnode2 dnode3
   MARIGRAPH_MAY_FOUND: ${MARIGRAPH_MAY_FOUND:-1}
-  MARIGRAPH_DEFAULTS: "2"
-  # The image sets "enforced", which would override the defaults.
-  MARIGRAPH_PRIVILEGES: strict
   MARIGRAPH_MEMORY: 1GiB
   # Requests through a published port do not come from the container's loopback address.
   MARIGRAPH_HTTP_PLAIN_LOGINS: "1"

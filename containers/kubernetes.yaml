@@ -58,9 +58,6 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             # Change this to "0" once the cluster exists.
             - { name: MARIGRAPH_MAY_FOUND, value: "1" }
-            - { name: MARIGRAPH_DEFAULTS, value: "2" }
-            # The image sets "enforced", which would override the defaults.
-            - { name: MARIGRAPH_PRIVILEGES, value: strict }
             - { name: MARIGRAPH_ROOT_PASSWORD_FILE, value: /etc/marigraph/secrets/root-password }
             - { name: MARIGRAPH_HTTP_TLS_CERT, value: /etc/marigraph/secrets/tls.crt }
             - { name: MARIGRAPH_HTTP_TLS_KEY, value: /etc/marigraph/secrets/tls.key }

@@ -115,7 +115,6 @@ class Cluster(contextlib.ExitStack):
         self.callback(run, f"umount --lazy {disk}")
         run(f"{BINARY} cert dnode --ca {self.folder}/ca --host {address(dnode)} --out {self.folder}/tls{dnode}")
         settings = {
-            "defaults": 2,
             "memory": "512MiB",
             "data_dir": disk / "data",
             "support_vnodes": vnodes,

@@ -1,7 +1,6 @@
 """A cluster of three dnodes on this machine, for `scripts/failover.py`, `scripts/replicas` and `scripts/drill`. Needs `make` to have built the release."""
 
 import contextlib
-import functools
 import os
 import pathlib
 import signal
@@ -41,13 +40,6 @@ def free_ports():
 PORTS = free_ports()
 
 
-@functools.cache
-def recommended_settings(binary: str | pathlib.Path) -> list[str]:
-    """Returns the flags that select `defaults = 2`, or none for version 1.0, which would refuse them."""
-    flags = ["--set", "defaults=2"]
-    return flags if subprocess.run([binary, "config", *flags], capture_output=True, check=False).returncode == 0 else []
-
-
 class Cluster:
     """Three dnodes, or more, on free ports, with their data in a temporary folder."""
 
@@ -83,7 +75,7 @@ class Cluster:
     def start(self, dnode):
         wire, rpc, http = (f"127.0.0.1:{port}" for port in self.ports[dnode])
         words = ["--data-dir", self.folder / str(dnode), "--pg-listen", wire, "--rpc-listen", rpc, "--http-listen", http]
-        words += recommended_settings(self.binaries[dnode]) + self.settings(dnode)
+        words += self.settings(dnode)
         if dnode:
             words += ["--first-ep", f"127.0.0.1:{self.ports[0][1]}"]
         with open(self.folder / f"{dnode}.log", "a", encoding="utf-8") as log:

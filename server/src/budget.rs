@@ -187,11 +187,6 @@ impl Config {
             self_join: true,
             disk_stall_ms: self.disk_stall_ms,
             has_peer_certificates: !self.rpc_tls_dir.is_empty(),
-            has_remote_clients: [self.pg_listen, self.http_listen]
-                .iter()
-                .any(|address| !address.ip().to_canonical().is_loopback()),
-            has_safe_defaults: self.defaults == 2,
-            privileges: model::access::PrivilegeMode::parse(&self.privileges).unwrap_or_default(),
             may_found: self.may_found == 1,
             root_password: self.read_root_password(),
             num_of_mnodes: self.num_of_mnodes,

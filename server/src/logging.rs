@@ -12,14 +12,6 @@ use tracing_subscriber::{EnvFilter, Layer};
 /// Fragments of the errors that the Raft library logs for calls to a group that has been stopped.
 const STOPPED_GROUP: [&str; 3] = ["raft stopped", "failed to receive from RaftCore", "to RaftCore; when"];
 
-/// The modules that `sql` had up to version 0.3.0, each with the targets that replace it. `*` is the module's name.
-const OLD_SQL_MODULES: [(&[&str], &[&str]); 4] = [
-    (&["access", "catalogs", "error", "locks", "memory", "notifier", "settings"], &["sql_context::*"]),
-    (&["functions"], &["sql_functions"]),
-    (&["compat", "exec", "lower", "plan", "tables"], &["sql_query::*"]),
-    (&["session"], &["sql::values", "sql::statement", "sql::commands", "sql::session", "sql::background"]),
-];
-
 /// The values of the setting `log_format`.
 pub(crate) const FORMATS: [&str; 2] = ["text", "json"];
 
@@ -27,7 +19,7 @@ pub(crate) const FORMATS: [&str; 2] = ["text", "json"];
 ///
 /// Spans have the level `warn`, so that the default filter shows where a warning comes from.
 pub(crate) fn start(filter: &str, format: &str) {
-    let filter = translate_old_targets(filter).parse::<EnvFilter>().unwrap_or_default();
+    let filter = filter.parse::<EnvFilter>().unwrap_or_default();
     // A line that cannot be written is lost. Reporting that on stderr would panic, and the panic would be logged again.
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let lines = match format {
@@ -40,19 +32,6 @@ pub(crate) fn start(filter: &str, format: &str) {
         let trace = std::backtrace::Backtrace::force_capture();
         tracing::error!("{panic}\n{trace}");
     }));
-}
-
-/// Rewrites directives such as `sql::plan=debug` for the present modules. `sql` alone needs no change, because a
-/// directive matches every target that starts with it.
-fn translate_old_targets(filter: &str) -> String {
-    let translate = |directive: &str| {
-        let path = directive.trim_start().strip_prefix("sql::")?;
-        let (module, rest) = path.split_at(path.find([':', '=']).unwrap_or(path.len()));
-        let (_, targets) = OLD_SQL_MODULES.iter().find(|(modules, _)| modules.contains(&module))?;
-        Some(targets.iter().map(|target| target.replace('*', module) + rest).collect())
-    };
-    let directives = filter.split(',').flat_map(|old| translate(old).unwrap_or_else(|| vec![old.to_owned()]));
-    directives.collect::<Vec<_>>().join(",")
 }
 
 /// A logging layer that hides the errors about calls to a stopped Raft group.
@@ -80,18 +59,6 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-
-    #[test]
-    fn filters_for_the_old_sql_modules_select_the_new_ones() {
-        let filter = translate_old_targets("error,sql=info,sql::plan=debug,sql::session::dml=trace,sql::functions=off");
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(EnvFilter::new(filter)), || {
-            assert!(tracing::enabled!(target: "sql_context::memory", Level::INFO));
-            assert!(tracing::enabled!(target: "sql_query::plan::rules", Level::DEBUG));
-            assert!(tracing::enabled!(target: "sql::commands::dml::insert", Level::TRACE));
-            assert!(!tracing::enabled!(target: "sql_query::exec", Level::DEBUG));
-            assert!(!tracing::enabled!(target: "sql_functions::pg", Level::ERROR));
-        });
-    }
 
     #[test]
     fn calls_to_a_stopped_group_are_hidden_and_failures_are_not() {

@@ -116,14 +116,8 @@ impl Listeners {
 pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle) -> Result<(), StartError> {
     let began = Instant::now();
     let signals = Signals::catch(&STOP_SIGNALS).map_err(StartError::Other)?;
-    let is_new = !config.data_dir.join("mnode").exists();
-    let announce: ReadyTask = Box::new(move |config, node, pg, http| {
+    let announce: ReadyTask = Box::new(move |config, pg, http| {
         announce_ready(config, pg, http, began.elapsed());
-        if is_new && node.dnode_id() == model::DnodeId(1) && !node.plane().catalog().has_safe_defaults() {
-            stdio::print_status(
-                "this new cluster has the defaults of 1.0; for safer ones, create it with --set defaults=2",
-            );
-        }
         Box::pin(std::future::pending())
     });
     run_with_task(config, data_mode, queries, signals, announce).await
@@ -131,7 +125,7 @@ pub(crate) async fn run(config: Config, data_mode: Option<u32>, queries: Handle)
 
 /// A task that starts when a server accepts clients. It gets the addresses for PostgreSQL clients and for HTTP.
 pub(crate) type ReadyTask =
-    Box<dyn FnOnce(&Config, &Node, SocketAddr, SocketAddr) -> LocalBoxFuture<'static, Result<(), String>>>;
+    Box<dyn FnOnce(&Config, SocketAddr, SocketAddr) -> LocalBoxFuture<'static, Result<(), String>>>;
 
 /// Runs a server like [`run`], until one of `signals` arrives or `task` ends.
 pub(crate) async fn run_with_task(
@@ -198,7 +192,7 @@ pub(crate) async fn run_with_task(
     let serving = tokio::spawn(run_critical("PostgreSQL listener", wire::serve(ports.pg, shared, phase_receiver)));
 
     let outcome = tokio::select! {
-        ended = task(&config, &node, pg_address, http_address) => ended.map_err(start_error),
+        ended = task(&config, pg_address, http_address) => ended.map_err(start_error),
         why = node.wait_until_removed() => Err(start_error(why)),
         // Only a restart can fix this, and a supervisor notices the failure only if the process exits.
         why = node.wait_until_failed() => Err(start_error(why)),

@@ -65,7 +65,7 @@ export function AccessView({ timezone }) {
         title="Risks"
         query=${risks}
         columns=${RISK_COLUMNS}
-        empty="Every user has a password, and none has default access."
+        empty="Every user has a password, and none may read and change all data."
       />
       <${TableCard} title="Grants" query=${grants} columns=${COLUMNS.grants} empty="There are no grants." />
       ${loadLogin()?.is_superuser && html`<${AuditCard} revision=${grants} />`}

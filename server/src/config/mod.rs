@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::Settings;
+use model::removed_settings;
 
 use crate::size::Size;
 
@@ -27,7 +28,7 @@ const CONFIG_VARIABLE: &str = "MARIGRAPH_CONFIG";
 pub(crate) const URL_VARIABLE: &str = "MARIGRAPH_URL";
 
 /// The settings that are 0 or 1. They also take words such as `off` and `true`.
-const SWITCHES: [&str; 9] = [
+const SWITCHES: [&str; 8] = [
     "audit_required",
     "balance",
     "console",
@@ -36,7 +37,6 @@ const SWITCHES: [&str; 9] = [
     "metrics_login",
     "promotion_fences",
     "recover_without_kafka",
-    "rest_local_times",
 ];
 
 /// A type that a setting can have.
@@ -62,17 +62,6 @@ macro_rules! numbers {
     )+ };
 }
 numbers!(u32 u64 usize);
-
-/// `None` is written as "auto".
-impl Kind for Option<u32> {
-    fn parse(text: &str) -> Result<Self, String> {
-        (text != "auto").then(|| <u32 as Kind>::parse(text)).transpose()
-    }
-
-    fn to_toml(&self) -> String {
-        self.map_or_else(|| "\"auto\"".to_owned(), |number| number.to_string())
-    }
-}
 
 impl Kind for String {
     fn parse(text: &str) -> Result<Self, String> {
@@ -170,17 +159,9 @@ settings! {
     pg_tls_key: String = String::new();
     /// Whether clients must use TLS. "offered" also accepts unencrypted connections, and "required" refuses them.
     pg_tls: String = "offered".to_owned();
-    /// The defaults of a new cluster and its databases. Use 2, which syncs commits and checks privileges. 1 keeps the
-    /// behavior of version 1.0. For an existing cluster, use ALTER SYSTEM and ALTER DATABASE.
-    defaults: u32 = 1;
-    /// The access of users in a new cluster. With "open", a user can read and change all data until a GRANT or REVOKE
-    /// names it. With "enforced", it has only what it is granted. "strict" also checks CONNECT, TEMPORARY and USAGE on
-    /// schemas. With defaults = 2, the default is "strict" instead. For an existing cluster, use ALTER SYSTEM.
-    privileges: String = "open".to_owned();
     /// The file whose first line becomes the password of root in a new cluster. An existing cluster ignores it.
     root_password_file: String = String::new();
-    /// The minimum number of characters in a password that a user other than a superuser chooses, while privileges are
-    /// enforced.
+    /// The minimum number of characters in a password that a user other than a superuser chooses.
     password_length_min: usize = 8;
     /// The file with the passwords for replication sources, in the format of .pgpass and with mode 0600 or 0440. It is
     /// read for each connection. If it is set, PGPASSWORD is ignored.
@@ -197,9 +178,6 @@ settings! {
     http_requests_max: usize = 256;
     /// With 1, /metrics requires the login of a member of pg_monitor.
     metrics_login: u32 = 0;
-    /// With 1, a REST request without tz gets its timestamps in the zone of its conn_tz instead of UTC. "auto" means 1
-    /// with defaults = 2, and otherwise 0.
-    rest_local_times: Option<u32> = None;
     /// With 1, http_listen serves the web console. With 0, it does not.
     console: u32 = 1;
     /// The number of milliseconds from which a statement goes to the log and to perf_slow_queries. 0 disables both.
@@ -436,11 +414,6 @@ impl Config {
             "pg_tls_cert must be set when pg_tls = \"required\"",
         );
 
-        require(
-            matches!(self.privileges.as_str(), "open" | "enforced" | "strict"),
-            "privileges must be open, enforced or strict",
-        );
-        require(matches!(self.defaults, 1 | 2), "defaults must be 1 or 2");
         require(matches!(self.num_of_mnodes, 1..=3), "num_of_mnodes must be 1, 2 or 3");
         require(crate::audit::AuditLevel::parse(&self.audit).is_some(), "audit must be off, ddl, write or all");
         require(self.audit_required == 0 || self.audit != "off", "audit must not be off when audit_required = 1");
@@ -504,11 +477,9 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
     let mut config = Config::default();
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
-    let mut has_privileges = false;
 
     let mut set = |origin: &str, key: &str, text: &str, problems: &mut Vec<String>| {
         let key = canonical_key(key);
-        has_privileges |= key == "privileges";
         let switch =
             SWITCHES.contains(&&*key).then(|| syntax::scalar::InputRules::CAST.parse_bool(text).ok()).flatten();
         let text = switch.map_or(text, |is_on| if is_on { "1" } else { "0" });
@@ -518,7 +489,11 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
                     problems.push(format!("{origin}: {key}: {fault}"));
                 }
             }
-            None => problems.push(format!("{origin}: unknown setting {key:?}{}", suggest_setting(&key))),
+            None => match removed_settings::accept(&key, text) {
+                Ok(true) => {}
+                Ok(false) => problems.push(format!("{origin}: unknown setting {key:?}{}", suggest_setting(&key))),
+                Err(error) => problems.push(format!("{origin}: {}", error.fields().message)),
+            },
         }
     };
 
@@ -551,11 +526,6 @@ pub(crate) fn load(layers: &ConfigLayers) -> Result<(Config, Vec<String>), Vec<S
 
     for (origin, key, text) in &layers.flags {
         set(origin, key, text, &mut problems);
-    }
-
-    // `defaults = 2` implies strict privileges, unless one of the layers has chosen a mode.
-    if config.defaults == 2 && !has_privileges {
-        "strict".clone_into(&mut config.privileges);
     }
 
     config.validate(&mut problems);
@@ -612,7 +582,10 @@ fn read_file(path: &Path, problems: &mut Vec<String>, warnings: &mut Vec<String>
     let table = match text.parse::<toml::Table>() {
         Ok(table) => table,
         Err(_) if path.extension().is_some_and(|extension| extension == "cfg") => {
-            let (settings, file_warnings) = taos::read(&text, |key| find_definition(&canonical_key(key)).is_some());
+            let (settings, file_warnings) = taos::read(&text, |key| {
+                let key = canonical_key(key);
+                find_definition(&key).is_some() || removed_settings::find_value(&key).is_some()
+            });
             warnings.extend(file_warnings.into_iter().map(|what| format!("{name}: {what}")));
             return settings;
         }

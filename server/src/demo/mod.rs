@@ -42,8 +42,7 @@ impl DemoArgs {
         let ports = [("pg", self.pg_listen), ("http", self.http_listen), ("rpc", self.rpc_listen)];
         let flags =
             ports.map(|(port, address)| (format!("--{port}-listen"), format!("{port}_listen"), address.to_string()));
-        let defaults = ("the demo".to_owned(), "defaults".to_owned(), "2".to_owned());
-        ConfigLayers { flags: flags.into_iter().chain([defaults]).collect(), ..ConfigLayers::default() }
+        ConfigLayers { flags: flags.into(), ..ConfigLayers::default() }
     }
 }
 
@@ -80,7 +79,7 @@ async fn serve(config: Config, queries: Handle, directory: &mut Option<TempDir>)
         drain_ms: 0,
         ..config
     };
-    let task: ReadyTask = Box::new(|config, _, pg, http| {
+    let task: ReadyTask = Box::new(|config, pg, http| {
         print_status(format_args!(
             "marigraph {} demo, with temporary data in {}",
             env!("CARGO_PKG_VERSION"),

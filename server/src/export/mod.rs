@@ -17,7 +17,7 @@ use clap::Args;
 use futures::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use model::time::DAY_SECONDS;
-use model::{DataType, Result, error, fail};
+use model::{Result, error, fail, removed_settings};
 use sql_context::catalogs::names::quote_ident;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, DateTimeFields, TimeZone};
@@ -201,8 +201,7 @@ impl Export<'_> {
                     SCHEMA_FILE,
                     format!(
                         "{MANIFEST_PREFIX} from {:?} to {extension} files{span}\n{}",
-                        table.path.database,
-                        format_definition(table)
+                        table.path.database, table.definition
                     ),
                 )
             }
@@ -215,11 +214,7 @@ impl Export<'_> {
         let has_data = entries
             .any(|entry| entry.file_name() == FILE_LIST || entry.file_name().to_string_lossy().ends_with(&extension));
         match std::fs::read_to_string(&path) {
-            Ok(existing) if existing == text => Ok(()),
-            // Version 0.3 did not write the setting.
-            Ok(existing) if existing == text.replace(SET_TYPES, "").replace(RESET_TYPES, "") => {
-                OutputFile::create(path, false)?.write(text.into_bytes()).await?.finish()
-            }
+            Ok(existing) if list_lines(&existing).eq(list_lines(&text)) => Ok(()),
             Err(fault) if fault.kind() != ErrorKind::NotFound => Err(file_error("read", &path, &fault)),
             Err(_) if !has_data => OutputFile::create(path, false)?.write(text.into_bytes()).await?.finish(),
             _ => Err(error!(
@@ -352,22 +347,12 @@ impl Export<'_> {
     }
 }
 
-const SET_TYPES: &str = "SET postgres_tables = on;\n";
-const RESET_TYPES: &str = "RESET postgres_tables;\n";
-
-/// Returns the statements that create a table with the same types in a session with default settings.
-fn format_definition(table: &Destination) -> String {
-    let needs_setting = table.key().is_none()
-        && table.columns.iter().any(|column| {
-            matches!(
-                column.data_type,
-                DataType::LocalTimestamp(_)
-                    | DataType::TimestampTz(Some(_))
-                    | DataType::BYTEA
-                    | DataType::CharacterVarying(DataType::UNLIMITED)
-            )
-        });
-    if needs_setting { format!("{SET_TYPES}{}{RESET_TYPES}", table.definition) } else { table.definition.clone() }
+/// Returns the lines that identify an export. A stored schema may set and reset a removed setting, which has no effect.
+fn list_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split('\n').filter(|line| {
+        let rest = line.strip_prefix("SET ").or_else(|| line.strip_prefix("RESET "));
+        rest.and_then(|rest| rest.split([' ', ';']).next()).and_then(removed_settings::find_value).is_none()
+    })
 }
 
 /// Such a file may be the only copy of rows that have expired.

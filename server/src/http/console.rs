@@ -45,7 +45,7 @@ async fn log_in(State(state): State<HttpState>, client: Client) -> HttpResult {
     client.open_session(None, &[]).await?;
     let catalog = client.server.engine.plane().catalog();
     let principal = catalog.principal(user);
-    let may_monitor = !principal.is_restricted() || principal.is_member_of(MONITOR);
+    let may_monitor = principal.is_member_of(MONITOR);
     Ok(respond_json(&json!({
         "token": token, "user": user, "version": VERSION, "expires_in": TOKEN_LIFETIME_S,
         "pg_port": state.config.pg_listen.port(), "may_monitor": may_monitor, "is_superuser": principal.is_superuser(),

@@ -11,7 +11,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use model::catalog::User;
-use model::{Error, Result, SqlState, error, fail, feature_level};
+use model::{Error, Result, SqlState, error, fail};
 use tokio::time::timeout;
 
 use super::error::{HttpError, HttpResult};
@@ -203,17 +203,13 @@ impl LoginAttempt<'_> {
     /// Admits a user without a password only if the request cannot come from another machine or web site.
     async fn check_passwordless(&self, name: &str) -> Result<()> {
         let headers = &self.parts.headers;
-        let reason = if self.server.engine.plane().catalog().founding_level < feature_level::HTTP_LOGINS {
-            "on a cluster that an older version created"
-        } else if !self.peer.address.ip().to_canonical().is_loopback() || !is_direct_local_request(headers) {
+        let reason = if !self.peer.address.ip().to_canonical().is_loopback() || !is_direct_local_request(headers) {
             "from other machines, proxies and web sites"
         } else if read_header(headers, "authorization").is_none_or(|value| !value.contains(' ')) {
             // Any web page can make a browser request a URL, but it cannot add this header.
             "for credentials in the URL"
-        } else if self.server.engine.plane().catalog().has_safe_defaults() {
-            return self.peer.find_account().await.check_login(name);
         } else {
-            return Ok(());
+            return self.peer.find_account().await.check_login(name);
         };
         Err(error!(InvalidAuthorizationSpecification, "user \"{name}\" has no password, which HTTP requires {reason}")
             .with_hint("Set one with ALTER USER … PASSWORD '…'."))

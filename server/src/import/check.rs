@@ -153,7 +153,7 @@ impl CheckReport {
         let mut plan = ImportPlan::new(&profile, self.plans.first().map_or(table, |first| &first.table))?;
         self.question = plan.questions.drain(..).next();
         if let Some(first) = self.plans.first_mut().filter(|_| table.limits.is_none()) {
-            first.extend_new_database(propose_limits(&profile, &plan.mapping, table.has_safe_defaults));
+            first.extend_new_database(propose_limits(&profile, &plan.mapping));
         }
         self.plans.push(plan);
         Ok(())

@@ -65,11 +65,7 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
     let is_new = limits.is_none();
     let name = quote_ident(&database.name);
     if is_new {
-        let has_safe_defaults = super::table::look_up_defaults(&mut session).await?;
-        let limits = TimeLimits {
-            precision: Precision::Nano,
-            keep_minutes: propose_keep_minutes(check.earliest_day, has_safe_defaults),
-        };
+        let limits = TimeLimits { precision: Precision::Nano, keep_minutes: propose_keep_minutes(check.earliest_day) };
         let create = format_create_database(&database.name, limits);
         print_status(&create);
         args.confirm_creation(&format!("database {name}"))?;

@@ -101,7 +101,7 @@ impl ImportPlan {
         let unused = (0..profile.columns.len()).filter(|index| !used.contains(index));
         let (padding, unknown): (Vec<_>, Vec<_>) = unused.partition(|index| is_padding(profile, *index));
 
-        let limits = table.limits.unwrap_or_else(|| propose_limits(profile, &mapping, table.has_safe_defaults));
+        let limits = table.limits.unwrap_or_else(|| propose_limits(profile, &mapping));
         let mut plan = Self {
             layout: profile.layout.clone(),
             options: profile.options.clone(),

@@ -13,7 +13,7 @@ use super::table::{ColumnRole, DAY_MINUTES, TableColumn, TablePath, TimeLimits};
 const TIME_WORDS: [&str; 11] =
     ["at", "date", "datetime", "datum", "day", "epoch", "t", "time", "timestamp", "ts", "unix"];
 /// The retention periods to choose from, in days. The first is the server's default.
-const KEEP_DAYS: [i64; 3] = [3650, 36_500, 365_000];
+const KEEP_DAYS: [i64; 2] = [36_500, 365_000];
 /// The maximum number of tags to propose. Each combination of their values is a child table.
 const TAGS_MAX: usize = 16;
 
@@ -191,7 +191,7 @@ fn is_like_tag(profile: &Profile, index: usize, data_type: DataType) -> bool {
 }
 
 /// Returns limits under which no time of the file is rounded, and none expires within a year.
-pub(super) fn propose_limits(profile: &Profile, mapping: &ColumnMapping, has_safe_defaults: bool) -> TimeLimits {
+pub(super) fn propose_limits(profile: &Profile, mapping: &ColumnMapping) -> TimeLimits {
     let times = mapping.iter().filter(|(_, column)| column.data_type.is_timestamp());
     let digits =
         times.map(|(source, _)| profile.columns[source.time_of_day.unwrap_or(source.index)].second_digits).max();
@@ -201,15 +201,13 @@ pub(super) fn propose_limits(profile: &Profile, mapping: &ColumnMapping, has_saf
         _ => Precision::Milli,
     };
     let key = mapping.iter().find(|(_, column)| column.role == ColumnRole::Key);
-    let keep_minutes =
-        propose_keep_minutes(key.and_then(|(source, _)| profile.columns[source.index].earliest_day), has_safe_defaults);
+    let keep_minutes = propose_keep_minutes(key.and_then(|(source, _)| profile.columns[source.index].earliest_day));
     TimeLimits { precision, keep_minutes }
 }
 
-pub(super) fn propose_keep_minutes(earliest_day: Option<i64>, has_safe_defaults: bool) -> i64 {
+pub(super) fn propose_keep_minutes(earliest_day: Option<i64>) -> i64 {
     let age_days = earliest_day.map_or(0, |day| chrono::Utc::now().timestamp() / 60 / DAY_MINUTES - day);
-    KEEP_DAYS.into_iter().skip(has_safe_defaults.into()).find(|days| *days > age_days + 365).unwrap_or(KEEP_DAYS[2])
-        * DAY_MINUTES
+    KEEP_DAYS.into_iter().find(|days| *days > age_days + 365).unwrap_or(KEEP_DAYS[1]) * DAY_MINUTES
 }
 
 pub(super) fn format_create_database(name: &str, limits: TimeLimits) -> String {

@@ -31,8 +31,6 @@ pub(crate) struct TablePath {
 pub(crate) struct Destination {
     pub(crate) path: TablePath,
     pub(crate) limits: Option<TimeLimits>,
-    /// Whether the database is missing, and would be created with `defaults = 2`.
-    pub(super) has_safe_defaults: bool,
     /// The columns that COPY accepts, in its order: `tbname`, columns, tags. Empty if the table does not exist.
     pub(crate) columns: Vec<TableColumn>,
     /// The statements that define the existing table.
@@ -141,17 +139,11 @@ pub(super) async fn look_up_database(runner: &mut impl QueryRunner, name: &str) 
     Ok(Some(TimeLimits { precision: precision.unwrap_or(Precision::Milli), keep_minutes }))
 }
 
-/// Returns whether a database that the session creates gets `defaults = 2`. An older server lacks the setting.
-pub(super) async fn look_up_defaults(runner: &mut impl QueryRunner) -> Result<bool> {
-    Ok(runner.query_row("SELECT 'safe' WHERE current_setting('defaults', true) = '2'").await?.is_some())
-}
-
 impl Destination {
     /// Looks up a table and its database.
     pub(crate) async fn look_up(runner: &mut impl QueryRunner, path: TablePath) -> Result<Self> {
         let limits = look_up_database(runner, &path.database).await?;
-        let has_safe_defaults = limits.is_none() && look_up_defaults(runner).await?;
-        let mut destination = Self { path, limits, has_safe_defaults, columns: Vec::new(), definition: String::new() };
+        let mut destination = Self { path, limits, columns: Vec::new(), definition: String::new() };
         // A database that is hidden from the user must give a permission error, so ask even if it seems to be missing.
         match destination.read_definition(runner).await {
             Err(error) if !matches!(error.state(), SqlState::UndefinedTable | SqlState::InvalidCatalogName) => {
@@ -184,7 +176,7 @@ impl Destination {
 
     fn set_columns(&mut self, create: &CreateTable, definition: &str, is_child: bool) {
         let has_second_key = create.constraints.iter().any(|constraint| constraint.is_composite);
-        // The server names the kind wherever the session's `defaults` would choose the other one.
+        // The server names the kind wherever the session's dialect would choose the other one.
         let is_series = match create.kind.as_deref() {
             Some(kind) => kind == "series",
             None => create.starts_with_timestamp && create.primary_key.is_empty(),
@@ -228,7 +220,7 @@ impl Destination {
     }
 }
 
-/// Returns whether a `numeric` has the range of `defaults = 2`. The parser reads both ranges as one type, but the
+/// Returns whether a `numeric` has the wide range. The parser reads both ranges as one type, but the
 /// server writes the narrower one with its precision.
 fn is_wide_numeric(definition: &str, column: &Column) -> bool {
     let narrow = format!("{} {}", quote_ident(&column.name), DataType::NUMERIC);

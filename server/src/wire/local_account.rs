@@ -1,4 +1,4 @@
-//! The rule of `defaults = 2` for users without a password: only the server's own account and root may log in.
+//! The rule for users without a password: only the server's own account and root may log in.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use model::{Result, error};
 /// The default of `kernel.overflowuid`.
 const UNMAPPED_UID: u32 = 65_534;
 /// The startup parameter in which the proxy names the account of its client. It can only restrict a login, so it needs
-/// no proof. Older servers take it for a custom setting.
+/// no proof.
 pub(crate) const PROXIED_ACCOUNT: &str = "marigraph.client_uid";
 
 /// The operating-system account of a client on this machine.

@@ -45,7 +45,7 @@ pub(crate) enum FetchOutcome {
 impl ResultCursor {
     /// Creates a cursor over `rows`. `binary` returns whether the column at an index is in binary format.
     pub(crate) fn new(rows: Rows, binary: impl Fn(usize) -> bool, settings: Arc<ValueSettings>) -> Self {
-        let rows = rows.with_padding(&settings);
+        let rows = rows.with_padding();
         let columns: Vec<_> =
             rows.columns.iter().enumerate().map(|(at, column)| (column.pg_type, binary(at))).collect();
         let value_kinds = columns.iter().map(|(pg_type, binary)| ValueKind::classify(*pg_type, *binary)).collect();
@@ -137,7 +137,7 @@ pub(crate) async fn copy_out<W: AsyncWrite + Unpin>(
     settings: Arc<ValueSettings>,
     output: &mut Output<W>,
 ) -> Result<String, WireError> {
-    rows = rows.with_padding(&settings);
+    rows = rows.with_padding();
     let columns: Vec<_> = rows.columns.iter().map(|column| (column.name.clone(), column.pg_type)).collect();
     let mut encoder = CopyEncoder::new(&columns, format, settings);
     let is_binary = encoder.is_binary();

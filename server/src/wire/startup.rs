@@ -84,9 +84,9 @@ where
     let catalog = shared.backend.catalog();
     catalog.check_password_expiry(&user.name, chrono::Utc::now().timestamp_millis()).map_err(fatal)?;
     let proxied = LocalAccount::take_proxied(&mut login.parameters);
-    // With safe defaults, a login without a password depends on the client's account on this machine. Behind a proxy,
-    // both the client's and the proxy's account must be allowed.
-    if user.password.is_none() && catalog.has_safe_defaults() {
+    // A login without a password depends on the client's account on this machine. Behind a proxy, both the client's
+    // and the proxy's account must be allowed.
+    if user.password.is_none() {
         let direct = LocalAccount::find(caller.address, caller.server_address).await;
         proxied.into_iter().chain([direct]).try_for_each(|account| account.check_login(&user.name)).map_err(fatal)?;
     }

@@ -90,18 +90,12 @@ async fn log_in(
 }
 
 async fn run_sql(
-    State(state): State<HttpState>,
     client: HttpResult<Client>,
     database: Option<Path<String>>,
     body: Body,
 ) -> Result<Response, RestError> {
     let client = client?;
-    let has_safe_defaults = || {
-        let catalog = client.server.engine.plane().catalog();
-        catalog.database_has_safe_defaults(database.as_ref().map_or("", |name| name.as_str()))
-    };
-    let has_local_times = state.config.rest_local_times.map_or_else(has_safe_defaults, |switch| switch == 1);
-    let zone = client.parameter("tz").or(client.parameter("conn_tz").filter(|_| has_local_times)).unwrap_or("UTC");
+    let zone = client.parameter("tz").or(client.parameter("conn_tz")).unwrap_or("UTC");
     let format = RowFormat {
         zone: syntax::pgvalue::TimeZone::from_name(zone)
             .ok_or_else(|| error!(InvalidParameterValue, "unknown time zone {}", quote_input(zone)))?,
