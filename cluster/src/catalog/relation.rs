@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange};
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{Column, Relation, RelationKind, final_window};
 use model::{Catalog, ColumnId, DataType, Result, Suid, error, fail};
 
 use super::{database_mut, limits};
@@ -281,10 +281,10 @@ fn check_addable(column: &Column) -> Result<()> {
 /// of ids.
 pub(super) fn allocate_column_id(table: &str, next: &mut ColumnId) -> Result<ColumnId> {
     let id = *next;
-    if id.0 == u16::MAX {
+    if id >= final_window::TAG {
         return Err(error!(
             TooManyColumns,
-            "table \"{table}\" has run out of column ids: 65534 columns and tags have been added, including \
+            "table \"{table}\" has run out of column ids: 65533 columns and tags have been added, including \
              dropped ones"
         )
         .with_hint("Copy its rows into a new table"));

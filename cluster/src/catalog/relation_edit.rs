@@ -4,55 +4,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, CatalogOutcome, Database, RelationChange, View};
+use model::catalog::{CatalogChange, CatalogOutcome, Database, View};
 use model::recovery::RecoveryChange;
+use model::schema::Relation;
 use model::schema::namespace::split_name;
 use model::schema::property::Property;
-use model::schema::{Column, Relation, RelationKind, TAGS_MAX};
-use model::{Catalog, DataType, DatabaseId, Result, Suid, fail, feature_level};
+use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
 
 use super::relation::{check_definition, check_name_available, table_dropped_error};
-use super::{database, database_mut, limits};
+use super::{database, database_mut, limits, sent_names};
 
 /// Rejects a change with definitions that some dnode, or the database's replication sink, could not decode. Called
 /// before the change is proposed.
 pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
-    match change.split_creator().1 {
-        CatalogChange::Access(_) if catalog.level < feature_level::PRIVILEGES => {
-            Err(feature_level::upgrade_required("has no privileges"))
-        }
-        CatalogChange::PutRelations { .. } if catalog.level < feature_level::TABLE_PROPERTIES => {
-            Err(feature_level::upgrade_required("does not support this schema change"))
-        }
+    let change = change.split_creator().1;
+    sent_names::check_comments(catalog, change)?;
+    match change {
         CatalogChange::PutRelations { database, edit } => {
             check_relation_levels(catalog.database_level(*database), edit.relations.iter())
         }
-        CatalogChange::CreateRelation { database, columns, .. }
-            if columns.iter().any(|column| column.id == model::ColumnId::SECOND_KEY)
-                && catalog.database_level(*database) < feature_level::COMPOSITE_KEYS =>
-        {
-            Err(feature_level::upgrade_required("has no composite keys"))
-        }
-        CatalogChange::CreateRelation { database, kind, columns, tags, .. } => {
-            check_documents(catalog, *database, *kind, columns)?;
-            check_tag_count(catalog, *database, tags.len())
-        }
-        CatalogChange::AlterRelation { suid, change: RelationChange::AddColumn(column), .. }
-            if let Some((database, table)) = catalog.relation(*suid) =>
-        {
-            check_documents(catalog, database.id, table.kind, std::slice::from_ref(column))
-        }
-        CatalogChange::AlterRelation { suid, change: RelationChange::AddTag(_), .. } => catalog
-            .relation(*suid)
-            .map_or(Ok(()), |(database, table)| check_tag_count(catalog, database.id, table.tags.len() + 1)),
         CatalogChange::Recovery(change) => match &**change {
-            RecoveryChange::RestoreWithAccess(..)
-            | RecoveryChange::DatabaseAccess(..)
-            | RecoveryChange::UsersWithAccess(..)
-                if catalog.level < feature_level::PRIVILEGES =>
-            {
-                Err(feature_level::upgrade_required("cannot restore privileges"))
-            }
             RecoveryChange::Restore(restore)
             | RecoveryChange::RestoreWithPresets(restore, _)
             | RecoveryChange::RestoreWithAccess(restore, ..) => check_relation_levels(
@@ -67,21 +38,6 @@ pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> 
         },
         _ => Ok(()),
     }
-}
-
-fn check_documents(catalog: &Catalog, database: DatabaseId, kind: RelationKind, columns: &[Column]) -> Result<()> {
-    let has_documents = kind != RelationKind::Plain && columns.iter().any(|column| column.data_type == DataType::Jsonb);
-    if has_documents && catalog.database_level(database) < feature_level::RELEASE_1_1 {
-        return Err(feature_level::upgrade_required("has no jsonb columns in time series"));
-    }
-    Ok(())
-}
-
-fn check_tag_count(catalog: &Catalog, database: DatabaseId, count: usize) -> Result<()> {
-    if count > TAGS_MAX && catalog.database_level(database) < feature_level::MANY_TAGS {
-        fail!(TooManyColumns, "a super table can have at most {TAGS_MAX} tags, not {count}");
-    }
-    Ok(())
 }
 
 /// Fails if one of the relations needs a feature level above `level`.
@@ -100,6 +56,7 @@ pub(super) fn apply(
     stamp_ms: i64,
 ) -> Result<CatalogOutcome> {
     let before = Arc::clone(database(catalog, id)?);
+    let keeps_view_times = catalog.level >= feature_level::RELEASE_2_0;
     let first_suid = catalog.next.suid;
     let mut next_suid = first_suid;
     let mut allocate_suid = || {
@@ -141,6 +98,8 @@ pub(super) fn apply(
         check_stored_name("view", &view.name)?;
         check_name_available(after, &view.name)?;
         let view = match view.suid {
+            // A rewritten view keeps its creation time, which decides by which rules it is planned.
+            Suid::NEW if keeps_view_times && view.created_ms != 0 => View { suid: allocate_suid(), ..view.clone() },
             Suid::NEW => View { suid: allocate_suid(), created_ms: stamp_ms, ..view.clone() },
             suid if before.views.values().any(|old| old.suid == suid) => view.clone(),
             _ => fail!(SerializationFailure, "view \"{}\" was changed by another session", view.name),

@@ -262,7 +262,7 @@ impl Relation {
         properties!(self, HypertableOptions).next().cloned().unwrap_or_default()
     }
 
-    /// Changes those options. The defaults are not stored, so that they need no feature level.
+    /// Changes those options. The defaults are not stored.
     pub fn edit_hypertable_options(&mut self, edit: impl FnOnce(&mut HypertableOptions)) {
         let mut options = self.hypertable_options();
         edit(&mut options);

@@ -1,8 +1,10 @@
 //! The schema of a relation: its kind, its columns and its tags.
 
 pub mod definition;
+pub mod final_window;
 pub mod namespace;
 pub mod property;
+pub mod sent_names;
 pub mod sequence;
 mod stored;
 
@@ -15,7 +17,7 @@ use crate::error;
 use crate::error::Result;
 use crate::id::{ColumnId, Suid};
 use crate::types::{DataType, Value};
-use crate::{binary_types, text_types, timestamp_types};
+use crate::{TimeRange, binary_types, text_types, timestamp_types};
 use property::Property;
 
 /// The maximum length of a table, super table or view name, in bytes.
@@ -261,6 +263,8 @@ pub struct ChildTable {
     pub ttl: Option<Ttl>,
     /// The table's `COMMENT`.
     pub comment: Option<String>,
+    /// The window in [`final_window::TAG`].
+    pub final_window: Option<TimeRange>,
     /// The creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
@@ -270,16 +274,20 @@ impl ChildTable {
     /// declared tag can have.
     pub const COMMENT_TAG: ColumnId = ColumnId::KEY;
 
-    /// Returns the tags that every child table has in addition to the declared ones: its TTL and its comment.
+    /// Returns the tags that every child table has besides the declared ones: its TTL, comment and last final window.
     #[must_use]
-    pub fn hidden_tags() -> [Column; 2] {
-        [Column::new(Ttl::TAG, "_ttl", DataType::UBigInt), Column::new(Self::COMMENT_TAG, "_comment", DataType::Text)]
+    pub fn hidden_tags() -> [Column; 3] {
+        [
+            Column::new(Ttl::TAG, "_ttl", DataType::UBigInt),
+            Column::new(Self::COMMENT_TAG, "_comment", DataType::Text),
+            Column::new(final_window::TAG, "_final_window", DataType::Varbinary(final_window::TAG_BYTES)),
+        ]
     }
 
     /// Returns whether `id` is one of [`Self::hidden_tags`].
     #[must_use]
     pub fn is_hidden_tag(id: ColumnId) -> bool {
-        id == Self::COMMENT_TAG || id == Ttl::TAG
+        matches!(id, Self::COMMENT_TAG | Ttl::TAG | final_window::TAG)
     }
 }
 

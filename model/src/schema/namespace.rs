@@ -112,8 +112,6 @@ fn member_range(schema: &str) -> (Bound<String>, Bound<String>) {
 pub struct SearchPath {
     /// The entries of the setting `search_path`, with `$user` replaced. They need not exist.
     pub listed: Arc<[String]>,
-    /// Whether `public` is searched last if it is not listed.
-    pub implies_public: bool,
     /// Whether the temporary schema is searched first if it is not listed.
     pub implies_temporary: bool,
     /// The name of the session's temporary schema, once it has used one.
@@ -123,7 +121,7 @@ pub struct SearchPath {
 impl Default for SearchPath {
     fn default() -> Self {
         static LISTED: LazyLock<Arc<[String]>> = LazyLock::new(|| Arc::new([PUBLIC.to_owned()]));
-        Self { listed: Arc::clone(&LISTED), implies_public: false, implies_temporary: false, temporary: None }
+        Self { listed: Arc::clone(&LISTED), implies_temporary: false, temporary: None }
     }
 }
 
@@ -150,11 +148,6 @@ impl SearchPath {
         first.into_iter().chain(listed.map(|schema| self.expand_alias(schema)))
     }
 
-    /// Returns all schemas that are searched, in order.
-    pub fn searched_schemas(&self) -> impl Iterator<Item = &str> {
-        self.visible_schemas().chain(self.implies_public.then_some(PUBLIC))
-    }
-
     /// Returns whether `schema` is the temporary schema of another session.
     #[must_use]
     pub fn is_foreign_temporary(&self, schema: &str) -> bool {
@@ -169,9 +162,7 @@ impl SearchPath {
     pub fn creation_schema(&self, database: &Database) -> Result<&str> {
         let mut listed = self.listed.iter().map(String::as_str).filter(|schema| !self.is_foreign_temporary(schema));
         let first = listed.find(|schema| *schema == TEMPORARY_ALIAS || database.has_schema(schema));
-        first
-            .or(self.implies_public.then_some(PUBLIC))
-            .ok_or_else(|| error!(InvalidSchemaName, "no schema has been selected to create in"))
+        first.ok_or_else(|| error!(InvalidSchemaName, "no schema has been selected to create in"))
     }
 
     /// Returns the database and the schema that the qualifier of a name refers to. In `x.t`, `x` is a schema of the
@@ -208,7 +199,7 @@ impl SearchPath {
         match schema {
             _ if name.is_empty() || name.contains('.') => None,
             Some(schema) => look_up(&stored_name(schema, name)),
-            None => self.searched_schemas().find_map(|schema| look_up(&stored_name(schema, name))),
+            None => self.visible_schemas().find_map(|schema| look_up(&stored_name(schema, name))),
         }
     }
 
@@ -216,6 +207,6 @@ impl SearchPath {
     #[must_use]
     pub fn may_be_child(&self, schema: Option<&str>) -> bool {
         let is_public = |schema: &str| schema == PUBLIC;
-        schema.map_or_else(|| self.searched_schemas().any(is_public), is_public)
+        schema.map_or_else(|| self.visible_schemas().any(is_public), is_public)
     }
 }

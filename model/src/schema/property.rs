@@ -69,30 +69,27 @@ pub enum Property {
     Widened,
     /// The zone in which this continuous aggregate converts times, if its query does so.
     TimeZone(String),
-    /// The checks, indexes and generated columns of this table are evaluated with `postgres_values` on.
+    /// The checks, indexes and generated columns of this table compute values by PostgreSQL's rules.
     PostgresValues,
+    /// The names under which collectors send this time series and its columns.
+    SentNames(super::sent_names::SentNames),
+    /// The child tables may have the [hidden tag](super::final_window) of a stream's last final window.
+    FinalWindows,
 }
 
 impl Property {
-    /// Returns the feature level that a cluster needs to store this property.
+    /// Returns the feature level that a cluster needs to store this property, or 0 if nothing has to wait for it.
     #[must_use]
     pub const fn level(&self) -> u32 {
         match self {
-            Self::Schema | Self::Sequence(_) => feature_level::SCHEMAS,
-            Self::Stream(_) | Self::Topic(_) => feature_level::STREAMS,
-            Self::FinalBefore(_) | Self::Group(_) => feature_level::STREAM_STATE,
-            Self::Definition(_) | Self::EnumColumn(_) | Self::Materialized(_) | Self::Hypertable(_) => {
-                feature_level::DEFINITIONS
-            }
-            Self::Total(_) | Self::Dialect(_) | Self::Cuts(_) | Self::HypertableOptions(_) | Self::Widened => {
-                feature_level::RELEASE_1_1
-            }
-            Self::TimeZone(_) | Self::PostgresValues => feature_level::RELEASE_1_2,
-            _ => feature_level::TABLE_PROPERTIES,
+            Self::SentNames(_) | Self::FinalWindows => feature_level::RELEASE_2_0,
+            // The catalog adds this one by itself, also while it replays an old log.
+            Self::FinalBefore(_) => feature_level::STREAM_STATE,
+            _ => 0,
         }
     }
 
-    /// Returns the column ids in this property, for renumbering.
+    /// Returns the column ids in this property of a plain table, for renumbering.
     pub fn column_ids_mut(&mut self) -> Vec<&mut ColumnId> {
         match self {
             Self::Index(index) => {
@@ -114,7 +111,7 @@ impl Property {
             }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
-            Self::TimeZone(_) | Self::PostgresValues => Vec::new(),
+            Self::TimeZone(_) | Self::PostgresValues | Self::SentNames(_) | Self::FinalWindows => Vec::new(),
         }
     }
 
@@ -437,18 +434,7 @@ impl Relation {
     /// Returns the feature level that a cluster needs to store this relation.
     #[must_use]
     pub fn level(&self) -> u32 {
-        let has_documents =
-            self.is_time_series() && self.columns.iter().any(|column| column.data_type == crate::DataType::Jsonb);
-        let types = self.columns.iter().filter_map(|column| column.data_type.feature_level());
-        self.properties
-            .iter()
-            .map(Property::level)
-            .chain(self.second_key().map(|_| feature_level::COMPOSITE_KEYS))
-            .chain((self.tags.len() > super::TAGS_MAX).then_some(feature_level::MANY_TAGS))
-            .chain(has_documents.then_some(feature_level::RELEASE_1_1))
-            .chain(types.filter(|level| *level >= feature_level::COLUMN_TYPES))
-            .max()
-            .unwrap_or(0)
+        self.properties.iter().map(Property::level).max().unwrap_or(0)
     }
 }
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use model::replication::partner::{Ownership, RelationDates, SchemaChanges, TableRole};
 use model::replication::{RelationMapping, SourceSchemaChange};
+use model::schema::property::Property;
 use model::schema::{Relation, RelationKind};
-use model::{AlertKind, Catalog, DatabaseId, Error, Result, Suid};
+use model::{AlertKind, Catalog, ColumnId, DatabaseId, Error, Result, Suid};
 
 use super::column_conflicts::rename_conflicts;
 use super::modification_times::{self, RelationVersion};
@@ -182,6 +183,7 @@ impl<'a> SchemaMerger<'a> {
             properties.finish(&mut merged, &mapping.columns);
         }
 
+        merge_series_properties(&mut merged, remote_relation, &mapping.columns, is_later);
         super::streams::merge(&mut merged, local_relation, remote_relation);
         relation::check_definition(merged.kind, &merged.columns, &merged.tags)
             .map_err(|error| conflict_error(&remote_relation.name, error))?;
@@ -236,6 +238,25 @@ impl<'a> SchemaMerger<'a> {
         database_mut(self.catalog, self.database)?.relations.insert(relation.name.clone(), Arc::new(relation));
         self.mappings.insert(source, mapping);
         Ok(())
+    }
+}
+
+/// Adds the sent names of `remote` and its mark for final windows. Of two names for one column, the later one wins.
+fn merge_series_properties(
+    merged: &mut Relation,
+    remote: &Relation,
+    column_ids: &BTreeMap<ColumnId, ColumnId>,
+    is_later: bool,
+) {
+    if let Some(names) = remote.stored_sent_names() {
+        let theirs = names.clone().map_columns(|id| column_ids.get(&id).copied());
+        let own = merged.stored_sent_names().cloned().unwrap_or_default();
+        let (mut later, earlier) = if is_later { (theirs, own) } else { (own, theirs) };
+        later.fill_from(earlier);
+        merged.store_sent_names(later);
+    }
+    if remote.has_final_windows() && !merged.has_final_windows() {
+        merged.properties.push(Property::FinalWindows);
     }
 }
 

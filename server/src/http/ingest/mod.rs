@@ -15,10 +15,9 @@ mod samples;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use model::options::DatabaseOptions;
 use model::quote::double_quote;
 use model::{Error, Precision, SqlState, error};
-use sql::commands::ingest::{IngestOptions, IngestReport, PointWriter};
+use sql::commands::ingest::{Dots, IngestOptions, IngestReport, PointWriter};
 use syntax::points::quote_input;
 
 use super::HttpState;
@@ -72,15 +71,9 @@ impl Format {
         if plane.catalog().database(database).is_some() || plane.refresh().await?.database(database).is_some() {
             return Ok(session);
         }
-        // A collector's database is replicated with any defaults.
-        let DatabaseOptions { replica, comment, .. } = DatabaseOptions::default().with_replicas_for(&plane.catalog());
-        let comment = comment.map(|comment| format!(" COMMENT '{comment}'")).unwrap_or_default();
         let name = double_quote(database);
         let precision = self.precision.name();
-        match session
-            .run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' REPLICA {replica}{comment}"))
-            .await
-        {
+        match session.run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}'")).await {
             Ok(_) => Ok(session),
             Err(HttpError { status, error }) => {
                 // Telegraf looks for the first three words. The name is taken while a restore of it is running.
@@ -106,13 +99,17 @@ impl Format {
             given => Ok(given),
         };
         let integers_as_double = read_choice("integers", &["double"])?.is_some();
-        let dots = read_choice("dots", &["distinct", "merged"])?;
+        let dots = match read_choice("dots", &["distinct", "merged"])? {
+            None => Dots::DistinctInNewTables,
+            Some("distinct") => Dots::Distinct,
+            Some(_) => Dots::Merged,
+        };
         let mut session = self.open_database(client, database).await?;
         let options = IngestOptions {
             database: database.to_owned(),
             table_name_key: client.parameter("table_name_key").map(str::to_owned),
             integers_as_double,
-            distinct_dots: dots.map_or(session.sql.context.settings().has_safe_defaults(), |dots| dots == "distinct"),
+            dots,
         };
         let writer = PointWriter::begin(&mut session.sql.context, options)?;
         session.start_write(self.action).await?;

@@ -17,7 +17,6 @@ use model::{Error, Result, SqlState, error, fail};
 use regex::Regex;
 use sql_context::catalogs::names::quote_ident;
 use sql_context::memory::SqlMemory;
-use syntax::points::names::read_comment;
 use syntax::points::samples::{VALUE_COLUMN, label_name};
 
 use super::METRICS_DATABASE;
@@ -149,7 +148,7 @@ impl<'a> SeriesReader<'a> {
     async fn answer(mut self, response: &mut ReadResponse) -> Result<()> {
         let has_name = self.matchers.iter().any(|matcher| matcher.fixes(METRIC_LABEL));
         for table in self.database.relations.values() {
-            let metric = read_comment(table.comment.as_deref()).unwrap_or(&table.name);
+            let metric = table.sent_name();
             let has_numbers = table
                 .column(VALUE_COLUMN)
                 .is_some_and(|value| has_name || value.data_type.arrow(self.database.options.precision).is_numeric());
@@ -200,7 +199,7 @@ impl<'a> SeriesReader<'a> {
         let mut conditions = self.time_condition(table);
         for (at, tag) in table.tags.iter().enumerate() {
             let text = format!("{}::text", quote_ident(&tag.name));
-            let equalities = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(tag)));
+            let equalities = self.matchers.iter().filter(|matcher| matcher.fixes(label_name(table, tag)));
             conditions.extend(equalities.map(|matcher| format!(" AND {text} = {}", quote_literal(matcher.value))));
             texts.extend([", ", &text]);
             keys += &format!(", {}", at + 3);
@@ -220,7 +219,7 @@ impl<'a> SeriesReader<'a> {
                     .tags
                     .iter()
                     .zip(&mut values)
-                    .filter_map(|(tag, values)| Some((label_name(tag), values.next()??)));
+                    .filter_map(|(tag, values)| Some((label_name(table, tag), values.next()??)));
                 // Prometheus treats an empty label like a missing one.
                 let labels: Labels = tags
                     .filter(|(_, value)| !value.is_empty())

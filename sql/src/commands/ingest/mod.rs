@@ -12,6 +12,7 @@ mod schema;
 mod siblings;
 mod stage;
 mod table;
+mod table_names;
 mod writer;
 
 use model::{Error, SqlState};
@@ -19,6 +20,7 @@ use syntax::points::{Point, quote_input};
 
 pub use crate::statement::ingest::memory::IngestPermit;
 pub use lines::LineWriter;
+pub use table_names::Dots;
 pub use writer::PointWriter;
 
 /// The number of rejected points whose reasons are reported.
@@ -33,8 +35,8 @@ pub struct IngestOptions {
     pub table_name_key: Option<String>,
     /// Whether new columns for integers get the type DOUBLE.
     pub integers_as_double: bool,
-    /// Whether a name with dots gets a suffix, so that `a.b` and `a_b` are two tables.
-    pub distinct_dots: bool,
+    /// The treatment of dots in the names of tables.
+    pub dots: Dots,
 }
 
 /// The outcome of a schemaless write so far.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use model::access::{Object, Permission, Privileges};
 use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, Database, RelationChange};
+use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::PUBLIC;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::TableRef;
-use model::{ColumnId, DataType, Error, Result, SqlState, Suid, Value, error, fail, feature_level};
+use model::{ColumnId, DataType, Error, Result, SqlState, Suid, Value, error, fail};
 
 use super::stage::{Refusals, Round, foreign_child_error};
 use super::table::TableStage;
@@ -228,9 +228,11 @@ impl<'a> DefinitionRoom<'a> {
 /// Estimates the encoded size of a table's definition.
 fn estimate_bytes(relation: &Relation) -> usize {
     let columns = relation.columns.iter().chain(&relation.tags);
+    let sent_names = relation.stored_sent_names().into_iter().flat_map(|names| names.columns.values());
     2 * relation.name.len()
         + 40
         + columns.map(|column| column.name.len() + 12 + column.comment.as_ref().map_or(0, String::len)).sum::<usize>()
+        + sent_names.map(|name| name.len() + 4).sum::<usize>()
 }
 
 /// Returns whether one of `tables` has been created, changed or dropped since its draft was made.
@@ -244,29 +246,17 @@ pub(super) fn is_outdated(context: &StatementContext, database: &Database, table
     })
 }
 
-/// Commits the drafts of `tables`, in one catalog change if all dnodes support that.
+/// Commits the drafts of `tables` in one catalog change.
 pub(super) async fn commit_drafts(
     context: &StatementContext,
     database: &Database,
     tables: &[&TableStage],
 ) -> Result<()> {
-    let changes = if context.plane().catalog().level >= feature_level::TABLE_PROPERTIES {
-        let relations = tables.iter().map(|table| Relation::clone(&table.draft)).collect();
-        vec![CatalogChange::PutRelations {
-            database: database.id,
-            edit: RelationEdit { relations, ..Default::default() },
-        }]
-    } else {
-        tables.iter().flat_map(|table| list_single_changes(database, table)).collect()
-    };
+    let relations = tables.iter().map(|table| Relation::clone(&table.draft)).collect();
+    let change =
+        CatalogChange::PutRelations { database: database.id, edit: RelationEdit { relations, ..Default::default() } };
     let names: Vec<_> = tables.iter().map(|table| format!("{}.{}", database.name, table.draft.name)).collect();
-    let commit = async {
-        for change in changes {
-            context.create_objects(change).await?;
-        }
-        Ok(())
-    };
-    audit_change(context, names, commit).await
+    audit_change(context, names, async { context.create_objects(change).await.map(drop) }).await
 }
 
 async fn audit_change(
@@ -282,27 +272,4 @@ async fn audit_change(
         auditor.record_change(context, names, failure.as_ref().map(Error::state));
     }
     failure.map_or(Ok(()), Err)
-}
-
-/// Returns the changes with which dnodes of an older version create or extend a table.
-fn list_single_changes(database: &Database, table: &TableStage) -> Vec<CatalogChange> {
-    let Relation { name, kind, columns, tags, .. } = Relation::clone(&table.draft);
-    let Some(stored) = &table.stored else {
-        let database = database.id;
-        let primary_key = Vec::new();
-        return vec![CatalogChange::CreateRelation {
-            database,
-            name,
-            kind,
-            columns,
-            tags,
-            primary_key,
-            comment: None,
-            if_not_exists: false,
-        }];
-    };
-    let columns = columns.into_iter().skip(stored.columns.len()).map(RelationChange::AddColumn);
-    let changes =
-        columns.chain(tags.into_iter().skip(stored.tags.len()).map(RelationChange::AddTag)).zip(stored.version..);
-    changes.map(|(change, version)| CatalogChange::AlterRelation { suid: stored.suid, version, change }).collect()
 }

@@ -7,10 +7,10 @@ use sql_query::tables::context::ReadAccess;
 use sqlparser::ast;
 use syntax::build;
 use syntax::points::Series;
-use syntax::points::names::{abbreviate, original_name};
+use syntax::points::names::abbreviate;
 
 use super::IngestOptions;
-use super::stage::to_table_name;
+use super::table_names::MeasurementTable;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::{internal_select, quote_table_name, to_strings};
 use crate::statement::row_query::numbered_items;
@@ -23,13 +23,15 @@ pub(super) async fn list_tag_values(
     varying: &str,
 ) -> Result<Vec<String>> {
     let catalog = context.plane().catalog();
-    let name = to_table_name(&series.measurement, options)?;
-    let table = catalog.database(&options.database).and_then(|database| database.relations.get(&name));
-    let tags = table.map_or(&[][..], |table| &table.tags);
-    let Some(varying) = tags.iter().find(|tag| original_name(tag) == varying) else { return Ok(Vec::new()) };
+    let Some(database) = catalog.database(&options.database) else { return Ok(Vec::new()) };
+    let name = MeasurementTable::choose(&catalog, database, &series.measurement, options.dots)?.name;
+    let Some(table) = database.relations.get(&name) else { return Ok(Vec::new()) };
+    let tags = &table.tags;
+    let Some(varying) = tags.iter().find(|tag| table.sent_column_name(tag) == varying) else { return Ok(Vec::new()) };
     let restrict = |tag: &Column| {
         let column = build::column(&tag.name);
-        match series.tags.iter().find(|(name, value)| abbreviate(name) == original_name(tag) && !value.is_empty()) {
+        let sent_name = table.sent_column_name(tag);
+        match series.tags.iter().find(|(name, value)| abbreviate(name) == sent_name && !value.is_empty()) {
             _ if tag.id == varying.id => build::not_null(column),
             Some((_, value)) => build::binary(column, ast::BinaryOperator::Eq, build::text(value)),
             None => ast::Expr::IsNull(Box::new(column)),

@@ -12,17 +12,16 @@ use siphasher::sip128::SipHasher13;
 
 use super::convert::Converter;
 use super::table::TableStage;
+use super::table_names::{MEASUREMENT_SUFFIX, MeasurementTable};
 use super::{IngestOptions, IngestReport};
 use crate::statement::Engine;
-use syntax::points::names::{append_hash, describe_original, shorten};
+use syntax::points::names::{describe_original, shorten};
 use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
 /// The maximum number of tables that one round creates.
 const NEW_TABLES_MAX: usize = 1000;
 /// The approximate memory for each child table of a round, not counting its tags.
 const CHILD_BYTES: usize = 192;
-/// Appended to a measurement that is named like a system table.
-const MEASUREMENT_SUFFIX: &str = "_measurement";
 
 /// The findings of the earlier attempts at a round.
 #[derive(Clone, Default)]
@@ -53,6 +52,12 @@ pub(super) struct StageContext {
     pub(super) refusals: Refusals,
     /// The memory that the rows may take.
     pub(super) bytes_max: usize,
+}
+
+impl StageContext {
+    fn choose_table(&self, series: &Series<'_>) -> Result<MeasurementTable> {
+        MeasurementTable::choose(&self.catalog, &self.database, &series.measurement, self.options.dots)
+    }
 }
 
 /// The rows of one round.
@@ -105,7 +110,7 @@ impl PointStage {
             hasher: context.engine.ingest.series.hasher(&(
                 context.database.id,
                 &context.options.table_name_key,
-                context.options.distinct_dots,
+                context.options.dots,
             )),
             context,
             tables: Vec::new(),
@@ -217,13 +222,7 @@ impl PointStage {
             return Ok((self.open_table(&relation.name)?, Child::Cached(cached.child)));
         }
         let series = source.decode_series(key)?;
-        let mut name = to_table_name(&series.measurement, &self.context.options)?;
-        // The table would hide the system table of this name from clients.
-        if !self.context.database.relations.contains_key(&name)
-            && sql_context::catalogs::relations::find("pg_catalog", &name).is_some()
-        {
-            name += MEASUREMENT_SUFFIX;
-        }
+        let MeasurementTable { name, .. } = self.context.choose_table(&series)?;
         let index = self.open_table(&name)?;
         if let TableStage { stored: None, draft, .. } = &mut self.tables[index]
             && draft.comment.is_none()
@@ -254,9 +253,7 @@ impl PointStage {
         self.new_tables += usize::from(stored.is_none());
         self.bytes += size_of::<TableStage>() + stored.as_ref().map_or(0, |stored| size_of_val(&stored.columns[..]));
         self.tables_by_name.insert(name.to_owned(), self.tables.len());
-        let mut table = TableStage::new(name, stored, keep, refusals.changes.get(name).cloned());
-        table.allows_many_tags = catalog.database_level(database.id) >= model::feature_level::MANY_TAGS;
-        self.tables.push(table);
+        self.tables.push(TableStage::new(name, stored, keep, refusals.changes.get(name).cloned()));
         Ok(self.tables.len() - 1)
     }
 
@@ -281,13 +278,11 @@ impl PointStage {
         // A tag may give the child's name. Otherwise the name is derived from the measurement and the tags.
         let find_tag = |tag_name: &str| tags.iter().find(|(name, _)| *name == tag_name);
         let naming_tag = find_tag("tbname").or_else(|| find_tag(options.table_name_key.as_ref()?));
-        let given_name =
-            naming_tag
-                .filter(|(tag, value)| *tag != "tbname" || !value.starts_with('.'))
-                .map(|(tag, value)| {
-                    if *tag == "tbname" { Ok(shorten(value, TABLE_NAME_BYTES)) } else { to_table_name(value, options) }
-                })
-                .transpose()?;
+        let given_name = match naming_tag {
+            Some(("tbname", value)) => (!value.starts_with('.')).then(|| shorten(value, TABLE_NAME_BYTES)),
+            Some((_, value)) => Some(self.context.choose_table(series)?.name_child(value)?),
+            None => None,
+        };
         let is_derived = given_name.is_none();
 
         // Another measurement can be sent with the suffix, and must not replace these rows.
@@ -351,12 +346,4 @@ impl PointStage {
 /// Returns the error for a child table whose name another table or super table uses.
 pub(super) fn foreign_child_error(name: &str) -> Error {
     error!(DuplicateTable, "table \"{name}\" exists and does not belong to this measurement")
-}
-
-pub(super) fn to_table_name(name: &str, options: &IngestOptions) -> Result<String> {
-    if name.is_empty() {
-        fail!(InvalidName, "the table name is empty");
-    }
-    let fit = if options.distinct_dots && name.contains('.') { append_hash } else { shorten };
-    Ok(fit(name, TABLE_NAME_BYTES).replace('.', "_"))
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::fast_hash::FastMap;
-use model::schema::{COLLECTOR_KEY, COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX};
+use model::schema::{
+    COLLECTOR_KEY, COLUMN_NAME_BYTES, COLUMNS_MAX, Column, Relation, RelationKind, TAGS_MAX, final_window,
+};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
 use model::{ColumnId, DataType, Error, Result, TimeRange, Value, fail};
 
@@ -12,7 +14,7 @@ use super::convert::Converter;
 use syntax::insert::stage::not_null_violation;
 use syntax::literal::{ColumnBuilder, Literal};
 use syntax::points::Field;
-use syntax::points::names::{abbreviate, describe_original, original_name, shorten};
+use syntax::points::names::{abbreviate, describe_original, shorten};
 
 /// The target of a field that a later one of the same name replaces. No field goes to the timestamp.
 const NO_COLUMN: usize = 0;
@@ -35,8 +37,6 @@ pub(super) struct TableStage {
     pub(super) frozen: Option<Error>,
     /// The range of times that the table retains.
     pub(super) keep: TimeRange,
-    /// Whether all dnodes accept more than [`TAGS_MAX`] tags.
-    pub(super) allows_many_tags: bool,
     /// The integer columns for whose floats a point was rejected.
     pub(super) narrow_columns: BTreeSet<ColumnId>,
     pub(super) children: Vec<TableRef>,
@@ -73,7 +73,6 @@ impl TableStage {
             frozen,
             keep,
             children: Vec::new(),
-            allows_many_tags: false,
             narrow_columns: BTreeSet::new(),
             new_series: Vec::new(),
             ordinals: Vec::new(),
@@ -103,8 +102,8 @@ impl TableStage {
         let added = self.draft.columns.len() - columns + self.draft.tags.len() - tags;
         if added > 0 {
             let draft = Arc::make_mut(&mut self.draft);
-            for column in draft.columns.drain(columns..) {
-                self.by_name.remove(original_name(&column));
+            for column in draft.columns.split_off(columns) {
+                self.by_name.remove(draft.sent_column_name(&column));
             }
             draft.tags.truncate(tags);
             draft.next_column.0 -= added as u16;
@@ -118,7 +117,7 @@ impl TableStage {
         }
         let bind = |(name, text): &(&str, &str)| {
             let short_name = abbreviate(name);
-            let position = self.draft.tags.iter().position(|tag| original_name(tag) == short_name);
+            let position = self.draft.tags.iter().position(|tag| self.draft.sent_column_name(tag) == short_name);
             let index = position.map_or_else(|| self.add_tag(name), Ok)?;
             let tag = &self.draft.tags[index];
             Ok((tag.id, converter.convert_text(text, tag)?))
@@ -144,7 +143,8 @@ impl TableStage {
         for field in fields.iter_mut() {
             // Fields mostly come in the order of the columns.
             let next = self.targets.last().map_or(1, |previous| previous + 1);
-            let is_next = self.draft.columns.get(next).is_some_and(|column| original_name(column) == field.name);
+            let draft = &self.draft;
+            let is_next = draft.columns.get(next).is_some_and(|column| draft.sent_column_name(column) == field.name);
             let index = if is_next { next } else { self.find_or_add_column(field, as_double)? };
             // If a point has a field twice, the later value wins.
             if index <= highest
@@ -190,8 +190,8 @@ impl TableStage {
 
     fn find_or_add_column(&mut self, field: &Field<'_>, as_double: bool) -> Result<usize> {
         if self.by_name.is_empty() {
-            self.by_name
-                .extend(self.draft.columns.iter().map(|column| original_name(column).to_owned()).zip(0..).skip(1));
+            let names = self.draft.columns.iter().map(|column| self.draft.sent_column_name(column).to_owned());
+            self.by_name.extend(names.zip(0..).skip(1));
         }
         if let Some(index) = self.by_name.get(&*abbreviate(&field.name)) {
             return Ok(*index);
@@ -199,14 +199,13 @@ impl TableStage {
         let data_type = if as_double && field.data_type.is_integer() { DataType::Double } else { field.data_type };
         let column = self.allocate_column(&field.name, "_field", data_type)?;
         let index = self.draft.columns.len();
-        self.by_name.insert(original_name(&column).to_owned(), index);
+        self.by_name.insert(self.draft.sent_column_name(&column).to_owned(), index);
         Arc::make_mut(&mut self.draft).columns.push(column);
         Ok(index)
     }
 
     fn add_tag(&mut self, name: &str) -> Result<usize> {
-        if self.draft.tags.len() >= TAGS_MAX && !(self.allows_many_tags && self.draft.columns[0].name == COLLECTOR_KEY)
-        {
+        if self.draft.tags.len() >= TAGS_MAX && self.draft.columns[0].name != COLLECTOR_KEY {
             fail!(TooManyColumns, "table \"{}\" cannot have more than {TAGS_MAX} tags", self.draft.name);
         }
         let tag = self.allocate_column(name, "_tag", DataType::Text)?;
@@ -223,7 +222,7 @@ impl TableStage {
         if let Some(error) = &self.frozen {
             return Err(Error::new(error.state(), format!("cannot add \"{name}\" to table \"{table}\": {error}")));
         }
-        if columns.len() + tags.len() >= COLUMNS_MAX || id.0 == u16::MAX {
+        if columns.len() + tags.len() >= COLUMNS_MAX || *id >= final_window::TAG {
             fail!(TooManyColumns, "table \"{table}\" cannot have more than {COLUMNS_MAX} columns and tags");
         }
         let is_free =

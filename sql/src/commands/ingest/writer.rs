@@ -138,10 +138,7 @@ impl PointWriter {
             }
 
             schema_lock = None;
-            if !round.narrow_columns.is_empty()
-                && context.plane().catalog().database_has_safe_defaults(&round.database.name)
-                && Box::pin(refusals.widen_columns(context, &round)).await?
-            {
+            if !round.narrow_columns.is_empty() && Box::pin(refusals.widen_columns(context, &round)).await? {
                 continue;
             }
             if !refusals.check_children(context, &round).await? {

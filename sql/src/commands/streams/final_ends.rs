@@ -1,15 +1,20 @@
 //! Remembers where the last final state, event or session window of each table ends.
 //!
 //! Once the rows before `since` are deleted, the rest of that window would look like a new one. Its bounds are kept in
-//! the comment of the target's child table, which backups and pairs carry.
+//! [a hidden tag](final_window) of the target's child table, which backups and pairs carry.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use datafusion::arrow::array::AsArray as _;
 use futures::TryStreamExt;
-use model::schema::{ChildTable, Table};
+use model::catalog::{CatalogChange, Database};
+use model::scan::{ScanRequest, Series, TagsRequest};
+use model::schema::property::Property;
+use model::schema::{ChildTable, Relation, Table, final_window};
 use model::stream::Stream;
 use model::write::{Change, WriteBatch};
-use model::{Result, TimeRange, Value};
+use model::{DataPlane, DatabaseId, Result, Suid, TimeRange, Value};
 use sqlparser::ast::{self, BinaryOperator, Expr};
 use syntax::build;
 
@@ -19,10 +24,16 @@ use crate::statement::StatementContext;
 use crate::statement::internal_queries::{to_strings, to_ticks};
 use crate::statement::row_query::numbered_items;
 
-const COMMENT_PREFIX: &str = "last final window: ";
-
 /// The number of child tables that one write changes.
 const WRITTEN_TABLES_MAX: usize = 1000;
+
+/// What [`FinalEnds::record`] has found.
+pub(super) struct RecordedEnds {
+    /// Whether a hidden tag was set, so that the target needs [`Property::FinalWindows`].
+    pub(super) has_tags: bool,
+    /// The number of tables whose last window before the border has no result.
+    pub(super) missing: usize,
+}
 
 /// Reads and writes the ends of one stream, in the session of its owner.
 pub(crate) struct FinalEnds<'a> {
@@ -32,8 +43,8 @@ pub(crate) struct FinalEnds<'a> {
 }
 
 impl FinalEnds<'_> {
-    /// Records the windows that cross `border`. Returns the number of tables whose last window before it has no result.
-    pub(super) async fn record(&self, border: i64) -> Result<usize> {
+    /// Records the windows that cross `border`.
+    pub(super) async fn record(&self, border: i64) -> Result<RecordedEnds> {
         let results = self.list_last_results(border, None).await?;
         let mut crossing = Vec::new();
         let mut missing = 0;
@@ -43,31 +54,34 @@ impl FinalEnds<'_> {
                 None => missing += usize::from(Some(window.min) >= self.stream.definition.final_before()),
             }
         }
+        let Stream { database, target, .. } = self.stream;
+        let uses_tags = can_store_tags(self.context.plane(), database.id);
         for part in crossing.chunks(WRITTEN_TABLES_MAX) {
-            let comments = self.read_comments(part.iter().map(|(child, _)| child.clone()).collect()).await?;
-            let changes = part.iter().zip(comments).map(|((name, TimeRange { min, max }), comment)| {
-                let user_comment = comment.split(COMMENT_PREFIX).next().unwrap_or_default().trim_end();
-                let text = format!("{user_comment} {COMMENT_PREFIX}{min} to {max}").trim_start().to_owned();
-                Change::SetTags {
-                    suid: self.stream.target.suid,
-                    name: name.clone(),
-                    values: vec![(ChildTable::COMMENT_TAG, Value::Text(text))],
+            let children = self.read_children(part.iter().map(|(child, _)| child.clone()).collect()).await?;
+            let changes = part.iter().zip(children).map(|((name, window), child)| {
+                let comment = child.and_then(|child| child.comment).unwrap_or_default();
+                if uses_tags {
+                    return store_window(target.suid, name, &comment, *window);
                 }
+                let values =
+                    vec![(ChildTable::COMMENT_TAG, Value::Text(final_window::format_comment(&comment, *window)))];
+                Change::SetTags { suid: target.suid, name: name.clone(), values }
             });
-            let batch = WriteBatch { database: self.stream.database.id, changes: changes.collect() };
-            self.context.plane().write(batch).await?.total()?;
+            self.context
+                .plane()
+                .write(WriteBatch { database: database.id, changes: changes.collect() })
+                .await?
+                .total()?;
         }
-        Ok(missing)
+        Ok(RecordedEnds { has_tags: uses_tags && !crossing.is_empty(), missing })
     }
 
     /// Returns the time of the last row that counts in a window before `border`, if one is recorded for this table.
     pub(crate) async fn find(&self, border: i64, table: Option<Expr>) -> Result<Option<i64>> {
         let children = self.list_last_results(border, table).await?.into_values().map(|(child, _)| child).collect();
-        let read_end = |comment: &String| {
-            let (start, end) = comment.split_once(COMMENT_PREFIX)?.1.split_once(" to ")?;
-            (start.parse::<i64>().ok()? < border).then(|| end.parse().ok())?
-        };
-        Ok(self.read_comments(children).await?.iter().filter_map(read_end).max())
+        let read_window = |child: ChildTable| final_window::find(child.comment.as_deref(), child.final_window);
+        let windows = self.read_children(children).await?.into_iter().flatten().filter_map(read_window);
+        Ok(windows.filter(|window| window.min < border).map(|window| window.max).max())
     }
 
     /// Returns the start of a table's last result before `border`.
@@ -75,10 +89,10 @@ impl FinalEnds<'_> {
         Ok(self.list_last_results(border, table).await?.into_values().map(|(_, start)| start).max())
     }
 
-    async fn read_comments(&self, children: Vec<String>) -> Result<Vec<String>> {
-        let found = self.context.plane().lookup(self.stream.database.id, &children).await?;
-        let read = |table| if let Some(Table::Child(child)) = table { child.comment } else { None };
-        Ok(found.into_iter().map(|table| read(table).unwrap_or_default()).collect())
+    async fn read_children(&self, names: Vec<String>) -> Result<Vec<Option<ChildTable>>> {
+        let found = self.context.plane().lookup(self.stream.database.id, &names).await?;
+        let to_child = |table| if let Some(Table::Child(child)) = table { Some(child) } else { None };
+        Ok(found.into_iter().map(to_child).collect())
     }
 
     /// Returns the name of a row's table in the source and in the target. It is empty if the stream reads only one.
@@ -132,4 +146,58 @@ impl FinalEnds<'_> {
         }
         Ok(windows)
     }
+}
+
+fn can_store_tags(plane: &dyn DataPlane, database: DatabaseId) -> bool {
+    plane.catalog().database_level(database) >= Property::FinalWindows.level()
+}
+
+/// Returns the change that puts `window` into the hidden tag of a child table, and leaves none in its `comment`.
+fn store_window(suid: Suid, child: &str, comment: &str, window: TimeRange) -> Change {
+    let mut values = Vec::new();
+    if let (own, Some(_)) = final_window::split_comment(comment) {
+        values.push((ChildTable::COMMENT_TAG, if own.is_empty() { Value::Null } else { Value::Text(own.to_owned()) }));
+    }
+    values.push((final_window::TAG, final_window::encode(window)));
+    Change::SetTags { suid, name: child.to_owned(), values }
+}
+
+/// Moves the windows in the comments of a target's child tables into their hidden tags. Returns false if the database
+/// cannot store those yet.
+pub(crate) async fn move_out_of_comments(
+    plane: &dyn DataPlane,
+    database: &Database,
+    target: &Relation,
+) -> Result<bool> {
+    if !can_store_tags(plane, database.id) {
+        return Ok(false);
+    }
+    let [_, comment, _] = ChildTable::hidden_tags();
+    let request = TagsRequest {
+        tags: vec![comment.id],
+        relation: Arc::new(Relation { tags: vec![comment], ..target.clone() }),
+        precision: database.options.precision,
+        series: Series::All,
+        bare: false,
+    };
+    let mut is_marked = target.has_final_windows();
+    for vgroup in &database.vgroups {
+        let mut batches = plane.scan(*vgroup, ScanRequest::Tags(request.clone())).await?;
+        while let Some(batch) = batches.try_next().await? {
+            let [names, comments] = [1, batch.num_columns() - 1].map(|at| batch.column(at).as_string::<i32>());
+            let move_window = |(name, comment): (Option<&str>, Option<&str>)| {
+                Some(store_window(target.suid, name?, comment?, final_window::split_comment(comment?).1?))
+            };
+            let changes: Vec<_> = names.iter().zip(comments).filter_map(move_window).collect();
+            if !changes.is_empty() && !std::mem::replace(&mut is_marked, true) {
+                let mut marked = target.clone();
+                marked.replace_property(Property::FinalWindows);
+                plane.change_catalog(CatalogChange::put_relation(database.id, marked)).await?;
+            }
+            for part in changes.chunks(WRITTEN_TABLES_MAX) {
+                plane.write(WriteBatch { database: database.id, changes: part.to_vec() }).await?.total()?;
+            }
+        }
+    }
+    Ok(true)
 }

@@ -1,10 +1,9 @@
-//! Derives names for the measurements, fields and tags whose own cannot be used. The comment of the table or column
-//! then holds the original.
+//! Derives names for the measurements, fields and tags whose own cannot be used. The table then
+//! [remembers the original](model::schema::sent_names).
 
 use md5::{Digest, Md5};
-use model::schema::Column;
+use model::schema::{Column, sent_names};
 
-const COMMENT_PREFIX: &str = "original name: ";
 /// The most bytes of a name that fit in a comment.
 const ORIGINAL_BYTES_MAX: usize = 1000;
 
@@ -24,26 +23,20 @@ pub fn append_hash(name: &str, bytes_max: usize) -> String {
     [&name[..name.floor_char_boundary(bytes_max - suffix.len())], &suffix].concat()
 }
 
-/// Returns the comment for an object that is stored under another name than it was sent with.
+/// Returns the comment with which to define an object that is stored under another name than it was sent with.
 #[must_use]
 pub fn describe_original(sent: &str, stored: &str) -> Option<String> {
-    (sent != stored).then(|| format!("{COMMENT_PREFIX}{}", abbreviate(sent)))
+    (sent != stored).then(|| sent_names::format_comment(&abbreviate(sent)))
 }
 
-/// Returns a sent name as [`original_name`] gives it.
+/// Returns a sent name as its table remembers it.
 #[must_use]
 pub fn abbreviate(sent: &str) -> std::borrow::Cow<'_, str> {
     if sent.len() <= ORIGINAL_BYTES_MAX { sent.into() } else { shorten(sent, ORIGINAL_BYTES_MAX).into() }
 }
 
-/// Returns the name under which collectors send a column or tag.
+/// Returns the name under which collectors send a column or tag of a CREATE statement.
 #[must_use]
-pub fn original_name(column: &Column) -> &str {
-    read_comment(column.comment.as_deref()).unwrap_or(&column.name)
-}
-
-/// Returns the original name that the comment of a table or column holds.
-#[must_use]
-pub fn read_comment(comment: Option<&str>) -> Option<&str> {
-    comment?.strip_prefix(COMMENT_PREFIX)
+pub fn original_name(declared: &Column) -> &str {
+    sent_names::parse_comment(declared.comment.as_deref()).unwrap_or(&declared.name)
 }

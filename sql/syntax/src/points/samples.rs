@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use model::schema::{Column, Relation};
 use model::{DataType, Result, Value, error, fail};
 
 use super::{Field, Point, PointSource, Position, SERIES_BYTES_MAX, Series};
@@ -78,8 +79,8 @@ fn escape_prefix(label: &str, reserved: &str) -> &'static str {
 
 /// Returns the label that is stored in a tag.
 #[must_use]
-pub fn label_name(tag: &model::schema::Column) -> &str {
-    let name = super::names::original_name(tag);
+pub fn label_name<'a>(table: &'a Relation, tag: &'a Column) -> &'a str {
+    let name = table.sent_column_name(tag);
     name.strip_prefix(escape_prefix(name, "tbname")).unwrap_or(name)
 }
 

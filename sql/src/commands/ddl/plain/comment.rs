@@ -70,9 +70,7 @@ async fn comment_on_column(
             editor.column_mut(name)?.comment = text;
             editor.finish().await?;
         }
-        TableOrView::Table(Table::Relation(old))
-            if old.is_time_series() && context.has_properties(found.database.id) =>
-        {
+        TableOrView::Table(Table::Relation(old)) if old.is_time_series() => {
             let mut new = Relation::clone(old);
             let column = new.columns.iter_mut().chain(&mut new.tags).find(|column| column.name == name);
             column.ok_or_else(|| undefined_column(old, "column", name))?.comment = text;

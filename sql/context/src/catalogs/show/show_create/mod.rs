@@ -13,13 +13,12 @@ use model::catalog::{Database, View};
 use model::quote::{double_quote, quote_literal, quote_with_backticks};
 use model::schema::namespace::split_name;
 use model::schema::sequence::{Identity, SequenceOptions, serial_default};
-use model::schema::{Column, Relation, RelationKind, Table};
+use model::schema::{Column, Relation, RelationKind, Table, final_window, sent_names};
 use model::{DataType, Error, Result, Value};
 
 use crate::catalogs::names::quote_ident;
 use crate::catalogs::tdengine::format_minutes;
 use syntax::parser::from_stored_text;
-use syntax::points::names::original_name;
 use syntax::statement::ParserOptions;
 
 /// Generates CREATE statements in the dialect of one session.
@@ -29,8 +28,8 @@ pub struct DefinitionWriter {
     pub parser_options: ParserOptions,
     /// Whether names, tags and durations are formatted as TDengine prints them.
     pub tdengine_results: bool,
-    /// Whether the session makes a plain table of a CREATE TABLE that names no kind.
-    pub postgres_tables: bool,
+    /// Whether the session makes a time series of a table whose first column is a TIMESTAMP.
+    pub is_tdengine_dialect: bool,
 }
 
 impl DefinitionWriter {
@@ -50,8 +49,8 @@ impl DefinitionWriter {
                     tags.join(", "),
                     values.join(", ")
                 );
-                if let Some(comment) = &child.comment {
-                    let _ = write!(text, " COMMENT {}", quote_literal(comment));
+                if let Some(comment) = final_window::dump_comment(child.comment.as_deref(), child.final_window) {
+                    let _ = write!(text, " COMMENT {}", quote_literal(&comment));
                 }
                 (&child.name, text)
             }
@@ -59,7 +58,7 @@ impl DefinitionWriter {
         let lifetime = if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime };
         let text = append_lifetime(text, lifetime);
         let text = match table {
-            Table::Relation(relation) => text + &self.format_indexes(relation)?,
+            Table::Relation(relation) => text + &self.format_indexes(relation)? + &self.format_own_comment(relation),
             Table::Child(_) => text,
         };
         definition_batch("Table", "Create Table", name, text)
@@ -160,18 +159,16 @@ impl DefinitionWriter {
         }
 
         let first_is_time = relation.columns.first().is_some_and(|column| column.data_type.is_timestamp());
-        // State the kind of table where the columns and the session's settings could imply another one.
+        // State the kind of table where the columns and the session's dialect could imply another one.
         let mut options = Vec::new();
         if relation.series().starts_with('.') {
             options.push("kind = 'plain', placement = 'spread'".to_owned());
         } else if relation.kind == RelationKind::Plain && relation.primary_key.is_empty() && first_is_time {
             options.push("kind = 'plain'".to_owned());
-        } else if relation.kind == RelationKind::Normal && self.postgres_tables {
+        } else if relation.kind == RelationKind::Normal && !self.is_tdengine_dialect {
             options.push("kind = 'series'".to_owned());
         }
-        if let Some(hypertable) = relation
-            .hypertable()
-            .filter(|hypertable| (self.postgres_tables || relation.is_sharded()) && hypertable.bucket_width.is_none())
+        if let Some(hypertable) = relation.hypertable().filter(|hypertable| hypertable.bucket_width.is_none())
             && let Some(time) = relation.columns.iter().find(|column| column.id == hypertable.time)
         {
             options.push(format!("tsdb.hypertable, tsdb.partition_column = {}", quote_literal(&time.name)));
@@ -189,10 +186,18 @@ impl DefinitionWriter {
         if !policies.is_empty() {
             let _ = write!(text, " /* policies: {} */", policies.join(", "));
         }
-        if let Some(comment) = &relation.comment {
-            let _ = write!(text, " COMMENT {}", quote_literal(comment));
+        let sent_name = relation.stored_sent_names().and_then(|names| names.table.as_deref());
+        if let Some(comment) = sent_name.map(sent_names::format_comment).or_else(|| relation.comment.clone()) {
+            let _ = write!(text, " COMMENT {}", quote_literal(&comment));
         }
         Ok(text)
+    }
+
+    /// Returns a further statement for the comment of a table whose COMMENT clause is taken by its sent name.
+    fn format_own_comment(self, relation: &Relation) -> String {
+        let has_sent_name = relation.stored_sent_names().is_some_and(|names| names.table.is_some());
+        let Some(comment) = relation.comment.as_ref().filter(|_| has_sent_name) else { return String::new() };
+        format!("; COMMENT ON TABLE {} IS {}", self.quote_stored_name(&relation.name), quote_literal(comment))
     }
 
     fn create_column(self, database: &Database, relation: &Relation, column: &Column) -> Result<String> {
@@ -255,9 +260,9 @@ impl DefinitionWriter {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
         }
 
-        // Collectors find a renamed column by its comment.
-        if let Some(comment) = column.comment.as_ref().filter(|_| original_name(column) != column.name) {
-            let _ = write!(text, " COMMENT {}", quote_literal(comment));
+        let sent_name = relation.sent_column_name(column);
+        if sent_name != column.name {
+            let _ = write!(text, " COMMENT {}", quote_literal(&sent_names::format_comment(sent_name)));
         }
         Ok(text)
     }
