@@ -185,7 +185,6 @@ impl VnodeManager {
                 // The catalog may have changed while the vnode was being opened.
                 if let Some(database) = self.context.catalog().database_by_id(vgroup.database) {
                     opened.shard.column_options().set(column_options(database));
-                    opened.shard.column_options().set_feature_level(self.context.catalog().level);
                 }
                 self.watch_flushes(&opened);
             }
@@ -401,10 +400,6 @@ impl VnodeManager {
     /// Passes the column encoding options of each changed database to its vnodes.
     fn apply_column_options(&self, seen: &mut BTreeMap<DatabaseId, Arc<Database>>) {
         let catalog = self.context.catalog();
-        self.replicas
-            .read()
-            .values()
-            .for_each(|replica| replica.shard.column_options().set_feature_level(catalog.level));
         for database in catalog.databases.values() {
             if seen.get(&database.id).is_some_and(|known| Arc::ptr_eq(known, database)) {
                 continue;

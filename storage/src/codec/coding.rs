@@ -43,7 +43,7 @@ pub(crate) enum GeneralCompression {
 pub struct Coding {
     pub(crate) light: LightEncoding,
     pub(crate) general: GeneralCompression,
-    /// Whether floats may be stored as packed bit patterns, which needs column format 4.
+    /// Whether floats may be stored as packed bit patterns. Runs have them, and log entries do not.
     pub(crate) packs_floats: bool,
 }
 

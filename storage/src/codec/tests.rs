@@ -418,7 +418,7 @@ fn encoding_and_size(data_type: DataType, shape: u8, coding: Coding) -> (String,
 }
 
 #[test]
-fn computed_doubles_are_packed_if_the_cluster_can_read_them() {
+fn computed_doubles_are_packed_if_the_coding_allows_it() {
     for (offset, packs_floats, encoding) in [(0.0, true, "packed"), (9.0, true, "packed"), (9.0, false, "pco")] {
         let values: Vec<f64> = (1..=3000).map(|row| f64::from(row * row).sin() * 7.0 + offset).collect();
         let mut bytes = Vec::new();

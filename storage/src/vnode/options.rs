@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use model::schema::Compression;
@@ -70,7 +69,6 @@ pub struct VnodeOptions {
 #[derive(Clone, Debug, Default)]
 pub struct ColumnOptions {
     columns: Arc<RwLock<Columns>>,
-    feature_level: Arc<AtomicU32>,
 }
 
 type Columns = Arc<BTreeMap<(Suid, ColumnId), Compression>>;
@@ -81,27 +79,6 @@ impl ColumnOptions {
         if **self.columns.read() != columns {
             *self.columns.write() = Arc::new(columns);
         }
-    }
-
-    /// Allows the encodings that all dnodes of this feature level can read.
-    pub fn set_feature_level(&self, level: u32) {
-        self.feature_level.store(level, Ordering::Relaxed);
-    }
-
-    pub(crate) fn packs_floats(&self) -> bool {
-        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::PACKED_FLOATS
-    }
-
-    pub(crate) fn allows_run_format_5(&self) -> bool {
-        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_1_1
-    }
-
-    pub(crate) fn allows_series_pages(&self) -> bool {
-        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::SERIES_PAGES
-    }
-
-    pub(crate) fn allows_tombstone_pages(&self) -> bool {
-        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_1_2
     }
 
     /// Returns the current options.

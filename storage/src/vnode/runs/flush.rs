@@ -263,14 +263,13 @@ impl Vnode {
 
 impl Inner {
     fn take_tombstone_changes(&mut self, options: &VnodeOptions) -> TombstoneChanges {
-        let allows_pages = options.columns.allows_tombstone_pages();
         let describe_relation = |suid: Suid| {
             let buckets = self.state.bucket_map(suid, options.duration_ticks);
             (suid, FlushContext { buckets, users: self.find_tombstone_users(suid, self.state.horizon()) })
         };
-        let relations = self.state.tombstones.list_relations_to_write(allows_pages);
+        let relations = self.state.tombstones.list_relations_to_write();
         let contexts = relations.into_iter().map(describe_relation).collect();
-        self.state.tombstones.take_changes(contexts, allows_pages)
+        self.state.tombstones.take_changes(contexts)
     }
 }
 
@@ -299,7 +298,7 @@ impl RunHeader {
 }
 
 /// Returns all columns of `chunks`. If a column has several types, the newest is used.
-fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<ScanColumn> {
+pub(crate) fn columns_of(chunks: &[Arc<MemChunk>], precision: model::Precision) -> Vec<ScanColumn> {
     let columns = chunks.iter().flat_map(|chunk| &chunk.columns);
     ScanColumn::distinct(columns.map(|column| (column.id, column.data_type)), precision)
 }

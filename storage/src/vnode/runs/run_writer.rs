@@ -104,8 +104,7 @@ impl<'a> RunWriter<'a> {
             sids: Vec::new(),
             header,
             gaps,
-            has_bounds: keys::CHUNK_BUCKETS.contains(&bucket)
-                || keys::is_plain_bucket(bucket) && options.columns.allows_run_format_5(),
+            has_bounds: keys::CHUNK_BUCKETS.contains(&bucket) || keys::is_plain_bucket(bucket),
             step_bytes,
             versions: VersionEncoder::default(),
         }
@@ -116,9 +115,9 @@ impl<'a> RunWriter<'a> {
         Self { file: Some(file), ..self }
     }
 
-    /// Allows a dictionary of versions if all dnodes can read one. Only local runs may have it.
+    /// Allows a dictionary of versions. Only local runs may have it.
     pub(crate) fn with_versions(self, versions: VersionEncoder<'a>) -> Self {
-        if self.options.columns.allows_run_format_5() { Self { versions, ..self } } else { self }
+        Self { versions, ..self }
     }
 
     /// Limits each batch of rows that the writer processes to a sixteenth of the memtable budget, for dnodes with
@@ -271,7 +270,7 @@ impl<'a> RunWriter<'a> {
             self.options.comp,
             self.header.is_final && !is_chunk_time,
         );
-        Coding { packs_floats: self.options.columns.packs_floats(), ..coding }
+        Coding { packs_floats: true, ..coding }
     }
 
     fn update_header(&mut self, suid: Suid, input: &BlockInput<'_>, bytes: u64) {

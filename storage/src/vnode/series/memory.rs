@@ -61,7 +61,7 @@ impl SeriesMemory {
     pub(crate) fn paging_threshold(&self, registry: &SeriesRegistry, options: &VnodeOptions) -> Option<usize> {
         let is_short = self.resident_bytes.load(Relaxed) > self.resident_bytes_max();
         let is_large = registry.is_paged || registry.index.len() > options.unpaged_tables_max;
-        (options.columns.allows_series_pages() && (is_short || is_large)).then_some(RESIDENT_MIN[usize::from(is_short)])
+        (is_short || is_large).then_some(RESIDENT_MIN[usize::from(is_short)])
     }
 }
 

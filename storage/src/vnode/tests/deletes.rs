@@ -1,13 +1,17 @@
 //! Tests the cost of deleting single rows, and that their stored tombstones are never lost.
 
-use model::{Sid, feature_level};
+use std::collections::BTreeMap;
+
+use model::Sid;
+use model::second_key::SecondKey::Integer;
 
 use super::pages::list_keys;
 use super::restoring::restore_copy;
 use super::splitting::{SUID, all_of};
 use super::*;
-use crate::vnode::IdRemap;
+use crate::kv::MetaBatch;
 use crate::vnode::runs::throttle::Requester;
+use crate::vnode::{IdRemap, meta};
 
 /// Writes the keys to the table `t`, and flushes them.
 fn write_run(bench: &mut TestVnode, keys: std::ops::Range<i64>) {
@@ -61,15 +65,22 @@ fn deleted_rows_count_as_memtable_until_a_flush_stores_them() {
 }
 
 #[test]
-fn pages_are_written_only_when_needed_and_allowed() {
+fn long_record_of_an_earlier_release_is_converted_to_pages() {
     let mut bench = start();
     delete_and_flush(&mut bench, 0..2);
-    bench.vnode().options.columns.set_feature_level(feature_level::RELEASE_1_1);
-    delete_and_flush(&mut bench, 2..12);
     assert!(read_format(bench.vnode()) < 10 && list_keys(bench.vnode(), b"M").is_empty());
 
-    // The next flush at the new level converts them, although no further row was deleted.
+    // Up to version 1.1.0, the record `T` had any number of rows.
+    let version = bench.vnode().clock();
+    let rows: BTreeMap<_, _> = (0..12_i64).map(|key| ((0_u32, key), version)).collect();
+    let no_ranges: [(); 0] = [];
+    let mut batch = MetaBatch::default();
+    batch.put(list_keys(bench.vnode(), b"T").remove(0), meta::encode(&(&no_ranges[..], &no_ranges[..], rows)));
+    bench.vnode().store.write_meta(batch).unwrap();
     bench.reopen();
+    assert_eq!((count_rows(bench.vnode()), count_resident(bench.vnode())), (88, 12));
+
+    // The next flush converts them, although no further row was deleted.
     write_run(&mut bench, 100..101);
     assert!(list_keys(bench.vnode(), b"TU").is_empty());
     bench.reopen();
@@ -78,40 +89,44 @@ fn pages_are_written_only_when_needed_and_allowed() {
 
 #[test]
 fn records_in_memory_have_the_encoding_of_earlier_releases() {
-    use std::collections::BTreeMap;
+    // At most three rows stay in memory.
+    for (keys, second_keys) in [(vec![2_i64, 1], vec![7]), (vec![1], vec![8, 7])] {
+        let mut bench = start();
+        let suid = Suid(SUID);
+        let range = TimeRange { min: 10, max: 19 };
+        bench.apply(vec![
+            Operation::DeleteRange { suid, sids: None, range, counted: 0 },
+            Operation::DeleteRange { suid, sids: Some(vec![Sid(0)]), range, counted: 0 },
+            Operation::DeleteKeys {
+                suid,
+                sids: vec![Sid(0); keys.len()],
+                keys: keys.clone(),
+                counted: 0,
+                second_keys: Vec::new(),
+            },
+            Operation::DeleteKeys {
+                suid,
+                sids: vec![Sid(0); second_keys.len()],
+                keys: vec![3; second_keys.len()],
+                counted: 0,
+                second_keys: second_keys.iter().copied().map(Integer).collect(),
+            },
+        ]);
+        bench.vnode().flush().unwrap();
 
-    use model::second_key::SecondKey::Integer;
-
-    let mut bench = start();
-    bench.vnode().options.columns.set_feature_level(feature_level::RELEASE_1_1);
-    let suid = Suid(SUID);
-    let range = TimeRange { min: 10, max: 19 };
-    bench.apply(vec![
-        Operation::DeleteRange { suid, sids: None, range, counted: 0 },
-        Operation::DeleteRange { suid, sids: Some(vec![Sid(0)]), range, counted: 0 },
-        Operation::DeleteKeys { suid, sids: vec![Sid(0); 2], keys: vec![2, 1], counted: 0, second_keys: Vec::new() },
-        Operation::DeleteKeys {
-            suid,
-            sids: vec![Sid(0); 2],
-            keys: vec![3, 3],
-            counted: 0,
-            second_keys: vec![Integer(8), Integer(7)],
-        },
-    ]);
-    bench.vnode().flush().unwrap();
-
-    let version = bench.vnode().clock();
-    let ranges = vec![(range, version)];
-    let simple =
-        (&ranges, BTreeMap::from([(0_u32, &ranges)]), BTreeMap::from([((0_u32, 1_i64), version), ((0, 2), version)]));
-    let composite =
-        BTreeMap::from([((0_u32, 3_i64), BTreeMap::from([(Integer::<String>(7), version), (Integer(8), version)]))]);
-    let read_record = |key: &[u8]| bench.vnode().store.get_meta(key).unwrap().unwrap().to_vec();
-    let records: Vec<_> = list_keys(bench.vnode(), b"TU").iter().map(|key| read_record(key)).collect();
-    assert_eq!(records, [crate::vnode::meta::encode(&simple), crate::vnode::meta::encode(&composite)]);
-    assert_eq!(read_format(bench.vnode()), 8);
-    bench.reopen();
-    assert_eq!((count_rows(bench.vnode()), count_resident(bench.vnode())), (88, 6));
+        let version = bench.vnode().clock();
+        let ranges = vec![(range, version)];
+        let rows: BTreeMap<_, _> = keys.iter().map(|key| ((0_u32, *key), version)).collect();
+        let simple = (&ranges, BTreeMap::from([(0_u32, &ranges)]), rows);
+        let rows: BTreeMap<_, _> = second_keys.iter().map(|key| (Integer::<String>(*key), version)).collect();
+        let composite = BTreeMap::from([((0_u32, 3_i64), rows)]);
+        let read_record = |key: &[u8]| bench.vnode().store.get_meta(key).unwrap().unwrap().to_vec();
+        let records: Vec<_> = list_keys(bench.vnode(), b"TU").iter().map(|key| read_record(key)).collect();
+        assert_eq!(records, [meta::encode(&simple), meta::encode(&composite)]);
+        assert_eq!(read_format(bench.vnode()), 8);
+        bench.reopen();
+        assert_eq!((count_rows(bench.vnode()), count_resident(bench.vnode())), (90 - keys.len(), 5));
+    }
 }
 
 #[test]

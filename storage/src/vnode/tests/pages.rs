@@ -84,7 +84,7 @@ fn tables_survive_changes_during_flushes_and_restarts() {
         for _ in 0..30 {
             change_tables(&mut bench, &mut tables, &mut random);
             let threshold = *[None, Some(2), Some(40)].choose(&mut random).unwrap();
-            let tombstones = bench.vnode().inner.write().state.tombstones.take_changes(Default::default(), true);
+            let tombstones = bench.vnode().inner.write().state.tombstones.take_changes(Default::default());
             let changes = meta::take_changes(&mut bench.vnode().inner.write().state, threshold, tombstones);
             change_tables(&mut bench, &mut tables, &mut random);
             let store = crate::vnode::tombstones::PageStore::new(&bench.vnode().store, bench.env.headers());
@@ -131,15 +131,23 @@ fn a_scan_keeps_the_pages_of_dropped_tables() {
 }
 
 #[test]
-fn an_older_vnode_is_converted_in_steps_once_all_dnodes_are_upgraded() {
+fn an_older_vnode_is_converted_in_steps() {
     let mut bench = start();
     let describe = |bench: &TestVnode| {
         (bench.vnode().store.get_meta(b"F").unwrap().unwrap()[0], list_keys(bench.vnode(), b"S").len())
     };
-    bench.vnode().options.columns.set_feature_level(model::feature_level::SERIES_PAGES - 1);
     bench.apply(create(1, 0..3000));
     let before = bench.scan(request_tags(1));
-    for expected in [(1, 3000), (6, 952), (6, 0)] {
+    // Without a threshold, the tables are stored one by one, as before version 1.0.0.
+    let tombstones = bench.vnode().inner.write().state.tombstones.take_changes(Default::default());
+    let changes = meta::take_changes(&mut bench.vnode().inner.write().state, None, tombstones);
+    let store = crate::vnode::tombstones::PageStore::new(&bench.vnode().store, bench.env.headers());
+    bench.vnode().store.write_meta(changes.encode(&options(), &store, &[]).unwrap().0).unwrap();
+    drop(store);
+    bench.reopen();
+    assert_eq!(describe(&bench), (1, 3000));
+
+    for expected in [(6, 952), (6, 0)] {
         flush(&mut bench);
         bench.reopen();
         assert_eq!(describe(&bench), expected);

@@ -10,7 +10,7 @@ use model::scan::{ColumnFilter, Order, Output, ScanRequest, Series, ValueTest};
 use model::schema::RelationKind;
 use model::types::Value;
 use model::write::{Change, Keys, RowBatch, TableRef, Tables};
-use model::{ColumnId, Name, Suid, TimeRange, feature_level};
+use model::{ColumnId, Name, Suid, TimeRange};
 use proptest::prelude::*;
 
 use crate::vnode::tests::aggregates;
@@ -32,8 +32,6 @@ enum Step {
     DeleteKeys(Vec<(usize, i64)>),
     /// Deletes each n-th of the rows in a range, so that the tombstones fill several pages.
     Thin(TimeRange, usize),
-    /// Tombstones are written as for dnodes of version 1.1.0, or in pages again.
-    SetLevel(u32),
     DropTable(usize),
     /// Retention deletes the buckets before this time.
     Expire(i64),
@@ -159,7 +157,6 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (prop::option::of(0..TABLES), range()).prop_map(|(table, range)| Step::DeleteRange(table, range)),
         2 => prop::collection::vec((0..TABLES, -120..320i64), 1..5).prop_map(Step::DeleteKeys),
         3 => (range(), 1..12usize).prop_map(|(range, stride)| Step::Thin(range, stride)),
-        1 => (feature_level::RELEASE_1_1..=feature_level::NEWEST).prop_map(Step::SetLevel),
         1 => (0..TABLES).prop_map(Step::DropTable),
         1 => (0..TABLES, 0..9i64).prop_map(|(table, tag)| Step::SetTag(table, tag)),
         1 => (-1..2i64).prop_map(|bucket| Step::Expire(bucket * 100)),
@@ -238,7 +235,6 @@ fn run(bench: &mut TestVnode, model: &mut Model, step: &Step) {
             let rows: Vec<_> = rows.map(|(name, key)| (name[1..].parse().expect("a number"), *key)).collect();
             delete_keys(bench, model, &rows);
         }
-        Step::SetLevel(level) => bench.vnode().options.columns.set_feature_level(*level),
         Step::DropTable(table) => {
             let operation = Operation::DropTables { suid: Suid(SUID), names: vec![name(*table)] };
             let done = matches!(bench.apply(vec![operation]), ApplyOutcome::Done(_));

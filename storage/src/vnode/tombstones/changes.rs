@@ -3,8 +3,8 @@
 //! The flush takes the changes while writes wait, encodes them while writes continue, and installs its new lists once
 //! they are durable. Nothing else changes stored tombstones, so every copy of a vnode has those that its runs need.
 //!
-//! Ranges are stored in the record `T`. So are a few deleted rows, with those of composite keys in `U`, and any number
-//! of them as long as dnodes of version 1.1.0 may receive the directory. All others get one list for each bucket.
+//! Ranges are stored in the record `T`. So are a few deleted rows, with those of composite keys in `U`. All others
+//! get one list for each bucket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,6 @@ pub(crate) struct TombstoneChanges {
     relations: Vec<(Suid, Arc<Tombstones>, FlushContext)>,
     /// The retired lists, each with whether a scan still holds it.
     retired: Vec<(Arc<DeleteList>, bool)>,
-    allows_pages: bool,
     /// Whether the vnode had stored lists when the flush began.
     had_pages: bool,
     /// Whether a relation that this flush does not write has a record `U`.
@@ -73,21 +72,17 @@ struct ListChanges {
 
 impl TombstoneRegistry {
     /// Returns the relations that the next flush writes. They include those that an earlier release has left in memory.
-    pub(crate) fn list_relations_to_write(&self, allows_pages: bool) -> Vec<Suid> {
+    pub(crate) fn list_relations_to_write(&self) -> Vec<Suid> {
         let needs_pages = |tombstones: &Tombstones| {
             tombstones.resident_flushed_lists().map(|list| list.summary.rows).sum::<usize>() > RESIDENT_ROWS_MAX
         };
         let unchanged = self.iter().filter(|(suid, _)| !self.changed.contains(suid));
-        let converted = unchanged.filter(|(_, tombstones)| allows_pages && needs_pages(tombstones));
+        let converted = unchanged.filter(|(_, tombstones)| needs_pages(tombstones));
         converted.map(|(suid, _)| suid).chain(self.changed.iter().copied()).collect()
     }
 
     /// Takes the changes since the last call. `contexts` has the relations of [`Self::list_relations_to_write`].
-    pub(crate) fn take_changes(
-        &mut self,
-        contexts: BTreeMap<Suid, FlushContext>,
-        allows_pages: bool,
-    ) -> TombstoneChanges {
+    pub(crate) fn take_changes(&mut self, contexts: BTreeMap<Suid, FlushContext>) -> TombstoneChanges {
         let has_stored_list =
             |(_, tombstones): (Suid, &Arc<Tombstones>)| tombstones.flushed.iter().any(|list| list.is_stored());
         let had_pages = !self.retired.is_empty() || self.iter().any(has_stored_list);
@@ -112,14 +107,7 @@ impl TombstoneRegistry {
             (suid, self.relations.get(&suid).cloned().unwrap_or_default(), context)
         };
         let relations = contexts.into_iter().map(freeze_relation).collect();
-        TombstoneChanges {
-            relations,
-            retired,
-            allows_pages,
-            had_pages,
-            keeps_composite_records,
-            next_list: self.next_list,
-        }
+        TombstoneChanges { relations, retired, had_pages, keeps_composite_records, next_list: self.next_list }
     }
 
     /// Starts to use the lists that a flush has made durable, and releases the memory of those that they replace.
@@ -168,7 +156,7 @@ impl TombstoneChanges {
         let mut relations = Vec::new();
         for (suid, tombstones, context) in self.relations {
             let buckets = collect_needed_rows(&tombstones, &context);
-            let changes = if self.allows_pages && buckets.values().map(Vec::len).sum::<usize>() > RESIDENT_ROWS_MAX {
+            let changes = if buckets.values().map(Vec::len).sum::<usize>() > RESIDENT_ROWS_MAX {
                 writer.write_lists(suid, buckets, &tombstones, &context)?
             } else {
                 let added = DeleteList::from_rows(buckets.into_values().flatten().collect());
