@@ -6,7 +6,7 @@
 
 use model::replication::ReplicationChange;
 use model::replication::pair::Direction;
-use model::{Catalog, Result, VgroupId, feature_level};
+use model::{Catalog, Result, VgroupId};
 use storage::vnode::Cursor;
 
 use super::format_error_line;
@@ -32,10 +32,9 @@ struct LinkProgressSample {
 
 impl ReplicationSource {
     /// Returns whether a vgroup retains more deletes for the partner cluster than `replica_deletes_max` allows.
-    pub(super) fn is_backlogged(&self, catalog: &Catalog, replica: &Replica) -> bool {
+    pub(super) fn is_backlogged(&self, replica: &Replica) -> bool {
         let limit = usize::try_from(self.context.settings.replica_deletes_max).unwrap_or(usize::MAX);
-        catalog.level >= feature_level::PAIR_CHECKS
-            && replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
+        replica.shard.vnode().is_ok_and(|vnode| vnode.backlog_exceeds(limit))
     }
 
     /// Abandons the stalled replication links of a vgroup that retains too many deletes for them. A link is stalled if

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
+use model::catalog::attributes::Attribute;
 use model::catalog::{CatalogChange, Database};
 use model::options::DatabaseOptions;
 use model::replication::{Action, Alteration, Mode, Replica, ReplicationChange, ReplicationCommand, Url};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail, feature_level};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, error, fail};
 use supervisor::UndoPoint;
 
 use super::link_owners::is_refusal_of_copy;
 use super::link_setup::ReverseReplicaStep;
-use super::partner::SourceDescription;
+use super::partner::{PartnerRequest, SourceDescription};
 use super::protocol::{SourceClient, SourceRequest};
 use super::takeover::PlainTableOwnership;
 use super::{ReplicationService, format_error_line};
@@ -134,14 +135,9 @@ impl ReplicationService {
         }
     }
 
-    /// Checks that this cluster can be a source or a sink. Its feature level must support replication, and it must not
-    /// be a standby.
+    /// Checks that this cluster can be a source or a sink. A standby can be neither.
     pub(super) fn check_can_replicate(&self) -> Result<()> {
-        let catalog = self.context.catalog();
-        if catalog.level < feature_level::PAIRS {
-            return Err(feature_level::upgrade_required("does not support replication links"));
-        }
-        if catalog.is_standby() { Err(standby::read_only_error()) } else { Ok(()) }
+        if self.context.catalog().is_standby() { Err(standby::read_only_error()) } else { Ok(()) }
     }
 
     /// Returns a notice if `url` or a connection string in `options` contains a password.
@@ -165,21 +161,22 @@ impl ReplicationService {
         let source = self.partner.source_connector()?.hosts(&url)?;
         let catalog = self.context.catalog();
         let client = self.partner.connect_source(&url).await?;
-        let SourceDescription { hello, replicas: in_use, .. } = self.partner.describe_source(&client, false).await?;
-        if hello.cluster == catalog.cluster_id {
+        let SourceDescription { cluster, databases: available, replicas: in_use, .. } =
+            client.describe_source().await?;
+        if cluster == catalog.cluster_id {
             return Err(error!(InvalidParameterValue, "{source} is this cluster itself, or a copy of its files")
                 .with_hint("Run CREATE REPLICA on the sink, with the URL of the source"));
         }
 
         // Without a list of databases, the replica takes all of them, including those that the source creates later.
         let mut replica =
-            Replica { source, sink: self.context.settings.endpoint.clone(), ..default_replica(url, hello.cluster) };
+            Replica { source, sink: self.context.settings.endpoint.clone(), ..default_replica(url, cluster) };
         let is_named = !named_databases.is_empty();
         let databases = if named_databases.is_empty() {
             replica.new_databases_s = DISCOVERY_INTERVAL_S;
-            hello.databases.into_iter().filter(|database| should_replicate(&replica, database)).collect()
+            available.into_iter().filter(|database| should_replicate(&replica, database)).collect()
         } else {
-            replica.excluded = hello.databases.into_iter().collect();
+            replica.excluded = available.into_iter().collect();
             named_databases
         };
         options.iter().for_each(|option| alter(&mut replica, option));
@@ -208,8 +205,7 @@ impl ReplicationService {
             // If the cleanup fails too, SHOW REPLICAS shows what remains.
             let mut is_undone = true;
             if let Some(opposite) = self.context.catalog().partners.reverse_replicas.get(&name) {
-                is_undone =
-                    self.request_reverse_step(&client, ReverseReplicaStep::Drop(opposite.clone())).await.is_ok();
+                is_undone = client.request_reverse_step(ReverseReplicaStep::Drop(opposite.clone())).await.is_ok();
             }
             is_undone &= self.drop_replica(&name, &replica, true).await.is_ok();
             // A database that was created for a link stays.
@@ -239,13 +235,13 @@ impl ReplicationService {
         if replica.users {
             notes.extend(
                 self.schemas
-                    .start_user_replication(self.partner.identify_source(client, replica).await?, opposite.is_some())
+                    .start_user_replication(self.partner.fetch_access(client).await?, opposite.is_some())
                     .await?,
             );
         }
         self.changes.change_replication(ReplicationChange::Alter(name.to_owned(), Alteration::Stopped(false))).await?;
         if let Some(opposite) = opposite {
-            self.request_reverse_step(client, ReverseReplicaStep::Start(opposite)).await?;
+            client.request_reverse_step(ReverseReplicaStep::Start(opposite)).await?;
         }
         Ok(notes)
     }
@@ -276,7 +272,13 @@ impl ReplicationService {
         self.partner.check_no_other_copy(client).await?;
         let dry_run = self.dry_run_link(client, database).await?;
         let source_database = Arc::clone(&dry_run.schema.database);
-        let sink_database = self.ensure_sink_database(client, &source_database).await?;
+        let request = PartnerRequest::HasOnlyNewObjects(database.to_owned());
+        let has_old_objects = !client.send_partner_request::<bool>(request).await?;
+        let sink_database = self.ensure_sink_database(&source_database, has_old_objects).await?;
+        let becomes_old = has_old_objects && sink_database.relations.is_empty() && sink_database.views.is_empty();
+        if becomes_old {
+            self.mark_objects_as_old(sink_database.id).await?;
+        }
         let (link, note) = self.start_link(client, (name, replica), &sink_database, dry_run).await?;
 
         let local_options = &sink_database.options;
@@ -307,21 +309,34 @@ impl ReplicationService {
                 .as_ref()
                 .map(format_error_line),
         );
+        // The tables have been created here just now.
+        if becomes_old {
+            self.mark_objects_as_old(sink_database.id).await?;
+        }
         Ok(notes)
+    }
+
+    /// Makes the present objects of a database [old](Catalog::is_old_object), so that they behave as at their source.
+    /// Before the conversion, all objects of a database that was not created as a new one are old.
+    async fn mark_objects_as_old(&self, id: DatabaseId) -> Result<()> {
+        let catalog = self.router.refresh().await?;
+        let Some(database) = catalog.database_by_id(id).filter(|_| catalog.is_converted()) else { return Ok(()) };
+        let latest_relation = database.relations.values().map(|relation| relation.created_ms).max();
+        let latest_view = database.views.values().map(|view| view.created_ms).max();
+        let latest_ms = latest_relation.max(latest_view).unwrap_or(0).max(self.context.wall_clock_ms());
+        self.changes.define(Attribute::OldBeforeMs.set_for_database(&database.name, latest_ms + 1)).await.map(drop)
     }
 
     /// Returns the local database that receives `source_database`, creating it with the same name and options if
     /// needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
-    async fn ensure_sink_database(&self, client: &SourceClient, source_database: &Database) -> Result<Arc<Database>> {
-        // Clients that fail over must find the same behavior. An older source has the old defaults.
-        let request = super::partner::PartnerRequest::SafeDefaults(source_database.name.clone());
-        let has_safe_defaults = self.partner.send_partner_request(client, request).await?.unwrap_or(false);
+    async fn ensure_sink_database(&self, source_database: &Database, has_old_objects: bool) -> Result<Arc<Database>> {
+        let name = &source_database.name;
         let create = |replica| {
             let options = DatabaseOptions { replica, ..source_database.options.clone() };
-            CatalogChange::CreateDatabase { name: source_database.name.clone(), options, if_not_exists: true }
-                .with_safe_defaults(has_safe_defaults)
+            let change = CatalogChange::CreateDatabase { name: name.clone(), options, if_not_exists: true };
+            if has_old_objects { change } else { change.for_new_database() }
         };
-        if self.context.catalog().database(&source_database.name).is_none() {
+        if self.context.catalog().database(name).is_none() {
             match self.changes.define(create(source_database.options.replica)).await {
                 Err(error) if error.state() == SqlState::ConfigurationLimitExceeded => {
                     self.changes.define(create(1)).await?
@@ -329,7 +344,8 @@ impl ReplicationService {
                 other => other?,
             };
         }
-        self.context.catalog().database(&source_database.name).cloned().ok_or_else(link_ended_error)
+
+        self.context.catalog().database(name).cloned().ok_or_else(link_ended_error)
     }
 
     async fn change_replica(&self, name: &str, replica: &Replica, action: &Action) -> Result<Vec<String>> {
@@ -338,7 +354,7 @@ impl ReplicationService {
             Action::Add(databases) => {
                 let client = self.partner.connect_source(&replica.url).await?;
                 let linked = select_links(&self.context.catalog(), name, databases);
-                self.partner.identify_source(&client, replica).await?;
+                client.identify_source(replica).await?;
                 let added =
                     databases.iter().filter(|database| linked.iter().all(|(linked, _)| linked.name != **database));
                 self.link_databases(&client, name, replica, &added.cloned().collect::<Vec<_>>()).await
@@ -359,16 +375,13 @@ impl ReplicationService {
                 let mut notes = Vec::new();
                 if options.contains(&Alteration::Users(true)) && !replica.users {
                     // If the source is unreachable, its users are pulled when it is back.
-                    let identify = async {
-                        self.partner
-                            .identify_source(
-                                &self.partner.connect_source(&replica.url).await?,
-                                &Replica { users: true, ..replica.clone() },
-                            )
-                            .await
+                    let fetch = async {
+                        let client = self.partner.connect_source(&replica.url).await?;
+                        client.identify_source(replica).await?;
+                        self.partner.fetch_access(&client).await
                     };
-                    if let Ok(description) = identify.await {
-                        notes = self.schemas.start_user_replication(description, false).await?;
+                    if let Ok(access) = fetch.await {
+                        notes = self.schemas.start_user_replication(access, false).await?;
                     }
                 }
 
@@ -398,12 +411,7 @@ impl ReplicationService {
     async fn validate_replica_option(&self, replica: &Replica, option: &Alteration) -> Result<Alteration> {
         let Alteration::Source(url, _) = option else { return Ok(option.clone()) };
         let source = self.partner.source_connector()?.hosts(url)?;
-        self.partner
-            .identify_source(
-                &self.partner.connect_source(url).await?,
-                &Replica { source: source.clone(), ..replica.clone() },
-            )
-            .await?;
+        self.partner.check_source(&Replica { url: url.clone(), source: source.clone(), ..replica.clone() }).await?;
         Ok(Alteration::Source(url.clone(), source))
     }
 

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use model::catalog::CatalogChange;
 use model::catalog::presets::PresetChange;
 use model::replication::{Mode, Outbound};
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, error, feature_level};
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, error};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -61,7 +61,7 @@ impl DefinitionAcks {
     /// Waits until a synchronous sink of the database has its present definitions.
     pub(super) async fn await_sink(&self, database: DatabaseId) -> Result<()> {
         let catalog = self.context.catalog();
-        let outbound = catalog.outbound(database).filter(|_| catalog.level >= feature_level::TAKEOVERS);
+        let outbound = catalog.outbound(database);
         let Some(Outbound { link, mode, sink, .. }) = outbound.filter(|outbound| outbound.mode != Mode::Async) else {
             return Ok(());
         };

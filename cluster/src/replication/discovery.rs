@@ -58,15 +58,17 @@ impl ReplicationService {
             Some(client) => client,
             None => self.partner.connect_source(&replica.url).await?,
         };
-        let description = self.partner.identify_source(&client, replica).await?;
+        let databases = client.identify_source(replica).await?.databases;
+        let access = if replica.users { Some(self.partner.fetch_access(&client).await?) } else { None };
 
         // The replica may have been stopped, or a database removed from it, in the meantime.
         let catalog = self.context.catalog();
         let Some(replica) = catalog.replication.replicas.get(name).filter(|replica| !replica.stopped) else {
             return Ok(());
         };
-        let databases = description.hello.databases.clone();
-        self.schemas.merge_users(description).await?;
+        if let Some(access) = access {
+            self.schemas.merge_users(&access).await?;
+        }
 
         if is_due {
             let is_linked = |name: &String| {

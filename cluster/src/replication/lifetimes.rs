@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use model::catalog::presets::DatedLifetime;
 use model::replication::ReplicationChange;
 use model::replication::pair::Direction;
-use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail, feature_level};
+use model::{Catalog, DatabaseId, Result, Suid, VgroupId, fail};
 
 use super::link_requests::{CATCH_UP_POLL_INTERVAL, DatabaseRequest};
 use super::links::read_link_state;
@@ -46,11 +46,7 @@ impl SchemaSync {
         id: DatabaseId,
         link: u64,
     ) -> Result<Vec<DatedLifetime>> {
-        if self.context.catalog().level < feature_level::PAIR_CHECKS {
-            return Ok(Vec::new());
-        }
-        let source_lifetimes: Vec<DatedLifetime> =
-            client.try_inquire(link, DatabaseRequest::Lifetimes).await?.unwrap_or_default();
+        let source_lifetimes: Vec<DatedLifetime> = client.inquire(link, DatabaseRequest::Lifetimes).await?;
         let catalog = self.context.catalog();
         let mappings = &catalog.inbound(id).ok_or_else(link_ended_error)?.mappings;
         let translate = |dated: DatedLifetime| Some(DatedLifetime { suid: mappings.get(&dated.suid)?.local, ..dated });
@@ -116,8 +112,7 @@ impl SchemaSync {
         let client = self.partner.connect_source_of(id).await?;
 
         if catalog.outbound(id).is_none() {
-            let has_ttl: Vec<bool> =
-                client.try_inquire(link, DatabaseRequest::HasTtl(names.clone())).await?.unwrap_or_default();
+            let has_ttl: Vec<bool> = client.inquire(link, DatabaseRequest::HasTtl(names.clone())).await?;
             let mut has_ttl = has_ttl.into_iter();
             names.retain(|_| !has_ttl.next().unwrap_or(false));
         }

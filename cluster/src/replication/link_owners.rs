@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::link_requests::{DatabaseRequest, LinkState, VgroupLinkState, fetch_link_state};
-use super::partner::{PartnerRequest, upgrade_required_error};
-use super::protocol::{PartnerClient, SourceClient, SourceRequest};
+use super::partner::PartnerRequest;
+use super::protocol::{PartnerClient, SourceClient};
 use super::source::subscribed_database;
 use super::{LINK_RETRY_DELAY, ReplicationService};
 use crate::catalog::replication::{STOPPED_BY_ORIGINAL, copy_note, inbound_links, lineage, link_ended_error};
@@ -79,9 +79,6 @@ impl LinkOwners {
 
     /// Passes a sink's claim to the leader of the mnodes, and returns the position of the link's owner.
     pub(super) async fn forward_claim(&self, claim: LinkClaim) -> Result<CatalogPosition> {
-        if !self.is_enabled() {
-            return Err(upgrade_required_error("tell a sink from its copies"));
-        }
         match self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::ClaimLink(claim)).await? {
             TaskResponse::LinkOwner(owner) => Ok(owner),
             other => Err(unexpected_report(&other)),
@@ -90,10 +87,7 @@ impl LinkOwners {
 
     /// Fails with 55006 if another copy of the sink `cluster` is running than the one whose catalog is at `position`.
     pub(super) async fn check_sole_sink(&self, cluster: u64, position: CatalogPosition) -> Result<()> {
-        if self.is_enabled() {
-            self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::AwaitSoleSink(cluster, position)).await?;
-        }
-        Ok(())
+        self.tasks.run_on_leader(VgroupId::MNODE, RecoveryTask::AwaitSoleSink(cluster, position)).await.map(drop)
     }
 
     /// Waits until no link of the sink `cluster` is claimed with another start than that of `position`.
@@ -108,10 +102,6 @@ impl LinkOwners {
             self.await_silence(link, is_own).await?;
         }
         Ok(())
-    }
-
-    fn is_enabled(&self) -> bool {
-        self.context.catalog().level >= model::feature_level::RELEASE_1_2
     }
 
     /// Accepts a claim if the sink owns the link or is the successor of its owner. Returns the owner's position.
@@ -168,8 +158,7 @@ impl LinkOwners {
 }
 
 impl PartnerClient {
-    /// Claims the link of a database at its source. Fails if another copy of this cluster owns it. An older source
-    /// keeps no owners.
+    /// Claims the link of a database at its source. Fails if another copy of this cluster owns it.
     pub(super) async fn claim_link(&self, source: &SourceClient, database: DatabaseId) -> Result<()> {
         let mut catalog = self.context.catalog();
         let mut follows = None;
@@ -181,8 +170,10 @@ impl PartnerClient {
             let link = catalog.inbound(database).ok_or_else(link_ended_error)?.link;
             let position = lineage::current_position(&catalog);
             let request = PartnerRequest::Claim(LinkClaim { link, process: self.process, position, follows });
-            let owner = self.send_partner_request::<CatalogPosition>(source, request).await?;
-            let Some(owner) = owner.filter(|owner| owner.start != position.start) else { return Ok(()) };
+            let owner: CatalogPosition = source.send_partner_request(request).await?;
+            if owner.start == position.start {
+                return Ok(());
+            }
 
             catalog = self.router.refresh().await?;
             lineage::check_own_history(&catalog, database, owner)?;
@@ -198,8 +189,7 @@ impl PartnerClient {
     /// Returns whether the source has been told that changes have arrived which a database lacks.
     async fn lacks_confirmed_changes(&self, source: &SourceClient, catalog: &Catalog, id: DatabaseId) -> Result<bool> {
         let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
-        let source_state: LinkState =
-            source.request(SourceRequest::Inquire(inbound.link, DatabaseRequest::Links)).await?;
+        let source_state: LinkState = source.inquire(inbound.link, DatabaseRequest::Links).await?;
         for vgroup in &database.vgroups {
             let sink_vgroup = fetch_link_state(&self.tasks, &catalog.vgroups[vgroup]).await?;
             let is_behind = |source_vgroup: &VgroupLinkState| {
@@ -219,7 +209,7 @@ impl PartnerClient {
     pub(super) async fn check_no_other_copy(&self, source: &SourceClient) -> Result<()> {
         let catalog = self.router.refresh().await?;
         let request = PartnerRequest::CheckSoleSink(catalog.cluster_id, lineage::current_position(&catalog));
-        self.send_partner_request::<()>(source, request).await.map(drop)
+        source.send_partner_request(request).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use model::replication::pair::{Direction, HashRange};
-use model::{DatabaseId, Error, Result, SqlState, VgroupId, error, feature_level};
+use model::{DatabaseId, Error, Result, VgroupId, error};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use storage::vnode::{ReplicationState, VnodeLink};
@@ -130,7 +130,7 @@ impl<'a> ClusterHandle<'a> {
     /// Sends a request to the cluster that this handle represents, and decodes its response.
     pub(super) async fn request<T: DeserializeOwned>(&self, request: DatabaseRequest) -> Result<T> {
         match &self.source {
-            Some((client, link)) => client.request(SourceRequest::Inquire(*link, request)).await,
+            Some((client, link)) => client.inquire(*link, request).await,
             None => {
                 decode(&self.manager.handle_database_request(self.database, request).await?).map_err(Error::internal)
             }
@@ -167,16 +167,9 @@ impl<'a> ClusterHandle<'a> {
 }
 
 impl SourceClient {
-    /// Sends a database request to the source of a link. Returns `None` if the source's version does not support it.
-    pub(super) async fn try_inquire<T: DeserializeOwned>(
-        &self,
-        link: u64,
-        request: DatabaseRequest,
-    ) -> Result<Option<T>> {
-        match self.request(SourceRequest::Inquire(link, request)).await {
-            Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
-            answer => answer.map(Some),
-        }
+    /// Sends a database request to the source of a link.
+    pub(super) async fn inquire<T: DeserializeOwned>(&self, link: u64, request: DatabaseRequest) -> Result<T> {
+        self.request(SourceRequest::Inquire(link, request)).await
     }
 }
 
@@ -187,14 +180,6 @@ impl LinkManager {
         id: DatabaseId,
         request: DatabaseRequest,
     ) -> Result<bytes::Bytes> {
-        if self.context.catalog().level < feature_level::PAIR_CHECKS {
-            return Err(error!(
-                FeatureNotSupported,
-                "some dnodes run an older version, which cannot compare two clusters"
-            )
-            .with_hint("Upgrade both clusters first. SHOW VERSIONS lists the version of each dnode"));
-        }
-
         let reader = ChecksumReader::new(self, id)?;
         let ChecksumReader { catalog, database, .. } = &reader;
         Ok(match request {

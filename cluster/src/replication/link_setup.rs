@@ -6,7 +6,6 @@
 //! deleted in the meantime.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use model::catalog::Database;
 use model::replication::partner::{LinkStart, Ownership, OwnershipTransfer, PartnerChange, TableRole};
@@ -16,13 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use super::ReplicationService;
 use super::commands::{default_replica, should_replicate, unused_replica_name};
-use super::partner::{PartnerRequest, upgrade_required_error};
+use super::partner::PartnerRequest;
 use super::plain_rows::PlainTableReader;
-use super::protocol::{SourceClient, SourceRequest};
+use super::protocol::SourceClient;
 use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::{SharedTable, SourceDefinitions};
 use crate::catalog::replication::schema_mapping::{SourceSchema, conflict_error, diff_schemas};
-use crate::catalog::replication::{link_ended_error, merge, schema_mapping, unknown_replica_error};
+use crate::catalog::replication::{link_ended_error, merge, unknown_replica_error};
 
 /// A sink's request to start a replication link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,9 +54,8 @@ pub(super) enum ReverseReplicaStep {
 /// The result of the dry run for a new replication link.
 pub(super) struct LinkDryRun {
     pub(super) schema: SourceSchema,
-    /// Whether the two databases were replicated before, and what must be resolved as a result. `None` if either
-    /// cluster runs a release that does not report this.
-    history: Option<LinkHistory>,
+    /// Whether the two databases were replicated before, and what must be resolved as a result.
+    history: LinkHistory,
 }
 
 /// The earlier replication history of two databases, as far as it affects a new link.
@@ -106,22 +104,6 @@ fn simulate_link(
     Ok((trial, merges))
 }
 
-/// Checks that the source's schema can be merged into the local database. Used when either cluster runs an older
-/// release.
-///
-/// Fails if a local plain table is a copy left by earlier replication. Older releases cannot replace the rows of such a
-/// table.
-fn dry_run_legacy_link(catalog: &Catalog, local: &Database, schema: &SourceSchema) -> Result<()> {
-    let (mut trial, merges) = simulate_link(catalog, local, schema)?;
-    let is_former_copy = |relation: &&Arc<model::schema::Relation>| {
-        !relation.is_time_series() && schema.mappings.get(&relation.suid).is_some_and(|mapping| !mapping.copy)
-    };
-    if let Some(table) = local.relations.values().find(is_former_copy) {
-        return Err(upgrade_required_error(&format!("replicate plain table \"{}\" again", table.name)));
-    }
-    merges.iter().try_for_each(|change| schema_mapping::apply(&mut trial, 0, 0, change, 0))
-}
-
 impl ReplicationService {
     /// Performs a dry run of replicating the source's database `name`. Fails if it cannot be merged with the local
     /// database of that name.
@@ -131,13 +113,8 @@ impl ReplicationService {
         let sink = RemoteDatabase { cluster: before.cluster_id, database };
         self.partner.report_level(client).await?;
 
-        let described: Option<SourceDefinitions> =
-            self.partner.send_partner_request(client, PartnerRequest::Describe(name.to_owned(), sink)).await?;
-        let Some(mut definitions) = described else {
-            let schema: SourceSchema = client.request(SourceRequest::Describe(name.to_owned(), sink)).await?;
-            before.database(name).map_or(Ok(()), |local| dry_run_legacy_link(&before, local, &schema))?;
-            return Ok(LinkDryRun { schema, history: None });
-        };
+        let mut definitions: SourceDefinitions =
+            client.send_partner_request(PartnerRequest::Describe(name.to_owned(), sink)).await?;
         check_relation_levels(
             before.level,
             definitions.schema.database.relations.values().map(|relation| &**relation),
@@ -146,7 +123,7 @@ impl ReplicationService {
         // Without a local database there is nothing to merge. It will be created from the source's definitions.
         let catalog = self.router.refresh().await?;
         let Some(local) = catalog.database(name) else {
-            return Ok(LinkDryRun { schema: definitions.schema, history: Some(LinkHistory::default()) });
+            return Ok(LinkDryRun { schema: definitions.schema, history: LinkHistory::default() });
         };
 
         // A cluster whose data directory was rolled back reuses relation ids, so the old mappings no longer hold.
@@ -176,7 +153,7 @@ impl ReplicationService {
         let restarts = had_inbound || definitions.has_replicated || own_loss || partner_loss;
         Ok(LinkDryRun {
             schema: definitions.schema,
-            history: Some(LinkHistory { restarts, own_loss, partner_loss, transfers }),
+            history: LinkHistory { restarts, own_loss, partner_loss, transfers },
         })
     }
 
@@ -242,16 +219,9 @@ impl ReplicationService {
         let catalog = self.context.catalog();
         let source = dry_run.schema.remote_database();
         let sink = RemoteDatabase { cluster: catalog.cluster_id, database: local.id };
-        let is_first = dry_run.history.as_ref().is_some_and(|history| !history.restarts);
-        let link = if is_first { first_link_id(source, sink) } else { self.context.world.randomness.id() };
+        let LinkHistory { restarts, own_loss, partner_loss, transfers } = dry_run.history;
+        let link = if restarts { self.context.world.randomness.id() } else { first_link_id(source, sink) };
         let outbound = outbound_record(link, name, replica);
-
-        // If either cluster runs an older release, only this direction is started.
-        let Some(LinkHistory { restarts, own_loss, partner_loss, transfers }) = dry_run.history else {
-            client.request::<()>(SourceRequest::Subscribe { source, sink, outbound }).await?;
-            self.changes.change_replication(ReplicationChange::Link(local.id, source, link, name.to_owned())).await?;
-            return Ok((link, None));
-        };
 
         if restarts && catalog.outbound(local.id).is_some() {
             // Let pending deletes reach the partner first, because the restart would undo them. If the link is not
@@ -263,9 +233,7 @@ impl ReplicationService {
         let opposite = catalog.partners.reverse_replicas.get(name).cloned();
         let request =
             LinkRequest { source, sink, outbound, opposite, restarts, source_loss: partner_loss, sink_loss: own_loss };
-        let answer =
-            self.partner.send_partner_request::<Option<Outbound>>(client, PartnerRequest::Link(request)).await?;
-        let outbound = answer.ok_or_else(|| upgrade_required_error("start this replication link"))?;
+        let outbound: Option<Outbound> = client.send_partner_request(PartnerRequest::Link(request)).await?;
         let consequence = match outbound {
             Some(_) => "rows that only one cluster has deleted since then will reappear",
             None => {
@@ -362,20 +330,10 @@ impl ReplicationService {
         (replica.source, replica.sink) = (self.partner.source_connector()?.hosts(url)?, forward.source.clone());
         replica.excluded.extend(catalog.databases.keys().filter(|_| is_named).cloned());
         let in_use = catalog.replication.replicas.keys().cloned().collect();
-        let opposite = self
-            .request_reverse_step(client, ReverseReplicaStep::Create { replica, name: name.to_owned(), in_use })
-            .await?;
+        let opposite =
+            client.request_reverse_step(ReverseReplicaStep::Create { replica, name: name.to_owned(), in_use }).await?;
         self.changes.define(PartnerChange::ReverseReplica(name.to_owned(), opposite.clone()).into()).await?;
         Ok(opposite)
-    }
-
-    /// Asks the source to create, start or drop the replica for the opposite direction. Returns the name of that
-    /// replica.
-    pub(super) async fn request_reverse_step(&self, client: &SourceClient, step: ReverseReplicaStep) -> Result<String> {
-        self.partner
-            .send_partner_request(client, PartnerRequest::Opposite(step))
-            .await?
-            .ok_or_else(|| upgrade_required_error("start both directions at once"))
     }
 
     /// Handles a sink's request to create, start or drop the REPLICA object through which this cluster pulls from that
@@ -383,10 +341,8 @@ impl ReplicationService {
     pub(super) async fn handle_reverse_step(&self, catalog: &Catalog, step: ReverseReplicaStep) -> Result<String> {
         match step {
             ReverseReplicaStep::Create { replica, name: opposite, in_use } => {
-                let probe = async {
-                    self.partner.identify_source(&self.partner.connect_source(&replica.url).await?, &replica).await
-                };
-                probe.await.map_err(|error| error.with_detail("The source cannot connect back to the sink."))?;
+                let probed = self.partner.check_source(&replica).await;
+                probed.map_err(|error| error.with_detail("The source cannot connect back to the sink."))?;
                 let name = unused_replica_name(catalog, &in_use);
                 self.changes.change_replication(ReplicationChange::Create(name.clone(), replica)).await?;
                 self.changes.define(PartnerChange::ReverseReplica(name.clone(), opposite).into()).await?;
@@ -403,6 +359,14 @@ impl ReplicationService {
                 Ok(name)
             }
         }
+    }
+}
+
+impl SourceClient {
+    /// Asks the source to create, start or drop the replica for the opposite direction. Returns the name of that
+    /// replica.
+    pub(super) async fn request_reverse_step(&self, step: ReverseReplicaStep) -> Result<String> {
+        self.send_partner_request(PartnerRequest::Opposite(step)).await
     }
 }
 

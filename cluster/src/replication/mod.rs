@@ -47,8 +47,7 @@ use futures::future::try_join_all;
 use model::replication::ReplicationChange;
 use model::{Catalog, DatabaseId, Error, Result, VgroupId, error};
 
-use crate::catalog::replication::schema_mapping::SourceSchema;
-use crate::catalog::replication::{copy_note, database_of_link, inbound_links, link_ended_error, users};
+use crate::catalog::replication::{copy_note, database_of_link, inbound_links};
 use crate::changes::ChangeExecutor;
 use crate::codec::encode;
 use crate::context::DnodeContext;
@@ -58,7 +57,7 @@ use crate::tasks::{TaskClient, unexpected_report};
 use crate::vnodes::VnodeManager;
 use links::{LinkManager, pending_link_changes};
 pub(crate) use protocol::check_role_request;
-use protocol::{PartnerClient, SourceIdentity, SourceRequest};
+use protocol::{PartnerClient, SourceRequest};
 use schema::SchemaSync;
 use sink::ReplicationSink;
 use source::{ReplicationSource, subscribed_database};
@@ -116,7 +115,7 @@ impl ReplicationService {
         let mut jobs = Vec::new();
         let running_link =
             |id: DatabaseId| catalog.inbound(id).filter(|inbound| !inbound.stopped).map(|inbound| inbound.link);
-        for vgroup in catalog.vgroups.values().filter(|_| catalog.level >= model::feature_level::PAIRS) {
+        for vgroup in catalog.vgroups.values() {
             let Some(replica) = self.vnodes.replica(vgroup.id).filter(|replica| replica.group.is_leader()) else {
                 continue;
             };
@@ -124,9 +123,7 @@ impl ReplicationService {
                 (!pending_link_changes(catalog, &replica).is_empty())
                     .then_some(ReplicationJob::ReconcileLinks(vgroup.id)),
             );
-            jobs.extend(
-                self.source.is_backlogged(catalog, &replica).then_some(ReplicationJob::LimitBacklog(vgroup.id)),
-            );
+            jobs.extend(self.source.is_backlogged(&replica).then_some(ReplicationJob::LimitBacklog(vgroup.id)));
             jobs.extend(running_link(vgroup.database).map(|link| ReplicationJob::PullChanges(vgroup.id, link)));
         }
 
@@ -182,38 +179,14 @@ impl ReplicationService {
         };
 
         let response = match request {
-            SourceRequest::Hello { users: with_users } => {
-                if with_users {
-                    crate::catalog::passwords::check_export(&catalog, true)?;
-                }
-                let users = if with_users { users::unrestricted_user_states(&catalog) } else { Vec::new() };
-                encode(&SourceIdentity {
-                    cluster: catalog.cluster_id,
-                    databases: catalog.databases.keys().cloned().collect(),
-                    users,
-                })
+            SourceRequest::RetiredHello | SourceRequest::RetiredDescribe | SourceRequest::RetiredSubscribe => {
+                return Err(partner::too_old_error("sink"));
             }
-            SourceRequest::Describe(name, sink) => {
-                self.check_sink_level(&catalog, &name, sink).await?;
-                let database = catalog.database(&name);
-                let database =
-                    database.ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;
-                encode(&SourceSchema::for_sink(&catalog, database, sink))
-            }
-            SourceRequest::Subscribe { source, .. } if source.cluster != catalog.cluster_id => {
-                return Err(link_ended_error());
-            }
-            SourceRequest::Subscribe { source, sink, outbound } => encode(
-                &self
-                    .changes
-                    .change_replication(ReplicationChange::Subscribe(source.database, sink, outbound))
-                    .await
-                    .map(drop)?,
-            ),
             SourceRequest::Unsubscribe(link) => {
                 encode(&self.changes.change_replication(ReplicationChange::Unlink(link)).await.map(drop)?)
             }
             SourceRequest::Schema { link, known, mode } => {
+                partner::check_link_level(&catalog, link)?;
                 encode(&self.source.await_schema_change(link, known, mode).await?)
             }
             SourceRequest::Inquire(link, database_request) => {
@@ -226,6 +199,7 @@ impl ReplicationService {
                 encode(&try_join_all(vgroups.map(|vgroup| self.links.fetch_log_head(vgroup))).await?)
             }
             SourceRequest::Pull(pull) => {
+                partner::check_link_level(&catalog, pull.request.link)?;
                 let mut vgroups = subscribed_database(&catalog, pull.request.link)?.vgroups.iter();
                 let vgroup = vgroups.find(|id| catalog.vgroups[id].hashes().covers(pull.request.hashes));
                 let vgroup = *vgroup.ok_or_else(|| error!(SerializationFailure, "a vgroup of the source was split"))?;

@@ -1,32 +1,23 @@
-//! The requests between two clusters that were added with [`feature_level::PARTNERS`], and their handling at the
-//! source.
-//!
-//! An older source rejects them with 0A000. The sink then falls back to the older request, or reports that the source
-//! must be upgraded.
+//! The requests of a sink about definitions, users and the ownership of links, and their handling at the source.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
-use model::access::transfer::SourceAccess;
-use model::chunk::ChunkSummary;
-use model::replication::partner::{CatalogPosition, PartnerChange, UserRecord};
+use model::replication::partner::{CatalogPosition, PartnerChange};
 use model::replication::{Mode, RemoteDatabase};
-use model::scan::ScanRequest;
-use model::{Catalog, ColumnId, DatabaseId, Error, Result, Suid, error, feature_level};
+use model::{Catalog, DatabaseId, Error, Result, Suid, error, feature_level};
 use serde::{Deserialize, Serialize};
 
 use super::ReplicationService;
 use super::commands::replica_names;
 use super::link_setup::{LinkRequest, ReverseReplicaStep};
 use super::plain_rows::PlainTableReader;
-use super::protocol::SourceIdentity;
 use super::source::subscribed_database;
 use super::takeover::PlainTableOwnership;
 use crate::catalog::relation_edit::check_relation_levels;
+use crate::catalog::replication::access;
 use crate::catalog::replication::definitions::SourceDefinitions;
 use crate::catalog::replication::lineage::Lineage;
-use crate::catalog::replication::{access, users};
 use crate::codec::encode;
 use crate::peers::recovery::LinkClaim;
 
@@ -34,8 +25,7 @@ use crate::peers::recovery::LinkClaim;
 /// source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PartnerRequest {
-    /// Requests the source's cluster id, its databases and, if `users` is set, its users. The response is a
-    /// [`SourceDescription`].
+    /// Requests a [`SourceDescription`]. Only sinks older than 1.2.0 set `users`.
     Greet { users: bool },
     /// Requests the table and view definitions of the named source database. The second field identifies the sink's
     /// database, which may not exist yet. The response is a [`SourceDefinitions`].
@@ -63,108 +53,84 @@ pub(super) enum PartnerRequest {
     /// Reports the sink's feature level, so that the source stores no definitions that the sink cannot read. The
     /// response is empty.
     Level { cluster: u64, level: u32 },
-    /// Requests the users and privileges for the sink with this cluster id. The response is a [`SourceAccess`].
+    /// Requests the users and privileges for the sink with this cluster id. The response is a
+    /// [`SourceAccess`](model::access::transfer::SourceAccess).
     Access(u64),
     /// Requests the views of this link's database whose owners may read everything. The response is a `BTreeSet<Suid>`.
     UnrestrictedViews(u64),
-    /// Asks whether the named database has `defaults = 2`. The response is a `bool`.
-    SafeDefaults(String),
+    /// Asks whether the named database has no [old objects](Catalog::is_old_object). The response is a `bool`.
+    HasOnlyNewObjects(String),
     /// Claims a link for this copy of the sink. The response is the `CatalogPosition` of the link's owner.
     Claim(LinkClaim),
     /// Asks whether the sink with this cluster id and position is its only running copy. The response is empty.
     CheckSoleSink(u64, CatalogPosition),
 }
 
-/// A source's description of itself: its identity, databases, replicas and users.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A source's description of itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SourceDescription {
-    /// The source's cluster id and database names. An older source also sends its users here, instead of in `users`.
-    pub(super) hello: SourceIdentity,
+    pub(super) cluster: u64,
+    pub(super) databases: Vec<String>,
+    /// An empty list, which the protocol has in this place.
+    first_padding: Vec<()>,
     /// The replica names already in use at the source, in either direction. A new replica's default name avoids them.
     pub(super) replicas: Vec<String>,
-    pub(super) users: Vec<UserRecord>,
-    /// The privileges of `users`, which the sink has fetched with [`PartnerRequest::Access`].
-    #[serde(skip)]
-    pub(super) access: Option<SourceAccess>,
+    second_padding: Vec<()>,
 }
 
-impl SourceDescription {
-    fn from_catalog(catalog: &Catalog, with_users: bool) -> Self {
-        let states = if with_users { users::unrestricted_user_states(catalog) } else { Vec::new() };
-        let databases = catalog.databases.keys().cloned().collect();
-        Self {
-            hello: SourceIdentity { cluster: catalog.cluster_id, databases, users: Vec::new() },
-            replicas: replica_names(catalog),
-            access: None,
-            users: states.iter().map(|state| users::user_record(catalog, &state.name)).collect(),
-        }
-    }
+/// Returns the error for a link whose `side`, the source or the sink, has not been upgraded to 1.2.0. It is not 0A000,
+/// at which an older sink would try other requests.
+pub(super) fn too_old_error(side: &str) -> Error {
+    error!(ObjectNotInPrerequisiteState, "the {side} runs a version older than 1.2.0")
+        .with_hint(format!("Upgrade all dnodes of the {side}. An interrupted link then resumes"))
 }
 
-/// Returns the 0A000 error for an operation that needs a newer version in both clusters. `what` describes the
-/// operation.
-pub(super) fn upgrade_required_error(what: &str) -> Error {
-    error!(FeatureNotSupported, "one of the two clusters runs an older version, which cannot {what}")
-        .with_hint("Upgrade the older dnodes first. SHOW VERSIONS lists them")
+/// Returns the feature level that the cluster `sink` has reported. Fails if it is too old for a link.
+pub(super) fn require_sink_level(catalog: &Catalog, sink: u64) -> Result<u32> {
+    let level = catalog.sink_levels.get(&sink).copied();
+    level.filter(|level| *level >= feature_level::OLDEST_RUNNING).ok_or_else(|| too_old_error("sink"))
+}
+
+/// Fails if the sink of a link is too old.
+pub(super) fn check_link_level(catalog: &Catalog, link: u64) -> Result<()> {
+    let sink = catalog.replication.pairs[&subscribed_database(catalog, link)?.id].other;
+    require_sink_level(catalog, sink.cluster).map(drop)
 }
 
 impl ReplicationService {
-    /// Rejects a new link to a sink that could not store the definitions or the rows of the database `name`.
-    pub(super) async fn check_sink_level(&self, catalog: &Catalog, name: &str, sink: RemoteDatabase) -> Result<()> {
-        // A standby records no levels.
-        let Some(database) = catalog.database(name).filter(|_| !catalog.is_standby()) else { return Ok(()) };
-        let level = catalog.sink_levels.get(&sink.cluster).copied().unwrap_or(feature_level::TABLE_PROPERTIES - 1);
-        check_relation_levels(level, database.relations.values().map(|relation| &**relation))?;
-
-        if level >= feature_level::RELEASE_1_1 || catalog.level < feature_level::RELEASE_1_1 {
-            return Ok(());
-        }
-        for table in database.relations.values() {
-            if table.hypertable().is_none() {
-                continue;
-            }
-            let vgroup = catalog.vgroup_of(database, table.series()).id;
-            let batches: Vec<_> =
-                self.router.scan(vgroup, ScanRequest::Chunks(table.suid, ColumnId::KEY)).await?.try_collect().await?;
-            if ChunkSummary::decode(&batches).iter().any(|chunk| chunk.number > 0) {
-                return Err(feature_level::upgrade_required(&format!("cannot store the chunks of \"{}\"", table.name)));
-            }
-        }
-        Ok(())
-    }
-
     /// Handles a request from a sink and returns the encoded response. `catalog` must be up to date.
     pub(super) async fn handle_partner_request(&self, catalog: &Catalog, request: PartnerRequest) -> Result<Bytes> {
-        if catalog.level < feature_level::PARTNERS {
-            return Err(upgrade_required_error("handle this request"));
-        }
-
         let sink_and_database = |catalog: &Catalog, link| {
             let database = Arc::clone(subscribed_database(catalog, link)?);
             Ok::<_, Error>((catalog.replication.pairs[&database.id].other, database))
         };
 
         Ok(match request {
-            PartnerRequest::Greet { users } => {
-                if users {
-                    crate::catalog::passwords::check_export(catalog, false)?;
-                }
-                encode(&SourceDescription::from_catalog(catalog, users))
-            }
+            PartnerRequest::Greet { users: true } => return Err(too_old_error("sink")),
+            PartnerRequest::Greet { users: false } => encode(&SourceDescription {
+                cluster: catalog.cluster_id,
+                databases: catalog.databases.keys().cloned().collect(),
+                replicas: replica_names(catalog),
+                ..SourceDescription::default()
+            }),
             PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
                 Some(database) => {
-                    self.check_sink_level(catalog, &name, sink).await?;
+                    let relations = database.relations.values().map(|relation| &**relation);
+                    check_relation_levels(require_sink_level(catalog, sink.cluster)?, relations)?;
                     encode(&SourceDefinitions::for_sink(catalog, database, sink))
                 }
                 None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),
             },
             PartnerRequest::Definitions { link, known, mode } => {
+                check_link_level(catalog, link)?;
                 let has_changed = self.source.await_schema_change(link, known, mode).await?.is_some();
                 let catalog = self.context.catalog();
                 let (sink, database) = sink_and_database(&catalog, link)?;
                 encode(&has_changed.then(|| SourceDefinitions::for_sink(&catalog, &database, sink)))
             }
-            PartnerRequest::SafeDefaults(name) => encode(&catalog.database_has_safe_defaults(&name)),
+            PartnerRequest::HasOnlyNewObjects(name) => {
+                encode(&catalog.database(&name).is_none_or(|database| catalog.old_before_ms(database.id) == 0))
+            }
             PartnerRequest::Access(sink) => encode(&access::export(catalog, sink)),
             PartnerRequest::UnrestrictedViews(link) => {
                 encode(&access::unrestricted_views(catalog, &sink_and_database(catalog, link)?.1))
@@ -174,8 +140,7 @@ impl ReplicationService {
                 encode(&Lineage::for_sink(catalog, database.id, sink))
             }
             PartnerRequest::Level { cluster, level } => {
-                let is_new = catalog.sink_levels.get(&cluster) != Some(&level);
-                if is_new && catalog.level >= feature_level::TABLE_PROPERTIES && !catalog.is_standby() {
+                if catalog.sink_levels.get(&cluster) != Some(&level) {
                     self.changes.define(PartnerChange::SinkLevel(cluster, level).into()).await?;
                 }
                 encode(&())

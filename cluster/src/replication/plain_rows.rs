@@ -23,7 +23,7 @@ use model::{ColumnId, DatabaseId, Error, Result, Suid, TimeRange, error};
 use serde::{Deserialize, Serialize};
 
 use super::links::LinkManager;
-use super::partner::{PartnerRequest, upgrade_required_error};
+use super::partner::PartnerRequest;
 use super::protocol::SourceClient;
 use crate::catalog::replication::link_ended_error;
 
@@ -152,12 +152,7 @@ impl<'a> PlainTableReader<'a> {
         let mut next = Some(TimeRange::ALL.min);
         while let Some(from) = next.filter(|_| inherited.is_some() || !unmatched.is_empty()) {
             let request = PartnerRequest::RowHashes { database: source, table: self.relation.name.clone(), from };
-            let source_page: RowHashes = self
-                .manager
-                .partner
-                .send_partner_request(client, request)
-                .await?
-                .ok_or_else(|| upgrade_required_error("compare plain tables"))?;
+            let source_page: RowHashes = client.send_partner_request(request).await?;
             for hash in source_page.hashes {
                 match unmatched.remove(&hash) {
                     None if inherited.is_some() => return Ok(false),

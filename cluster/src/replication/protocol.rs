@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use model::access::transfer::SourceAccess;
 use model::replication::pair::HashRange;
-use model::replication::{Mode, Outbound, RemoteDatabase, Replica, Url, UserState};
-use model::{Error, Result, SqlState, VgroupId, error, fail, feature_level};
+use model::replication::{Mode, Replica, Url};
+use model::{Error, Result, SqlState, VgroupId, error, fail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::link_requests::DatabaseRequest;
-use super::partner::{PartnerRequest, SourceDescription};
+use super::partner::{PartnerRequest, SourceDescription, too_old_error};
 use crate::codec::{decode, encode};
 use crate::context::DnodeContext;
 use crate::peers::recovery::PageRequest;
@@ -28,14 +28,12 @@ const PROTOCOL: u8 = 1;
 /// A request from a sink to its source. Each variant documents the type of its response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum SourceRequest {
-    /// Requests the source's cluster id, its databases and, if `users` is set, its users. The response is a
-    /// [`SourceIdentity`].
-    Hello { users: bool },
-    /// Requests the schema of the named source database. The second field identifies the sink's database, which may not
-    /// exist yet. The response is a [`SourceSchema`](crate::catalog::replication::schema_mapping::SourceSchema).
-    Describe(String, RemoteDatabase),
-    /// Starts a replication link from the source's database to the sink's. The response is empty.
-    Subscribe { source: RemoteDatabase, sink: RemoteDatabase, outbound: Outbound },
+    /// This and the next two hold the numbers of requests that only sinks older than 1.2.0 send.
+    RetiredHello,
+    /// See [`Self::RetiredHello`].
+    RetiredDescribe,
+    /// See [`Self::RetiredHello`].
+    RetiredSubscribe,
     /// Ends the replication link with this id. The response is empty.
     Unsubscribe(u64),
     /// Long-polls for the schema of a replicated database. The response is an `Option<SourceSchema>`, which is `None`
@@ -50,16 +48,8 @@ pub(super) enum SourceRequest {
     /// Wraps a [`DatabaseRequest`] about the database that the link with this id replicates. The wrapped request
     /// determines the response.
     Inquire(u64, DatabaseRequest),
-    /// Wraps a newer kind of request, which both clusters must be at [`model::feature_level::PARTNERS`] to use.
+    /// Wraps a [`PartnerRequest`], which determines the response.
     Partner(Box<PartnerRequest>),
-}
-
-/// The cluster id, database names and, if requested, users of a source.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct SourceIdentity {
-    pub(super) cluster: u64,
-    pub(super) databases: Vec<String>,
-    pub(super) users: Vec<UserState>,
 }
 
 /// The current log position of one vgroup of the source.
@@ -91,10 +81,9 @@ impl SourceRequest {
 pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
     use {DatabaseRequest as D, PartnerRequest as P, SourceRequest as S};
     let action = match SourceRequest::decode(bytes)? {
-        S::Hello { users: true } => "replicate users",
-        S::Hello { users: false }
-        | S::Describe(..)
-        | S::Subscribe { .. }
+        S::RetiredHello
+        | S::RetiredDescribe
+        | S::RetiredSubscribe
         | S::Unsubscribe(_)
         | S::Schema { .. }
         | S::Heads(_)
@@ -103,10 +92,10 @@ pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
         S::Inquire(_, D::AcceptLead(_)) => "advance the clocks of the source",
         S::Inquire(_, D::Repair(..)) => "repair the source",
         S::Partner(request) => match *request {
-            P::Greet { users: true } | P::Access(_) => "replicate users",
+            P::Access(_) => "replicate users",
             P::Opposite(_) => "manage the replicas of the source",
             P::HandOver(..) => "take over the tables of the source",
-            P::Greet { users: false }
+            P::Greet { .. }
             | P::Describe(..)
             | P::Definitions { .. }
             | P::Lineage(_)
@@ -116,7 +105,7 @@ pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
             | P::RowHashes { .. }
             | P::Rows { .. }
             | P::Level { .. }
-            | P::SafeDefaults(_)
+            | P::HasOnlyNewObjects(_)
             | P::UnrestrictedViews(_) => return Ok(()),
         },
     };
@@ -132,6 +121,35 @@ impl SourceClient {
     pub(super) async fn request<T: DeserializeOwned>(&self, request: SourceRequest) -> Result<T> {
         let response = self.0.request([&[PROTOCOL], &encode(&request)[..]].concat()).await?;
         decode(&response).map_err(|why| error!(ProtocolViolation, "could not decode the source's response: {why}"))
+    }
+
+    /// Sends a [`PartnerRequest`], and decodes its response.
+    pub(super) async fn send_partner_request<T: DeserializeOwned>(&self, request: PartnerRequest) -> Result<T> {
+        match self.request(SourceRequest::Partner(Box::new(request))).await {
+            // Every link starts with a claim, which an older source does not support.
+            Err(error) if error.state() == SqlState::FeatureNotSupported => {
+                Err(too_old_error("source").with_detail(error.to_string()))
+            }
+            response => response,
+        }
+    }
+
+    /// Requests the source's id and the names of its databases and replicas.
+    pub(super) async fn describe_source(&self) -> Result<SourceDescription> {
+        self.send_partner_request(PartnerRequest::Greet { users: false }).await
+    }
+
+    /// Asks the source to describe itself. Fails if its cluster id differs from the one stored in `replica`.
+    pub(super) async fn identify_source(&self, replica: &Replica) -> Result<SourceDescription> {
+        let description = self.describe_source().await?;
+        if description.cluster != replica.cluster {
+            fail!(
+                ObjectNotInPrerequisiteState,
+                "the cluster at {} is not this replica's original source: its cluster id differs",
+                replica.source
+            );
+        }
+        Ok(description)
     }
 }
 
@@ -182,66 +200,29 @@ impl PartnerClient {
         replica.cloned().ok_or_else(crate::catalog::replication::link_ended_error)
     }
 
-    /// Sends a request to the source. Returns `None` if either cluster is too old to support it.
-    pub(super) async fn send_partner_request<T: DeserializeOwned>(
-        &self,
-        client: &SourceClient,
-        request: PartnerRequest,
-    ) -> Result<Option<T>> {
-        if self.context.catalog().level < feature_level::PARTNERS {
-            return Ok(None);
-        }
-        match client.request(SourceRequest::Partner(Box::new(request))).await {
-            Err(error) if error.state() == SqlState::FeatureNotSupported => Ok(None),
-            response => response.map(Some),
-        }
-    }
-
-    /// Tells the source which feature level this cluster has. An older source ignores it.
+    /// Tells the source which feature level this cluster has.
     pub(super) async fn report_level(&self, client: &SourceClient) -> Result<()> {
         let catalog = self.context.catalog();
-        let request = PartnerRequest::Level { cluster: catalog.cluster_id, level: catalog.level };
-        self.send_partner_request::<()>(client, request).await.map(drop)
+        client.send_partner_request(PartnerRequest::Level { cluster: catalog.cluster_id, level: catalog.level }).await
     }
 
-    /// Requests a source cluster's id, databases and optionally users. Falls back to [`SourceRequest::Hello`] if either
-    /// cluster runs an older version.
-    pub(super) async fn describe_source(&self, client: &SourceClient, users: bool) -> Result<SourceDescription> {
-        match self.send_partner_request(client, PartnerRequest::Greet { users }).await? {
-            Some(description) => Ok(description),
-            None => Ok(SourceDescription {
-                hello: client.request(SourceRequest::Hello { users }).await?,
-                replicas: Vec::new(),
-                access: None,
-                users: Vec::new(),
-            }),
+    /// Requests the source's users and privileges, in the form that this cluster stores.
+    pub(super) async fn fetch_access(&self, client: &SourceClient) -> Result<SourceAccess> {
+        let request = PartnerRequest::Access(self.context.catalog().cluster_id);
+        let mut access: SourceAccess = client.send_partner_request(request).await?;
+        if self.context.catalog().is_converted() {
+            access.convert();
         }
+        Ok(access)
     }
 
-    /// Requests the source's users and privileges. Returns `None` if either cluster is too old to have privileges.
-    pub(super) async fn fetch_access(&self, client: &SourceClient) -> Result<Option<SourceAccess>> {
-        let catalog = self.context.catalog();
-        if catalog.level < feature_level::PRIVILEGES {
-            return Ok(None);
+    /// Checks that the URL of `replica` leads to its source, and may read the users if it replicates them.
+    pub(super) async fn check_source(&self, replica: &Replica) -> Result<()> {
+        let client = self.connect_source(&replica.url).await?;
+        client.identify_source(replica).await?;
+        if replica.users {
+            self.fetch_access(&client).await?;
         }
-        self.send_partner_request(client, PartnerRequest::Access(catalog.cluster_id)).await
-    }
-
-    /// Asks the source cluster to describe itself. Fails if its cluster id differs from the one stored in `replica`.
-    pub(super) async fn identify_source(&self, client: &SourceClient, replica: &Replica) -> Result<SourceDescription> {
-        let access = if replica.users { self.fetch_access(client).await? } else { None };
-        let mut description = self.describe_source(client, replica.users && access.is_none()).await?;
-        if let Some(mut access) = access {
-            description.users = std::mem::take(&mut access.users);
-            description.access = Some(access);
-        }
-        if description.hello.cluster != replica.cluster {
-            fail!(
-                ObjectNotInPrerequisiteState,
-                "the cluster at {} is not this replica's original source: its cluster id differs",
-                replica.source
-            );
-        }
-        Ok(description)
+        Ok(())
     }
 }

@@ -24,7 +24,7 @@ use storage::entry::{Item, Rows};
 
 use super::links::read_link_state;
 use super::page_split::split_page;
-use super::partner::{PartnerRequest, upgrade_required_error};
+use super::partner::PartnerRequest;
 use super::plain_rows::PlainTableReader;
 use super::protocol::SourceClient;
 use super::sink::ReplicationSink;
@@ -139,12 +139,7 @@ impl<'a> TableResync<'a> {
         let mut from = plain_rows::first_position(shard);
         loop {
             let request = PartnerRequest::Rows { database: source, table: relation.name.clone(), from };
-            let entry: Vec<u8> = self
-                .sink
-                .partner
-                .send_partner_request(client, request)
-                .await?
-                .ok_or_else(|| upgrade_required_error("replace a plain table"))?;
+            let entry: Vec<u8> = client.send_partner_request(request).await?;
             let _room = self.sink.storage.reserve_memtable(entry.len() as u64, self.sink.context.deadline()).await?;
             let rows = self.translate_rows(entry, relation, mark.version + 1)?;
 

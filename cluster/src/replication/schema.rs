@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use model::catalog::CatalogChange;
 use model::replication::partner::PartnerChange;
-use model::replication::{Mode, ReplicationChange};
 use model::{Catalog, DatabaseId, Result, SqlState};
 
 use super::partner::PartnerRequest;
-use super::protocol::{PartnerClient, SourceClient, SourceRequest};
+use super::protocol::{PartnerClient, SourceClient};
 use crate::catalog::relation_edit::check_relation_levels;
 use crate::catalog::replication::definitions::{SchemaDiff, SourceDefinitions};
 use crate::catalog::replication::lineage::Lineage;
-use crate::catalog::replication::schema_mapping::{SourceSchema, check_schema_order, diff_schemas};
+use crate::catalog::replication::schema_mapping::check_schema_order;
 use crate::catalog::replication::{link_ended_error, merge};
 use crate::changes::ChangeExecutor;
 use crate::context::DnodeContext;
@@ -56,22 +55,14 @@ impl SchemaSync {
         self.partner.report_level(client).await?;
         let before = self.context.catalog();
         let mode = self.partner.replica_definition(id)?.mode;
-        match self
-            .partner
-            .send_partner_request::<Option<SourceDefinitions>>(
-                client,
-                PartnerRequest::Definitions { link, known, mode },
-            )
-            .await?
-        {
-            Some(Some(definitions)) => {
-                let conflict = self.merge_definitions(client, &before, id, link, &definitions).await?;
-                self.pull_lifetimes(client, id, link).await?;
-                conflict.map_or(Ok(definitions.schema.index), Err)
-            }
-            Some(None) => Ok(known),
-            None => self.pull_legacy_schema(client, id, link, (known, mode)).await,
-        }
+        let request = PartnerRequest::Definitions { link, known, mode };
+        let Some(definitions): Option<SourceDefinitions> = client.send_partner_request(request).await? else {
+            return Ok(known);
+        };
+
+        let conflict = self.merge_definitions(client, &before, id, link, &definitions).await?;
+        self.pull_lifetimes(client, id, link).await?;
+        conflict.map_or(Ok(definitions.schema.index), Err)
     }
 
     /// Merges the source's definitions into the catalog, and skips those that conflict with local ones. Returns the
@@ -134,51 +125,15 @@ impl SchemaSync {
     pub(super) async fn connect_and_check_lineage(&self, database: DatabaseId, link: u64) -> Result<SourceClient> {
         let before = self.context.catalog();
         let client = self.partner.connect_source_of(database).await?;
-        if let Some(lineage) =
-            self.partner.send_partner_request::<Lineage>(&client, PartnerRequest::Lineage(link)).await?
-        {
-            let catalog = self.router.refresh().await?;
-            let position = lineage.position();
-            lineage.check(&before, &catalog, database)?;
-            if catalog
-                .partner(database)
-                .and_then(|partner| partner.seen)
-                .is_none_or(|seen| seen.start != position.start)
-            {
-                self.changes.define(PartnerChange::Seen(database, position).into()).await?;
-            }
+        // The source sends no rows before it knows the level.
+        self.partner.report_level(&client).await?;
+        let lineage: Lineage = client.send_partner_request(PartnerRequest::Lineage(link)).await?;
+        let catalog = self.router.refresh().await?;
+        let position = lineage.position();
+        lineage.check(&before, &catalog, database)?;
+        if catalog.partner(database).and_then(|partner| partner.seen).is_none_or(|seen| seen.start != position.start) {
+            self.changes.define(PartnerChange::Seen(database, position).into()).await?;
         }
         Ok(client)
-    }
-
-    /// Pulls the schema one relation at a time, because one of the clusters runs an older version.
-    async fn pull_legacy_schema(
-        &self,
-        client: &SourceClient,
-        id: DatabaseId,
-        link: u64,
-        (known, mode): (u64, Mode),
-    ) -> Result<u64> {
-        let Some(schema): Option<SourceSchema> = client.request(SourceRequest::Schema { link, known, mode }).await?
-        else {
-            return Ok(known);
-        };
-
-        let mut failure = None;
-        let catalog = self.router.refresh().await?;
-        let (database, inbound) = catalog.database_by_id(id).zip(catalog.inbound(id)).ok_or_else(link_ended_error)?;
-        check_schema_order(schema.index, inbound)?;
-        let (drops, merges) = diff_schemas(database, &inbound.mappings, &schema);
-        self.drop_mapped_relations(drops).await?;
-
-        // A conflict in one relation does not block the others.
-        for change in merges {
-            match self.changes.change_replication(ReplicationChange::MergeSchema(link, schema.index, change)).await {
-                Err(error) if error.state() == SqlState::DatatypeMismatch => failure = failure.or(Some(error)),
-                other => other.map(drop)?,
-            }
-        }
-        self.pull_lifetimes(client, id, link).await?;
-        failure.map_or(Ok(schema.index), Err)
     }
 }

@@ -6,7 +6,7 @@ use model::access::Object;
 use model::access::transfer::SchemaWithAccess;
 use model::replication::SourceSchemaChange;
 use model::replication::partner::{PartnerChange, SchemaChanges};
-use model::{Catalog, DatabaseId, Result, Suid, feature_level};
+use model::{Catalog, DatabaseId, Result, Suid};
 
 use super::partner::PartnerRequest;
 use super::protocol::SourceClient;
@@ -22,15 +22,10 @@ impl SchemaSync {
         (id, link): (DatabaseId, u64),
         changes: SchemaChanges,
     ) -> Result<PartnerChange> {
-        if before.level < feature_level::PRIVILEGES {
-            return Ok(PartnerChange::MergeSchema(link, changes));
-        }
-
-        let unrestricted: Option<BTreeSet<Suid>> =
-            self.partner.send_partner_request(client, PartnerRequest::UnrestrictedViews(link)).await?;
+        let unrestricted: BTreeSet<Suid> = client.send_partner_request(PartnerRequest::UnrestrictedViews(link)).await?;
         let replica = self.partner.replica_definition(id)?;
         let source_access =
-            if replica.users && !replica.stopped { self.partner.fetch_access(client).await? } else { None };
+            if replica.users && !replica.stopped { Some(self.partner.fetch_access(client).await?) } else { None };
         let keeps_local_grants = source_access.is_none();
         let (restricted_views, replaced_views) = Default::default();
         let mut step =
@@ -38,7 +33,7 @@ impl SchemaSync {
 
         for change in &step.changes.joined {
             let SourceSchemaChange::View(view, _) = change else { continue };
-            if unrestricted.as_ref().is_some_and(|views| !views.contains(&view.suid)) {
+            if !unrestricted.contains(&view.suid) {
                 step.restricted_views.insert(view.name.clone());
             }
             let replaced = before

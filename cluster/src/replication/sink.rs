@@ -18,7 +18,7 @@ use model::replication::Mode;
 use model::replication::pair::{Direction, HashRange, Page, ReplicationOp, ReplicationPosition};
 use model::replication::partner::PartnerChange;
 use model::write::Keys;
-use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId, feature_level};
+use model::{DatabaseId, Error, Name, Result, SqlState, Suid, VgroupId};
 use parking_lot::Mutex;
 use storage::entry::{Item, Rows};
 use storage::vnode::{Cursor, PullRequest, ReplicationState, Vnode};
@@ -199,12 +199,10 @@ impl ChangePuller<'_> {
     /// A common floor also marks all rows of the initial copy as copied, so that they are not sent back.
     async fn raise_floor(&self, replica: &Replica, client: SourceClient) -> Result<()> {
         let (pairing, flow) = read_link_state(replica, Direction::In, self.link)?;
-        if self.sink.context.catalog().level < feature_level::PAIR_CHECKS || !pairing.may_raise_floor() {
+        if !pairing.may_raise_floor() {
             return Ok(());
         }
-        let Some(source) = client.try_inquire::<LinkState>(self.link, DatabaseRequest::Links).await? else {
-            return Ok(());
-        };
+        let source: LinkState = client.inquire(self.link, DatabaseRequest::Links).await?;
 
         let sink: LinkState =
             ClusterHandle::local(&self.sink.links, self.database).request(DatabaseRequest::Links).await?;
@@ -346,18 +344,10 @@ impl ChangePuller<'_> {
 
     /// Builds the log operation that applies a page of replicated changes, whose ids must already be local. Ensures
     /// that a replicated DROP of a child table does not remove a local normal or plain table of the same name.
-    fn page_operation(&self, vnode: &Vnode, mut page: Page, rows: &[Chunk]) -> Result<ReplicationOp> {
+    fn page_operation(&self, vnode: &Vnode, page: Page, rows: &[Chunk]) -> Result<ReplicationOp> {
         let catalog = self.sink.context.catalog();
         let translation = IdTranslator::new(&catalog, self.database)?;
         let holder = |name: &str| vnode.find_ids(&[Name::from(name)])[0].map(|table| table.suid);
-        if catalog.level < feature_level::PAIR_CHECKS {
-            for table in page.tables.iter_mut().filter(|table| table.dropped > 0) {
-                if holder(&table.name).is_some_and(|suid| translation.is_standalone(suid)) {
-                    table.dropped = 0;
-                }
-            }
-            return Ok(ReplicationOp::Apply(page.into()));
-        }
         let holders = page.tables.iter().filter(|table| table.dropped > 0).filter_map(|table| holder(&table.name));
         let live = page.tables.iter().flat_map(|table| &table.live).map(|table| table.suid);
         let changed = rows.iter().map(|chunk| chunk.suid).chain(page.deletes.iter().map(|delete| delete.suid));

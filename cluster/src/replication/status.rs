@@ -148,14 +148,11 @@ impl ReplicationService {
             .chain(replicas.filter_map(|(name, replica)| Some(format!("replica {name}: {}", replica.note.as_ref()?))));
 
         let mut subscribers = self.source.subscriber_alerts(catalog);
-        if catalog.users.keys().any(|name| catalog.principal(name).is_restricted()) {
-            let older = catalog
-                .databases
-                .values()
-                .filter(|database| catalog.database_level(database.id) < model::feature_level::PRIVILEGES);
-            subscribers.extend(older.map(|database| {
-                format!("the subscriber of \"{}\" runs an older version, which checks no privileges", database.name)
-            }));
+        for database in catalog.databases.values().filter(|database| catalog.outbound(database.id).is_some()) {
+            let level = catalog.sink_levels.get(&catalog.replication.pairs[&database.id].other.cluster);
+            if level.is_some_and(|level| *level < model::feature_level::OLDEST_RUNNING) {
+                subscribers.push(format!("the subscriber of \"{}\" runs a version older than 1.2.0", database.name));
+            }
         }
 
         let alerts: [(_, Vec<String>); 2] =

@@ -8,12 +8,12 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use model::catalog::Database;
 use model::replication::partner::{Ownership, OwnershipTransfer, PartnerChange, TableRole};
 use model::schema::namespace::is_temporary_schema;
-use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail, feature_level};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, Suid, error, fail};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::link_requests::{CATCH_UP_POLL_INTERVAL, ClusterHandle};
 use super::links::LinkManager;
-use super::partner::{PartnerRequest, upgrade_required_error};
+use super::partner::PartnerRequest;
 use super::plain_rows::PlainTableReader;
 use super::protocol::SourceClient;
 use crate::catalog::replication::link_ended_error;
@@ -70,9 +70,6 @@ impl LinkManager {
         names: &[String],
         force: bool,
     ) -> Result<Vec<String>> {
-        if catalog.level < feature_level::PARTNERS {
-            return Err(feature_level::upgrade_required("cannot take over from another cluster"));
-        }
         let mut notes = Vec::new();
         for database in select_databases(catalog, names)? {
             let tables = PlainTableOwnership::new(self, database.id);
@@ -224,9 +221,7 @@ impl<'a> PlainTableOwnership<'a> {
         let mappings = manager.context.catalog().inbound(id).ok_or_else(link_ended_error)?.mappings.clone();
         let source_tables =
             mappings.iter().filter(|(_, mapping)| tables.contains(&mapping.local)).map(|(suid, _)| *suid).collect();
-        let response: Option<()> =
-            manager.partner.send_partner_request(&client, PartnerRequest::HandOver(link, source_tables)).await?;
-        response.ok_or_else(|| upgrade_required_error("hand over plain tables"))?;
+        client.send_partner_request::<()>(PartnerRequest::HandOver(link, source_tables)).await?;
 
         // The source's new ownership records arrive with its schema.
         let deadline = manager.context.deadline();

@@ -4,22 +4,18 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
 use ::tests::wait_until;
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use model::catalog::CatalogChange;
+use model::catalog::attributes::Attribute;
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
-use model::catalog::{CatalogChange, relations::RelationEdit};
-use model::chunk::ChunkSummary;
-use model::feature_level::{NEWEST, RELEASE_1_1};
+use model::feature_level::RELEASE_1_1;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
 use model::replication::{Action, ReplicationCommand, Url};
-use model::scan::ScanRequest;
-use model::schema::definition::Hypertable;
-use model::schema::property::Property;
-use model::schema::{Column, Relation, RelationKind};
+use model::schema::{Relation, RelationKind};
 use model::time::DAY_MS;
 use model::write::{Change, Tables};
-use model::{ColumnId, DataType, DatabaseId, Result, TimeRange, Value, error};
+use model::{DatabaseId, Result, TimeRange, Value, error};
 use parking_lot::Mutex;
 
 use super::dnode::{create, create_database, read, rows, settings, stop, write};
@@ -29,15 +25,20 @@ use crate::{Node, Settings, World};
 
 const HOUR_MS: i64 = 3_600_000;
 
+// The numbers of requests in the protocol of 1.2.0.
+const PARTNER_REQUEST: u8 = 8;
+const LEVEL: u8 = 9;
+const CLAIM: u8 = 13;
+const CHECK_SOLE_SINK: u8 = 14;
+
 /// The machine of one cluster: its clock, and the node to which the partner cluster connects.
 #[derive(Default)]
 struct Machine {
     ahead_ms: AtomicI64,
     node: Mutex<Weak<Node>>,
     is_partitioned: AtomicBool,
-    /// Whether it runs the last release.
-    /// Whether the machine runs version 1.0.0.
-    is_old: bool,
+    /// Whether the machine speaks like version 1.1.0 to its partner.
+    is_old: AtomicBool,
 }
 
 impl Clock for Machine {
@@ -46,7 +47,8 @@ impl Clock for Machine {
     }
 }
 
-struct Connection(Arc<Machine>);
+/// A connection to the first machine from the second.
+struct Connection(Arc<Machine>, Arc<Machine>);
 
 impl SourceConnector for Connection {
     fn hosts(&self, url: &Url) -> Result<String> {
@@ -54,13 +56,22 @@ impl SourceConnector for Connection {
     }
 
     fn connect<'a>(&'a self, _url: &'a Url) -> BoxFuture<'a, Result<Box<dyn SourceConnection>>> {
-        Box::pin(async move { Ok(Box::new(Self(Arc::clone(&self.0))) as _) })
+        Box::pin(async move { Ok(Box::new(Self(Arc::clone(&self.0), Arc::clone(&self.1))) as _) })
     }
 }
 
 impl SourceConnection for Connection {
-    fn request(&self, question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
+    fn request(&self, mut question: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         Box::pin(async move {
+            match &mut question[..] {
+                [1, PARTNER_REQUEST, CLAIM | CHECK_SOLE_SINK, ..] if self.0.is_old.load(Ordering::Relaxed) => {
+                    return Err(error!(FeatureNotSupported, "unknown request"));
+                }
+                [1, PARTNER_REQUEST, LEVEL, .., level] if self.1.is_old.load(Ordering::Relaxed) => {
+                    *level = RELEASE_1_1 as u8
+                }
+                _ => {}
+            }
             let reach = || {
                 let node = self.0.node.lock().upgrade().filter(|_| !self.0.is_partitioned.load(Ordering::Relaxed));
                 node.ok_or_else(|| error!(CannotConnectNow, "the link is cut"))
@@ -108,14 +119,10 @@ impl Pair {
     async fn start(&self, at: usize) -> Arc<Node> {
         let config = settings(&self.directory.path().join(at.to_string()));
         let config = Settings { background_ms: 20, clock_proven_s: self.clock_proven_s, ..config };
-        let sources: Arc<dyn SourceConnector> = Arc::new(Connection(Arc::clone(&self.machines[1 - at])));
-        let feature_level = if self.machines[at].is_old { RELEASE_1_1 - 1 } else { NEWEST };
-        let world = World {
-            feature_level,
-            clock: self.machines[at].clone(),
-            sources: Some(sources),
-            ..LocalNetwork::new().world(&config)
-        };
+        let sources: Arc<dyn SourceConnector> =
+            Arc::new(Connection(Arc::clone(&self.machines[1 - at]), Arc::clone(&self.machines[at])));
+        let world =
+            World { clock: self.machines[at].clone(), sources: Some(sources), ..LocalNetwork::new().world(&config) };
         let node = Node::start(world, config).await.expect("starts");
         *self.machines[at].node.lock() = Arc::downgrade(&node);
         node
@@ -291,43 +298,60 @@ async fn deletes_between_the_starts_of_the_two_sides_leave_them_equal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_sink_takes_a_hypertable_unless_it_has_chunks() {
-    let machines = [false, true].map(|is_old| Arc::new(Machine { is_old, ..Machine::default() }));
-    let mut pair = Pair { directory: tempfile::tempdir().unwrap(), machines, clock_proven_s: 0, nodes: Vec::new() };
-    pair.nodes = vec![pair.start(0).await, pair.start(1).await];
-    let [source, sink] = [0, 1].map(|at| pair.nodes[at].plane());
-    for (name, has_chunks) in [("chunked", true), ("d", false)] {
-        let database = create_database(&*source, name, DatabaseOptions { vgroups: 1, ..Default::default() }).await;
-        let mut table = Relation::new("h", RelationKind::Plain);
-        table.columns =
-            vec![Column::new(ColumnId(1), "t", DataType::Int), Column::new(ColumnId(2), "v", DataType::Double)];
-        table.next_column = ColumnId(3);
-        table.properties.push(Property::Hypertable(Hypertable { time: ColumnId(1), ..Default::default() }));
-        let edit = RelationEdit { relations: vec![table], ..Default::default() };
-        source.change_catalog(CatalogChange::PutRelations { database, edit }).await.unwrap();
-        let mut rows = super::updates::insert(&source.catalog().databases[name].relations["h"]);
-        if let Change::Rows(batch) = &mut rows {
-            batch.tables[0].create = Some(Vec::new());
-        }
-        if has_chunks {
-            write(&*source, database, rows.clone()).await.unwrap();
-        }
-        let link = ReplicationCommand::Create {
-            name: None,
-            url: Url("other".into()),
-            databases: vec![name.into()],
-            options: Vec::new(),
-        };
-        let refusal = sink.admin(Command::Replication(link)).await.err();
-        assert_eq!(refusal.map(|error| error.to_string().contains("chunks")), has_chunks.then_some(true));
-        write(&*source, database, rows).await.unwrap();
+async fn links_with_a_cluster_older_than_1_2_wait_for_its_upgrade() {
+    let pair = Pair::new(0).await;
+    let is_interrupted = |at: usize, reason: &str| {
+        pair.nodes[at].catalog().link_failure(pair.database(at)).is_some_and(|note| note.contains(reason))
+    };
+    // End the connections, as a restart with another version does.
+    pair.set_partitioned(true);
+    wait_until("the link is cut", async || (0..2).all(|at| is_interrupted(at, "the link is cut"))).await;
+    pair.machines[1].is_old.store(true, Ordering::Relaxed);
+    pair.write(0, "here").await;
+    pair.write(1, "there").await;
+    pair.set_partitioned(false);
+
+    let reasons = ["the source runs a version older than 1.2.0", "the sink runs a version older than 1.2.0"];
+    for (at, reason) in reasons.into_iter().enumerate() {
+        wait_until(reason, async || is_interrupted(at, reason)).await;
+        assert_eq!(read(&*pair.nodes[at].plane(), &pair.relation(at, "s")).await.len(), 2);
+
+        let name = format!("for_{at}");
+        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() };
+        create_database(&*pair.nodes[1 - at].plane(), &name, options).await;
+        let add = Command::Replication(ReplicationCommand::Change(None, Action::Add(vec![name.clone()])));
+        let refusal = pair.nodes[at].plane().admin(add).await.expect_err("one cluster is too old");
+        assert!(refusal.to_string().contains(reason), "{refusal}");
+        assert!(pair.nodes[at].catalog().database(&name).is_none());
     }
-    wait_until("the rows have arrived in chunk 0", async || {
-        let request = ScanRequest::Chunks(pair.relation(1, "h").suid, ColumnId::KEY);
-        let Ok(stream) = sink.scan(sink.catalog().databases["d"].vgroups[0], request).await else { return false };
-        let batches: Vec<_> = stream.try_collect().await.unwrap();
-        matches!(ChunkSummary::decode(&batches)[..], [ChunkSummary { number: 0, rows: 200, .. }])
+    wait_until("the source has an alert", async || {
+        pair.nodes[0]
+            .status
+            .alerts()
+            .iter()
+            .any(|alert| alert.name == "subscriber" && alert.message.contains("older than 1.2.0"))
     })
     .await;
+
+    pair.machines[1].is_old.store(false, Ordering::Relaxed);
+    pair.wait_for_rows(3).await;
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_objects_of_a_source_are_old_at_its_sink() {
+    let pair = Pair::new(0).await;
+    assert_eq!(pair.nodes[1].catalog().old_before_ms(pair.database(1)), 0);
+
+    let source = pair.nodes[0].plane();
+    let database = create_database(&*source, "old", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;
+    let created_ms = create(&*source, database, "s", RelationKind::Super).await.created_ms;
+    source.change_catalog(Attribute::OldBeforeMs.set_for_database("old", created_ms + 1)).await.expect("set");
+    pair.run_command(1, ReplicationCommand::Change(None, Action::Add(vec!["old".to_owned()]))).await;
+
+    let catalog = pair.nodes[1].catalog();
+    let copy = &catalog.databases["old"];
+    assert!(catalog.is_old_object(copy.id, copy.relations["s"].created_ms));
+    assert!(!catalog.is_old_object(copy.id, SystemClock.now_ms() + HOUR_MS));
     pair.stop().await;
 }

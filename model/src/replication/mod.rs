@@ -28,8 +28,7 @@ pub struct Replication {
     /// The replication links of each database that sends changes to another cluster or receives changes from one.
     pub pairs: BTreeMap<DatabaseId, Arc<DatabaseLinks>>,
     /// When each user was last changed or dropped, in milliseconds since the epoch, so that the later change wins
-    /// between two clusters. Below feature level [`crate::feature_level::PARTNERS`] it is recorded only while
-    /// replication is set up.
+    /// between two clusters.
     pub users_ms: BTreeMap<String, i64>,
 }
 
@@ -184,9 +183,9 @@ impl Catalog {
         let Some(paired) = self.replication.pairs.get(&database).filter(|paired| paired.outbound.is_some()) else {
             return self.level;
         };
-        // Sinks have reported their level since the version that introduced properties.
-        let unreported = crate::feature_level::TABLE_PROPERTIES - 1;
-        self.level.min(self.sink_levels.get(&paired.other.cluster).map_or(unreported, |level| unreported.max(*level)))
+        // A sink gets no definitions until it has reported at least the oldest level.
+        let reported = self.sink_levels.get(&paired.other.cluster).copied().unwrap_or_default();
+        self.level.min(reported.max(crate::feature_level::OLDEST_RUNNING))
     }
 
     /// Returns whether this cluster's id is lower or higher than that of the cluster with which `database` is

@@ -16,7 +16,7 @@ use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSche
 use crate::{Result, error};
 
 /// The catalog's records of partners: the databases in other clusters with which local databases are or were
-/// replicated. Empty below feature level [`crate::feature_level::PARTNERS`].
+/// replicated.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Partners {
     /// For each local database that is or was replicated, the record about its counterpart in the other cluster.
@@ -210,8 +210,7 @@ pub struct UserRecord {
     pub settings: SettingValues,
 }
 
-/// A catalog change to what this cluster remembers about the clusters that it replicates with. Requires
-/// [`crate::feature_level::PARTNERS`].
+/// A catalog change to what this cluster remembers about the clusters that it replicates with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PartnerChange {
     /// Starts replicating a database from another cluster, to it, or in both directions.

@@ -56,21 +56,6 @@ pub(crate) fn user_states(catalog: &Catalog) -> Vec<UserState> {
     names.into_iter().filter(|name| *name != ROOT).map(|name| user_state(catalog, name)).collect()
 }
 
-/// Returns the [`user_states`] for a sink that takes no privileges. Restricted users would have default access there,
-/// and are left out.
-pub(crate) fn unrestricted_user_states(catalog: &Catalog) -> Vec<UserState> {
-    let mut states = user_states(catalog);
-    states.retain(|state| !is_restricted_login(catalog, state));
-    states
-}
-
-/// Returns whether a record would let a user log in who is restricted in this cluster.
-pub(crate) fn is_restricted_login(catalog: &Catalog, state: &UserState) -> bool {
-    state.user.as_ref().is_some_and(|user| user.enabled)
-        && catalog.users.contains_key(&state.name)
-        && catalog.principal(&state.name).is_restricted()
-}
-
 fn user_state(catalog: &Catalog, name: &str) -> UserState {
     let user = catalog.users.get(name).cloned();
     let time_ms = catalog.replication.users_ms.get(name).copied().or(user.as_ref().map(|user| user.created_ms));
@@ -99,7 +84,7 @@ pub(crate) fn records_differ(one: &UserRecord, other: &UserRecord) -> bool {
 
 /// Returns whether the source cluster changed a user more recently than this cluster did. In a tie, the cluster with
 /// the higher id wins. `site` says whether this cluster's id is the lower or the higher one.
-pub(crate) fn is_later(catalog: &Catalog, remote: &UserState, site: Site) -> bool {
+fn is_later(catalog: &Catalog, remote: &UserState, site: Site) -> bool {
     let local = user_state(catalog, &remote.name);
     let wins_a_tie = site == Site::Lower && comparable_user(remote) != comparable_user(&local);
     remote.name != ROOT && (remote.time_ms, wins_a_tie) > (local.time_ms, false)
@@ -114,8 +99,8 @@ pub(crate) fn is_later_record(catalog: &Catalog, remote: &UserRecord, site: Site
     remote.state.name != ROOT && (age(remote), wins_a_tie) > (age(&local), false)
 }
 
-/// Replaces a local user with the source cluster's version if that is newer. Used for sources that run an older
-/// release, which sends no session defaults.
+/// Replaces a local user with the source cluster's version if that is newer. Only the logs of earlier
+/// releases have this change.
 pub(super) fn merge_state(catalog: &mut Catalog, remote: &UserState, site: Site) {
     if is_later(catalog, remote, site) {
         replace_user(catalog, remote, false);
