@@ -37,7 +37,7 @@ pub struct Marker {
     pub url: String,
     /// The time at which it was written.
     pub time_ms: i64,
-    /// A hash of the writer's running machine and the path of its data directory.
+    /// Not read. Version 1.2.0 needs the field to decode a marker.
     pub place: u32,
     /// If the writer is a standby, the cluster that it follows.
     pub follows: Option<u64>,
@@ -57,11 +57,8 @@ impl Archive {
     /// Writes the marker which records that `cluster` uses this object store. Any key can read it.
     ///
     /// A store that forbids replacing objects keeps the first token. No copy of the cluster can delete anything there.
-    pub async fn write_marker(&self, cluster: u64, marker: Option<&Marker>) -> Result<()> {
-        match marker {
-            Some(marker) => write_or_keep(&self.unencrypted(), &marker_name(cluster), marker).await,
-            None => write_or_keep(self, &marker_name(cluster), &cluster).await,
-        }
+    pub async fn write_marker(&self, cluster: u64, marker: &Marker) -> Result<()> {
+        write_or_keep(&self.unencrypted(), &marker_name(cluster), marker).await
     }
 
     /// Returns the marker of `cluster`, if it has one with a token.

@@ -218,9 +218,7 @@ impl DnodeContext {
 
     /// Asks the dnode at `endpoint` for its status and its problems. Fails with 57P03 if it is unreachable.
     pub(crate) async fn fetch_report(&self, endpoint: &str) -> Result<(PeerStatus, DnodeReport)> {
-        let has_reports = self.catalog().level >= model::feature_level::RELEASE_1_2;
-        let request = if has_reports { Request::Report } else { Request::Status };
-        match self.world.network.call(endpoint, request).await {
+        match self.world.network.call(endpoint, Request::Report).await {
             Ok(Response::Report(status, mut report)) => {
                 self.definitions.announce(report.definitions_index);
                 self.process_clocks.record_reading(endpoint, report.time);
@@ -229,7 +227,6 @@ impl DnodeContext {
                 report.has_given_way |= matches!(faults.get(endpoint), Some(LinkFault::Unreachable { .. }));
                 Ok((status, report))
             }
-            Ok(Response::Status(status)) => Ok((status, DnodeReport::default())),
             Ok(Response::Failed(refusal)) => Err(refusal.into()),
             Ok(other) => Err(Error::internal(format!("unexpected response from {endpoint}: {other:?}"))),
             Err(unreachable) => Err(error!(CannotConnectNow, "{unreachable}")),

@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use model::DnodeId;
 use model::notification::{Inbox, Notification, NotificationBus, QUEUE_BYTES_MAX};
-use model::{DnodeId, feature_level};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -121,10 +121,6 @@ impl NotificationBus for NotificationService {
         state.outboxes.retain(|peer, _| catalog.dnodes.contains_key(peer));
         let mut deliveries = Vec::new();
         for peer in joined_peers(&catalog, self.context.dnode()) {
-            if catalog.level < feature_level::NOTIFICATIONS {
-                let warning = "notifications reach only the sessions of this dnode until all dnodes are upgraded";
-                return Box::pin(std::future::ready(vec![warning.to_owned()]));
-            }
             let outbox = state.outboxes.entry(peer.id).or_insert_with(|| self.open_outbox(peer.id));
             outbox.send_modify(|outbox| outbox.push(&notifications));
             deliveries.push(await_acknowledgement(peer.id, outbox.clone(), outbox.borrow().end()));

@@ -71,9 +71,6 @@ impl Service for PeerService {
 
     fn list_peers(&self) -> Vec<String> {
         let catalog = self.context.catalog();
-        if catalog.level < model::feature_level::RELEASE_1_2 {
-            return Vec::new();
-        }
         // At a start, the log knows more members than the catalog.
         let members = self.context.mnode.other_members();
         members.iter().map(|member| self.context.addresses.redirect(&catalog, &member.endpoint).to_owned()).collect()

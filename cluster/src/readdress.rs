@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use futures::future::BoxFuture;
 use model::catalog::{Catalog, CatalogChange};
 use model::scan::{RowStream, ScanRequest};
-use model::{DnodeId, VgroupId, feature_level};
+use model::{DnodeId, VgroupId};
 use serde::{Deserialize, Serialize};
 use storage::files::{LogFiles, read_small, write_durably};
 use tokio::sync::watch;
@@ -86,7 +86,7 @@ impl AddressPlan {
         endpoints
             .retain(|id, _| catalog.dnodes.get(id).is_some_and(|dnode| self.former.get(&dnode.endpoint) == Some(id)));
         // A single dnode records its own endpoint when it starts.
-        let is_due = !endpoints.is_empty() && catalog.dnodes.len() > 1 && catalog.level >= feature_level::NEW_ENDPOINTS;
+        let is_due = !endpoints.is_empty() && catalog.dnodes.len() > 1;
         is_due.then_some(CatalogChange::SetEndpoints { endpoints, is_copy: self.is_copy })
     }
 
@@ -142,10 +142,6 @@ impl Network for RedirectedNetwork {
 
     fn set_caller(&self, caller: Caller) {
         self.inner.set_caller(caller);
-    }
-
-    fn cluster_level(&self) -> u32 {
-        self.inner.cluster_level()
     }
 
     fn monitor_links(&self) -> BoxFuture<'_, ()> {

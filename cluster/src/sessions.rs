@@ -7,7 +7,7 @@ use model::connection::{CancelScope, Connection, Connections};
 use model::policy::JobHistory;
 use model::schema::property::Owner;
 use model::statements::{StatementStatistics, StatisticsRequest};
-use model::{DnodeId, Error, Result, error, feature_level};
+use model::{DnodeId, Error, Result, error};
 use parking_lot::Mutex;
 
 use crate::context::DnodeContext;
@@ -54,7 +54,7 @@ impl SessionRegistry {
     /// Returns the client connections of all reachable dnodes, ordered by dnode.
     pub(crate) async fn cluster_connections(&self) -> Vec<Connection> {
         let mut connections = self.local_connections();
-        for (_, answer) in self.ask_peers(0, || Request::Connections).await {
+        for (_, answer) in self.ask_peers(|| Request::Connections).await {
             if let Response::Connections(peer_connections) = answer {
                 connections.extend(peer_connections);
             }
@@ -68,12 +68,10 @@ impl SessionRegistry {
         self.local.get().map(|sessions| sessions.statistics(request)).unwrap_or_default()
     }
 
-    /// Returns or resets the statement statistics of all reachable dnodes. During an upgrade, covers only this one.
+    /// Returns or resets the statement statistics of all reachable dnodes.
     pub(crate) async fn cluster_statistics(&self, request: StatisticsRequest) -> Vec<(DnodeId, StatementStatistics)> {
         let mut by_dnode = vec![(self.context.dnode(), self.local_statistics(request))];
-        for (dnode, answer) in
-            self.ask_peers(feature_level::STATEMENT_STATISTICS, || Request::Statistics(request)).await
-        {
+        for (dnode, answer) in self.ask_peers(|| Request::Statistics(request)).await {
             if let Response::Statistics(statistics) = answer {
                 by_dnode.push((dnode, statistics));
             }
@@ -83,7 +81,7 @@ impl SessionRegistry {
 
     pub(crate) async fn cluster_policy_runs(&self) -> Vec<JobHistory> {
         let mut histories = self.policy_runs.lock().clone();
-        for (_, answer) in self.ask_peers(feature_level::RELEASE_1_1, || Request::PolicyRuns).await {
+        for (_, answer) in self.ask_peers(|| Request::PolicyRuns).await {
             if let Response::PolicyRuns(runs) = answer {
                 histories.extend(runs);
             }
@@ -91,12 +89,11 @@ impl SessionRegistry {
         histories
     }
 
-    /// Returns the answers of the other reachable dnodes, or none if the cluster has not reached `level`.
-    async fn ask_peers(&self, level: u32, request: impl Fn() -> Request) -> Vec<(DnodeId, Response)> {
+    /// Returns the answers of the other reachable dnodes.
+    async fn ask_peers(&self, request: impl Fn() -> Request) -> Vec<(DnodeId, Response)> {
         let catalog = self.context.catalog();
         let local_dnode = self.context.dnode();
-        let others: Vec<_> =
-            catalog.dnodes.values().filter(|peer| catalog.level >= level && peer.id != local_dnode).collect();
+        let others: Vec<_> = catalog.dnodes.values().filter(|peer| peer.id != local_dnode).collect();
         let calls: Vec<_> =
             others.iter().map(|peer| self.context.world.network.call(&peer.endpoint, request())).collect();
         join_all(calls)

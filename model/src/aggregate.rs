@@ -40,7 +40,7 @@ pub struct AggregateRequest {
     pub options: AggregateOptions,
 }
 
-/// The optional parts of an [`AggregateRequest`]. All but `last_cache` need [`crate::feature_level::RELEASE_1_1`].
+/// The optional parts of an [`AggregateRequest`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "EncodedOptions", into = "EncodedOptions")]
 pub struct AggregateOptions {
@@ -112,8 +112,8 @@ pub enum SeriesKey {
     Tag(ColumnId),
     /// The table name.
     TableName,
-    /// The value of a column that passes [`supports_grouping`]. Text requires [`crate::feature_level::TEXT_GROUPS`],
-    /// and other types [`crate::feature_level::RELEASE_1_1`]. `First`, `Last` and `LastRow` then need a [`TimeColumn`].
+    /// The value of a column that passes [`supports_grouping`]. For types other than text, `First`,
+    /// `Last` and `LastRow` then need a [`TimeColumn`].
     Column(ColumnId),
 }
 

@@ -90,7 +90,7 @@ impl BackupService {
 
     async fn record_completion(&self, transaction: u64, manifest: &Manifest, url: &str) -> Result<()> {
         let catalog = self.context.catalog();
-        for saved in manifest.databases.iter().filter(|_| catalog.level >= model::feature_level::RELEASE_1_1) {
+        for saved in &manifest.databases {
             let id = saved.slice.database.id;
             let problem = describe_partial_backup(saved, url);
             if problem.is_some() || catalog.partial_backups.contains_key(&id) {

@@ -50,7 +50,6 @@ impl BackupService {
     /// Starts a backup of the databases in `named`, or of all databases if it is empty, and waits for it to end.
     /// Returns the notices for the client.
     pub(crate) async fn execute_backup(&self, named: Vec<DatabaseId>, options: BackupOptions) -> Result<Vec<String>> {
-        let notes = self.archiver.claim_after_rollback(&options.url).await?;
         let catalog = self.router.refresh().await?;
         let archive = self.stores.open_writable_store(&options.url).await?;
         let vgroups: Vec<_> = resolve_databases(&catalog, &named)?
@@ -69,7 +68,7 @@ impl BackupService {
         if begun.is_err() {
             archive.abandon_backup(&id).await;
         }
-        Ok([notes, self.progress.await_job_outcome(begun?).await?].concat())
+        self.progress.await_job_outcome(begun?).await
     }
 
     /// Deletes the local files that were set aside for upload by backups that are no longer running.

@@ -5,7 +5,7 @@ use archive::backup_id;
 use model::catalog::CatalogOutcome;
 use model::recovery::RecoveryChange;
 use model::recovery::backup::DatabaseRename;
-use model::{Catalog, Result, error, feature_level};
+use model::{Catalog, Result, error};
 
 use super::BackupService;
 use crate::catalog::recovery::rename::{check, running_backup};
@@ -17,9 +17,6 @@ impl BackupService {
         let catalog = self.router.refresh().await?;
         let database = rename.database;
         let new = rename.name.clone();
-        if catalog.level < feature_level::RESTORES {
-            return Err(feature_level::upgrade_required("cannot rename a database"));
-        }
         check(&catalog, &rename)?;
         let old = catalog.database_by_id(database).map(|database| database.name.clone()).unwrap_or_default();
         self.archiver.await_segment(database).await.map_err(|why| {

@@ -9,7 +9,7 @@ use archive::{DeleteScope, RetentionPolicy, backup_id};
 use model::catalog::CatalogOutcome;
 use model::recovery::schedule::{Retention, Schedule, ScheduleChange, ScheduleStatus};
 use model::recovery::{Backup, RecoveryChange};
-use model::{Catalog, Error, Result, SqlState, error, feature_level};
+use model::{Catalog, Error, Result, SqlState, error};
 use tokio::time::Instant;
 
 use super::BackupService;
@@ -28,9 +28,6 @@ pub(crate) fn schedule_failures(catalog: &Catalog) -> Vec<String> {
 impl BackupService {
     /// Runs CREATE or DROP BACKUP SCHEDULE. Returns its notices.
     pub(crate) async fn define_schedule(&self, mut change: ScheduleChange) -> Result<Vec<String>> {
-        if self.context.catalog().level < feature_level::RESTORES {
-            return Err(feature_level::upgrade_required("does not support backup schedules"));
-        }
         let skipped = match &mut change {
             ScheduleChange::Create { name, schedule, .. } => {
                 let archive = self.stores.open_writable_store(&schedule.options.url).await?;

@@ -21,7 +21,6 @@ use storage::vnode::ExportedRun;
 use super::BackupService;
 use super::coordinator::{describe_definitions, report_size};
 use super::upload::find_stored_runs;
-use crate::catalog::recovery::cold::check_level;
 use crate::peers::recovery::{RecoveryTask, TableUpload, TaskResponse};
 use crate::routing::find_database;
 use crate::tasks::{not_leader_error, unexpected_report};
@@ -44,7 +43,7 @@ impl Drop for LeaseGuard {
 impl BackupService {
     /// Backs up tables, and returns the notices for the client.
     pub(crate) async fn back_up_tables(&self, names: TableNames, options: BackupOptions) -> Result<Vec<String>> {
-        check_level(&*self.router.refresh().await?, "BACKUP TABLE")?;
+        self.router.refresh().await?;
         self.stores.open_writable_store(&options.url).await?;
         let archive = self.stores.open_backup_store(&options.url).await?;
         let id = backup_id(self.context.wall_clock_ms(), self.context.world.randomness.id());

@@ -18,7 +18,7 @@ impl ChangeExecutor {
     /// leaders, creates the storage of a new normal or plain table, or deletes the data of a dropped relation. Returns
     /// `NotReady` if a database was created but has no leaders yet.
     pub(super) async fn execute_ddl(&self, mut change: CatalogChange) -> Result<CatalogOutcome> {
-        passwords::convert_change(&self.context.catalog(), &mut change)?;
+        passwords::convert_change(&mut change)?;
         if crate::catalog::access::enforces_privileges(&change) {
             self.peers.check_shared_token().await?;
         }

@@ -7,7 +7,7 @@ use model::catalog::{CatalogChange, Database, RelationChange};
 use model::quote::quote_name;
 use model::recovery::RecoveryChange;
 use model::write::{Change, Tables};
-use model::{Catalog, DatabaseId, TimeRange, feature_level};
+use model::{Catalog, DatabaseId, TimeRange};
 
 use super::ChangeExecutor;
 
@@ -130,7 +130,7 @@ impl ChangeExecutor {
         if !catalog.recovery.archives.contains_key(&database) {
             return;
         }
-        if is_erasure && catalog.level >= feature_level::RESTORES {
+        if is_erasure {
             let recorded = match self.router.mnode_leader_error() {
                 Some(error) => Err(error),
                 None => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome, Replica, Vgroup};
-use model::{DnodeId, Result, VgroupId, error, feature_level};
+use model::{DnodeId, Result, VgroupId, error};
 
 use super::ChangeExecutor;
 use super::archive_replay::ArchiveReplay;
@@ -54,26 +54,10 @@ impl ChangeExecutor {
         }
 
         let replica = self.most_recent_replica(&catalog, vgroup, &replicas, &absent).await?;
-        self.raise_feature_level(&catalog).await?;
         if let Some(&survivor) = replicas.iter().find(|place| place.id == replica) {
             Box::pin(ArchiveReplay { changes: self, catalog: &catalog, vgroup, survivor }.run()).await?;
         }
         self.router.commit_change(CatalogChange::Outlive { vgroup: id, replica }).await
-    }
-
-    /// Raises the feature level to the one that forced quorum recovery needs, if all reachable dnodes support it. An
-    /// unreachable dnode with an older version gets an explicit version error if it returns.
-    async fn raise_feature_level(&self, catalog: &Catalog) -> Result<()> {
-        if catalog.level >= feature_level::QUORUM_RECOVERY {
-            return Ok(());
-        }
-        let silent: BTreeSet<DnodeId> = catalog.work.unreachable.keys().copied().collect();
-        match self.peers.next_feature_level_without(catalog, &silent).await {
-            Some(change @ CatalogChange::RaiseLevel { level, .. }) if level >= feature_level::QUORUM_RECOVERY => {
-                self.router.commit_change(change).await.map(drop)
-            }
-            _ => Err(feature_level::upgrade_required("cannot restore a vgroup")),
-        }
     }
 
     /// Returns the reachable replica with the most recent log. It has every committed entry that survives on any

@@ -23,7 +23,6 @@ pub(crate) use self::collector::{GarbageCollector, is_retired};
 pub(crate) use self::offloader::Offloader;
 pub(crate) use self::store::BlockingStore;
 use crate::backup::progress::ProgressTracker;
-use crate::catalog::recovery::cold::check_level;
 use crate::context::DnodeContext;
 use crate::object_stores::ObjectStores;
 use crate::peers::recovery::{ColdTask, RecoveryTask, TaskResponse};
@@ -59,7 +58,6 @@ pub(crate) fn attaches_store(plan: &RestorePlan, options: &model::recovery::back
 
 impl ColdService {
     pub(crate) async fn execute(&self, command: ColdCommand) -> Result<Reply> {
-        check_level(&self.context.catalog(), "cold storage")?;
         let notes = match command {
             ColdCommand::Status => {
                 return Ok(Reply::Cold(
@@ -197,7 +195,6 @@ impl ColdService {
         let (source, runs) = plan.cold();
         let catalog = self.context.catalog();
         if attaches_store(plan, &restore.options) {
-            check_level(&catalog, "cold storage")?;
             let add_hint = |error: model::Error| {
                 error.with_hint("WITH (COLD = 'download') restores without writing to the object store")
             };

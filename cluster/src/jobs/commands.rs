@@ -3,9 +3,9 @@
 //! A statement that cannot succeed is rejected at once. Any other is recorded in the catalog, and continues even if the
 //! client or this dnode goes away.
 
+use model::Result;
 use model::plane::Reply;
 use model::recovery::backup::BackupCommand;
-use model::{Result, feature_level};
 
 use super::JobRunner;
 
@@ -20,9 +20,6 @@ impl JobRunner {
             }
             BackupCommand::ListDdl(filter) => {
                 return self.archiver.list_archived_ddl(&filter).await.map(Reply::ArchivedDdl);
-            }
-            _ if self.context.catalog().level < feature_level::BACKUPS => {
-                return Err(feature_level::upgrade_required("does not support backups"));
             }
             BackupCommand::Progress => return Ok(Reply::Progress(self.progress.cluster_progress().await)),
             BackupCommand::Probe(url) => {

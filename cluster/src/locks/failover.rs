@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use model::DnodeId;
 use model::lock::Lock;
-use model::{DnodeId, feature_level};
 use parking_lot::Mutex;
 
 use super::RENEWAL_INTERVAL;
@@ -41,9 +41,6 @@ impl LockFailover {
 
     /// Fetches the locks of the term before `term` from the replica that has them.
     pub(super) async fn fetch_locks(&self, group: &Group, term: u64) -> Option<LockHandover> {
-        if self.context.catalog().level < feature_level::LOCK_HANDOVER {
-            return None;
-        }
         let members = group.other_members();
         let deadline = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
         let mut responses = FuturesUnordered::new();
@@ -76,8 +73,7 @@ impl LockFailover {
     async fn has_crashed(&self, writer: u64) -> bool {
         let catalog = self.context.catalog();
         let dnode = self.dnodes.lock().get(&writer).copied();
-        let dnode = dnode.and_then(|dnode| catalog.dnodes.get(&dnode));
-        let Some(dnode) = dnode.filter(|_| catalog.level >= feature_level::LOCK_HANDOVER) else { return false };
+        let Some(dnode) = dnode.and_then(|dnode| catalog.dnodes.get(&dnode)) else { return false };
         match self.context.world.network.call(&dnode.endpoint, Request::WriterId).await {
             Ok(Response::Index(current)) => current != writer,
             Ok(_) => false,

@@ -12,7 +12,7 @@ use model::catalog::CatalogChange;
 use model::catalog::relations::RelationEdit;
 use model::lock::{Grant, LeaseId, Lock, LockAddress, LockHolder, LockTarget, WaitPolicy, WriteGuard};
 use model::shard::{SHARDS, routing_hash};
-use model::{DatabaseId, Error, Result, VgroupId, error, feature_level};
+use model::{DatabaseId, Error, Result, VgroupId, error};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -40,8 +40,6 @@ pub(super) struct LeasedLocks {
 struct LockClient {
     service: Arc<LockService>,
     owner: LockOwner,
-    /// Whether the cluster's feature level limits the locks to this process.
-    is_process_local: bool,
     state: Mutex<ClientState>,
     /// Allows one request for a lock at a time.
     acquiring: tokio::sync::Mutex<()>,
@@ -100,9 +98,8 @@ impl Drop for PendingRequest<'_> {
 
 impl LeasedLocks {
     pub(super) fn new(service: Arc<LockService>, owner: LockOwner) -> Self {
-        let is_process_local = service.context.catalog().level < feature_level::ROW_LOCKS;
         let (state, acquiring, recovering) = Default::default();
-        let client = Arc::new(LockClient { service, owner, is_process_local, state, acquiring, recovering });
+        let client = Arc::new(LockClient { service, owner, state, acquiring, recovering });
         Self { renewal: spawn_critical("lock renewal", Arc::clone(&client).keep_renewing()), client }
     }
 }
@@ -168,11 +165,11 @@ impl LockHolder for LeasedLocks {
         let guard = |(vgroup, lease): (&VgroupId, &Lease)| {
             Some(WriteGuard { database: lease.database, vgroup: *vgroup, lease: lease.id? })
         };
-        Ok(state.leases.iter().filter(|_| !self.client.is_process_local).filter_map(guard).collect())
+        Ok(state.leases.iter().filter_map(guard).collect())
     }
 
     fn was_interrupted(&self) -> bool {
-        self.client.is_process_local || self.client.state.lock().was_interrupted
+        self.client.state.lock().was_interrupted
     }
 }
 
@@ -318,10 +315,7 @@ impl LockClient {
         let released = lease.released.clone();
         let catalog_index = self.service.context.catalog().index;
         let request = LockRequest { owner: self.owner, lease: lease.id, released, catalog_index, action };
-        match self.is_process_local {
-            true => Ok(self.service.serve_in_process(vgroup, &request).await),
-            false => Box::pin(self.service.send(vgroup, &request)).await,
-        }
+        Box::pin(self.service.send(vgroup, &request)).await
     }
 
     /// Sends an action under the lease for `vgroup`. If that has ended, reclaims its locks and returns `None`.
@@ -403,8 +397,8 @@ impl LockClient {
         let mut remote = Vec::new();
         for vgroup in std::mem::take(&mut state.leases).into_keys() {
             match self.service.vnodes.replica(vgroup).and_then(|replica| replica.current_locks()) {
-                Some(table) if !self.is_process_local => table.close(self.owner, self.service.context.catalog().index),
-                _ => remote.push(vgroup),
+                Some(table) => table.close(self.owner, self.service.context.catalog().index),
+                None => remote.push(vgroup),
             }
         }
         drop(state);

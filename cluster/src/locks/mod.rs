@@ -5,13 +5,11 @@ mod failover;
 mod holder;
 mod shards;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use model::lock::{LeaseId, Lock, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::{Error, Result, VgroupId};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::context::DnodeContext;
@@ -32,8 +30,6 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends and serves lock requests.
 pub(crate) struct LockService {
-    /// The locks among the sessions of this process, while other dnodes run a version without locks.
-    process_locks: Mutex<BTreeMap<VgroupId, Arc<LockTable>>>,
     pub(crate) failover: failover::LockFailover,
     router: Arc<Router>,
     vnodes: Arc<VnodeManager>,
@@ -45,13 +41,7 @@ impl LockService {
         let router = Arc::clone(router);
         let vnodes = Arc::clone(vnodes);
         let context = Arc::clone(context);
-        Arc::new(Self {
-            process_locks: Mutex::default(),
-            failover: failover::LockFailover::new(&context),
-            router,
-            vnodes,
-            context,
-        })
+        Arc::new(Self { failover: failover::LockFailover::new(&context), router, vnodes, context })
     }
 
     /// Creates a holder without locks for the session with this backend id.
@@ -101,7 +91,7 @@ impl LockService {
         let table = replica.lock_table().await?;
         let handover = async { Box::pin(self.failover.fetch_locks(&replica.group, table.term)).await };
         table.inherit(handover, || LeaseId(self.context.world.randomness.id())).await;
-        let Some(mut reply) = self.execute(&table, Some(&replica), request).await? else { return Ok(None) };
+        let Some(mut reply) = self.execute(&table, &replica, request).await? else { return Ok(None) };
         if locks_table(&request.action) {
             reply.catalog_index = match table.catalog_index() {
                 Some(index) => index,
@@ -116,16 +106,10 @@ impl LockService {
         Ok(replica.current_locks().is_some_and(|current| Arc::ptr_eq(&current, &table)).then_some(reply))
     }
 
-    /// Serves a request from the locks of this process.
-    async fn serve_in_process(&self, vgroup: VgroupId, request: &LockRequest) -> Option<LockReply> {
-        let table = Arc::clone(self.process_locks.lock().entry(vgroup).or_insert_with(|| LockTable::new(0)));
-        self.execute(&table, None, request).await.ok().flatten()
-    }
-
     async fn execute(
         &self,
         table: &LockTable,
-        replica: Option<&Replica>,
+        replica: &Replica,
         request: &LockRequest,
     ) -> Result<Option<LockReply>, ReplicaError> {
         let owner = request.owner;
@@ -150,7 +134,7 @@ impl LockService {
                 return Ok(None);
             }
         };
-        let clock = replica.map(|replica| replica.shard.vnode()).transpose()?.map_or(0, |vnode| vnode.clock());
+        let clock = replica.shard.vnode()?.clock();
         Ok(table.has_lease(owner, lease).then_some(LockReply { lease, clock, catalog_index: 0, outcome }))
     }
 }
@@ -168,8 +152,8 @@ fn locks_table(action: &LockAction) -> bool {
 /// Grants locks to one owner, and compares locked rows with the vnode.
 struct LockGranter<'a> {
     table: &'a LockTable,
-    /// The leader's replica. Without one, every row may have changed.
-    replica: Option<&'a Replica>,
+    /// The leader's replica.
+    replica: &'a Replica,
     owner: LockOwner,
 }
 
@@ -181,7 +165,7 @@ impl LockGranter<'_> {
             WaitPolicy::NoWait => None,
         };
         if self.table.acquire(self.owner, number, lock, limit).await {
-            let is_stale = self.replica.is_none() || !self.find_changed_rows(lock).await?.is_empty();
+            let is_stale = !self.find_changed_rows(lock).await?.is_empty();
             return Ok(LockOutcome::Granted { chosen: None, is_stale });
         }
         let is_deadlocked = limit == Some(POLL_TIMEOUT) && self.table.break_deadlock(self.owner);
@@ -209,9 +193,9 @@ impl LockGranter<'_> {
         }
         let mut is_stale = false;
         for (_, lock) in locks {
-            is_stale |= match (lock.target, self.replica) {
-                (LockTarget::Table(suid), Some(replica)) if lock.mode != LockMode::Intent => {
-                    replica.shard.vnode()?.may_have_changed(suid, lock.read_at)
+            is_stale |= match lock.target {
+                LockTarget::Table(suid) if lock.mode != LockMode::Intent => {
+                    self.replica.shard.vnode()?.may_have_changed(suid, lock.read_at)
                 }
                 _ => !self.find_changed_rows(lock).await?.is_empty(),
             };
@@ -220,8 +204,8 @@ impl LockGranter<'_> {
     }
 
     async fn find_changed_rows(&self, lock: &Lock) -> Result<Vec<i64>, ReplicaError> {
-        let (LockTarget::Rows(suid), Some(replica)) = (lock.target, self.replica) else { return Ok(Vec::new()) };
-        let vnode = replica.shard.vnode()?;
+        let LockTarget::Rows(suid) = lock.target else { return Ok(Vec::new()) };
+        let vnode = self.replica.shard.vnode()?;
         let lock = lock.clone();
         if vnode.clock() == lock.read_at || lock.ids.is_empty() {
             return Ok(Vec::new());

@@ -53,8 +53,7 @@ impl MaintenanceService {
         join_all(requests).await.into_iter().collect()
     }
 
-    /// Runs FLUSH or TRIM by sending a request to every replica of a database. One TRIM request per vgroup would not be
-    /// enough: a follower that runs an older release does not forward it to the leader.
+    /// Runs FLUSH or TRIM by sending a request to every replica of a database.
     pub(crate) async fn maintain_database(&self, id: DatabaseId, work: Maintenance) -> Result<Reply> {
         let catalog = self.context.catalog();
         let database = find_database(&catalog, id)?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use model::catalog::moves::TransactionKind;
 use model::catalog::{Catalog, CatalogChange, Dnode, Vgroup};
 use model::plane::VnodeStatus;
-use model::{DnodeId, Result, VgroupId, feature_level};
+use model::{DnodeId, Result, VgroupId};
 use tokio::time::Instant;
 
 use crate::catalog::{FIRST_DATABASE, mnode_replica, mnodes, moves, placement};
@@ -157,9 +157,8 @@ impl MembershipService {
 
         let ready = self.context.mnode.caught_up_replicas(LAG_ENTRIES_MAX);
         // If leadership has moved in the meantime, the new leader repeats these checks.
-        let level_change = self.peers.next_feature_level(&catalog).await;
-        state.initial_database.update(&catalog, level_change.is_some() && catalog.level == feature_level::FIRST);
-        let mut changes: Vec<CatalogChange> = level_change.into_iter().collect();
+        let mut changes = Vec::from_iter(self.peers.next_feature_level(&catalog).await);
+        state.initial_database.update(&catalog);
         changes.extend(self.context.addresses.pending_change(&catalog));
         changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &state.initial_database));
         if state.usage_checked_at.is_none_or(|at| {
@@ -256,7 +255,7 @@ impl MembershipService {
         }
         changes.extend(grown.into_iter().map(|dnode| CatalogChange::CreateMnode { dnode }));
         let at_rest = changes.is_empty() && members.voters == mnode_replicas(catalog.mnodes.keys());
-        if self.context.settings.balance && at_rest && catalog.level >= feature_level::ZONED_VOTES {
+        if self.context.settings.balance && at_rest {
             let better =
                 mnodes::find_mnode_move(catalog, self.context.dnode(), |dnode| ready.contains(&mnode_replica(dnode)));
             changes.extend(better.map(|(from, to)| CatalogChange::MoveMnode { from, to }));

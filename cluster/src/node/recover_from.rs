@@ -10,6 +10,7 @@ use std::sync::Arc;
 use archive::{Archive, BackupCriteria, OwnerRecord, RestorePlan, choose_base_backups, format_time_ms};
 use futures::future::try_join_all;
 use model::catalog::CatalogChange;
+use model::catalog::conversion::convert_settings;
 use model::recovery::RecoveryChange;
 use model::recovery::backup::RestoreOptions;
 use model::recovery::ownership::WithholdReason;
@@ -267,16 +268,17 @@ impl RemoteWalTakeover {
         let Some(plan) = plans.max_by_key(|plan| (plan.users().is_some(), plan.catalog_version())) else {
             return Ok(());
         };
-        let before = self.context.catalog();
-        let saved = plan.access().cluster;
+        let mut saved = plan.access().cluster;
         let mut named: std::collections::BTreeSet<String> = saved.roles.keys().cloned().collect();
         named.extend(
             databases.iter().flat_map(|database| access::named_roles(database.plan.access().database.acls.values())),
         );
-        if let Some(change) = access::import_change(&before, plan.users().cloned(), saved, plan.reached_ms()) {
-            self.router.apply_recovery_change(change).await?;
-        }
-        for note in access::describe_import(&before, &self.context.catalog(), &named) {
+        // This cluster is new, and so already converted.
+        saved.convert(plan.users().into_iter().flatten());
+        saved.enforced = true;
+        let change = RecoveryChange::UsersWithAccess(plan.users().cloned(), saved, plan.reached_ms());
+        self.router.apply_recovery_change(change).await?;
+        if let Some(note) = access::describe_missing_roles(&self.context.catalog(), &named) {
             tracing::warn!("{note}");
         }
 
@@ -284,7 +286,11 @@ impl RemoteWalTakeover {
             tracing::warn!("users were not recovered: only encrypted archives store them; run CREATE USER for each");
             return Ok(());
         };
-        self.router.apply_recovery_change(RecoveryChange::UserPresets(plan.presets().users)).await?;
+        let has_old_database =
+            databases.iter().any(|database| database.plan.presets().database.is_unconverted_and_old());
+        let mut presets = plan.presets().users;
+        presets.values_mut().for_each(|values| convert_settings(values, has_old_database));
+        self.router.apply_recovery_change(RecoveryChange::UserPresets(presets)).await?;
         if let Some(root) = users.iter().find(|user| user.name == ROOT) {
             self.changes.define(CatalogChange::PutUser { user: root.clone(), create: false }).await?;
         }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use model::Result;
 use model::recovery::archival::ArchivalChange;
-use model::{Result, feature_level};
 use tokio::time::{Instant, timeout};
 
 use super::ownership::RENEWAL_INTERVAL;
@@ -49,7 +49,7 @@ impl ObjectStores {
             join_all(stores.iter().map(|store| timeout(STORE_WAIT, store.check_marker()))).await.into_iter();
         stores.retain(|_| checks.next() == Some(Ok(Ok(()))));
         if !stores.is_empty()
-            && let Ok(marker @ Some(_)) = self.ownership.issue_marker().await
+            && let Ok(marker) = self.ownership.issue_marker().await
         {
             join_all(
                 stores.iter().map(|store| timeout(STORE_WAIT, self.ownership.write_marker(store, marker.clone()))),
@@ -83,7 +83,7 @@ impl ObjectStores {
 
     pub(super) async fn record_successor(&self, url: &str, successor: Option<u64>) -> Result<()> {
         let catalog = self.context.catalog();
-        if catalog.level >= feature_level::TAKEOVERS && catalog.successors.get(url).copied() != successor {
+        if catalog.successors.get(url).copied() != successor {
             self.router.apply_recovery_change(ArchivalChange::Replaced(url.to_owned(), successor).into()).await?;
         }
         Ok(())

@@ -20,7 +20,7 @@ use archive::{Archive, BLOB_BYTES, Lease, OwnerRecord, Throttle};
 use model::recovery::RecoveryChange;
 use model::recovery::ownership::WithholdReason;
 use model::recovery::stores::MarkedStore;
-use model::{Catalog, Error, Result, error, feature_level};
+use model::{Catalog, Error, Result, error};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -115,7 +115,6 @@ impl ObjectStores {
         let catalog = self.context.catalog();
         catalog.store_ownership.check(archive.url())?;
         match catalog.stores.get(archive.url()) {
-            _ if catalog.level < feature_level::STORE_MARKERS => return Ok(archive),
             Some(store) if store.key == archive.key_id() => {
                 return self.ownership.renew_once(&archive).await.map(|()| archive);
             }
@@ -188,17 +187,14 @@ impl ObjectStores {
     /// dnode's encryption key in the catalog.
     pub(crate) async fn write_store_marker(&self, url: &str) -> Result<Archive> {
         let archive = self.cache.open(&self.context.world, &self.context.settings, url)?;
-        let catalog = self.context.catalog();
-        if catalog.level >= feature_level::STORE_MARKERS {
-            self.ownership.write_marker(&archive, self.ownership.issue_marker().await?).await?;
-            let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
-            self.router.apply_recovery_change(RecoveryChange::MarkStore(store)).await?;
-            tracing::info!(
-                url = archive.url(),
-                encrypted = archive.is_encrypted(),
-                "wrote the cluster marker to an object store"
-            );
-        }
+        self.ownership.write_marker(&archive, self.ownership.issue_marker().await?).await?;
+        let store = MarkedStore { url: archive.url().to_owned(), key: archive.key_id() };
+        self.router.apply_recovery_change(RecoveryChange::MarkStore(store)).await?;
+        tracing::info!(
+            url = archive.url(),
+            encrypted = archive.is_encrypted(),
+            "wrote the cluster marker to an object store"
+        );
         self.open_store(url)
     }
 

@@ -11,7 +11,7 @@ use archive::{Archive, Marker, OwnerCheck};
 use futures::future::BoxFuture;
 use model::catalog::Catalog;
 use model::recovery::ownership::{OwnerToken, OwnershipChange, WithholdReason};
-use model::{Error, Result, fail, feature_level};
+use model::{Error, Result, fail};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -24,13 +24,11 @@ pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Checks and renews this cluster's ownership of its stores.
 pub(crate) struct OwnershipGuard {
     process: u64,
-    /// See [`Marker::place`].
-    pub(crate) place: u32,
     /// The stores in which this process has renewed the token.
     renewed: Mutex<BTreeSet<String>>,
     /// The time until which a running original gets to renew its token first.
     deferred_until: OnceLock<Instant>,
-    /// The stores to withhold as soon as the feature level allows it.
+    /// The stores to withhold before the next write.
     pub(super) pending: Mutex<BTreeSet<String>>,
     router: Arc<Router>,
     context: Arc<DnodeContext>,
@@ -47,26 +45,14 @@ pub(crate) fn list_ownership_problems(catalog: &Catalog) -> Vec<String> {
 
 impl OwnershipGuard {
     pub(super) fn new(context: &Arc<DnodeContext>, router: &Arc<Router>) -> Arc<Self> {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-        let place = (context.world.disk.boot_id().ok(), host, std::path::absolute(&context.settings.data_dir).ok());
         Arc::new(Self {
             process: context.world.randomness.id(),
-            place: crc32c::crc32c(format!("{place:?}").as_bytes()),
             renewed: Mutex::default(),
             deferred_until: OnceLock::new(),
             pending: Mutex::default(),
             router: Arc::clone(router),
             context: Arc::clone(context),
         })
-    }
-
-    /// Returns whether all dnodes know tokens.
-    pub(crate) fn is_enabled(&self) -> bool {
-        #[cfg(test)]
-        if crate::tests::simulation::rules::SafetyRule::OnlyOwnersWrite.is_broken() {
-            return false;
-        }
-        self.context.catalog().level >= feature_level::RELEASE_1_1
     }
 
     /// Returns whether the catalog knows no reason against writing to a store.
@@ -80,11 +66,8 @@ impl OwnershipGuard {
         self.deferred_until.get_or_init(|| Instant::now() + RENEWAL_INTERVAL * 3 / 2);
     }
 
-    /// Commits a new token, and returns a marker with it, or `None` during an upgrade.
-    pub(crate) async fn issue_marker(&self) -> Result<Option<Marker>> {
-        if !self.is_enabled() {
-            return Ok(None);
-        }
+    /// Commits a new token, and returns a marker with it.
+    pub(crate) async fn issue_marker(&self) -> Result<Marker> {
         self.router.apply_recovery_change(OwnershipChange::Renew(self.process).into()).await?;
         let catalog = self.context.catalog();
         let token = catalog
@@ -92,28 +75,19 @@ impl OwnershipGuard {
             .find_token(self.process)
             .ok_or_else(|| Error::internal("a token was not recorded"))?;
         let follows = catalog.recovery.standby.as_ref().map(|standby| standby.cluster);
-        Ok(Some(Marker {
-            token,
-            url: String::new(),
-            time_ms: self.context.wall_clock_ms(),
-            place: self.place,
-            follows,
-        }))
+        Ok(Marker { token, url: String::new(), time_ms: self.context.wall_clock_ms(), place: 0, follows })
     }
 
     /// Writes the result of [`Self::issue_marker`] to a store.
-    pub(crate) async fn write_marker(&self, archive: &Archive, marker: Option<Marker>) -> Result<()> {
-        let marker = marker.map(|marker| Marker { url: archive.url().to_owned(), ..marker });
-        archive.write_marker(self.context.catalog().cluster_id, marker.as_ref()).await?;
-        self.renewed.lock().extend(marker.map(|marker| marker.url));
+    pub(crate) async fn write_marker(&self, archive: &Archive, marker: Marker) -> Result<()> {
+        let marker = Marker { url: archive.url().to_owned(), ..marker };
+        archive.write_marker(self.context.catalog().cluster_id, &marker).await?;
+        self.renewed.lock().insert(marker.url);
         Ok(())
     }
 
     /// Renews the token in a store, so that all earlier copies of this cluster lose it.
     pub(crate) async fn renew(&self, archive: &Archive) -> Result<()> {
-        if !self.is_enabled() {
-            return Ok(());
-        }
         archive.check_marker().await?;
         self.write_marker(archive, self.issue_marker().await?).await
     }
@@ -125,13 +99,14 @@ impl OwnershipGuard {
 
     /// Records that this cluster may not write to these stores.
     pub(crate) async fn withhold(&self, urls: BTreeSet<String>, reason: WithholdReason) -> Result<()> {
-        if self.is_enabled() {
-            self.router.apply_recovery_change(OwnershipChange::Withhold(urls, reason).into()).await?;
+        #[cfg(test)]
+        if crate::tests::simulation::rules::SafetyRule::OnlyOwnersWrite.is_broken() {
+            return Ok(());
         }
-        Ok(())
+        self.router.apply_recovery_change(OwnershipChange::Withhold(urls, reason).into()).await.map(drop)
     }
 
-    /// Gives up a store in which another copy of this cluster has written, and fails, except during an upgrade.
+    /// Gives up a store in which another copy of this cluster has written, and fails.
     pub(crate) async fn yield_to_copy(&self, url: &str) -> Result<()> {
         let catalog = self.context.catalog();
         let mut urls = BTreeSet::from([url.to_owned()]);
@@ -157,12 +132,14 @@ impl OwnershipGuard {
 impl OwnerCheck for OwnershipGuard {
     fn check_owner<'a>(&'a self, url: &'a str, token: Option<OwnerToken>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            #[cfg(test)]
+            if crate::tests::simulation::rules::SafetyRule::OnlyOwnersWrite.is_broken() {
+                return Ok(());
+            }
             let pending = self.pending.lock().clone();
-            if !pending.is_empty() && self.is_enabled() {
+            if !pending.is_empty() {
                 self.withhold(pending, WithholdReason::OtherCopy).await?;
                 self.pending.lock().clear();
-            } else if pending.contains(url) {
-                fail!(ObjectInUse, "a copy of this cluster has written to {url}");
             }
             self.context.catalog().store_ownership.check(url)?;
             let Some(token) = token else { return Ok(()) };

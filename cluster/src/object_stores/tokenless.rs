@@ -3,6 +3,7 @@
 use archive::ListedBackup;
 use model::Result;
 use model::recovery::TimelinePosition;
+use model::recovery::ownership::StoreOwnership;
 
 use super::ObjectStores;
 use super::ownership::RENEWAL_INTERVAL;
@@ -15,6 +16,11 @@ impl ObjectStores {
     /// Withholds all stores if one shows that the original of this directory has gone on.
     pub(crate) async fn look_for_original(&self) {
         let catalog = self.context.catalog();
+        // Otherwise the tokens tell.
+        if catalog.store_ownership != StoreOwnership::default() {
+            return;
+        }
+
         let checks = super::list_recent_stores(&catalog)
             .into_iter()
             .map(|url| self.with_timeout(url, self.has_later_writes(url)));

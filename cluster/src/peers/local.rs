@@ -198,8 +198,4 @@ impl Network for LocalInterface {
     fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
     }
-
-    fn cluster_level(&self) -> u32 {
-        self.caller.read().cluster_level
-    }
 }

@@ -147,23 +147,21 @@ pub enum Request {
     },
     /// Delivers notifications to the sessions of the receiving dnode. The response is [`Response::Maintained`].
     Notify(NotificationBatch),
-    /// Checks that the receiver has the caller's `join_token`. Needs [`model::feature_level::PRIVILEGES`].
+    /// Checks that the receiver has the caller's `join_token`.
     CheckToken,
-    /// Returns or resets the statistics of statements. Needs [`model::feature_level::STATEMENT_STATISTICS`].
+    /// Returns or resets the statistics of statements.
     Statistics(model::statements::StatisticsRequest),
-    /// Asks for the locks of a vgroup, which the caller now leads in this term. Needs
-    /// [`model::feature_level::LOCK_HANDOVER`].
+    /// Asks for the locks of a vgroup, which the caller now leads in this term.
     TakeLocks(VgroupId, u64),
     /// Asks for the writer id of the receiving process, as a [`Response::Index`]. Needs the same level.
     WriterId,
-    /// Asks the receiver to fetch the status of another dnode. Needs [`model::feature_level::STATUS_RELAY`].
+    /// Asks the receiver to fetch the status of another dnode.
     StatusOf(DnodeId),
-    /// Asks how many more series the receiver accepts, as a [`Response::Index`]. Needs
-    /// [`model::feature_level::SERIES_PAGES`].
+    /// Asks how many more series the receiver accepts, as a [`Response::Index`].
     FreeSeries,
-    /// Asks for the runs of policies. Needs [`model::feature_level::RELEASE_1_1`].
+    /// Asks for the runs of policies.
     PolicyRuns,
-    /// Checks a link. The receiver sends the padding back. Needs [`model::feature_level::RELEASE_1_2`].
+    /// Checks a link. The receiver sends the padding back.
     Probe(String),
     /// Requests the status of the receiver together with its [`DnodeReport`]. Needs the same level.
     Report,
@@ -266,7 +264,7 @@ pub enum RaftCall {
         vote: Vec<u8>,
         /// The encoded snapshot metadata.
         meta: Vec<u8>,
-        /// The number of parts that were sent. This field is last, so that older versions can ignore it.
+        /// The number of parts that were sent.
         parts: u64,
     },
     /// Requests the leader's last log id, for a replica that may have lost unsynced entries.
@@ -274,7 +272,7 @@ pub enum RaftCall {
     /// Asks whether the replica is the leader and where its log ends.
     Standing,
     /// Begins the transfer of a snapshot, and asks how many bytes of each file an earlier attempt has delivered. Counts
-    /// as the first part. Needs [`model::feature_level::RELEASE_1_2`].
+    /// as the first part.
     SnapshotOffer {
         /// The id of the snapshot transfer.
         transfer: u64,
@@ -309,8 +307,7 @@ pub struct SnapshotPart {
     pub bytes: Vec<u8>,
     /// CRC-32C of `bytes`.
     pub checksum: u32,
-    /// The number of parts sent before this one in the transfer. This field is last, so that older versions can ignore
-    /// it.
+    /// The number of parts sent before this one in the transfer.
     pub number: u64,
 }
 
@@ -399,7 +396,7 @@ pub struct Caller {
     /// The feature level that the calling dnode believes the cluster to be at. Its requests may use features up to this
     /// level.
     pub cluster_level: u32,
-    /// The digest of the caller's `join_token`. Older versions send none.
+    /// The digest of the caller's `join_token`.
     pub token: Option<TokenDigest>,
 }
 
@@ -445,7 +442,7 @@ pub struct PeerStatus {
     pub compacts: Vec<CompactStatus>,
 }
 
-/// A dnode's report of its own problems. Versions before 1.2.0 report nothing.
+/// A dnode's report of its own problems.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DnodeReport {
     /// Its active alerts.
@@ -553,9 +550,6 @@ pub trait Network: Send + Sync {
 
     /// Sets the caller identity that is sent with all later requests.
     fn set_caller(&self, caller: Caller);
-
-    /// Returns the feature level of the cluster, as [`Network::set_caller`] has last set it.
-    fn cluster_level(&self) -> u32;
 
     /// Checks the links to the other dnodes, so that requests can avoid those that fail. Never returns.
     fn monitor_links(&self) -> BoxFuture<'_, ()> {

@@ -153,7 +153,7 @@ impl DataPlane for Plane {
     }
 
     fn new_snapshot_id(&self) -> Option<SnapshotId> {
-        self.router.new_snapshot_id()
+        Some(self.router.new_snapshot_id())
     }
 
     fn notifications(&self) -> Option<Arc<dyn NotificationBus>> {

@@ -58,8 +58,7 @@ impl ReadLease {
         Self { duration_max, granted: watch::Sender::new(None), waived: Mutex::default() }
     }
 
-    /// Renews the lease for a message of `leader`, before openraft sees it. Older versions announce no lease, so their
-    /// leaders are replaced only after the election timeout.
+    /// Renews the lease for a message of `leader`, before openraft sees it.
     pub(super) async fn renew(&self, leader: Vote, announced: Option<Duration>) {
         let _order = self.waived.lock().await;
         self.granted.send_if_modified(|granted| {

@@ -41,8 +41,7 @@ pub(crate) fn decode_log_end(standing: &[u8]) -> io::Result<Option<LogId>> {
 }
 
 impl Group {
-    /// Encodes the response to [`RaftCall::Standing`]: a [`LogStatus`], followed by [`Self::required_position`], which
-    /// versions before 1.2.0 neither send nor read.
+    /// Encodes the response to [`RaftCall::Standing`]: a [`LogStatus`], followed by [`Self::required_position`].
     pub(super) fn encode_log_status(&self) -> Vec<u8> {
         let standing: LogStatus = (self.is_leader(), self.last_position());
         encode(&(standing, self.required_position())).to_vec()
@@ -144,11 +143,7 @@ impl Group {
                 missing.extend((!loss_accepted).then_some(member));
                 continue;
             };
-            // Versions before 1.2.0 do not send the required position, so the end of their log stands in for it.
-            let (is_leader, end) = match decode::<(LogStatus, Option<Position>)>(&standing) {
-                Ok(((is_leader, _), required)) => (is_leader, required),
-                Err(_) => decode::<LogStatus>(&standing)?,
-            };
+            let ((is_leader, _), end) = decode::<(LogStatus, Option<Position>)>(&standing)?;
             if is_leader {
                 return Ok(Vec::new());
             }

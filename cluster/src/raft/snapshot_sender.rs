@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::is_witness;
-use model::feature_level;
 use openraft::errors::Unreachable;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -193,9 +192,6 @@ impl<'a> OutgoingTransfer<'a> {
 
     /// Returns how many bytes of each file the replica has from an earlier attempt.
     async fn offer_files(&mut self, files: &[SnapshotFile]) -> SendResult<Vec<u64>> {
-        if self.connection.shared.network.cluster_level() < feature_level::RELEASE_1_2 {
-            return Ok(vec![0; files.len()]);
-        }
         self.parts_sent += 1;
         let offer =
             RaftCall::SnapshotOffer { transfer: self.id, sender: self.vote.leader_id.node_id, files: files.to_vec() };

@@ -22,7 +22,7 @@ use model::recovery::{DatabaseMetadata, Restore};
 use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::schema::property::Property;
 use model::schema::sequence::{Sequence, sequence_reference, serial_default};
-use model::schema::{ChildTable, Column, Relation, RelationKind};
+use model::schema::{ChildTable, Column, Relation, RelationKind, final_window};
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
@@ -335,6 +335,7 @@ impl TableRestorer<'_> {
         // From here on, a failure or a cancellation drops the new table.
         let changes = Arc::clone(&self.service.changes);
         self.undo = Some(Box::pin(async move { changes.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
+        self.restore_series_properties(source, suid).await?;
         let Some(target) = self.service.context.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation))
         else {
             fail!(SerializationFailure, "table \"{name}\" was dropped during the restore");
@@ -370,6 +371,23 @@ impl TableRestorer<'_> {
         Ok(target)
     }
 
+    /// Gives a new time series the sent names of `source`, and its mark for final windows.
+    async fn restore_series_properties(&mut self, source: &Relation, suid: model::Suid) -> Result<()> {
+        let catalog = self.service.context.catalog();
+        let Some((_, created)) = catalog.relation(suid) else { return Ok(()) };
+        let mut table = Relation::clone(created);
+        if let Some(names) = source.stored_sent_names() {
+            let [old, new] = [source, created].map(|table| table.columns.iter().chain(&table.tags).map(|at| at.id));
+            let new_ids: std::collections::BTreeMap<_, _> = old.zip(new).collect();
+            table.store_sent_names(names.clone().map_columns(|id| new_ids.get(&id).copied()));
+        }
+        table.properties.extend(source.has_final_windows().then_some(Property::FinalWindows));
+        if table == **created {
+            return Ok(());
+        }
+        self.service.changes.define(CatalogChange::put_relation(self.database.id, table)).await.map(drop)
+    }
+
     /// Creates the functions that the definition of `source` calls, unless they exist.
     async fn restore_functions(&mut self, source: &Relation) -> Result<()> {
         for saved in self.slice.database.list_needed_functions(source) {
@@ -403,7 +421,7 @@ impl TableRestorer<'_> {
         if !changes.is_empty() {
             self.service.changes.define(CatalogChange::Access(changes)).await?;
         }
-        self.notes.extend(access::describe_import(&before, &self.service.context.catalog(), &named));
+        self.notes.extend(access::describe_missing_roles(&self.service.context.catalog(), &named));
         Ok(())
     }
 
@@ -551,7 +569,8 @@ impl TableRestorer<'_> {
                     |old: &ColumnId| child.tags.iter().find(|(id, _)| id == old).map(|(_, value)| value.clone());
                 let mut tags: Vec<_> =
                     mapping.tags.iter().filter_map(|(old, new)| Some((new.id, value(old)?))).collect();
-                tags.extend(child.tags.iter().find(|(id, _)| *id == ChildTable::COMMENT_TAG).cloned());
+                let is_kept = |id| matches!(id, ChildTable::COMMENT_TAG | final_window::TAG);
+                tags.extend(child.tags.iter().filter(|(id, _)| is_kept(*id)).cloned());
                 tags.sort_by_key(|(id, _)| *id);
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };

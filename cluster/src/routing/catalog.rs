@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use model::catalog::{Catalog, CatalogChange, CatalogOutcome};
 use model::recovery::RecoveryChange;
-use model::{DnodeId, Error, Result, SqlState, VgroupId, error, feature_level};
+use model::{DnodeId, Error, Result, SqlState, VgroupId, error};
 use supervisor::{ChangeOutcome, PendingChange, record_change};
 use tokio::time::Instant;
 
@@ -24,7 +24,6 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 impl Router {
     /// Commits one catalog change through the mnode leader, and waits until the local catalog has it.
     pub(crate) async fn commit_change(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        crate::catalog::presets::check_feature_level(&self.context.catalog(), &change)?;
         crate::catalog::relation_edit::check_feature_level(&self.context.catalog(), &change)?;
         let deadline = self.context.deadline();
         loop {
@@ -140,9 +139,6 @@ impl Router {
             return;
         }
         let catalog = self.context.catalog();
-        if catalog.level < feature_level::RELEASE_1_2 {
-            return;
-        }
         self.context.definitions.announce(catalog.index);
         let peers = joined_peers(&catalog, self.context.dnode()).filter(|peer| !offline.contains(&peer.id));
         let calls: Vec<_> = peers

@@ -173,16 +173,15 @@ impl Router {
         self.scan_on_leader(vgroup, request).await
     }
 
-    /// Returns an unused snapshot id, or `None` until all dnodes are upgraded.
-    pub(crate) fn new_snapshot_id(&self) -> Option<SnapshotId> {
-        let (writer, number) =
-            (self.context.catalog().level >= model::feature_level::SNAPSHOTS).then(|| self.context.next_write_id())?;
-        Some(SnapshotId(writer, number))
+    /// Returns an unused snapshot id.
+    pub(crate) fn new_snapshot_id(&self) -> SnapshotId {
+        let (writer, number) = self.context.next_write_id();
+        SnapshotId(writer, number)
     }
 
     /// Runs a write of several log entries, so that no snapshot is taken between them.
     pub(super) async fn exclude_snapshots<T>(&self, vgroup: VgroupId, write: impl Future<Output = T>) -> T {
-        let Some(id) = self.new_snapshot_id() else { return write.await };
+        let id = self.new_snapshot_id();
         // If the vgroup has been split or has no leader, the write handles that.
         let announce =
             |action| async move { self.scan(vgroup, ScanRequest::Snapshot(id, action)).await.ok()?.next().await };
@@ -221,6 +220,10 @@ fn to_table(parent: &Arc<Relation>, name: &str, vgroup: VgroupId, found: FoundTa
         ttl: model::catalog::presets::Ttl::from_tags(&found.tags),
         comment: found.tags.iter().find_map(|tag| match tag {
             (ChildTable::COMMENT_TAG, Value::Text(text)) => Some(text.clone()),
+            _ => None,
+        }),
+        final_window: found.tags.iter().find_map(|tag| match tag {
+            (model::schema::final_window::TAG, Value::Bytes(bytes)) => model::schema::final_window::decode(bytes),
             _ => None,
         }),
         parent: parent.clone(),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use model::catalog::{Catalog, Replica as Place};
-use model::{DnodeId, Error, Result, VgroupId, feature_level};
+use model::{DnodeId, Error, Result, VgroupId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -195,7 +195,7 @@ impl ReadIndexCache {
 /// same zone. Returns none if the vgroup has only one vnode, which is then the leader.
 fn nearby_replicas(catalog: &Catalog, vgroup: VgroupId, local_dnode: DnodeId) -> Vec<Place> {
     let replicated = catalog.vgroups.get(&vgroup).filter(|vgroup| vgroup.vnodes().count() > 1);
-    let Some(vgroup) = replicated.filter(|_| catalog.level >= feature_level::FOLLOWER_READS) else { return Vec::new() };
+    let Some(vgroup) = replicated else { return Vec::new() };
     let zone = catalog.work.zones.get(&local_dnode);
     let is_near =
         |place: &&Place| place.dnode == local_dnode || (zone.is_some() && catalog.work.zones.get(&place.dnode) == zone);

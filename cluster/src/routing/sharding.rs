@@ -92,10 +92,7 @@ pub(super) fn add_layouts(catalog: &Catalog, mut steps: Vec<BatchStep>) -> Vec<B
 }
 
 fn choose_layout(catalog: &Catalog, suid: Suid) -> Option<ChunkLayout> {
-    // An older sink would count on from the largest id that it has received.
-    let (database, table) = catalog.relation(suid).filter(|(database, table)| {
-        table.is_sharded() || catalog.database_level(database.id) >= model::feature_level::RELEASE_1_1
-    })?;
+    let (database, table) = catalog.relation(suid)?;
     let layout = ChunkLayout::for_table(table, database.options.precision);
     // With `return(n)`, every plain table has chunks of 2^n rows.
     fail::fail_point!("chunks.small", |bits: Option<String>| {

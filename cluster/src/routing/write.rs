@@ -461,7 +461,7 @@ impl Router {
             return Attempt::NoLeader;
         };
 
-        // A leader of an earlier version reports no clock, and gets writes that do not expire.
+        // A leader that has not reported its clock yet gets writes that do not expire.
         let share = part.encode();
         let transfer_time = Duration::from_secs(share.len() as u64) / SLOW_LINK_BYTES;
         let lifetime =

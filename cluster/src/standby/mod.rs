@@ -39,7 +39,7 @@ use crate::local_storage::LocalStorage;
 use crate::object_stores::ObjectStores;
 use crate::peers::recovery::RecoveryTask;
 use crate::restore;
-use crate::restore::{RestoreService, access, restore_change, should_restore};
+use crate::restore::{RestoreService, restore_change, should_restore};
 use crate::routing::Router;
 use crate::tasks::TaskClient;
 use crate::vnodes::VnodeManager;
@@ -497,10 +497,8 @@ impl StandbyStep<'_> {
         let followed = standby_access(&catalog, saved, users.is_some());
         let has_new_rights = time_ms > catalog.access_times.standby_ms
             && (followed.enforced, &followed.roles) != (catalog.access.enforced, &catalog.access.roles);
-        if time_ms >= newest_ms
-            && (has_new_rights || users.as_ref().is_some_and(differ))
-            && let Some(change) = access::import_change(&catalog, users.cloned(), saved.clone(), time_ms)
-        {
+        if time_ms >= newest_ms && (has_new_rights || users.as_ref().is_some_and(differ)) {
+            let change = RecoveryChange::UsersWithAccess(users.cloned(), saved.clone(), time_ms);
             self.service.restores.changes.define(change.into()).await?;
             if !changed.is_empty() {
                 self.service.router.apply_recovery_change(RecoveryChange::UserPresets(changed)).await?;

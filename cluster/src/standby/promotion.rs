@@ -51,7 +51,7 @@ impl StandbyFollower {
         let mut notes: Vec<String> = notes.collect();
         let mut named = access::named_roles(catalog.access.databases.values().flat_map(|access| access.acls.values()));
         named.extend(catalog.access.roles.keys().cloned());
-        notes.extend(access::describe_import(&catalog, &catalog, &named));
+        notes.extend(access::describe_missing_roles(&catalog, &named));
         notes.extend(trouble.iter().map(|why| format!("the standby may lack writes of its source: {why}")));
         notes.extend(
             self.archiver

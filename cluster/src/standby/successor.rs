@@ -7,7 +7,7 @@
 use archive::{Archive, BackupCriteria, ListedBackup, Manifest, choose_base_backups, format_time_ms};
 use model::catalog::Database;
 use model::recovery::Standby;
-use model::{Catalog, Result, fail, feature_level};
+use model::{Catalog, Result, fail};
 
 use crate::catalog::recovery::is_empty_initial_database;
 
@@ -25,12 +25,6 @@ pub(super) async fn find_new_owner(archive: &Archive, standby: &Standby) -> Resu
 /// table ids would collide.
 pub(super) fn check_new_owner(catalog: &Catalog, backups: &[ListedBackup], heir: u64) -> Result<()> {
     let taken_over = format!("cluster {heir:016x} has taken over the remote WAL of the source");
-    if catalog.level < feature_level::FINAL_SEGMENTS {
-        fail!(
-            ObjectNotInPrerequisiteState,
-            "{taken_over}, but some dnodes of this standby need an upgrade to follow it"
-        );
-    }
     let bases = choose_base_backups(backups, BackupCriteria { cluster: Some(heir), ..BackupCriteria::default() })?;
     let is_missing = |database: &&Database| {
         !is_empty_initial_database(database) && bases.iter().all(|(_, base)| base.name() != database.name)

@@ -162,7 +162,7 @@ impl StatusReporter {
 
             let raised = self.process_alerts.lock().clone().into_iter();
             problems.extend(raised.filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))));
-            problems.extend(super::security::security_alerts(&self.context, &catalog));
+            problems.extend(super::conversion::conversion_alert(&self.context, &catalog));
             problems.extend(self.constraint_alert(&catalog));
             problems.extend(self.key_index_alert(&catalog));
 

@@ -8,7 +8,7 @@ use model::catalog::moves::Alert;
 use model::catalog::{Catalog, Replica, Vgroup};
 use model::plane::Status;
 use model::redundancy::{GroupRedundancy, Redundancy, Voter, name_groups};
-use model::{AlertKind, DnodeId, VgroupId, feature_level};
+use model::{AlertKind, DnodeId, VgroupId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -164,9 +164,7 @@ impl StatusReporter {
 /// Asks the other dnodes that have responded how many more series they accept.
 async fn ask_for_free_series(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<DnodeId, u64> {
     let catalog = context.catalog();
-    let is_asked = |id| {
-        catalog.level >= feature_level::SERIES_PAGES && seen.dnodes.get(&id).is_some_and(|status| status == "ready")
-    };
+    let is_asked = |id| seen.dnodes.get(&id).is_some_and(|status| status == "ready");
     let mut requests = Vec::new();
     for peer in catalog.dnodes.values().filter(|peer| peer.id != context.dnode() && is_asked(peer.id)) {
         requests.push(async move {
@@ -225,9 +223,6 @@ fn list_faulty_links(context: &DnodeContext, status: &Status) -> BTreeMap<DnodeI
 /// Asks other dnodes for the status of those that have not responded.
 async fn find_cut_links(context: &DnodeContext, seen: &Redundancy) -> BTreeMap<DnodeId, CutLink> {
     let catalog = context.catalog();
-    if catalog.level < feature_level::STATUS_RELAY {
-        return BTreeMap::new();
-    }
     let peers = seen.dnodes.keys().filter(|dnode| **dnode != context.dnode()).filter_map(|id| catalog.dnodes.get(id));
     let (offline, relays): (Vec<_>, Vec<_>) = peers.partition(|peer| seen.dnodes[&peer.id] == "offline");
     let mut requests = Vec::new();

@@ -2,11 +2,11 @@
 //! `/health` and `/metrics`.
 
 pub(crate) mod alerts;
+mod conversion;
 pub(crate) mod gauges;
 mod health;
 mod protection;
 mod quorum;
-mod security;
 mod stuck;
 pub(crate) mod survey;
 

@@ -122,11 +122,11 @@ fn add_response(status: &mut Status, dnode: DnodeId, response: &Result<(PeerStat
 /// Adds the alerts of the dnode `reporter`, except for those that are listed already.
 fn add_alerts(listed: &mut Vec<Alert>, reporter: DnodeId, alerts: &[Alert]) {
     use AlertKind::{Archive, Backup, Quorum, Redundancy, Replica, Restore, Schedule, Standby, Stuck};
-    use AlertKind::{Constraint, Fenced, Owner, Partial, Passwords, Store, Subscriber, Unarchived};
+    use AlertKind::{Constraint, Fenced, Owner, Partial, Store, Subscriber, Unarchived};
     // Several dnodes see these problems of the cluster, and each raises the alert under its own id.
-    const SHARED: [AlertKind; 17] = [
-        Archive, Backup, Constraint, Fenced, Owner, Partial, Passwords, Quorum, Redundancy, Replica, Restore, Schedule,
-        Standby, Store, Stuck, Subscriber, Unarchived,
+    const SHARED: [AlertKind; 16] = [
+        Archive, Backup, Constraint, Fenced, Owner, Partial, Quorum, Redundancy, Replica, Restore, Schedule, Standby,
+        Store, Stuck, Subscriber, Unarchived,
     ];
 
     for alert in alerts {

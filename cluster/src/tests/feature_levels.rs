@@ -2,24 +2,23 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ::tests::{eventually, wait_until};
-use model::access::AccessChange;
-use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, User};
+use model::catalog::CatalogChange;
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind};
-use model::stream::StreamDefinition;
 use model::{SqlState, feature_level};
+use storage::files::write_mirrored;
 
 use super::dnode::{create, create_database, read, rows, settings, start_when_released, stop, write};
-use super::quiescence::{create_vgroup, is_quiescent};
 use crate::mnode::CatalogFile;
 use crate::node::StartError;
 use crate::peers::local::LocalNetwork;
 use crate::peers::{Caller, Request, Response};
 use crate::{Node, Settings, World};
+
+/// The format of the catalog file that version 1.2.0 reads.
+const FORMAT_1_2: u16 = 55;
 
 /// A test cluster in which each dnode can start as a different version.
 struct MixedCluster {
@@ -66,10 +65,10 @@ fn catalog_format(data: &Path) -> u16 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     let versions = MixedCluster::new();
-    let one = versions.start(1, feature_level::FIRST).await.expect("founds");
-    let two = versions.start(2, feature_level::FIRST).await.expect("joins");
+    let one = versions.start(1, feature_level::RELEASE_1_2).await.expect("founds");
+    let two = versions.start(2, feature_level::RELEASE_1_2).await.expect("joins");
     stop(one).await;
-    assert_eq!(catalog_format(&versions.settings(1).data_dir), 5, "one may go back to the first release");
+    assert_eq!(catalog_format(&versions.settings(1).data_dir), FORMAT_1_2, "one may go back to 1.2.0");
 
     let one = versions.start(1, feature_level::NEWEST).await.expect("runs beside an older one");
     let message = eventually(async || match &one.status.alerts()[..] {
@@ -79,38 +78,27 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     })
     .await;
     assert!(message.starts_with("dnode 2 at d2:6030 runs marigraph"), "{message}");
-    assert_eq!(one.catalog().level, 0);
-    let reset = model::catalog::presets::PresetChange::Reset(
-        model::catalog::presets::PresetOwner::User("root".to_owned()),
-        None,
-    );
-    let refused =
-        one.plane().change_catalog(model::catalog::CatalogChange::Preset(reset)).await.expect_err("dnode 2 would halt");
-    assert_eq!(refused.state().code(), "55000");
-    let backup = model::recovery::backup::BackupCommand::BackUp { databases: Vec::new(), options: Default::default() };
-    assert!(
-        one.jobs
-            .execute_backup_command(backup)
-            .await
-            .is_err_and(|refused| refused.to_string().contains("older version"))
-    );
+    assert_eq!(one.catalog().level, feature_level::RELEASE_1_2);
+    assert!(!one.catalog().is_converted());
 
     stop(two).await;
     let two = versions.start(2, feature_level::NEWEST).await.expect("is upgraded");
     wait_for_level(&one, feature_level::NEWEST).await;
     wait_for_level(&two, feature_level::NEWEST).await;
 
-    let Err(refused) = versions.start(3, feature_level::FIRST).await else { panic!("an older dnode has joined") };
+    assert!(one.catalog().is_converted());
+
+    let Err(refused) = versions.start(3, feature_level::RELEASE_1_2).await else { panic!("an older dnode has joined") };
     let refused = refused.to_string();
-    assert!(refused.contains("runs marigraph 0.1.0, which is too old"), "{refused}");
+    assert!(refused.contains("runs marigraph 1.2.0, which is too old"), "{refused}");
     assert!(refused.contains(concat!("Install marigraph ", env!("CARGO_PKG_VERSION"), " or newer")), "{refused}");
 
     // Send a request as an old version that does not know the new level yet.
     let caller = Caller {
         token: None,
         identity: two.context.identity(),
-        supported_level: feature_level::FIRST,
-        cluster_level: feature_level::FIRST,
+        supported_level: feature_level::RELEASE_1_2,
+        cluster_level: feature_level::RELEASE_1_2,
     };
     let older = versions.network.interface("d2:6030");
     older.set_caller(caller);
@@ -119,7 +107,9 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
     assert_eq!(model::Error::from(refusal).state(), SqlState::InsufficientPrivilege);
 
     stop(two).await;
-    let Err(refused) = versions.start(2, feature_level::FIRST).await else { panic!("an older dnode opens newer data") };
+    let Err(refused) = versions.start(2, feature_level::RELEASE_1_2).await else {
+        panic!("an older dnode opens newer data")
+    };
     // The start is rejected by the catalog file, or by the other dnode if the file was not written before the stop.
     let by_file = matches!(refused, StartError::NewerFormat(_));
     assert!(by_file || refused.to_string().contains("which is too old"), "{refused}");
@@ -129,9 +119,9 @@ async fn level_rises_after_last_upgrade_and_then_rejects_old_dnodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_old_dnodes_do_not_block_quorum_recovery() {
     let versions = MixedCluster::new();
-    let one = versions.start(1, feature_level::FIRST).await.expect("founds");
-    let two = versions.start(2, feature_level::FIRST).await.expect("joins");
-    let three = versions.start(3, feature_level::FIRST).await.expect("joins");
+    let one = versions.start(1, feature_level::RELEASE_1_2).await.expect("founds");
+    let two = versions.start(2, feature_level::RELEASE_1_2).await.expect("joins");
+    let three = versions.start(3, feature_level::RELEASE_1_2).await.expect("joins");
     let options = DatabaseOptions { replica: 3, vgroups: 1, ..DatabaseOptions::default() };
     create_database(&*one.plane(), "d", options).await;
     for node in [three, two, one] {
@@ -140,11 +130,8 @@ async fn lost_old_dnodes_do_not_block_quorum_recovery() {
     let one = versions.start(1, feature_level::NEWEST).await.expect("is upgraded");
     wait_until("both others count as silent", async || one.catalog().work.unreachable.len() >= 2).await;
     let vgroup = one.catalog().database("d").expect("there").vgroups[0];
-    assert_eq!(one.catalog().level, feature_level::FIRST, "nobody knows what the others come back as");
     one.plane().change_catalog(CatalogChange::AcceptLoss(vgroup)).await.expect("restored");
-    assert_eq!(one.catalog().level, feature_level::NEWEST);
-    let Err(refused) = versions.start(2, feature_level::FIRST).await else { panic!("an older dnode is back") };
-    assert!(refused.to_string().contains("too old"), "{refused}");
+    assert_eq!(one.catalog().level, feature_level::RELEASE_1_2, "nobody knows what the others come back as");
     stop(one).await;
 }
 
@@ -156,89 +143,15 @@ async fn single_dnode_reaches_newest_level_at_creation_and_after_upgrade() {
     stop(node).await;
 
     let older = MixedCluster::new();
-    let node = older.start(1, feature_level::FIRST).await.expect("founds");
-    assert_eq!(node.catalog().level, feature_level::FIRST);
+    let node = older.start(1, feature_level::RELEASE_1_2).await.expect("founds");
+    assert_eq!(node.catalog().level, feature_level::RELEASE_1_2);
     stop(node).await;
     let node = older.start(1, feature_level::NEWEST).await.expect("is upgraded");
     wait_for_level(&node, feature_level::NEWEST).await;
-    // The first release would treat the log as corrupt. It reads the catalog file first, and must reject that as too
-    // new.
-    wait_until("the file is in a newer format", async || catalog_format(&older.settings(1).data_dir) != 5).await;
-    stop(node).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_reads_fall_back_to_leader_with_old_dnodes() {
-    let versions = MixedCluster::new();
-    let mut nodes = Vec::new();
-    for (number, level) in
-        [(1, feature_level::FOLLOWER_READS - 1), (2, feature_level::FOLLOWER_READS - 1), (3, feature_level::NEWEST)]
-    {
-        nodes.push(versions.start(number, level).await.expect("starts"));
-    }
-    let plane = nodes[2].plane();
-    let database = create_database(&*plane, "d", DatabaseOptions { replica: 3, ..DatabaseOptions::default() }).await;
-    let meters = create(&*plane, database, "s", RelationKind::Super).await;
-    let near = plane.with_follower_reads(Duration::from_secs(3600)).expect("a cluster has replicas");
-    super::dnode::write(&*plane, database, super::dnode::rows(&meters, &["a", "b"], 0, 5)).await.expect("written");
-    assert_eq!(super::dnode::read(&*near, &meters).await.len(), 10);
-    assert_eq!(near.follower_read_dnodes().len(), 0);
-    for node in nodes {
-        stop(node).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicated_vgroups_quiesce_only_after_last_upgrade() {
-    let versions = MixedCluster::new();
-    let old = versions.start(1, feature_level::QUIESCENT_GROUPS - 1).await.expect("founds");
-    let two = versions.start(2, feature_level::NEWEST).await.expect("joins");
-    let three = versions.start(3, feature_level::NEWEST).await.expect("joins");
-    let vgroup = create_vgroup(&old, 3).await;
-    tokio::time::sleep(Duration::from_millis(5 * old.context.settings.election_max_ms)).await;
-    assert!(![&old, &two, &three].iter().any(|node| is_quiescent(node, vgroup)));
-
-    stop(old).await;
-    let one = versions.start(1, feature_level::NEWEST).await.expect("starts again");
-    wait_until("the vgroup is quiet", async || [&one, &two, &three].iter().all(|node| is_quiescent(node, vgroup)))
+    // Version 1.2.0 reads the catalog file first, and must reject it as too new.
+    wait_until("the file is in a newer format", async || catalog_format(&older.settings(1).data_dir) > FORMAT_1_2)
         .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn default_access_is_an_alert_on_a_dnode_with_remote_clients() {
-    let cluster = MixedCluster::new();
-    let settings = Settings { has_remote_clients: true, ..cluster.settings(1) };
-    let node = Node::start(cluster.network.world(&settings), settings).await.expect("founds");
-    let has_alert = || node.status.alerts().iter().any(|alert| alert.name == "access");
-    let user = User { name: "ann".to_owned(), superuser: false, ..node.catalog().users["root"].clone() };
-    node.plane().change_catalog(CatalogChange::PutUser { user, create: true }).await.expect("created");
-    wait_until("the alert starts", async || has_alert()).await;
-    node.plane().change_catalog(CatalogChange::Access(vec![AccessChange::Enforce(true)])).await.expect("enforced");
-    wait_until("the alert ends", async || !has_alert()).await;
     stop(node).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_are_refused_until_the_last_upgrade() {
-    let versions = MixedCluster::new();
-    let new = versions.start(1, feature_level::STREAMS - 1).await.expect("founds");
-    let old = versions.start(2, feature_level::STREAMS - 1).await.expect("joins");
-    let database = create_database(&*new.plane(), "d", DatabaseOptions::default()).await;
-    let source = create(&*new.plane(), database, "source", RelationKind::Super).await.suid;
-    let mut target = Relation::clone(&*create(&*new.plane(), database, "target", RelationKind::Super).await);
-    target.set_stream(Some(StreamDefinition { name: "s".into(), source, ..Default::default() }));
-    let change =
-        CatalogChange::PutRelations { database, edit: RelationEdit { relations: vec![target], ..Default::default() } };
-    stop(new).await;
-    let new = versions.start(1, feature_level::NEWEST).await.expect("runs beside an older one");
-    let refusal = new.plane().change_catalog(change.clone()).await.expect_err("one dnode is old");
-    assert_eq!(refusal.state(), SqlState::ObjectNotInPrerequisiteState, "{refusal}");
-
-    stop(old).await;
-    let upgraded = versions.start(2, feature_level::NEWEST).await.expect("starts again");
-    wait_for_level(&new, feature_level::NEWEST).await;
-    new.plane().change_catalog(change).await.expect("created");
-    wait_until("the other dnode has the stream", async || upgraded.catalog().streams().len() == 1).await;
 }
 
 /// Creates a table and writes to it through each dnode, and reads the tables of all rounds through every dnode.
@@ -290,40 +203,45 @@ async fn cluster_of_the_last_release_serves_through_crashes_and_upgrades() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn safe_defaults_are_refused_below_their_feature_level() {
-    let versions = MixedCluster::new();
-    let node = versions.start(1, feature_level::RELEASE_1_1 - 1).await.expect("starts");
-    let [_, set_defaults] = model::catalog::defaults::set_cluster_defaults(true);
-    assert_eq!(node.plane().change_catalog(set_defaults).await.unwrap_err().state().code(), "55000");
-    stop(node).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgraded_copy_leaves_the_store_to_its_original() {
     use model::recovery::backup::BackupCommand;
     let versions = MixedCluster::new();
     let path = |name: &str| versions.directory.path().join(name);
-    let back_up = async |name: &str, level| {
+    let back_up = async |name: &str| {
         let settings = Settings { data_dir: path(name), backup_dir: path("store"), ..versions.settings(1) };
-        let world = World { feature_level: level, ..versions.network.world(&settings) };
-        let node = start_when_released(&world, &settings).await.expect("starts");
-        wait_for_level(&node, level).await;
+        let node = start_when_released(&versions.network.world(&settings), &settings).await.expect("starts");
         let outcome = node
             .jobs
             .execute_backup_command(BackupCommand::BackUp { databases: Vec::new(), options: Default::default() })
             .await;
+        node.context.mnode.notify_flushed().await.expect("the catalog file is written");
         stop(node).await;
         outcome.is_ok()
+    };
+    // Version 1.0.0 wrote no tokens, neither to its catalog nor to the marker in a store.
+    let remove_tokens = || {
+        let world = versions.network.world(&versions.settings(1));
+        let directory = path("original").join("mnode");
+        let bytes = std::fs::read(directory.join(CatalogFile::NAME)).unwrap();
+        let mut file = CatalogFile::decode("the test", &bytes).unwrap();
+        file.catalog.store_ownership = Default::default();
+        write_mirrored(&*world.disk.open_directory(&directory).unwrap(), CatalogFile::NAME, &file.encode()).unwrap();
+        let cluster = file.catalog.cluster_id;
+        let marker = path("store").join(format!("cluster/{cluster:016x}"));
+        assert!(marker.exists());
+        std::fs::write(marker, cluster.to_string()).unwrap();
     };
     let copy = |to| {
         assert!(
             std::process::Command::new("cp").arg("-a").args([path("original"), path(to)]).status().unwrap().success()
         )
     };
-    assert!(back_up("original", feature_level::RELEASE_1_1 - 1).await);
+    assert!(back_up("original").await);
+    remove_tokens();
     copy("copy");
-    assert!(back_up("original", feature_level::RELEASE_1_1 - 1).await);
-    assert!(!back_up("copy", feature_level::RELEASE_1_1).await);
+    assert!(back_up("original").await);
+    remove_tokens();
+    assert!(!back_up("copy").await);
     copy("moved");
-    assert!(back_up("moved", feature_level::RELEASE_1_1).await);
+    assert!(back_up("moved").await);
 }

@@ -102,7 +102,7 @@ fn no_zone_holds_majority_for_any_join_order() {
         }
     }
     let before = build_catalog(&[0, 0, 1, 1, 2, 2], feature_level::ZONED_VOTES - 1);
-    assert!(voters_by_zone(&before)[1..].contains(&vec![2, 1]), "older dnodes must come to the same witnesses");
+    assert!(voters_by_zone(&before)[1..].contains(&vec![2, 1]), "an old log must replay to the same witnesses");
 }
 
 impl Cluster {

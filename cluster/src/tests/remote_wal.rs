@@ -13,7 +13,7 @@ use model::catalog::{CatalogChange, User};
 use model::options::DatabaseOptions;
 use model::recovery::backup::BackupCommand;
 use model::schema::RelationKind;
-use model::{DatabaseId, SqlState, feature_level};
+use model::{DatabaseId, SqlState};
 use tokio::sync::RwLock;
 
 use super::cluster::Cluster;
@@ -197,15 +197,4 @@ async fn writes_through_any_dnode_wait_for_object_store() {
     let mut heir = heir.await;
     assert_eq!(count_rows(heir.node(0)).await, 18);
     heir.stop_dnode(0).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn remote_wal_is_rejected_with_old_dnodes() {
-    let site = Site::new();
-    let (world, settings) = site.dnode("first");
-    let node = start(&World { feature_level: feature_level::REMOTE_WAL - 1, ..world }, &settings).await;
-    let refused =
-        node.jobs.execute_backup_command(remote_wal_command(DatabaseId(1), URL)).await.expect_err("it is too new");
-    assert_eq!(refused.state(), SqlState::ObjectNotInPrerequisiteState);
-    stop(node).await;
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{VgroupId, feature_level};
+use model::VgroupId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -58,11 +58,10 @@ impl VnodeManager {
     /// (quiescent) groups must send, grouped by destination endpoint.
     fn poll_groups(&self) -> BTreeMap<String, HeartbeatBatch> {
         let now = Instant::now();
-        let supported = self.context.catalog().level >= feature_level::QUIESCENT_GROUPS;
         let mut batches: BTreeMap<String, HeartbeatBatch> = BTreeMap::new();
         let mut poll = |group: &Group| {
             // The mnode group never becomes quiescent, because its heartbeats show which dnodes are online.
-            let allowed = supported && group.id != VgroupId::MNODE;
+            let allowed = group.id != VgroupId::MNODE;
             group.quiescence.poll(now, allowed, |replica, member, last| {
                 let batch = batches.entry(member.endpoint.clone()).or_default();
                 batch.heartbeats.push(QuiescentHeartbeat { group: group.id, replica, last });

@@ -1,4 +1,4 @@
-//! Runs ALTER CLUSTER CLAIM STORE, and the older statements that imply it.
+//! Runs ALTER CLUSTER CLAIM STORE, and the statements that start over in an emptied store.
 //!
 //! The former owner may have continued this cluster's archives with other entries. So they start over, and a standby
 //! that has rows of that owner keeps them.
@@ -11,7 +11,7 @@ use model::catalog::Catalog;
 use model::recovery::backup::WARNING_PREFIX;
 use model::recovery::ownership::{OwnershipChange, WithholdReason};
 use model::recovery::{ArchiveEvent, RecoveryChange, TimelinePosition};
-use model::{Result, fail, feature_level};
+use model::{Result, fail};
 
 use super::WalArchiver;
 use super::log_shipping::split_log_blob;
@@ -20,9 +20,6 @@ impl WalArchiver {
     /// Claims the store at `url`, or all that are withheld. Returns the notices for the client.
     pub(crate) async fn claim_stores(&self, url: Option<&str>) -> Result<Vec<String>> {
         let catalog = self.router.refresh().await?;
-        if catalog.level < feature_level::RELEASE_1_1 {
-            return Err(feature_level::upgrade_required("does not support CLAIM STORE"));
-        }
         let withheld = catalog.store_ownership.withheld.keys().map(String::as_str);
         let urls: BTreeSet<&str> =
             url.map_or_else(|| withheld.chain(catalog.list_configured_stores()).collect(), |url| [url].into());
@@ -116,35 +113,14 @@ impl WalArchiver {
     /// Treats a store as new, although it may have been emptied or have another key.
     pub(crate) async fn start_over(&self, url: &str) -> Result<Archive> {
         let archive = self.stores.open_store(url)?;
-        match self.find_withhold_reason(&archive).await? {
-            // An emptied store has no owner.
-            Some(reason) if archive.lacks_marker().await? => {
-                _ = self.take_ownership(&archive.as_guest(), reason).await?
-            }
-            _ => _ = self.claim_after_rollback(url).await?,
+        // An emptied store has no owner.
+        if let Some(reason) = self.find_withhold_reason(&archive).await?
+            && archive.lacks_marker().await?
+        {
+            self.take_ownership(&archive.as_guest(), reason).await?;
         }
         self.stores.check_token(&archive).await?;
         self.stores.write_store_marker(url).await
-    }
-
-    /// Claims a store whose owner ran on this very path and machine, and so was replaced by an older directory. This
-    /// keeps the procedures of version 1.0.0 working. A remote WAL has acknowledged writes, and needs the statement.
-    pub(crate) async fn claim_after_rollback(&self, url: &str) -> Result<Vec<String>> {
-        let archive = self.stores.open_store(url)?.as_guest();
-        let catalog = self.context.catalog();
-        let has_remote_wal =
-            catalog.recovery.archives.iter().any(|(id, state)| state.url == archive.url() && self.has_remote_wal(*id));
-        if catalog.has_safe_defaults()
-            || has_remote_wal
-            || self.find_withhold_reason(&archive).await? != Some(WithholdReason::OtherCopy)
-            || archive
-                .read_marker(catalog.cluster_id)
-                .await?
-                .is_none_or(|marker| marker.place != self.stores.ownership.place)
-        {
-            return Ok(Vec::new());
-        }
-        self.take_ownership(&archive, WithholdReason::OtherCopy).await
     }
 }
 

@@ -8,7 +8,7 @@ use archive::ArchiveSegment;
 use futures::future::join_all;
 use model::recovery::archival::ArchivalChange;
 use model::recovery::{ArchiveState, RecoveryChange};
-use model::{Catalog, DatabaseId, Result, error, feature_level};
+use model::{Catalog, DatabaseId, Result, error};
 use tokio::time::timeout;
 
 use super::WalArchiver;
@@ -38,9 +38,6 @@ impl WalArchiver {
         interval_s: Option<u32>,
     ) -> Result<Vec<String>> {
         let before = self.router.refresh().await?;
-        if before.level < feature_level::FINAL_SEGMENTS {
-            return Err(feature_level::upgrade_required("does not support a cluster-wide WAL archive"));
-        }
         let url = self.canonical_url(url)?;
         let seed = self.context.world.randomness.id();
         let change = ArchivalChange::SetClusterArchive { url: url.clone(), interval_s, seed };

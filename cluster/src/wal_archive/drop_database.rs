@@ -15,7 +15,7 @@ use futures::future::{join_all, try_join_all};
 use model::catalog::CatalogOutcome;
 use model::recovery::ArchiveState;
 use model::recovery::archival::{ArchivalChange, DropLock};
-use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail, feature_level};
+use model::{Catalog, DatabaseId, DnodeId, Error, Result, SqlState, VgroupId, error, fail};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -135,19 +135,13 @@ impl<'a> DatabaseDrop<'a> {
     ) -> Result<(ArchiveState, CatalogOutcome)> {
         let timeline = self.check_archive().await.map_err(|why| self.not_restorable_error(&why))?;
 
-        let can_lock = self.coordinator.context.catalog().level >= feature_level::FINAL_SEGMENTS;
-        if can_lock {
-            self.coordinator
-                .router
-                .apply_recovery_change(ArchivalChange::Lock(self.database, self.lock).into())
-                .await?;
-        }
+        self.coordinator.router.apply_recovery_change(ArchivalChange::Lock(self.database, self.lock).into()).await?;
 
         let dropped = match self.write_last_segment(timeline).await {
             Ok(state) => dropping.await.map(|dropped| (state, dropped)),
             Err(why) => Err(self.not_restorable_error(&why)),
         };
-        if can_lock && dropped.is_err() {
+        if dropped.is_err() {
             self.coordinator.release_drop_lock(self.database, self.lock).await;
         }
         dropped

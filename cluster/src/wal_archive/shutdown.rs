@@ -14,7 +14,7 @@ use futures::future::join_all;
 use model::catalog::Vgroup;
 use model::recovery::archival::ArchivalChange;
 use model::recovery::{ArchiveHealth, ArchiveState, TimelinePosition};
-use model::{Catalog, DatabaseId, Error, Result, SqlState, fail, feature_level};
+use model::{Catalog, DatabaseId, Error, Result, SqlState, fail};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::WalArchiver;
@@ -51,9 +51,7 @@ impl WalArchiver {
     /// Returns whether [`Self::register_shutdown_author`] still has to run. Returns `false` if no WAL archive needs a
     /// final segment at shutdown.
     pub(crate) fn needs_shutdown_author(&self, catalog: &Catalog) -> bool {
-        catalog.level >= feature_level::FINAL_SEGMENTS
-            && async_archives(catalog).next().is_some()
-            && !catalog.archival.is_stop_author(self.shutdown_author())
+        async_archives(catalog).next().is_some() && !catalog.archival.is_stop_author(self.shutdown_author())
     }
 
     /// Records this process's author id in the catalog. The archive segments that the process writes at shutdown carry
@@ -178,8 +176,7 @@ impl FinalSegmentWriter<'_> {
         if !catalog.archival.is_stop_author(author) {
             fail!(
                 ObjectNotInPrerequisiteState,
-                "cannot write the final archive segment: this dnode has only just started, or the cluster is being \
-                 upgraded"
+                "cannot write the final archive segment: this dnode has only just started"
             );
         }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{DatabaseId, DnodeId};
 use crate::recovery::RecoveryChange;
 
-/// The catalog state that all WAL archives share. Requires [`crate::feature_level::FINAL_SEGMENTS`].
+/// The catalog state that all WAL archives share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archival {
     /// The setting of ALTER CLUSTER WAL_ARCHIVE.

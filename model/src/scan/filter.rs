@@ -24,8 +24,8 @@ pub struct ColumnFilter {
     pub test: ValueTest,
 }
 
-/// The kind of comparison in a [`ColumnFilter`]. All but `Range` need [`crate::feature_level::RELEASE_1_1`]. The
-/// inexact filters of a request allow only `Range`, `Extreme` and `FoldedRange`.
+/// The kind of comparison in a [`ColumnFilter`]. The inexact filters of a request allow only
+/// `Range`, `Extreme` and `FoldedRange`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ValueTest {
     /// `min <= value <= max`.
@@ -48,10 +48,10 @@ pub enum ValueTest {
         /// The columns that form the groups. Their types pass [`crate::aggregate::supports_grouping`].
         keys: Vec<ColumnId>,
     },
-    /// Like `Indexed` for several values. Requires [`crate::feature_level::RELEASE_1_2`].
+    /// Like `Indexed` for several values.
     IndexedOneOf(ValueSet),
     /// A text that is in the range once its letters are lowercase, or that is not ASCII. It is only an inexact filter,
-    /// for an index on `lower` or `upper`. Requires [`crate::feature_level::RELEASE_1_2`].
+    /// for an index on `lower` or `upper`.
     FoldedRange,
 }
 

@@ -54,27 +54,25 @@ pub enum ScanRequest {
     Statistics(StatisticsRequest),
     /// Reads partial aggregates, with the columns of [`AggregateRequest::schema`].
     Aggregate(AggregateRequest),
-    /// Looks up rows of a plain table by key. Requires [`crate::feature_level::KEY_LOOKUPS`].
+    /// Looks up rows of a plain table by key.
     Keyed(KeyedRequest),
     /// The state of watchers, with one encoded item per row.
     Watchers(crate::watch::WatchQuery),
     /// The rows that a round of a consumer group has taken.
     Taken(crate::watch::TakenRowsRequest),
-    /// Like [`Self::Tags`], but may omit the tables that fail one of the filters. Requires
-    /// [`crate::feature_level::TAG_LOOKUPS`].
+    /// Like [`Self::Tags`], but may omit the tables that fail one of the filters.
     TagLookup(TagsRequest, Arc<[TagFilter]>),
     /// Like [`Self::Rows`] without a limit, but may omit the rows that rank behind the best ones. If it returns a row,
-    /// it returns all that rank equal or better. Requires [`crate::feature_level::TOP_ROWS`].
+    /// it returns all that rank equal or better.
     Top(RowsRequest, Ranking),
-    /// Like [`Self::Rows`] without a limit, but may omit the rows that satisfy none of the filters. Requires
-    /// [`crate::feature_level::ALTERNATIVE_FILTERS`]. Their columns must have text, or allow exact filters.
+    /// Like [`Self::Rows`] without a limit, but may omit the rows that satisfy none of the filters.
+    /// Their columns must have text, or allow exact filters.
     AnyOf(RowsRequest, Vec<ColumnFilter>),
-    /// Opens, renews or closes a snapshot. Requires [`crate::feature_level::SNAPSHOTS`].
+    /// Opens, renews or closes a snapshot.
     Snapshot(SnapshotId, SnapshotAction),
     /// Another request, answered from an open snapshot.
     AtSnapshot(SnapshotId, Box<Self>),
-    /// Lists the chunks of a plain table with the bounds of a column, as [`crate::chunk::ChunkSummary`]s. Requires
-    /// [`crate::feature_level::RELEASE_1_1`].
+    /// Lists the chunks of a plain table with the bounds of a column, as [`crate::chunk::ChunkSummary`]s.
     Chunks(crate::Suid, ColumnId),
 }
 
@@ -160,8 +158,7 @@ pub struct RowsRequest {
     /// Inexact filters: every row that satisfies all of them is returned, but other rows may be returned too.
     pub filters: Vec<ColumnFilter>,
     /// Exact filters: a row that fails one of them is not returned. They are allowed only on non-key columns with
-    /// numbers or timestamps, and from [`crate::feature_level::RELEASE_1_1`] on also with text, dates and booleans.
-    /// NaN is greater than every number.
+    /// numbers, timestamps, text, dates or booleans. NaN is greater than every number.
     pub conditions: Vec<ColumnFilter>,
     /// The order in which rows must be returned.
     pub order: Order,

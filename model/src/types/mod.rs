@@ -137,8 +137,8 @@ impl DataType {
     /// The maximum declared length of a string: the maximum row length in bytes minus the row header.
     pub const STRING_LENGTH_MAX: u32 = 65_517;
 
-    /// Returns the TDengine type that stands in for a PostgreSQL type in time-series tables, and in a cluster with
-    /// older dnodes. A type that has no substitute, or needs none, is returned unchanged.
+    /// Returns the TDengine type that stands in for a PostgreSQL type in time-series tables. A type that has no
+    /// substitute, or needs none, is returned unchanged.
     #[must_use]
     pub const fn fallback_type(self) -> Self {
         match self {

@@ -8,7 +8,7 @@ use tonic::metadata::MetadataMap;
 
 use super::WireNetwork;
 
-/// The header with the cluster, the id and the endpoint of the dnode that should answer. Version 1.0.0 ignores it.
+/// The header with the cluster, the id and the endpoint of the dnode that should answer.
 const ADDRESSEE_HEADER: &str = "marigraph-addressee";
 const WRONG_DNODE: &str = "another dnode has this address now";
 

@@ -57,8 +57,8 @@ const FOLLOWER_SCAN_PATH: &str = "/marigraph.Peer/ScanNear";
 
 /// A request or scan together with the caller's identity.
 ///
-/// On the wire, the newest feature level that the caller supports is appended after this struct. The first release
-/// neither sends nor reads that number. The digest of the caller's `join_token` follows, which older versions ignore.
+/// On the wire, the newest feature level that the caller supports is appended after this struct, followed by the
+/// digest of the caller's `join_token`. A caller that lacks them is still decoded, to tell it that it is too old.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     protocol: u16,
@@ -204,10 +204,6 @@ impl Network for WireNetwork {
 
     fn set_caller(&self, caller: Caller) {
         *self.caller.write() = caller;
-    }
-
-    fn cluster_level(&self) -> u32 {
-        self.caller.read().cluster_level
     }
 
     fn monitor_links(&self) -> BoxFuture<'_, ()> {

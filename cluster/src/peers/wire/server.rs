@@ -260,9 +260,9 @@ mod tests {
     use crate::identity::Identity;
     use crate::peers::{Network, Request};
 
-    /// During an upgrade, new dnodes talk to dnodes of the first release, which send nothing after the envelope.
+    /// A dnode of the first release sends nothing after the envelope, and must be told that it is too old.
     #[test]
-    fn first_release_interoperates_until_feature_level_is_raised() {
+    fn envelope_tells_the_levels_of_older_and_newer_callers() {
         let network = WireNetwork::new("a:1", None);
         let identity = Identity { cluster_id: 7, dnode: model::DnodeId(2), uuid: 9 };
         let first = encode(&Envelope { protocol: 1, caller: identity, body: Request::Status });

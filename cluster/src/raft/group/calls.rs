@@ -109,7 +109,6 @@ impl Group {
         if let Some(committed) = request.leader_commit {
             let applied = self.applied_index();
             self.catch_up.lock().record(committed.index, applied, Instant::now());
-            // The leaders of older versions keep no log for anybody.
             self.holds.set_first_needed(announcement.first_needed.unwrap_or(committed.index + 1));
         }
         let last = request.last_log_id();
@@ -133,7 +132,7 @@ impl Group {
     /// candidate that has those entries (see `recovery_election.rs`).
     async fn handle_vote(&self, message: &[u8], is_pre_vote: bool) -> io::Result<VoteResponse<Types>> {
         let current_vote = self.raft.metrics().borrow_watched().vote;
-        let request = decode_vote_request(message, current_vote)?;
+        let request = decode_vote_request(message)?;
 
         let lacks_entries = || self.vote_floor.lock().is_none_or(|floor| request.last_log_id < floor);
         let lease_guard = self.read_lease.lock_if_expired().await;

@@ -1,7 +1,7 @@
 //! The layouts in which Raft's messages are sent, and in which its votes and memberships are stored.
 //!
 //! They are our own types, so that an upgrade of openraft cannot change a byte. A released layout never changes. It can
-//! only get a trailer, which older versions do not read.
+//! only get a trailer, which the previous release ignores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,12 +40,6 @@ pub(crate) trait Encoded: Sized {
     fn decode(bytes: &[u8]) -> io::Result<Self> {
         Self::from_layout(decode(bytes)?)
     }
-}
-
-/// Decodes a value and its trailer, which is missing in the messages of older versions.
-fn decode_with_trailer<T: DeserializeOwned, U: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, Option<U>)> {
-    let (value, rest) = decode_prefix(bytes)?;
-    Ok((value, (!rest.is_empty()).then(|| decode(rest)).transpose()?))
 }
 
 /// A vote for replica `node`. It is `committed` once a quorum has granted it.
@@ -178,7 +172,7 @@ impl Encoded for AppendEntriesRequest<Types> {
     }
 }
 
-/// A leader's message to its followers in the trailer of an append. Older versions leave out the later fields.
+/// A leader's message to its followers in the trailer of an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub(super) read_lease: Option<Duration>,
@@ -193,12 +187,9 @@ pub(super) fn encode_append(request: &AppendEntriesRequest<Types>, read_lease: D
 
 /// Decodes an append and its trailer.
 pub(super) fn decode_append(bytes: &[u8]) -> io::Result<(AppendEntriesRequest<Types>, Announcement)> {
-    let (layout, trailer) = decode_prefix(bytes)?;
-    let mut announcement = Announcement::default();
-    if !trailer.is_empty() {
-        let (lease_ms, first_needed) = decode_with_trailer(trailer)?;
-        announcement = Announcement { read_lease: Some(Duration::from_millis(lease_ms)), first_needed };
-    }
+    let (layout, lease_ms, first_needed) = decode(bytes)?;
+    let announcement =
+        Announcement { read_lease: Some(Duration::from_millis(lease_ms)), first_needed: Some(first_needed) };
     Ok((AppendEntriesRequest::from_layout(layout)?, announcement))
 }
 
@@ -252,15 +243,14 @@ pub(super) fn encode_vote_request(request: &VoteRequest<Types>) -> Vec<u8> {
     [encode(&layout).into(), leader.map(|leader| leader.encode()).unwrap_or_default()].concat()
 }
 
-/// Decodes a request for a vote or a pre-vote. Older versions do not name the leader of a transfer. It is then the
-/// one in the receiver's `current_vote`, provided that the candidate asks for the next term.
-pub(super) fn decode_vote_request(bytes: &[u8], current_vote: Vote) -> io::Result<VoteRequest<Types>> {
-    let (layout, leader): (VoteRequestLayout, Option<VoteLayout>) = decode_with_trailer(bytes)?;
-    let assumed = (layout.is_transfer && current_vote.leader_id.term + 1 == layout.vote.term).then_some(current_vote);
+/// Decodes a request for a vote or a pre-vote.
+pub(super) fn decode_vote_request(bytes: &[u8]) -> io::Result<VoteRequest<Types>> {
+    let (layout, trailer): (VoteRequestLayout, _) = decode_prefix(bytes)?;
+    let leader: Option<VoteLayout> = layout.is_transfer.then(|| decode(trailer)).transpose()?;
     Ok(VoteRequest {
         vote: layout.vote.into(),
         last_log_id: layout.last.map(log_id),
-        leadership_transfer_from: leader.map(Vote::from).or(assumed),
+        leadership_transfer_from: leader.map(Vote::from),
     })
 }
 

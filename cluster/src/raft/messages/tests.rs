@@ -61,17 +61,15 @@ fn append_responses_have_the_released_bytes() {
 }
 
 #[test]
-fn released_transfer_vote_overrides_only_the_previous_leader() {
+fn transfer_vote_names_its_leader_after_the_released_request() {
     const RELEASED: &[u8] = &[4, 2, 0, 1, 3, 1, 9, 1];
     let ordinary = VoteRequest::<Types>::new(Vote::new(4, 2), at(9));
     assert_eq!(encode_vote_request(&ordinary), [4, 2, 0, 1, 3, 1, 9, 0]);
     let transfer = VoteRequest { leadership_transfer_from: Some(leader()), ..ordinary.clone() };
     let bytes = encode_vote_request(&transfer);
-    let newer_leader = Vote::new_committed(4, 1);
     assert!(bytes.starts_with(RELEASED));
-    assert_eq!(decode_vote_request(&bytes, newer_leader).unwrap(), transfer);
-    assert_eq!(decode_vote_request(RELEASED, leader()).unwrap(), transfer);
-    assert_eq!(decode_vote_request(RELEASED, newer_leader).unwrap(), ordinary);
+    assert_eq!(decode_vote_request(&bytes).unwrap(), transfer);
+    assert_eq!(decode_vote_request(&encode_vote_request(&ordinary)).unwrap(), ordinary);
 }
 
 #[test]
@@ -79,8 +77,5 @@ fn announcement_follows_the_released_append() {
     let lease = Duration::from_millis(300);
     let bytes = encode_append(&append(), lease, 7);
     assert_eq!(bytes, [APPEND, &[172, 2, 7]].concat());
-    for (missing, read_lease, first_needed) in [(0, Some(lease), Some(7)), (1, Some(lease), None), (3, None, None)] {
-        let announcement = decode_append(&bytes[..bytes.len() - missing]).unwrap().1;
-        assert_eq!(announcement, Announcement { read_lease, first_needed });
-    }
+    assert_eq!(decode_append(&bytes).unwrap().1, Announcement { read_lease: Some(lease), first_needed: Some(7) });
 }

@@ -414,10 +414,6 @@ impl Network for SimulatedInterface {
         *self.caller.write() = caller;
     }
 
-    fn cluster_level(&self) -> u32 {
-        self.caller.read().cluster_level
-    }
-
     fn monitor_links(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.links.monitor(self))
     }

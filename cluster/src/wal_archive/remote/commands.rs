@@ -6,7 +6,7 @@
 use archive::{Archive, OwnerRecord};
 use futures::future::join_all;
 use model::recovery::{ArchiveHealth, RecoveryChange};
-use model::{DatabaseId, Result, error, fail, feature_level};
+use model::{DatabaseId, Result, error, fail};
 use tokio::time::{Instant, timeout_at};
 
 use super::RemoteWal;
@@ -23,9 +23,6 @@ impl RemoteWal {
     /// and the record that this cluster must write there, unless it is already the writer.
     pub(crate) async fn probe_remote_wal(&self, url: &str) -> Result<(Archive, Option<OwnerRecord>)> {
         let catalog = self.context.catalog();
-        if catalog.level < feature_level::REMOTE_WAL {
-            return Err(feature_level::upgrade_required("does not support a remote WAL"));
-        }
         if catalog.is_standby() {
             return Err(standby::read_only_error());
         }

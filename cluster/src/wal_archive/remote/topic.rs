@@ -7,7 +7,6 @@ use model::recovery::RecoveryChange;
 use model::{DatabaseId, Result, error};
 
 use super::RemoteWal;
-use crate::catalog::recovery::cold::check_level;
 
 impl RemoteWal {
     /// Checks that a topic works. Unless the store at `url` already uses it, returns it with its present end.
@@ -15,7 +14,7 @@ impl RemoteWal {
         let Some(topic) = topic.map(WalTopic::new).transpose()? else { return Ok(None) };
         // The offset is taken first, so that it precedes the writes of a concurrent statement.
         let offset = topic.probe().await?;
-        check_level(&*self.router.refresh().await?, "Kafka")?;
+        self.router.refresh().await?;
         match self.stores.open_store(url)?.topic().map(WalTopic::url) {
             None => Ok(Some((topic, offset))),
             Some(known) if known == topic.url() => Ok(None),
