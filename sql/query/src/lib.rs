@@ -11,7 +11,7 @@ pub mod exec;
 pub mod lower;
 pub mod plan;
 pub mod tables;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(test)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -321,7 +321,7 @@ impl Recomputer {
         let stream = &self.stream;
         let plane = &self.context.engine.plane;
         let catalog = plane.catalog();
-        if !zone_rules::are_outdated(&stream.definition.query, &catalog) {
+        if !zone_rules::are_outdated(&stream.definition.query) {
             return Ok(());
         }
         let grid = &self.shape.grid;
@@ -345,7 +345,7 @@ impl Recomputer {
                 zone_rules::check_source_bound(stream, seam, &catalog)?;
             }
         }
-        zone_rules::record(&mut definition.query, &catalog, seam);
+        zone_rules::record(&mut definition.query, seam);
         control::store(plane.as_ref(), stream, Some(definition)).await?;
         fail!(SerializationFailure, "{} has new time zone rules", stream.describe())
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::recompute::Recomputer;
 use super::regions::plan_regions;
 use crate::background::set_aside::SetAside;
-use crate::commands::streams::now_ms;
+use crate::commands::streams::{final_ends, now_ms};
 use crate::statement::Engine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,6 +57,8 @@ pub(crate) struct Runner {
     has_recovered: bool,
     /// Whether the stream has a stored error that is not resolved.
     is_reported: bool,
+    /// Whether the ends of final windows are known to be out of the comments of the target's child tables.
+    has_moved_ends: bool,
 }
 
 impl Runner {
@@ -74,6 +76,7 @@ impl Runner {
             set_aside: SetAside::default(),
             has_recovered: false,
             is_reported: false,
+            has_moved_ends: false,
         }
     }
 
@@ -132,7 +135,11 @@ impl Runner {
             self.catalog_index = catalog.index;
             self.stream.check_current(&catalog)?;
             let current = catalog.stream(self.stream.target.suid).unwrap_or_else(|| self.stream.clone());
-            let recomputer = Box::pin(Recomputer::new(&engine, current)).await?;
+            let recomputer = Box::pin(Recomputer::new(&engine, current.clone())).await?;
+            if !self.has_moved_ends && recomputer.shape.row_window.is_some() {
+                let moved = final_ends::move_out_of_comments(&*engine.plane, &current.database, &current.target);
+                self.has_moved_ends = Box::pin(moved).await?;
+            }
             if self.stream.definition.trigger != Trigger::Manual {
                 Box::pin(recomputer.settle_definition()).await?;
             }

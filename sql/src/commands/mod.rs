@@ -5,11 +5,11 @@
 pub(crate) mod admin;
 pub(crate) mod completion;
 pub(crate) mod ddl;
-pub(crate) mod defaults;
 pub(crate) mod dml;
 pub(crate) mod explain;
 pub mod ingest;
 pub(crate) mod locks;
+pub(crate) mod mistakes;
 pub(crate) mod objects;
 pub(crate) mod rights;
 pub(crate) mod settings;
@@ -124,17 +124,15 @@ async fn run_database_command(
 
 /// Runs DDL in a transaction block, and sends a NOTICE if ROLLBACK will not undo it.
 pub(crate) async fn run_ddl_in_block(context: &mut StatementContext, statement: Statement) -> Result<String> {
-    const IMMEDIATE: &str = "DDL inside a transaction takes effect at once and is not undone by ROLLBACK";
-    if !context.defers_ddl() {
-        context.notice("00000", format!("{IMMEDIATE}; for plain tables, SET postgres_tables = on changes that"));
-        return run_ddl(context, statement).await;
-    }
     let steps = |context: &StatementContext| context.pending_ddl.as_ref().map(|pending| pending.0.step_count());
     let before = steps(context);
     context.notices_at_skip = None;
     let tag = run_ddl(context, statement).await?;
     if steps(context) == before && context.notices_at_skip != Some(context.notices.len()) {
-        context.notice("00000", format!("this {IMMEDIATE}"));
+        context.notice(
+            "00000",
+            "this DDL inside a transaction takes effect at once and is not undone by ROLLBACK".to_owned(),
+        );
     }
     Ok(tag)
 }

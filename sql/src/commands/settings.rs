@@ -17,7 +17,6 @@ pub(super) async fn use_database(context: &mut StatementContext, name: &str) -> 
         sql_context::access::retry_refusal(context.plane(), check).await?;
     }
     name.clone_into(&mut context.database);
-    context.settings.follow_database(&context.database, context.plane());
     Ok("USE".to_owned())
 }
 

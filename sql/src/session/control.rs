@@ -111,7 +111,6 @@ impl Session {
     /// Prepares the session for a statement, and starts a transaction for it if none is open.
     pub(super) fn begin_statement(&mut self, parsed: &ParsedStatement) {
         self.context.refresh_read_only();
-        self.context.settings.follow_database(&self.context.database, self.context.plane());
         self.context.sequences.begin_statement();
 
         // Avoid copying the text of an INSERT. It may be megabytes long, and only the general parser needs it.

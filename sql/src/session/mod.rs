@@ -13,8 +13,6 @@ mod execute;
 mod named_statements;
 mod prepare;
 pub mod summary;
-#[cfg(test)]
-mod tests;
 mod tick_parameters;
 mod unsupported;
 

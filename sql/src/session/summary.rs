@@ -193,8 +193,6 @@ fn list_rights(statement: &Statement) -> Vec<&'static str> {
                 keywords.into_iter().chain(grant.condition.as_ref().map(|_| "WITH CONDITION")).collect()
             }
             AccessStatement::SetOwner(_) | AccessStatement::SetDatabaseOwner(..) => vec!["OWNER"],
-            AccessStatement::SafeDefaults(are_safe) => vec![model::catalog::defaults::format_defaults(*are_safe)],
-            AccessStatement::Enforce(mode) => vec![mode.keyword()],
             _ => Vec::new(),
         },
         Statement::CreateUser { options, .. } | Statement::AlterUser { options, .. } => {
@@ -295,8 +293,7 @@ impl ObjectNames {
             }
             AccessStatement::ReassignOwned(old, new) => self.add_roles(old.iter().chain([new])),
             AccessStatement::DropOwned(roles) => self.add_roles(roles),
-            AccessStatement::SafeDefaults(_) => self.add(["defaults"]),
-            AccessStatement::Enforce(_) => self.add(["privileges"]),
+            AccessStatement::RemovedSetting(name) => self.add([name]),
         }
     }
 

@@ -163,7 +163,7 @@ fn parameter_to_literal(
     };
     let text = syntax::pgvalue::scalar_text(&value?, settings)?;
     let literal = text.as_deref().map_or_else(build::null, build::text);
-    let has_padding = settings.postgres_values && text.as_ref().is_some_and(|text| text.ends_with(' '));
+    let has_padding = text.as_ref().is_some_and(|text| text.ends_with(' '));
     Ok(match (pg_type, text.and_then(|text| text.parse::<i64>().ok())) {
         // Beside a `char(n)`, a bare literal would lose its spaces.
         (PgType::TEXT, _) if has_padding => build::cast(literal, ast::DataType::Text),

@@ -25,15 +25,13 @@ pub(crate) struct LiteralColumn {
     pub(crate) name: String,
     pg_type: PgType,
     enum_type: Option<String>,
-    /// Whether it is a `char(n)` that SQL would read back as text, so that its padding must go.
-    needs_trimming: bool,
     /// The Arrow type of a timestamp in nanoseconds, which no SQL type can keep.
     pub(crate) nanosecond_type: Option<String>,
 }
 
 impl LiteralColumn {
     pub(crate) fn new(name: &str, pg_type: PgType) -> Self {
-        Self { name: name.to_owned(), pg_type, enum_type: None, needs_trimming: false, nanosecond_type: None }
+        Self { name: name.to_owned(), pg_type, enum_type: None, nanosecond_type: None }
     }
 
     fn cast(&self, text: Expr) -> Expr {
@@ -45,7 +43,6 @@ impl LiteralColumn {
     }
 
     pub(crate) fn to_literal(&self, text: Option<&str>) -> Expr {
-        let text = text.map(|text| if self.needs_trimming { text.trim_end_matches(' ') } else { text });
         self.cast(text.map_or_else(build::null, build::text))
     }
 }
@@ -81,10 +78,8 @@ impl LiteralRows {
         rows: Rows,
         settings: ValueSettings,
     ) -> Result<Self> {
-        let session_settings = context.value_settings();
-        let mut rows = rows.with_padding(&session_settings);
+        let mut rows = rows.with_padding();
         let columns = rows.columns.iter().zip(rows.schema.fields()).map(|(column, field)| LiteralColumn {
-            needs_trimming: column.pg_type == PgType::BPCHAR && !session_settings.postgres_values,
             enum_type: field.metadata().get(enums::PG_ENUM).cloned(),
             nanosecond_type: matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _))
                 .then(|| field.data_type().to_string()),

@@ -88,6 +88,8 @@ pub struct StatementContext {
     /// The length of `notices` just after the last report that a command was skipped.
     pub(crate) notices_at_skip: Option<usize>,
     pub(crate) has_warned_of_rounding: bool,
+    /// Where the text of the queries comes from. It is stored text in the session of a stream, topic or job.
+    pub(crate) origin: sql_query::tables::SqlOrigin,
     /// The value of `now()` in the current transaction.
     pub(crate) now_us: Option<i64>,
     /// The value of `statement_timestamp()`: the time of the client's last message.
@@ -207,13 +209,18 @@ impl StatementContext {
     }
 
     pub(crate) fn name_scope(&self) -> resolve::NameScope<'_> {
-        resolve::NameScope { database: &self.database, path: self.search_path(), authorizer: self.authorizer() }
+        resolve::NameScope {
+            database: &self.database,
+            path: self.search_path(),
+            expects_databases: self.settings().is_tdengine_dialect(),
+            authorizer: self.authorizer(),
+        }
     }
 
     /// Commits a catalog change at once. The objects that it creates belong to the current user.
     pub(crate) async fn create_objects(&self, change: CatalogChange) -> Result<CatalogOutcome> {
         let plane = &self.engine.plane;
-        plane.change_catalog(change.with_creator(&self.current_user(), &plane.catalog())).await
+        plane.change_catalog(change.with_creator(&self.current_user())).await
     }
 
     /// Returns the identity under which the session owns its temporary and uncommitted tables.
@@ -241,7 +248,7 @@ impl StatementContext {
             now_nanos,
             date_order: settings.date_order(),
             interval_style: settings.values().interval_style,
-            has_safe_defaults: settings.has_safe_defaults(),
+            checks_times: true,
             checks_tags: !settings.is_tdengine_dialect() && self.login.is_client(),
         }
     }

@@ -25,8 +25,9 @@ impl StatementContext {
         let mut context = self.committed_context();
         context.overlay = self.transaction.overlays(self.steps.visible_changes);
         context.changed_rows.clone_from(&self.steps.results);
-        if let Some(RefreshedView { owner: user, database, settings }) = self.steps.refreshed_view.clone() {
+        if let Some(RefreshedView { owner: user, database, settings, origin }) = self.steps.refreshed_view.clone() {
             let dialect = settings.snapshot();
+            context.origin = origin;
             context.timezone = dialect.zone();
             context.double_division = dialect.double_division();
             context.tdengine_functions = dialect.tdengine_functions();
@@ -54,11 +55,11 @@ impl StatementContext {
         context.user = self.current_user();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();
-        context.postgres_values = settings.values().postgres_values;
         context.tdengine_functions = settings.tdengine_functions();
         context.tdengine_results = settings.tdengine_results();
-        context.has_safe_defaults = settings.has_safe_defaults();
-        context.warnings = (!settings.is_tdengine_dialect()).then(|| self.warnings.clone());
+        context.origin = self.origin;
+        context.warnings = Some(self.warnings.clone());
+        context.expects_ticks = settings.is_tdengine_dialect();
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);
         context.text = self.text.clone();
@@ -126,7 +127,6 @@ impl StatementContext {
     pub(crate) fn catalog_context(&self) -> CatalogContext {
         let plane = self.shared_plane();
         let mut context = CatalogContext::new(plane.catalog(), plane, &self.database, self.current_user());
-        context.missing_privileges = Arc::clone(&self.engine.missing_privileges);
         context.settings = self.settings.clone();
         context.objects = Some(Arc::clone(&self.objects));
         context.search_path = self.search_path();

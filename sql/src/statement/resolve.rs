@@ -20,6 +20,8 @@ pub(crate) struct NameScope<'a> {
     /// The current database.
     pub(crate) database: &'a str,
     pub(crate) path: SearchPath,
+    /// Whether an unknown qualifier is reported as a database, as in TDengine, and not as a schema.
+    pub(crate) expects_databases: bool,
     pub(crate) authorizer: Authorizer<'a>,
 }
 
@@ -109,8 +111,7 @@ pub(crate) async fn locate<'a>(
                 Err(undefined_schema(schema))
             }
             (Some(database), _) => Ok((Arc::clone(database), schema)),
-            // With `postgres_tables`, an unknown qualifier is reported as a schema.
-            (None, _) if !scope.path.implies_public && name.qualifier == [database_name] => {
+            (None, _) if !scope.expects_databases && name.qualifier == [database_name] => {
                 Err(undefined_schema(database_name))
             }
             (None, _) => Err(undefined_database(database_name)),
@@ -204,7 +205,7 @@ async fn look_up(
         if previous.as_ref().is_none_or(|(other, ..)| other.qualifier != name.qualifier) {
             previous = match locate(plane, scope, name).await {
                 Ok((database, schema)) => Some((name, database, schema)),
-                Err(error) if error.state() == SqlState::InvalidSchemaName && !scope.path.implies_public => None,
+                Err(error) if error.state() == SqlState::InvalidSchemaName => None,
                 Err(error) => return Err(error),
             };
         }

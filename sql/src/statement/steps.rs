@@ -15,6 +15,7 @@ pub(crate) struct RefreshedView {
     pub(crate) database: String,
     /// A copy of the session's settings, with the view's dialect.
     pub(crate) settings: sql_context::settings::SharedSettings,
+    pub(crate) origin: sql_query::tables::SqlOrigin,
 }
 
 /// The state that the steps of a running statement share.

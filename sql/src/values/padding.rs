@@ -5,7 +5,6 @@ use futures::StreamExt;
 use model::{Error, Result};
 use sql_functions::pg::resize_elements;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::ValueSettings;
 
 use super::Rows;
 
@@ -15,12 +14,14 @@ const MODIFIER_OFFSET: i32 = 4;
 const BATCH_PADDING_BYTES: usize = 1 << 20;
 
 impl Rows {
-    /// Pads the values of `char(n)` and `char(n)[]` columns to n characters, if `postgres_values` is on.
+    /// Pads the values of `char(n)` and `char(n)[]` columns to n characters.
     #[must_use]
-    pub fn with_padding(self, settings: &ValueSettings) -> Self {
-        let padded = self.columns.iter().enumerate().filter(|(_, column)| {
-            settings.postgres_values && [column.pg_type.oid, column.pg_type.element].contains(&PgType::BPCHAR.oid)
-        });
+    pub fn with_padding(self) -> Self {
+        let padded = self
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, column)| [column.pg_type.oid, column.pg_type.element].contains(&PgType::BPCHAR.oid));
         let widths: Vec<(usize, usize)> =
             padded.filter_map(|(at, column)| Some((at, (column.typmod - MODIFIER_OFFSET).try_into().ok()?))).collect();
         let Some(rows) = BATCH_PADDING_BYTES.checked_div(widths.iter().map(|(_, width)| width).sum()) else {

@@ -44,9 +44,7 @@ impl<'a> BoundParameters<'a> {
     ) -> Result<BoundValue<'a>> {
         let parameter = self.values.get(at);
         match parameter.and_then(|parameter| Some((parameter.binary, parameter.value.as_ref()?))) {
-            Some(_) if self.loses_padding(at, column, settings) => {
-                self.cell(at + 1, column, settings).map(BoundValue::Cell)
-            }
+            Some(_) if self.loses_padding(at, column) => self.cell(at + 1, column, settings).map(BoundValue::Cell),
             Some((false, bytes)) if !self.needs_conversion(at, column) => template::text_parameter(bytes),
             Some((true, bytes)) if self.types.get(at) == Some(&column_type(column.data_type)) => {
                 Ok(BoundValue::Literal(Literal::Binary(bytes)))
@@ -80,7 +78,7 @@ impl BoundParameters<'_> {
             fail!(UndefinedParameter, "there is no parameter ${n}");
         };
         let Some(bytes) = &parameter.value else { return Ok(CellValue::Null) };
-        if self.loses_padding(n - 1, column, settings) {
+        if self.loses_padding(n - 1, column) {
             let length = bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
             return Ok(CellValue::Text(bytes[..length].to_vec()));
         }
@@ -103,9 +101,8 @@ impl BoundParameters<'_> {
     }
 
     /// Returns whether the parameter with index `at` is a `char(n)` that `column` stores as text.
-    fn loses_padding(&self, at: usize, column: &model::schema::Column, settings: &pgvalue::ValueSettings) -> bool {
+    fn loses_padding(&self, at: usize, column: &model::schema::Column) -> bool {
         self.types.get(at) == Some(&PgType::BPCHAR)
-            && settings.postgres_values
             && matches!(column_type(column.data_type), PgType::VARCHAR | PgType::TEXT)
     }
 

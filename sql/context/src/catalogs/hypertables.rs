@@ -9,7 +9,7 @@ use model::chunk::{ChunkSummary, unit_nanos};
 use model::scan::ScanRequest;
 use model::schema::namespace::stored_name;
 use model::schema::{Column, Relation};
-use model::{ColumnId, DataPlane, Result, VgroupId, feature_level};
+use model::{ColumnId, DataPlane, Result, VgroupId};
 use syntax::statement::Statement;
 
 use crate::catalogs::provider::EqualityFilters;
@@ -28,9 +28,6 @@ pub async fn fetch_chunks(
     table: &PlainTable,
     time: ColumnId,
 ) -> Result<Vec<(VgroupId, ChunkSummary)>> {
-    if plane.catalog().level < feature_level::RELEASE_1_1 {
-        return Err(feature_level::upgrade_required("has no chunks"));
-    }
     let mut chunks = Vec::new();
     for vgroup in table.list_vgroups(plane) {
         let batches: Vec<_> =

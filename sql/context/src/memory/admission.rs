@@ -176,6 +176,8 @@ pub struct QueryPool {
     state: Mutex<PoolState>,
     /// Notified when the query has to stop and restart.
     stopped: Notify,
+    /// Each task that an operator has spawned holds a receiver.
+    pub(super) tasks: tokio::sync::watch::Sender<()>,
 }
 
 /// The reservations and admission state of one query.
@@ -263,6 +265,7 @@ impl QueryPool {
             slot: Arc::clone(slot),
             state: Mutex::new(held),
             stopped: Notify::new(),
+            tasks: Default::default(),
         }
     }
 
@@ -298,6 +301,12 @@ impl QueryPool {
             self.stopped.notify_one();
         }
         true
+    }
+
+    /// Returns a future that waits until all tasks of this run have ended. It does not keep the pool alive.
+    pub fn until_tasks_end(&self) -> impl Future<Output = ()> + use<> {
+        let tasks = self.tasks.clone();
+        async move { tasks.closed().await }
     }
 
     /// Makes a query restart once, if the failpoint `query.restart` returns the name of this moment.

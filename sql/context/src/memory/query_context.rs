@@ -151,7 +151,10 @@ struct ContextPropagator;
 impl JoinSetTracer for ContextPropagator {
     fn trace_future(&self, work: BoxFuture<'static, Box<dyn Any + Send>>) -> BoxFuture<'static, Box<dyn Any + Send>> {
         match QUERY.try_with(Arc::clone) {
-            Ok(query) => QUERY.scope(query, work).boxed(),
+            Ok(query) => {
+                let is_running = query.tasks.subscribe();
+                QUERY.scope(query, work.inspect(move |_| drop(is_running))).boxed()
+            }
             Err(_) => work,
         }
     }

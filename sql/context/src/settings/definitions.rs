@@ -51,9 +51,8 @@ settings! {
     "column_names" = "postgresql", Check::OneOf(&["postgresql", "written"]), false, "Names of columns without an alias: postgresql gives `count`, written gives `count(*)`.";
     "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Output format of dates, and the order of day, month and year in date input.";
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
+    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. SERIALIZABLE runs as REPEATABLE READ.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
-    "defaults" = "1", Check::OneOf(&["1", "2"]), false, "2 selects the safe defaults, and 1 those of version 1.0. Unless it is set, the current database decides.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups, and run stages of large queries. Off is for comparisons: they then \
          send all rows of the requested time range and tables, or the first rows of a LIMIT without ORDER BY.";
@@ -94,10 +93,6 @@ settings! {
          reads from the leaders.";
     "optimizer" = "on", Check::Bool, false, "Whether queries are optimized. Off is for comparisons: there are then no optional rules, pushdowns \
          or cached plans, and queries read whole tables.";
-    "postgres_isolation" = "off", Check::Bool, false, "Whether a writing transaction that asks for REPEATABLE READ gets it, and FOR UPDATE blocks new referencing rows. `defaults = 2` turns it on.";
-    "postgres_tables" = "off", Check::Bool, false, "Whether table definitions and DDL have their PostgreSQL meaning, as ORMs and dumps need. `defaults = 2` turns it on.";
-    "postgres_values" = "off", Check::Bool, false, "Whether `char(n)` is returned with its padding, `char = varchar` ignores trailing spaces, and new `numeric` columns of plain tables hold 76 digits. `defaults = 2` turns it on.";
-    "privileges" = "open", Check::ReadOnly, false, "The checks of privileges in the cluster: open, enforced or strict. ALTER SYSTEM changes it.";
     "push_aggregates" = "on", Check::Bool, false, "Whether vgroups aggregate their rows before sending them. Turn off to compare.";
     "push_conditions" = "on", Check::Bool, false, "Whether vgroups evaluate conditions on columns themselves. Turn off to compare.";
     "push_joins" = "on", Check::Bool, false, "Whether vgroups skip tables and time ranges that have no match on the other side of a join. Turn off to \
@@ -117,7 +112,7 @@ settings! {
     "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted, without effect: the database's WAL policy decides.";
     "synchronize_seqscans" = "on", Check::Bool, false, "Accepted, without effect.";
     "TimeZone" = "UTC", Check::Zone, true, "Time zone for input without a zone, for output, and for the boundaries of days, months and years.";
-    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. REPEATABLE READ needs READ ONLY or `postgres_isolation`.";
+    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. SERIALIZABLE runs as REPEATABLE READ.";
     "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
     "transaction_timeout" = "0", Check::Millis, false, "Longest time that a transaction may last. Then its statement is cancelled, or its idle session is closed. 0 is no limit.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";

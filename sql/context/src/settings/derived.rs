@@ -40,9 +40,8 @@ impl DerivedSettings {
             values: value_settings(settings),
             search_path: SearchPath {
                 listed: listed_schemas(settings).into(),
-                implies_public: !settings.postgres_tables(),
                 implies_temporary: true,
-                temporary: None,
+                ..SearchPath::default()
             },
             parser_options: ParserOptions {
                 double_quotes_are_strings: is("double_quotes", "string"),
@@ -87,7 +86,6 @@ fn value_settings(settings: &Settings) -> ValueSettings {
         IntervalStyle::parse(settings.value("IntervalStyle")).unwrap_or(value_settings.interval_style);
     value_settings.extra_float_digits = settings.value("extra_float_digits").parse().unwrap_or(1);
     value_settings.bytea_escape = settings.value("bytea_output") == "escape";
-    value_settings.postgres_values = settings.value("postgres_values") == "on";
     value_settings
 }
 

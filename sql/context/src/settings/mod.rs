@@ -15,8 +15,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use model::catalog::defaults::{DEFAULTS, SAFE, format_defaults};
-use model::{Result, error, fail};
+use model::{Result, error, fail, removed_settings};
 use parking_lot::Mutex;
 
 pub use definitions::{SERVER_VERSION, SERVER_VERSION_NUM, SETTINGS, Setting};
@@ -35,9 +34,6 @@ const CHARACTERISTICS: [(&str, &str); 3] = [
     ("transaction_deferrable", "default_transaction_deferrable"),
 ];
 
-/// The settings that `defaults = 2` turns on, except in TDengine's dialects.
-const SAFE_SETTINGS: [&str; 3] = ["postgres_isolation", "postgres_tables", "postgres_values"];
-
 /// The setting values of one session.
 #[derive(Clone)]
 pub struct Settings {
@@ -50,8 +46,6 @@ pub struct Settings {
     /// Whether the startup value of `DateStyle` includes an order of day, month and year, as in `ISO, DMY`. Most
     /// clients send only `ISO`.
     has_date_order: bool,
-    /// The current database, and whether it had `defaults = 2` when the session entered it.
-    database: (String, bool),
     derived: DerivedSettings,
     progress: TransactionProgress,
     read_only_reason: Option<ReadOnlyReason>,
@@ -88,7 +82,6 @@ impl Default for Settings {
                 local: BTreeMap::new(),
                 startup: BTreeMap::new(),
                 has_date_order: false,
-                database: (String::new(), false),
                 derived: DerivedSettings::default(),
                 progress: TransactionProgress::default(),
                 read_only_reason: None,
@@ -124,20 +117,13 @@ impl Settings {
         if let ("is_superuser", Some(plane)) = (&*key, &self.plane) {
             return Some(if plane.catalog().principal(self.current_user()).is_superuser() { "on" } else { "off" });
         }
-        if let ("privileges", Some(plane)) = (&*key, &self.plane) {
-            return Some(plane.catalog().access.mode().name());
-        }
         let layers = [&self.local, &self.session, &self.startup];
         if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, &key)) {
             return Some(value);
         }
         match CHARACTERISTICS.iter().find(|(characteristic, _)| *characteristic == &*key) {
             Some((_, default)) => self.get(default),
-            None if key == DEFAULTS => Some(format_defaults(self.database.1)),
-            None if SAFE_SETTINGS.contains(&&*key) && self.has_safe_defaults() && !self.is_tdengine_dialect() => {
-                Some("on")
-            }
-            None => find(&key).map(|setting| setting.default),
+            None => find(&key).map(|setting| setting.default).or_else(|| removed_settings::find_value(&key)),
         }
     }
 
@@ -219,28 +205,10 @@ impl Settings {
         self.derived.distributed_rows_min
     }
 
-    /// Returns whether the session has `defaults = 2`.
-    #[must_use]
-    pub fn has_safe_defaults(&self) -> bool {
-        self.value(DEFAULTS) == SAFE
-    }
-
     /// Returns whether the session has one of TDengine's dialects.
     #[must_use]
     pub fn is_tdengine_dialect(&self) -> bool {
         self.value("dialect") != "postgresql"
-    }
-
-    /// Returns whether plain tables follow PostgreSQL even where that changes the behavior of earlier releases.
-    #[must_use]
-    pub fn postgres_tables(&self) -> bool {
-        self.value("postgres_tables") == "on"
-    }
-
-    /// Returns whether writing transactions get REPEATABLE READ, and FOR UPDATE locks referenced keys.
-    #[must_use]
-    pub fn postgres_isolation(&self) -> bool {
-        self.value("postgres_isolation") == "on"
     }
 
     /// Returns the settings that control which parts of a query are pushed down to vgroups.
@@ -325,6 +293,7 @@ impl Settings {
         let key = name.to_ascii_lowercase();
         let value = match find(&key) {
             Some(setting) => check::validate_value(setting, value, self.value(&key))?,
+            None if removed_settings::accept(&key, value)? => return Ok(()),
             None => {
                 check_custom_name(name)?;
                 value.to_owned()
@@ -446,6 +415,7 @@ impl Settings {
                 dialect::remove_setting(&mut self.local, &key);
                 dialect::remove_setting(&mut self.session, &key);
             }
+            None if removed_settings::find_value(&key).is_some() => {}
             None => {
                 check_custom_name(name)?;
                 self.local.remove(&key);
@@ -586,16 +556,6 @@ impl SharedSettings {
         let mut now = self.0.lock();
         if now.read_only_reason != restraint {
             Arc::make_mut(&mut now).read_only_reason = restraint;
-        }
-    }
-
-    /// Takes the value of `defaults` from the current database, if that has changed.
-    pub fn follow_database(&self, name: &str, plane: &dyn model::DataPlane) {
-        let mut now = self.0.lock();
-        if now.database.0 != name {
-            let now = Arc::make_mut(&mut now);
-            now.database = (name.to_owned(), plane.catalog().database_has_safe_defaults(name));
-            now.refresh_derived();
         }
     }
 

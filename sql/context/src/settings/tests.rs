@@ -78,6 +78,19 @@ fn invalid_values_get_postgres_error_messages() {
 }
 
 #[test]
+fn removed_settings_have_one_value_and_are_not_listed() {
+    let mut settings = Settings::default();
+    settings.set_at_startup("Defaults", "2").unwrap();
+    settings.set("postgres_tables", "true", true).unwrap();
+    settings.set_list("postgres_values", None, true).unwrap();
+    settings.reset("privileges").unwrap();
+    assert_eq!(settings.display_value("POSTGRES_TABLES").as_deref(), Some("on"));
+    assert!(settings.all().iter().all(|(name, ..)| removed_settings::find_value(name).is_none()));
+    let error = settings.set_at_startup("defaults", "1").unwrap_err();
+    assert_eq!(error.fields().message, "defaults = 1 was removed in 2.0: delete the setting (see the changelog)");
+}
+
+#[test]
 fn lists_of_names_are_quoted() {
     let mut settings = Settings::default();
     let names = ["a", "B", "c d"].map(str::to_owned);

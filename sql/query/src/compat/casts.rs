@@ -108,7 +108,7 @@ pub(super) fn spell_out_array_cast(expr: &mut Expr) {
     }
 }
 
-/// Turns a cast to `bpchar` without a length into a cast to text, which it is without `postgres_values`.
+/// Turns a cast to `bpchar` without a length into a cast to text, which it is without `postgres_chars`.
 pub(super) fn read_bpchar_as_text(expr: &mut Expr) {
     if let Expr::Cast { data_type, .. } = expr
         && text_cast_function(data_type) == Some(("pg_bpchar", None))

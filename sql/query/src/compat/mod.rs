@@ -33,6 +33,7 @@ use std::ops::ControlFlow;
 
 pub(crate) use casts::name_type;
 pub use casts::text_cast_function;
+pub(crate) use datetime::order_named_arguments;
 pub(crate) use json::populated_table;
 use sqlparser::ast::{self, Expr, Query, Select, TableFactor};
 
@@ -46,9 +47,9 @@ pub use ties::tied_count;
 /// # Errors
 ///
 /// Fails if a construct is invalid, for example with 42601 if two compared rows have different numbers of fields.
-pub fn rewrite(query: &mut Query, postgres_values: bool, counter: &mut usize) -> model::Result<()> {
+pub fn rewrite(query: &mut Query, postgres_chars: bool, counter: &mut usize) -> model::Result<()> {
     empty_catalogs::replace_unset_arrays(query);
-    let mut rewriter = CompatRewriter { has_arrays: false, postgres_values, counter, nesting: Default::default() };
+    let mut rewriter = CompatRewriter { has_arrays: false, postgres_chars, counter, nesting: Default::default() };
     if let ControlFlow::Break(error) = query.visit(&mut rewriter) {
         return Err(error);
     }
@@ -61,7 +62,7 @@ pub fn rewrite(query: &mut Query, postgres_values: bool, counter: &mut usize) ->
 /// The AST visitor that applies the rewrites of this module to each node.
 struct CompatRewriter<'a> {
     has_arrays: bool,
-    postgres_values: bool,
+    postgres_chars: bool,
     counter: &'a mut usize,
     nesting: deep_nesting::NestingTracker,
 }
@@ -125,7 +126,7 @@ impl VisitorMut for CompatRewriter<'_> {
         }
         casts::spell_out_char_cast(expr);
         casts::spell_out_array_cast(expr);
-        if !self.postgres_values {
+        if !self.postgres_chars {
             casts::read_bpchar_as_text(expr);
         }
         signatures::type_literals(expr);
@@ -140,7 +141,7 @@ impl VisitorMut for CompatRewriter<'_> {
         self.has_arrays |= matches!(expr, Expr::Array(_));
         let operands = self.nesting.leave(expr, self.counter);
         match windows::reject_undefined_window(expr)
-            .and_then(|()| datetime::order_named_arguments(expr))
+            .and_then(|()| order_named_arguments(expr))
             .and_then(|()| rows::rewrite(expr, self.counter))
         {
             Ok(Some(fields)) => *expr = fields,

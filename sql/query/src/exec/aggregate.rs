@@ -131,7 +131,7 @@ impl VgroupAggregateExec {
             _ => Output::Sid,
         };
         let outputs = self.state_columns.iter().map(to_output).collect();
-        let mut narrowing = Narrowing::new(self.plane.as_ref(), Some(context), outputs);
+        let mut narrowing = Narrowing::new(Some(context), outputs);
         narrowing.needs_exact_filters = true;
 
         let plane = Arc::clone(&self.plane);

@@ -3,7 +3,6 @@
 use datafusion::arrow::datatypes::DataType as Arrow;
 use datafusion::common::ScalarValue;
 use model::aggregate::{supports_exact_filter, supports_grouping};
-use model::feature_level::{RELEASE_1_1, RELEASE_1_2};
 use model::scan::{ColumnFilter, ValueTest};
 use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Precision, Value};
@@ -15,12 +14,11 @@ pub(crate) const COMPARED_VALUES_MAX: usize = 16;
 /// The most values in a lookup by tag. With more, every table is tested.
 pub(crate) const TAG_VALUES_MAX: usize = 128;
 
-/// Returns the most values that a condition on a column of this type may list, at a feature level.
-pub(crate) fn find_list_limit(data_type: DataType, level: u32) -> usize {
-    let is_searched = supports_grouping(data_type) || data_type.is_timestamp();
-    if level >= RELEASE_1_2 && is_searched {
+/// Returns the most values that a condition on a column of this type may list.
+pub(crate) fn find_list_limit(data_type: DataType) -> usize {
+    if supports_grouping(data_type) || data_type.is_timestamp() {
         KEYS_MAX
-    } else if level >= RELEASE_1_1 && (is_searched || supports_exact_filter(data_type)) {
+    } else if supports_exact_filter(data_type) {
         COMPARED_VALUES_MAX
     } else {
         0
@@ -50,7 +48,7 @@ pub(crate) fn is_unique_key(relation: &Relation, columns: &[ColumnId]) -> bool {
 }
 
 /// Marks the conditions that list the keys of the best index. The vgroup then decides whether that index helps.
-pub(crate) fn mark_indexed(relation: &Relation, conditions: &mut [ColumnFilter], level: u32) {
+pub(crate) fn mark_indexed(relation: &Relation, conditions: &mut [ColumnFilter]) {
     let count_values = |at: &usize| conditions[*at].list_values().map_or(usize::MAX, <[Value]>::len);
     let find_list = |id: &ColumnId| {
         let lists = (0..conditions.len()).filter(|at| conditions[*at].column == *id);
@@ -61,17 +59,17 @@ pub(crate) fn mark_indexed(relation: &Relation, conditions: &mut [ColumnFilter],
         let keys = lists.iter().map(count_values).fold(1, usize::saturating_mul);
         // The blocks of several devices are found faster by their statistics.
         let are_devices = columns.iter().all(|id| relation.segments().contains(id));
-        let keys_max = if level >= RELEASE_1_2 && !are_devices { KEYS_MAX } else { 1 };
+        let keys_max = if are_devices { 1 } else { KEYS_MAX };
         (!lists.is_empty() && keys <= keys_max).then_some(lists)
     };
 
     let mut keys = list_index_keys(relation);
     keys.push(relation.segments().to_vec());
-    let Some(chosen) = keys.iter().find_map(find_lists).filter(|_| level >= RELEASE_1_1) else { return };
+    let Some(chosen) = keys.iter().find_map(find_lists) else { return };
     for (at, condition) in conditions.iter_mut().enumerate() {
         condition.test = match (std::mem::replace(&mut condition.test, ValueTest::Range), chosen.contains(&at)) {
             (ValueTest::Range, true) => ValueTest::Indexed,
-            (ValueTest::OneOf(values), true) if level >= RELEASE_1_2 => ValueTest::IndexedOneOf(values),
+            (ValueTest::OneOf(values), true) => ValueTest::IndexedOneOf(values),
             (ValueTest::Indexed, false) => ValueTest::Range,
             (ValueTest::IndexedOneOf(values), false) => ValueTest::OneOf(values),
             (test, _) => test,

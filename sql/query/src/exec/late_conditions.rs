@@ -16,7 +16,7 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Col
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use model::scan::{ColumnFilter, Output, RowsRequest, TagFilter};
-use model::{ColumnId, DataPlane, DataType, Precision, TimeRange, Value, feature_level};
+use model::{ColumnId, DataType, Precision, TimeRange, Value};
 use sql_context::settings::Pushdown;
 use syntax::pgvalue::{timestamp_scalar, unit_nanos};
 
@@ -31,19 +31,13 @@ pub(super) struct Narrowing {
     pub(super) outputs: Vec<Output>,
     /// Whether the request ranks or aggregates rows, and so would ignore inexact filters.
     pub(super) needs_exact_filters: bool,
-    level: u32,
     pushdown: Pushdown,
 }
 
 impl Narrowing {
-    pub(super) fn new(plane: &dyn DataPlane, context: Option<&TaskContext>, outputs: Vec<Output>) -> Self {
+    pub(super) fn new(context: Option<&TaskContext>, outputs: Vec<Output>) -> Self {
         let pushdown = context.and_then(|context| context.session_config().options().extensions.get().copied());
-        Self {
-            outputs,
-            needs_exact_filters: false,
-            level: plane.catalog().level,
-            pushdown: pushdown.unwrap_or_default(),
-        }
+        Self { outputs, needs_exact_filters: false, pushdown: pushdown.unwrap_or_default() }
     }
 
     /// Adds what `predicate` says about the stored columns to a request. An empty range then means that no row matches.
@@ -69,15 +63,13 @@ impl Narrowing {
         }
 
         if request.conditions.len() > known_conditions && self.pushdown.keys && !relation.is_time_series() {
-            mark_indexed(&relation, &mut request.conditions, self.level);
+            mark_indexed(&relation, &mut request.conditions);
         }
     }
 
     fn add_range(&self, request: &mut RowsRequest, bounds: ColumnFilter, data_type: DataType) {
         // The bounds of integers often pass nearly all rows. An inexact filter is then not applied.
-        let is_exact = self.pushdown.conditions
-            && (data_type.is_timestamp() || self.needs_exact_filters)
-            && (data_type != DataType::Date || self.level >= feature_level::RELEASE_1_1);
+        let is_exact = self.pushdown.conditions && (data_type.is_timestamp() || self.needs_exact_filters);
         if is_exact {
             request.conditions.push(bounds);
         } else if !self.needs_exact_filters {
@@ -99,7 +91,7 @@ impl Narrowing {
         }
         let mut values = convert_values(&operand.find_values(predicate)?, column, precision)?;
         values = model::scan::ValueSet::from(values).to_vec();
-        (1..=find_list_limit(column.data_type, self.level)).contains(&values.len()).then_some(values)
+        (1..=find_list_limit(column.data_type)).contains(&values.len()).then_some(values)
     }
 
     /// Returns the names of the tables that can match, if the predicate lists them.
@@ -119,8 +111,7 @@ impl Narrowing {
             let values = convert_values(&operand.find_values(predicate)?, tag, request.precision)?;
             (values.len() <= TAG_VALUES_MAX).then_some(TagFilter { tag: id, values })
         };
-        let can_look_up = self.pushdown.keys && self.level >= feature_level::TAG_LOOKUPS;
-        list_columns(predicate).into_iter().filter(|_| can_look_up).filter_map(to_filter).collect()
+        list_columns(predicate).into_iter().filter(|_| self.pushdown.keys).filter_map(to_filter).collect()
     }
 }
 

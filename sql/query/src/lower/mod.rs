@@ -45,6 +45,7 @@ use crate::copies::CopyMark;
 use crate::exec::fill::FillSpec;
 use crate::lower::window::time_origin::TimeOrigin;
 use crate::tables::PlanContext;
+use crate::tables::SqlOrigin;
 use crate::tables::names::{ResolvedNames, SESSION_SCOPE};
 use crate::tables::table::RelationTable;
 use sql_context::catalogs::CatalogContext;
@@ -98,7 +99,8 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext, counter:
     if context.tdengine_functions {
         dialect::expand_multi_column_calls(query);
     }
-    if context.has_safe_defaults && scope == SESSION_SCOPE {
+    let is_new_text = scope == SESSION_SCOPE && context.origin == SqlOrigin::Client;
+    if is_new_text {
         crate::compat::tables::reject_conditional_sets(query)?;
     }
 
@@ -114,10 +116,10 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext, counter:
     // The bodies of user functions can have any syntax, so they are expanded before that is rewritten.
     if let Some(database) = context.catalog.database(if scope == SESSION_SCOPE { &context.database } else { scope }) {
         let path = if scope == SESSION_SCOPE { &context.search_path } else { &context.search_path.for_views() };
-        user_objects::expand_query(query, database, path, context, counter)?;
+        user_objects::expand_query(query, database, path, context, is_new_text, counter)?;
     }
     calls::lower_unit_arguments(query)?;
-    crate::compat::rewrite(query, context.postgres_values, counter)
+    crate::compat::rewrite(query, context.postgres_chars, counter)
 }
 
 /// One output column of a query.
@@ -209,6 +211,8 @@ struct Lowering<'a> {
     counter: usize,
     /// The owners of the views that are being expanded, outermost first.
     view_owners: Vec<String>,
+    /// The origin of the innermost of these views, or else of the statement.
+    origin: SqlOrigin,
     /// The number of references to time-series tables seen so far. Comparing the count before and after a FROM clause
     /// tells whether the clause reads such a table.
     time_series: usize,
@@ -233,6 +237,7 @@ impl<'a> Lowering<'a> {
             fills: HashMap::new(),
             counter: 0,
             view_owners: Vec::new(),
+            origin: context.origin,
             time_series: 0,
             column_names: HashSet::new(),
             aliases: aliases::AliasConflicts::default(),
@@ -373,7 +378,13 @@ impl<'a> Lowering<'a> {
     }
 
     /// Lowers the query of a view, resolving its names in the view's own database.
-    fn lower_view(&mut self, database: &str, owner: &str, query: &Query) -> Result<(Query, Vec<QueryColumn>)> {
+    fn lower_view(
+        &mut self,
+        database: &str,
+        owner: &str,
+        origin: SqlOrigin,
+        query: &Query,
+    ) -> Result<(Query, Vec<QueryColumn>)> {
         if self.view_owners.len() == VIEW_DEPTH_MAX {
             fail!(StatementTooComplex, "views are nested more than {VIEW_DEPTH_MAX} levels deep");
         }
@@ -381,8 +392,18 @@ impl<'a> Lowering<'a> {
         let mut query = query.clone();
         schemas::shorten_references(&mut query, database, self.names, self.context)?;
         prepare_query(&mut query, database, self.context, &mut self.counter)?;
+        let outer_origin = std::mem::replace(&mut self.origin, origin);
         let outs = self.lower_derived_table(&mut query, &Env::new(database));
+        self.origin = outer_origin;
         self.view_owners.pop();
+
+        // This comes last, because the other passes know `time_bucket` by its name.
+        if origin.bucket_name() != outer_origin.bucket_name() {
+            let _ = syntax::visit::visit_expressions_mut(&mut query, |expr| {
+                origin.bind_bucket(expr);
+                ControlFlow::<()>::Continue(())
+            });
+        }
         Ok((query, outs?))
     }
 }

@@ -19,7 +19,7 @@ use syntax::statement::definitions::DefinitionKind;
 use syntax::visit::{VisitMut, for_each_expr, visit_expressions_mut};
 
 use crate::copies::mark_subqueries;
-use crate::tables::PlanContext;
+use crate::tables::{PlanContext, SqlOrigin};
 
 /// The deepest nesting of function bodies.
 const DEPTH_MAX: usize = 16;
@@ -43,7 +43,17 @@ const BYTES_PER_NODE: usize = 256;
 ///
 /// If a call fits no function, or cannot be expanded.
 pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath, double_division: bool) -> Result<()> {
-    Expander { database, path, double_division, checks_integers: false, depth: 0, nodes: 0, counter: None }.run(query)
+    Expander {
+        database,
+        path,
+        double_division,
+        catalog: None,
+        checks_integers: false,
+        depth: 0,
+        nodes: 0,
+        counter: None,
+    }
+    .run(query)
 }
 
 /// Applies [`expand`] to a query with the session's settings.
@@ -52,11 +62,14 @@ pub(super) fn expand_query(
     database: &Database,
     path: &SearchPath,
     context: &PlanContext,
+    is_new_text: bool,
     counter: &mut usize,
 ) -> Result<()> {
     let double_division = context.double_division;
-    let checks_integers = context.has_safe_defaults && !context.double_division;
-    Expander { database, path, double_division, checks_integers, depth: 0, nodes: 0, counter: Some(counter) }.run(query)
+    let checks_integers = is_new_text && !context.double_division;
+    let catalog = Some(&*context.catalog);
+    Expander { database, path, double_division, catalog, checks_integers, depth: 0, nodes: 0, counter: Some(counter) }
+        .run(query)
 }
 
 fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
@@ -97,6 +110,9 @@ struct Expander<'a> {
     database: &'a Database,
     path: &'a SearchPath,
     double_division: bool,
+    /// Tells which functions are old, if the result will be planned.
+    catalog: Option<&'a model::Catalog>,
+    /// Whether a float or numeric is refused for an integer parameter, in the calls outside functions' bodies.
     checks_integers: bool,
     depth: usize,
     nodes: usize,
@@ -166,6 +182,20 @@ impl Expander<'_> {
         Ok(SqlFunction { body, ..function.clone() })
     }
 
+    /// If `expr` calls the built-in `time_bucket`, gives it the result type that it has in an old function.
+    fn bind_old_bucket(&self, expr: &mut Expr) -> Result<()> {
+        let Expr::Function(call) = expr else { return Ok(()) };
+        let parts = build::fold_name_parts(&call.name);
+        if parts.last().is_some_and(|name| name == "time_bucket")
+            && self.database.find_called_functions(self.path, &parts).is_empty()
+        {
+            call.name.0.drain(..parts.len() - 1);
+            crate::compat::order_named_arguments(expr)?;
+            SqlOrigin::Old.bind_bucket(expr);
+        }
+        Ok(())
+    }
+
     fn find_enum(&self, data_type: &DataType) -> Option<String> {
         let DataType::Custom(name, _) = data_type else { return None };
         let record =
@@ -216,9 +246,13 @@ impl Expander<'_> {
             Some(_) if self.double_division => build::call(sql_functions::pg::EXACT_DIVISOR, vec![divisor]),
             _ => divisor,
         };
-        for (argument, parameter) in arguments.iter_mut().zip(&function.parameters) {
+        for (at, (argument, parameter)) in arguments.iter_mut().zip(&function.parameters).enumerate() {
+            let mut names = given.iter().map(|(name, _)| name.as_ref());
+            let is_given = matches!(given.get(at), Some((None, _))) || names.any(|name| name == Some(&parameter.name));
             if matches!(parameter.data_type.as_str(), "smallint" | "integer" | "bigint")
                 && self.checks_integers
+                && self.depth == 1
+                && is_given
                 && !build::is_placeholder(argument)
                 && build::as_string_literal(argument).is_none()
             {
@@ -226,7 +260,16 @@ impl Expander<'_> {
             }
         }
 
-        let mut body = inline_function(name, &self.qualify_sequences(function)?, &arguments, &mark_divisor)?;
+        let is_old = self.catalog.is_some_and(|catalog| catalog.is_old_object(self.database.id, record.created_ms));
+        let adapt_part = |part: &mut Expr| match part {
+            Expr::BinaryOp { op: ast::BinaryOperator::Divide, right, .. } => {
+                **right = mark_divisor(build::take(right));
+                Ok(())
+            }
+            _ if is_old => self.bind_old_bucket(part),
+            _ => Ok(()),
+        };
+        let mut body = inline_function(name, &self.qualify_sequences(function)?, &arguments, &adapt_part)?;
         let (nodes, bytes) = measure_tree(&body);
         self.nodes += nodes + bytes / BYTES_PER_NODE;
         self.expand_tree(&mut body)?;
@@ -296,7 +339,7 @@ pub fn inline_function(
     name: &str,
     function: &SqlFunction,
     arguments: &[Expr],
-    mark_divisor: &dyn Fn(Expr) -> Expr,
+    adapt_part: &dyn Fn(&mut Expr) -> Result<()>,
 ) -> Result<Expr> {
     // The result is cast to the declared type. A strict function returns NULL if any argument is NULL.
     let mut text = format!("CAST(({}) AS {})", function.body, function.returns);
@@ -315,9 +358,7 @@ pub fn inline_function(
     let mut nodes = 0;
     let mut copied_bytes = 0;
     try_visit(&mut body, |expr| {
-        if let Expr::BinaryOp { op: ast::BinaryOperator::Divide, right, .. } = expr {
-            **right = mark_divisor(build::take(right));
-        }
+        adapt_part(expr)?;
         let at = match &*expr {
             Expr::Between { expr: value, .. }
                 if has_volatile_call(&**value) && arguments.iter().any(has_volatile_call) =>

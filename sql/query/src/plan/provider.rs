@@ -21,6 +21,7 @@ use super::runtime::query_state::QueryState;
 use crate::compat::periods::is_range_constructor;
 use crate::lower::LoweredQuery;
 use crate::tables::PlanContext;
+use crate::tables::{DATE_BUCKET, INSTANT_BUCKET, SqlOrigin};
 use sql_functions::strict::make_strict;
 use syntax::visit::any_expr;
 
@@ -36,7 +37,7 @@ pub(super) struct StatementProvider<'a> {
     /// The statement, which tells whether a value can be a range.
     query: &'a ast::Query,
     tdengine_functions: bool,
-    has_safe_defaults: bool,
+    origin: SqlOrigin,
 }
 
 impl<'a> StatementProvider<'a> {
@@ -55,7 +56,7 @@ impl<'a> StatementProvider<'a> {
             expr_planners,
             query,
             tdengine_functions: context.tdengine_functions,
-            has_safe_defaults: context.has_safe_defaults,
+            origin: context.origin,
         }
     }
 }
@@ -97,8 +98,10 @@ impl ContextProvider for StatementProvider<'_> {
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         syntax::budget::spend(1);
-        if self.has_safe_defaults && name == "time_bucket" {
-            return Some(Arc::new(sql_functions::pg::date_keeping_bucket()));
+        match if name == "time_bucket" { self.origin.bucket_name() } else { name } {
+            DATE_BUCKET => return Some(Arc::new(sql_functions::pg::date_keeping_bucket())),
+            INSTANT_BUCKET => return self.state.scalar_functions().get("time_bucket").cloned(),
+            _ => {}
         }
         // The usual `lower` and `upper` would refuse a range before coercion has seen it.
         if let Some(side) = ["lower", "upper"].iter().position(|known| *known == name)

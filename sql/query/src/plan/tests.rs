@@ -371,14 +371,10 @@ async fn query_restarted_after_admission_wait_returns_same_rows() {
 }
 
 #[tokio::test]
-async fn only_upgraded_vgroups_group_by_text() {
-    use model::feature_level::TEXT_GROUPS;
-    for level in [TEXT_GROUPS - 1, TEXT_GROUPS] {
-        let plane = FakePlane::with_database("power", Precision::Milli, 1);
-        plane.create_relation("power", "people", RelationKind::Plain, &[("name", DataType::Text)], &[]);
-        plane.update_catalog(|catalog| catalog.level = level);
-        let plan =
-            Fixture::with_plane(plane, "power").explain_analyze("SELECT name, count(*) FROM people GROUP BY 1").await;
-        assert_eq!(plan.contains("VgroupAggregateExec"), level == TEXT_GROUPS, "{plan}");
-    }
+async fn vgroups_group_by_text() {
+    let plane = FakePlane::with_database("power", Precision::Milli, 1);
+    plane.create_relation("power", "people", RelationKind::Plain, &[("name", DataType::Text)], &[]);
+    let plan =
+        Fixture::with_plane(plane, "power").explain_analyze("SELECT name, count(*) FROM people GROUP BY 1").await;
+    assert!(plan.contains("VgroupAggregateExec"), "{plan}");
 }

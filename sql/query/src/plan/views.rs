@@ -10,6 +10,7 @@ use sqlparser::ast::Query;
 
 use super::Planner;
 use crate::lower::view_text::{ColumnChange, RewrittenView, rewrite_view};
+use crate::tables::SqlOrigin;
 use crate::tables::context::ReadAccess;
 use crate::tables::{PlanContext, names, system};
 use sql_context::catalogs::ViewColumns;
@@ -32,7 +33,7 @@ struct CachedViewColumns {
     /// The temporary schema, whose views only one session can plan.
     temporary: Option<Arc<str>>,
     /// The settings that affect result types: `division`, `functions` and `results`.
-    dialect: [bool; 5],
+    dialect: [bool; 3],
     columns: Arc<ViewColumns>,
 }
 
@@ -43,14 +44,7 @@ impl ViewColumnCache {
             std::ptr::eq(known.catalog.as_ptr(), Arc::as_ptr(catalog))
                 && known.database == context.database
                 && known.temporary == context.search_path.temporary
-                && known.dialect
-                    == [
-                        context.double_division,
-                        context.has_safe_defaults,
-                        context.tdengine_functions,
-                        context.tdengine_results,
-                        context.postgres_values,
-                    ]
+                && known.dialect == [context.double_division, context.tdengine_functions, context.tdengine_results]
         })?;
         Some(Arc::clone(&known.columns))
     }
@@ -64,8 +58,8 @@ impl Planner {
         context: &Arc<PlanContext>,
     ) -> Arc<ViewColumns> {
         let catalog = &names.catalog;
-        let views = catalog.database(&context.database).map(|database| &database.views);
-        let Some(views) = views.filter(|views| !views.is_empty() && names.lists_columns()) else {
+        let views = catalog.database(&context.database).map(|database| (database.id, &database.views));
+        let Some((database_id, views)) = views.filter(|(_, views)| !views.is_empty() && names.lists_columns()) else {
             return Arc::default();
         };
         if let Some(cached) = self.views.get(catalog, context) {
@@ -73,13 +67,7 @@ impl Planner {
         }
 
         let database = context.database.clone();
-        let dialect = [
-            context.double_division,
-            context.has_safe_defaults,
-            context.tdengine_functions,
-            context.tdengine_results,
-            context.postgres_values,
-        ];
+        let dialect = [context.double_division, context.tdengine_functions, context.tdengine_results];
 
         // Plan each view to learn its columns. The user's privileges are not checked, because no rows are read. A view
         // that cannot be planned is left out.
@@ -93,7 +81,9 @@ impl Planner {
         let mut columns = ViewColumns::new();
         for (view, resolved) in views.values().zip(resolved_views) {
             let Some(Ok((query, names))) = resolved else { continue };
-            if let Ok(planned) = self.plan_resolved(&query, names, Arc::clone(&view_context), &[], &[]).await {
+            let origin = SqlOrigin::of_view(catalog, database_id, view);
+            let planning = Arc::new(PlanContext { origin, ..view_context.as_ref().clone() });
+            if let Ok(planned) = self.plan_resolved(&query, names, planning, &[], &[]).await {
                 columns.insert(view.suid, planned.columns);
             }
         }

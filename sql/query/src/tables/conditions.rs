@@ -21,8 +21,8 @@ use sql_functions::pg::arrays::any::in_set_values;
 pub(crate) struct ConditionBuilder<'a> {
     pub(crate) relation: &'a Relation,
     pub(crate) precision: Precision,
-    /// The feature level whose tests may be used.
-    pub(crate) level: u32,
+    /// Whether other tests than ranges of numbers and times may be used.
+    pub(crate) allows_all_tests: bool,
 }
 
 impl<'a> ConditionBuilder<'a> {
@@ -70,12 +70,7 @@ impl<'a> ConditionBuilder<'a> {
             }
         };
 
-        // Older feature levels support only ranges.
-        (self.allows_all_tests() || condition.test == ValueTest::Range).then_some(condition)
-    }
-
-    const fn allows_all_tests(self) -> bool {
-        self.level >= model::feature_level::RELEASE_1_1
+        (self.allows_all_tests || condition.test == ValueTest::Range).then_some(condition)
     }
 
     /// Combines lists of the allowed values of one column.
@@ -87,7 +82,8 @@ impl<'a> ConditionBuilder<'a> {
         }
 
         // The verdict must not depend on whether parameters happen to be equal.
-        let limit = find_list_limit(self.relation.column_by_id(first.column)?.data_type, self.level);
+        let limit = find_list_limit(self.relation.column_by_id(first.column)?.data_type);
+        let limit = if self.allows_all_tests { limit } else { 1 };
         (values.len() <= limit.max(1)).then(|| ColumnFilter::one_of(first.column, values))
     }
 
@@ -95,7 +91,7 @@ impl<'a> ConditionBuilder<'a> {
         let is_supported = |data_type: DataType| {
             supports_exact_filter(data_type)
                 || data_type.is_timestamp()
-                || self.allows_all_tests()
+                || self.allows_all_tests
                     && (data_type.is_plain_text()
                         || matches!(data_type, DataType::Bool | DataType::Date | DataType::Uuid | DataType::Inet))
         };
@@ -124,7 +120,6 @@ impl<'a> ConditionBuilder<'a> {
             (Operator::Eq, value) => Some(ColumnFilter::equal_to(column.id, &value)),
             (_, Value::Bool(_)) => None,
             (Operator::NotEq, value) => Some(ColumnFilter::new(column.id, ValueTest::NoneOf(vec![value]))),
-            (_, Value::Text(_)) if self.level < model::feature_level::RELEASE_1_2 => None,
             (_, Value::Text(_)) if !self.relation.has_ordered_index(column.id) => None,
             (op, value) => inclusive_bounds(op, value).map(|(min, max)| ColumnFilter::between(column.id, min, max)),
         }

@@ -184,8 +184,10 @@ pub struct PlanContext {
     pub(crate) embeds_now: Arc<AtomicBool>,
     /// Present if the caller has asked for them.
     pub(crate) findings: Option<Arc<Mutex<Findings>>>,
-    /// Receives the warnings about likely mistakes. TDengine's dialects have none.
+    /// Receives the warnings about likely mistakes.
     pub warnings: Option<Warnings>,
+    /// Whether a number that stands for ticks is never a mistake, as in TDengine's dialects.
+    pub expects_ticks: bool,
     /// Whether planning has warned. Such a plan is not reused, so that every run warns.
     pub(crate) has_warned: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
@@ -196,10 +198,11 @@ pub struct PlanContext {
     pub backend: i32,
     /// Whether `division = 'double'` is set, so that `7 / 2` is 3.5.
     pub double_division: bool,
-    /// Whether `postgres_values` is on, so that `char = varchar` ignores trailing spaces.
-    pub postgres_values: bool,
-    /// Whether the session has `defaults = 2`.
-    pub has_safe_defaults: bool,
+    /// Whether `char(n)` has PostgreSQL's rules, by which `char = varchar` ignores trailing spaces. Only the
+    /// definitions of some tables lack them.
+    pub postgres_chars: bool,
+    /// Where the statement's text comes from.
+    pub origin: super::SqlOrigin,
     /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
     /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
@@ -250,13 +253,14 @@ impl PlanContext {
             embeds_now: Arc::default(),
             findings: None,
             warnings: None,
+            expects_ticks: false,
             has_warned: Arc::default(),
             user: "root".into(),
             read_access: ReadAccess::Checked,
             backend: 0,
             double_division: false,
-            postgres_values: false,
-            has_safe_defaults: false,
+            postgres_chars: true,
+            origin: super::SqlOrigin::Client,
             tdengine_functions: false,
             tdengine_results: false,
             pushdown: Pushdown::default(),
@@ -313,7 +317,7 @@ impl PlanContext {
             now_us: self.now_us,
             overlay: self.find_overlay(relation.suid),
             exact_filters: self.pushdown.conditions,
-            use_keys: self.can_look_up_keys(),
+            use_keys: self.pushdown.keys,
         })
     }
 
@@ -325,11 +329,6 @@ impl PlanContext {
     /// Returns whether the query finds the rows of an UPDATE or DELETE.
     pub fn has_write_target(&self) -> bool {
         matches!(self.read_access, ReadAccess::WriteTarget(..))
-    }
-
-    /// Returns whether the session's settings and the cluster's feature level allow lookups by primary key.
-    pub(crate) fn can_look_up_keys(&self) -> bool {
-        self.pushdown.keys && self.catalog.level >= model::feature_level::KEY_LOOKUPS
     }
 
     /// Returns a copy that shares no mutable state with the session, and has no rows, deadline or statement text.
@@ -440,8 +439,8 @@ impl PlanContext {
     pub fn enter_table_definition(&mut self, database: &str, table: &model::schema::Relation) {
         database.clone_into(&mut self.database);
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
-        self.postgres_values = table.has_postgres_values();
-        self.has_safe_defaults = false;
+        self.postgres_chars = table.has_postgres_values();
+        self.origin = super::SqlOrigin::Old;
     }
 
     /// Returns the settings for parsing literals.
@@ -483,14 +482,15 @@ impl PlanContext {
             embeds_now: _,
             findings: _,
             warnings: _,
+            expects_ticks,
             has_warned: _,
             user,
             read_access,
             backend: _,
             double_division,
             tdengine_functions,
-            postgres_values,
-            has_safe_defaults,
+            postgres_chars,
+            origin,
             tdengine_results,
             pushdown,
             distributed_rows_min: _,
@@ -516,8 +516,9 @@ impl PlanContext {
             && *user == other.user
             && *read_access == other.read_access
             && *double_division == other.double_division
-            && *has_safe_defaults == other.has_safe_defaults
-            && *postgres_values == other.postgres_values
+            && *origin == other.origin
+            && *expects_ticks == other.expects_ticks
+            && *postgres_chars == other.postgres_chars
             && *tdengine_functions == other.tdengine_functions
             && *tdengine_results == other.tdengine_results
             && *pushdown == other.pushdown

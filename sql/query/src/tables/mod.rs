@@ -10,6 +10,7 @@ pub mod filter;
 pub mod keys;
 pub(crate) mod layout;
 pub mod names;
+mod origin;
 pub(crate) mod query_size;
 pub mod real_time;
 pub mod system;
@@ -20,3 +21,5 @@ pub(crate) mod used_definitions;
 
 pub use context::{FollowerRead, PlanContext};
 pub use layout::LayoutCache;
+pub use origin::SqlOrigin;
+pub(crate) use origin::{DATE_BUCKET, INSTANT_BUCKET};

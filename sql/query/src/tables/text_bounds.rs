@@ -30,7 +30,7 @@ pub(super) fn find_text_bounds(filter: &Expr, table: ConditionBuilder<'_>) -> Op
             let column = relation.column(&name.name).filter(|column| relation.has_ordered_index(column.id))?;
             column.data_type.is_plain_text().then(|| to_bounds(column, text))
         }
-        Expr::ScalarFunction(call) if table.level >= model::feature_level::RELEASE_1_2 => {
+        Expr::ScalarFunction(call) if table.allows_all_tests => {
             let ("lower" | "upper", [Expr::Column(name)]) = (call.name(), &call.args[..]) else { return None };
             let column = relation.column(&name.name).filter(|column| has_folded_index(relation, column))?;
             Some(ColumnFilter { test: ValueTest::FoldedRange, ..to_bounds(column, &text.to_ascii_lowercase()) })

@@ -458,6 +458,7 @@ impl DataPlane for FakePlane {
                     Some(Table::Child(ChildTable {
                         ttl: None,
                         comment: None,
+                        final_window: None,
                         parent: Arc::clone(parent),
                         name: name.clone(),
                         uid: series.sid.into(),

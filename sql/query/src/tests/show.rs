@@ -103,6 +103,7 @@ async fn run_script() -> String {
     let child = Table::Child(ChildTable {
         ttl: None,
         comment: None,
+        final_window: None,
         parent: power.relations["meters"].clone(),
         name: "d1001".into(),
         uid: 1,

@@ -144,7 +144,6 @@ async fn alter_one(
     let change = match change {
         RelationChange::RenameColumn(id, name)
             if relation.is_time_series()
-                && context.has_properties(found.database.id)
                 && let Some(column) = relation.column_by_id(id) =>
         {
             Box::pin(plan_rename(context, &found.database, &relation, column, &name)).await?

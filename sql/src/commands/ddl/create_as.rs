@@ -31,12 +31,6 @@ use syntax::statement::{CreateTable, CreateTableAs, InsertSource, InsertTarget};
 pub(crate) async fn create_table_as(context: &mut StatementContext, statement: CreateTableAs) -> Result<String> {
     let CreateTableAs { mut create, names, query, no_data: empty } = statement;
     let tag = "CREATE TABLE AS".to_owned();
-    if create.table.is_temporary()
-        && !objects::is_supported(context, &*resolve::database(context.plane(), &context.database).await?)
-    {
-        create.table.qualifier.pop();
-        context.warn("01000", "TEMPORARY is ignored until all dnodes are upgraded: drop the table when you are done");
-    }
     objects::place_table(context, &mut create).await?;
     if skip_if_exists(context, &create.table, create.if_not_exists).await? {
         return Ok(tag);
@@ -61,14 +55,11 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     }
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
     let is_plain = relation_kind(context, &create)? == RelationKind::Plain;
-    if is_plain && context.value_settings().postgres_values {
+    if is_plain {
         keep_text_types(context, &mut create.columns, &planned.columns);
     }
 
-    let database = resolve::database_of(context.plane(), &context.name_scope(), &create.table).await?;
-    let stores_totals =
-        is_plain && context.plane().catalog().database_level(database.id) >= model::feature_level::RELEASE_1_1;
-    let properties = list_column_properties(&planned, stores_totals).into_iter();
+    let properties = list_column_properties(&planned, is_plain).into_iter();
     create.constraints.extend(properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))));
     if empty {
         create_table(context, create).await?;

@@ -5,6 +5,7 @@ use model::schema::Relation;
 use model::{Result, error, fail};
 
 use super::{create_children, create_table};
+use crate::commands::streams::final_ends;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::parser::parse_statement;
@@ -24,6 +25,7 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
     };
 
     let options = ParserOptions::default();
+    let mut has_border = false;
     for part in split(script, options) {
         match parse_statement(part.text, &options)? {
             Statement::CreateTable(mut create) => {
@@ -49,9 +51,15 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
                     context.plane().catalog().database_level(database.id),
                 );
                 context.plane().change_catalog(CatalogChange::put_relation(database.id, target)).await?;
+                has_border = true;
             }
             _ => fail!(InvalidTableDefinition, "the definition of a dumped time series can only create tables"),
         }
+    }
+
+    if has_border {
+        let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
+        final_ends::move_out_of_comments(context.plane(), &found.database, found.relation()?).await?;
     }
     Ok("CREATE TABLE".to_owned())
 }

@@ -3,7 +3,7 @@
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::catalog::{CatalogChange, Database};
 use model::schema::{Relation, RelationKind};
-use model::{ColumnId, Result, Suid, Value, feature_level};
+use model::{ColumnId, Result, Suid, Value};
 use std::sync::Arc;
 
 use crate::statement::internal_queries::{internal_select, quote_table_name};
@@ -92,7 +92,7 @@ pub(super) async fn warn_of_expired_rows(
 }
 
 /// Returns whether a TTL or KEEP option takes effect on a table. `stable` is true for a super table. KEEP applies
-/// only to super tables, and TTL only to other tables. Both need support from all dnodes.
+/// only to super tables, and TTL only to other tables.
 ///
 /// An option without effect causes a NOTICE. It is not an error, because older releases accept both on any table.
 fn expiry_applies(context: &mut StatementContext, expiry: Expiry, stable: bool) -> bool {
@@ -102,8 +102,7 @@ fn expiry_applies(context: &mut StatementContext, expiry: Expiry, stable: bool) 
             "KEEP is accepted but has no effect: it applies only to super tables and databases; for a hypertable, use \
              add_retention_policy()"
         }
-        _ if context.plane().catalog().level >= feature_level::PRESETS => return true,
-        _ => "TTL and KEEP are accepted but have no effect: set them again after all dnodes are upgraded",
+        _ => return true,
     };
     context.notice("00000", why.to_owned());
     false

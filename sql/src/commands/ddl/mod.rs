@@ -14,6 +14,7 @@ pub(crate) mod tags;
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::access::{AccessChange, Object, Privileges};
+use model::catalog::attributes::Attribute;
 use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
@@ -28,7 +29,7 @@ use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use crate::statement::stream_checks::{check_database_drop, check_final_windows};
 use crate::statement::{StatementContext, notice_skipped};
 use crate::values::Notice;
-use column_types::{relation_kind, resolve_column_types, send_table_notices};
+use column_types::{relation_kind, resolve_column_types};
 use lifetime::set_lifetime;
 use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
@@ -45,7 +46,7 @@ pub(super) async fn create_database(
     given: &[DatabaseOption],
     if_not_exists: bool,
 ) -> Result<String> {
-    let options = choose_options(context, given);
+    let (options, awaits_replicas) = choose_options(context, given);
     check_options(context, &options, given)?;
     super::admin::attributes::check_cardinality_options(context, given)?;
     check_leader_zone(context, given).await?;
@@ -55,7 +56,7 @@ pub(super) async fn create_database(
     let owner = super::admin::grants::owners::choose_database_owner(context, given).await?;
 
     let change = CatalogChange::CreateDatabase { name: name.to_owned(), options, if_not_exists };
-    let defined = context.create_objects(change.with_safe_defaults(context.settings().has_safe_defaults())).await?;
+    let defined = context.create_objects(change.for_new_database()).await?;
     if let CatalogOutcome::NotReady(reason) = &defined {
         let message = format!("database \"{name}\" was created, but is not ready yet: {reason}");
         context.notices.push(Notice { severity: "WARNING", code: "01000", message });
@@ -64,6 +65,9 @@ pub(super) async fn create_database(
     if defined == CatalogOutcome::Existed {
         notice_skipped(context, "42P04", &format!("database \"{name}\" already exists"));
     } else {
+        if awaits_replicas {
+            context.engine.plane.change_catalog(Attribute::AwaitsReplicas.set_for_database(name, 1)).await?;
+        }
         if let Some(owner) = owner {
             let change =
                 AccessChange::Owner(resolve::database(context.plane(), name).await?.id, Object::Database, owner);
@@ -79,16 +83,16 @@ pub(super) async fn create_database(
     Ok("CREATE DATABASE".to_owned())
 }
 
-/// Returns the options of a new database.
-fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> DatabaseOptions {
-    let settings = context.settings();
-    let mut options = DatabaseOptions::for_defaults(settings.has_safe_defaults());
+/// Returns the options of a new database, and whether it must get more replicas once there are enough dnodes.
+fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> (DatabaseOptions, bool) {
+    let mut options = DatabaseOptions::recommended();
+    let mut awaits_replicas = false;
     let decides_replicas = |option: &DatabaseOption| match option {
         DatabaseOption::WalRemote(url) => !url.is_empty(),
         other => matches!(other, DatabaseOption::Replica(_)),
     };
-    if settings.has_safe_defaults() && !given.iter().any(decides_replicas) {
-        options = options.with_replicas_for(&context.plane().catalog());
+    if !given.iter().any(decides_replicas) {
+        (options.replica, awaits_replicas) = context.plane().catalog().choose_replicas();
     }
     apply_options(context, &mut options, given);
     if allows_short_keep(context) && !has_duration(given) {
@@ -96,12 +100,12 @@ fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> D
         let third = options.keep_minutes[0] / 3;
         options.duration_minutes = options.duration_minutes.min(third - third % if third < 1440 { 60 } else { 1440 });
     }
-    options
+    (options, awaits_replicas)
 }
 
 /// Returns whether KEEP may be less than three times a DURATION that the statement does not give.
 fn allows_short_keep(context: &StatementContext) -> bool {
-    context.settings().has_safe_defaults() && !context.settings().is_tdengine_dialect()
+    !context.settings().is_tdengine_dialect()
 }
 
 fn has_duration(given: &[DatabaseOption]) -> bool {
@@ -252,12 +256,9 @@ async fn create_table_in(
         create.ignored.push("for chunks".to_owned());
     }
     if create.is_hypertable && kind != RelationKind::Plain {
-        let error =
-            error!(InvalidTableDefinition, "a time series is not a hypertable: it merges rows with equal times");
-        super::defaults::warn_or_refuse(context, error)?;
+        fail!(InvalidTableDefinition, "a time series is not a hypertable: it merges rows with equal times");
     }
 
-    send_table_notices(context, kind, &create, database.options.precision);
     for option in &create.ignored {
         context.notice("00000", format!("option {option} is accepted but has no effect"));
     }
@@ -286,7 +287,7 @@ async fn create_table_in(
     Ok(tag.to_owned())
 }
 
-/// Creates a relation without properties: a time series, or a plain table during an upgrade.
+/// Creates a time series.
 async fn create_relation(
     context: &StatementContext,
     database: &Database,
@@ -296,7 +297,6 @@ async fn create_relation(
     let name = create.table.name;
     if !create.likes.is_empty() || !create.constraints.iter().all(Constraint::is_simple_primary_key) {
         plain::check_editable(context, database, &Relation::new(&name, kind))?;
-        fail!(SerializationFailure, "the cluster was upgraded while table \"{name}\" was being created");
     }
     let change = CatalogChange::CreateRelation {
         database: database.id,
@@ -446,9 +446,10 @@ pub(super) async fn drop_tables(
         }
     }
 
-    // A `DropSet` handles the dependents of all tables, but drops only the plain tables that have properties.
-    let with_properties = found.iter().flatten().filter(|found| context.has_properties(found.database.id));
-    let plain: Vec<_> = with_properties
+    // A `DropSet` handles the dependents of all tables, but drops only the plain ones.
+    let plain: Vec<_> = found
+        .iter()
+        .flatten()
         .filter_map(|found| found.relation().ok())
         .filter(|table| !table.is_time_series())
         .cloned()

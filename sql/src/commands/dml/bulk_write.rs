@@ -105,7 +105,7 @@ pub(crate) async fn write_staged(
     }
 
     let has_time_series = !staged.relations().all(|suid| is_plain_table(context, suid));
-    let checks_tags_first = !is_update && context.settings().has_safe_defaults() && has_time_series;
+    let checks_tags_first = !is_update && has_time_series;
     // A refusal must come before the first group is written.
     let checks_writes_first = !context.transaction.is_open() && has_time_series;
     if checks_tags_first || checks_writes_first {

@@ -105,11 +105,7 @@ async fn write_copied_rows(context: &mut StatementContext, copy: TableCopy) -> R
 
 /// Writes all valid lines, and only then fails if too many were rejected.
 async fn write_copied_lines(context: &mut StatementContext, mut copy: LinesCopy) -> Result<u64> {
-    let distinct_dots = context.plane().catalog().database_has_safe_defaults(&copy.database);
-    let points = PointWriter::begin(
-        context,
-        IngestOptions { database: copy.database, distinct_dots, ..IngestOptions::default() },
-    )?;
+    let points = PointWriter::begin(context, IngestOptions { database: copy.database, ..IngestOptions::default() })?;
     let mut writer = LineWriter::new(points, copy.unit_ns);
     writer.feed(context, &copy.data).await?;
     writer.finish(context).await?;

@@ -28,13 +28,11 @@ pub(super) fn warn_of_rounding(context: &mut StatementContext, batches: &[Insert
 
 /// Returns whether a batch gives tags to a child table.
 pub(super) fn has_tags(batch: &InsertBatch) -> bool {
-    batch.losses.table_with_other_tags.is_some()
-        || !batch.losses.later_tags.is_empty()
+    !batch.losses.later_tags.is_empty()
         || batch.rows.tables.iter().any(|table| table.create.as_ref().is_some_and(|tags| !tags.is_empty()))
 }
 
-/// Sends one warning if tags in `batches` will be ignored, or fails with `defaults = 2`. This costs a request to the
-/// vgroups.
+/// Fails if tags in `batches` would be ignored. This costs a request to the vgroups.
 pub(super) async fn check_tags(context: &mut StatementContext, batches: &[InsertBatch]) -> Result<()> {
     // A restore, which its empty search_path reveals, is checked in every dialect.
     if !context.literal_context().checks_tags && !context.settings().search_path().listed.iter().all(String::is_empty) {
@@ -44,8 +42,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
     let mut different = BTreeSet::new();
     let mut missing = Vec::new();
     for batch in batches.iter().filter(|batch| has_tags(batch)) {
-        different.extend(batch.losses.table_with_other_tags.clone());
-        // The warning would let a user without the right to read tags test guesses.
+        // The error would let a user without the right to read tags test guesses.
         let catalog = context.plane().catalog();
         let user = context.current_user();
         let object = Object::Relation(batch.rows.suid);
@@ -60,7 +57,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
         let count = tables.len() as u64;
         // The target of a stream has rules for the names of its children, which only the write checks.
         let is_stream_target = context.plane().catalog().stream(batch.rows.suid).is_some();
-        if count > 0 && different.is_empty() && !is_stream_target && context.settings().has_safe_defaults() {
+        if count > 0 && different.is_empty() && !is_stream_target {
             let changes = vec![Change::CreateTables { suid: batch.rows.suid, tables, if_not_exists: true }];
             if create_children(context, WriteBatch { database: batch.database, changes }).await? < count {
                 compare_tags(context, batch, &mut different).await?;
@@ -68,16 +65,7 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
         }
     }
 
-    if let Some(name) = different.pop_first() {
-        if context.settings().has_safe_defaults() {
-            return Err(ignored_tags_error(&name));
-        }
-        let others = if different.is_empty() { String::new() } else { format!(" and {} more", different.len()) };
-        let message =
-            format!("kept the existing tags of child table \"{name}\"{others}, although the rows have different ones");
-        context.warn("01000", &message);
-    }
-    Ok(())
+    different.first().map_or(Ok(()), |name| Err(ignored_tags_error(name)))
 }
 
 /// Adds the child tables that have other tags than `batch` gives them to `different`. Returns those that do not exist.

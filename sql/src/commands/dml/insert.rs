@@ -120,9 +120,7 @@ pub(crate) async fn run_insert(
     if super::name_parameter::has_name_parameter(&insert) {
         return Err(error!(FeatureNotSupported, "a parameter cannot be the table name of an INSERT in this place"));
     }
-    if context.settings().has_safe_defaults() {
-        insert.targets.iter().try_for_each(check_row_lengths)?;
-    }
+    insert.targets.iter().try_for_each(check_row_lengths)?;
 
     insert.targets.iter_mut().try_for_each(values_to_select)?;
     for using in insert.targets.iter_mut().filter_map(|target| target.using.as_mut()) {

@@ -95,7 +95,7 @@ pub(crate) async fn run(
         false => locking.read_and_lock(planned).await?,
     };
     for (locked, ids) in locking.tables.iter().zip(&batch.columns()[columns.len()..]) {
-        if locked.options.locks_keys && context.settings().postgres_isolation() {
+        if locked.options.locks_keys {
             let ids = to_ticks(ids)?.iter().flatten().collect();
             Box::pin(KeyConstraint::lock_referenced_keys(context, &locked.table, &ids)).await?;
         }

@@ -64,11 +64,10 @@ impl<'a> TargetQuery<'a> {
             RowAction::Delete => Vec::new(),
         };
 
-        let returns_sets = assignments.iter().any(|(_, value)| contains_set_returning(value));
-        if returns_sets && context.settings().has_safe_defaults() {
+        if assignments.iter().any(|(_, value)| contains_set_returning(value)) {
             fail!(FeatureNotSupported, "set-returning functions are not allowed in UPDATE");
         }
-        let repeats_rows = returns_sets || !statement.sources.is_empty();
+        let repeats_rows = !statement.sources.is_empty();
 
         let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
         values.extend(assignments.iter().map(|(_, value)| value.clone()));

@@ -47,11 +47,10 @@ pub(super) fn bind_own_sequences(context: &StatementContext, database: &Database
     })
 }
 
-/// Returns the property that records the session's dialect, unless an older dnode could not store it.
-pub(super) fn bind_dialect(context: &StatementContext, database: &Database) -> Option<Property> {
+/// Returns the property that records the session's dialect.
+pub(super) fn bind_dialect(context: &StatementContext) -> Property {
     let settings = context.settings();
-    let dialect = Property::Dialect(DIALECT_SETTINGS.map(|name| settings.get(name).unwrap_or_default().to_owned()));
-    (dialect.level() <= context.plane().catalog().database_level(database.id)).then_some(dialect)
+    Property::Dialect(DIALECT_SETTINGS.map(|name| settings.get(name).unwrap_or_default().to_owned()))
 }
 
 /// Returns a spelling of a date or time, or of an array or range of them, that every session reads as this one reads

@@ -6,10 +6,10 @@ use model::catalog::Database;
 use model::schema::namespace::{is_temporary_schema, stored_name};
 use model::schema::sequence::{Identity, Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::schema::{Column, Relation};
-use model::{Result, SqlState, error, fail};
+use model::{Result, error, fail};
 
 use super::sequences::{alter_options, resolve_options, restart};
-use super::{check_name_free, is_supported, qualify_new_name};
+use super::{check_name_free, qualify_new_name};
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
 use sqlparser::ast::Expr;
@@ -58,16 +58,9 @@ impl SequenceBinder<'_> {
         let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
         default.iter().for_each(|text| self.warn_of_column_reference(text));
         self.table.columns[self.at].default.clone_from(&default);
-        let Some(default) = default.filter(|_| is_supported(self.context, self.database)) else { return Ok(()) };
-        match bind_sequences(self.context, self.database, self.table.schema_name(), &default) {
-            Ok(bound) => self.table.columns[self.at].default = Some(bound),
-            // SHOW CREATE TABLE prints a SERIAL column with such a default.
-            Err(error)
-                if error.state() == SqlState::UndefinedTable
-                    && self.column().serial_name().is_some()
-                    && !self.context.settings.snapshot().postgres_tables() => {}
-            Err(error) => return Err(error),
-        }
+        let Some(default) = default else { return Ok(()) };
+        let bound = bind_sequences(self.context, self.database, self.table.schema_name(), &default)?;
+        self.table.columns[self.at].default = Some(bound);
         Ok(())
     }
 
@@ -126,11 +119,6 @@ impl SequenceBinder<'_> {
         match (change, identity) {
             (ColumnSequence::Serial, _) => {
                 self.table.columns[self.at].default = Some(serial_default(&self.choose_name()))
-            }
-            (ColumnSequence::AddIdentity(_, clauses), None)
-                if !is_supported(self.context, self.database) && **clauses == SequenceClauses::default() =>
-            {
-                self.change(&ColumnSequence::Serial)?;
             }
             (ColumnSequence::AddIdentity(kind, clauses), None) => self.add_identity(*kind, clauses)?,
             (ColumnSequence::AddIdentity(..), Some(_)) => {

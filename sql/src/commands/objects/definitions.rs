@@ -10,7 +10,7 @@ use model::schema::Relation;
 use model::schema::definition::{Definition, EnumType, SqlFunction, extension_record, function_record};
 use model::schema::namespace::{PUBLIC, split_name};
 use model::schema::property::Property;
-use model::{Error, Result, SqlState, error, fail, feature_level};
+use model::{Error, Result, SqlState, error, fail};
 use sql_context::catalogs::names::{format_type, parse_ident, quote_ident, type_by_sql_name};
 use sql_context::catalogs::pg::user_objects::{EXTENSIONS, list_mentioned, list_required};
 use sql_query::lower::user_objects::{self, inline_function};
@@ -142,15 +142,12 @@ async fn store_new(
     definition: Definition,
 ) -> Result<()> {
     let catalog = context.engine.plane.catalog();
-    if catalog.database_level(database.id) < feature_level::DEFINITIONS {
-        return Err(feature_level::upgrade_required("has no functions, enums or extensions"));
-    }
     // The stored catalog still has the records that the transaction has dropped.
     let series = catalog
         .database_by_id(database.id)
         .map_or(database, Arc::as_ref)
         .choose_series(&stored, model::shard::Placement::Home);
-    let dialect = bind_dialect(context, database).filter(|_| matches!(definition, Definition::Function(_)));
+    let dialect = matches!(definition, Definition::Function(_)).then(|| bind_dialect(context));
     let record = Relation {
         properties: [Property::Series(series), Property::Definition(definition)].into_iter().chain(dialect).collect(),
         ..new_record(stored, "unused")
@@ -253,9 +250,7 @@ async fn create_function(
     }
 
     let mut edit = RelationEdit::default();
-    for property in
-        bind_dialect(context, &database).into_iter().chain([Property::Definition(Definition::Function(function))])
-    {
+    for property in [bind_dialect(context), Property::Definition(Definition::Function(function))] {
         edited(&mut edit, record).replace_property(property);
     }
     apply_edit(context, &database, edit).await
@@ -287,7 +282,7 @@ fn check_unused_by_streams(database: &Database, record: &Arc<Relation>) -> Resul
 async fn check_body(context: &StatementContext, name: &str, function: &SqlFunction) -> Result<PlannedQuery> {
     let arguments =
         function.parameters.iter().map(|parameter| parse_expression(parameter.default.as_deref().unwrap_or("NULL")));
-    let call = inline_function(name, function, &arguments.collect::<Result<Vec<_>>>()?, &|divisor| divisor)?;
+    let call = inline_function(name, function, &arguments.collect::<Result<Vec<_>>>()?, &|_| Ok(()))?;
     let projection = vec![build::aliased_item(build::number(1), "checked")];
     let select = ast::Select { projection, selection: Some(build::not_null(call)), ..build::empty_select() };
     context.planner.plan_query(&build::query(select), context.plan_context().with_findings(), &[]).await

@@ -121,18 +121,9 @@ impl DropSet {
     }
 }
 
-/// Applies an edit that drops objects, in a form that all dnodes support.
+/// Applies an edit that drops objects.
 pub(super) async fn store_drops(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
-    if !context.has_properties(database.id) && edit.relations.is_empty() {
-        for view in database.views.values() {
-            if edit.dropped.contains(&view.suid) {
-                context
-                    .plane()
-                    .change_catalog(CatalogChange::DropView { database: database.id, name: view.name.clone() })
-                    .await?;
-            }
-        }
-    } else if edit != RelationEdit::default() {
+    if edit != RelationEdit::default() {
         put_relations(context, database.id, edit).await?;
     }
     Ok(())
@@ -199,7 +190,6 @@ impl DatabaseDrop {
     }
 
     fn include_views(&mut self, context: &mut StatementContext, behavior: Option<DropBehavior>) -> Result<()> {
-        let behavior = behavior.or(context.settings.snapshot().postgres_tables().then_some(DropBehavior::Restrict));
         let mut newly_dropped = self.names.clone();
         while !newly_dropped.is_empty() {
             let mut cascaded = BTreeMap::new();
@@ -209,18 +199,10 @@ impl DatabaseDrop {
                 let Some(name) = find_source(&self.database, &view, &newly_dropped) else { continue };
                 let source = format!("{} {name}", newly_dropped[&name]);
                 let dependent = format!("view {}", view.name);
-                match behavior {
-                    Some(behavior) => {
-                        context.notice("00000", check_cascade(&source, &dependent, behavior == DropBehavior::Cascade)?);
-                        self.edit.dropped.push(view.suid);
-                        cascaded.insert(view.name.clone(), "view");
-                    }
-                    None => {
-                        let advice = "CASCADE also drops such a view, and RESTRICT or postgres_tables refuses the DROP";
-                        context
-                            .warn("01000", &format!("{dependent} depends on {source} and fails without it; {advice}"));
-                    }
-                }
+                let cascades = behavior == Some(DropBehavior::Cascade);
+                context.notice("00000", check_cascade(&source, &dependent, cascades)?);
+                self.edit.dropped.push(view.suid);
+                cascaded.insert(view.name.clone(), "view");
             }
             self.names.extend(cascaded.clone());
             newly_dropped = cascaded;

@@ -1,7 +1,6 @@
 //! Materialized views of any query. Each is a plain table that REFRESH rewrites.
 
 use model::access::Object;
-use model::catalog::Database;
 use model::catalog::relations::RelationEdit;
 use model::chunk::HypertableOptions;
 use model::lock::LockMode;
@@ -11,6 +10,7 @@ use model::schema::property::Property;
 use model::write::{Change, Tables, WriteBatch};
 use model::{DataType, Result, TimeRange, error, fail};
 use sql_context::plain_table::PlainTable;
+use sql_query::tables::SqlOrigin;
 use syntax::statement::streams::{CreateStream, StreamAction};
 use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName};
 
@@ -40,13 +40,9 @@ pub(crate) async fn create(
     let name = resolve::full_name(&database, &stored);
     let query = parse_internal_query(&text)?;
     context.planner.check_clauses(&mut syntax::statement::Statement::Query(query.clone()))?;
-    let zone = if buckets.is_some() { Box::pin(bind_zone(context, &database, &text)).await? } else { None };
+    let zone = if buckets.is_some() { Box::pin(bind_zone(context, &text)).await? } else { None };
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
-    let is_real_time = view.is_real_time && buckets.is_some() && allows_real_time(context, &database);
-    if view.is_real_time && buckets.is_some() && !is_real_time {
-        context
-            .warn("01000", "materialized_only = false has no effect: the view shows the results of its last refresh");
-    }
+    let is_real_time = view.is_real_time && buckets.is_some();
     let options =
         is_real_time.then(|| Property::HypertableOptions(HypertableOptions { is_real_time, ..Default::default() }));
     let properties = [definition]
@@ -54,7 +50,7 @@ pub(crate) async fn create(
         .chain(options)
         .chain(zone)
         .chain(buckets.map(Property::Hypertable))
-        .chain(super::binding::bind_dialect(context, &database));
+        .chain([super::binding::bind_dialect(context)]);
     let constraints =
         properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))).collect();
 
@@ -79,11 +75,6 @@ pub(crate) async fn create(
         start.record_undo();
     }
     outcome
-}
-
-/// Version 1.0.0 promises the results of the last refresh.
-fn allows_real_time(context: &StatementContext, database: &Database) -> bool {
-    context.settings().has_safe_defaults() && crate::commands::timescale::declarations::has_options(context, database)
 }
 
 /// Returns the table of a materialized view, unless a stream writes it.
@@ -113,9 +104,7 @@ pub(crate) async fn control(context: &mut StatementContext, views: &[PlainTable]
                 delete_all_rows(context, view).await?;
                 context.steps.is_refreshing = false;
             }
-            StreamAction::SetRealTime(is_on)
-                if view.relation.hypertable().is_some() && (!is_on || allows_real_time(context, &view.database)) =>
-            {
+            StreamAction::SetRealTime(is_on) if view.relation.hypertable().is_some() => {
                 let mut edit = RelationEdit::default();
                 edited(&mut edit, &view.relation).edit_hypertable_options(|options| options.is_real_time = *is_on);
                 apply_edit(context, &view.database, edit).await?;
@@ -152,7 +141,15 @@ pub(crate) async fn refresh(context: &mut StatementContext, view: &PlainTable, c
         format!("INSERT INTO {table} SELECT {columns} FROM ({query}\n) AS result ({columns}) WHERE {condition}");
 
     context.steps.refreshed_view = Some(describe_refresh(context, view)?);
-    let inserted = match check_column_types(context, view, query).await {
+    let mut checked = check_column_types(context, view, query).await;
+    // An old view may still have been created with dates for its buckets, which only its columns tell.
+    if checked.is_err()
+        && let Some(refreshed) = context.steps.refreshed_view.as_mut().filter(|view| view.origin == SqlOrigin::Old)
+    {
+        refreshed.origin = SqlOrigin::Stored;
+        checked = check_column_types(context, view, query).await;
+    }
+    let inserted = match checked {
         Ok(()) => run_internal_write(context, &insert).await,
         Err(error) => Err(error),
     };
@@ -171,14 +168,15 @@ pub(crate) fn describe_refresh(context: &StatementContext, view: &PlainTable) ->
     for (name, value) in dialect.chain(relation.time_zone().map(|zone| ("timezone", zone))) {
         settings.update(|settings| settings.set(name, value, false))?;
     }
-    Ok(RefreshedView { owner, database: database.name.clone(), settings })
+    let origin = SqlOrigin::of_relation(&context.plane().catalog(), database.id, relation);
+    Ok(RefreshedView { owner, database: database.name.clone(), settings, origin })
 }
 
 /// Returns the property that records the session's zone, if the results of a query depend on it.
-async fn bind_zone(context: &StatementContext, database: &Database, query: &str) -> Result<Option<Property>> {
+async fn bind_zone(context: &StatementContext, query: &str) -> Result<Option<Property>> {
     let zone = Property::TimeZone(context.settings().get("timezone").unwrap_or("UTC").to_owned());
     let reads_zone = super::views::plan_definition(context, query).await?.context.take_findings().reads_zone;
-    Ok((reads_zone && zone.level() <= context.plane().catalog().database_level(database.id)).then_some(zone))
+    Ok(reads_zone.then_some(zone))
 }
 
 /// Fails if a source has changed its type, so that the view's column would round the values.

@@ -24,7 +24,7 @@ use model::quote::quote_standard_literal;
 use model::schema::namespace::{PUBLIC, TEMPORARY_ALIAS, is_temporary_schema, split_name, stored_name};
 use model::schema::sequence::{Sequence, SequenceDefinition};
 use model::schema::{Column, Relation, RelationKind};
-use model::{DataType, DatabaseId, Result, SqlState, error, fail, feature_level};
+use model::{DataType, DatabaseId, Result, SqlState, error, fail};
 
 use super::admin::remote_wal::await_remote_wal;
 use super::ddl::plain::naming::find_indexed_table;
@@ -73,7 +73,7 @@ impl SchemaObject {
     pub(crate) async fn authorize(&self, context: &StatementContext, need: Need, database: &Database) -> Result<()> {
         context.authorizer().require(need, database, self.access_object(), self.name()).await?;
         // A materialized view can be renamed like any other.
-        if need == Need::Alter && context.plane().catalog().level >= feature_level::STREAM_STATE {
+        if need == Need::Alter {
             return Ok(());
         }
         check_not_materialized(database, self.name())
@@ -376,18 +376,6 @@ pub(crate) fn check_name_free(database: &Database, stored: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether all dnodes, and those of a partner cluster, support schemas and sequences.
-pub(crate) fn is_supported(context: &StatementContext, database: &Database) -> bool {
-    context.plane().catalog().database_level(database.id) >= feature_level::SCHEMAS
-}
-
-fn check_supported(context: &StatementContext, database: &Database) -> Result<()> {
-    match is_supported(context, database) {
-        true => Ok(()),
-        false => Err(feature_level::upgrade_required("has no schemas, sequences or temporary tables")),
-    }
-}
-
 /// Returns the plain table without rows that represents a schema or a standalone sequence.
 pub(crate) fn new_record(stored: String, column: &str) -> Relation {
     let mut record = Relation::new(stored, RelationKind::Plain);
@@ -411,7 +399,6 @@ fn rename_relation(edit: &mut RelationEdit, relation: &Relation, name: String) {
 }
 
 pub(crate) async fn apply_edit(context: &mut StatementContext, database: &Database, edit: RelationEdit) -> Result<()> {
-    check_supported(context, database)?;
     edit.relations
         .iter()
         .try_for_each(|relation| context.plane().catalog().check_writable(database.id, relation.suid))?;
@@ -462,7 +449,7 @@ pub(super) async fn put_relations(
             .flat_map(Relation::sql_texts_mut)
             .for_each(|text| binding::bind_names(context, current, text));
     }
-    if !context.defers_ddl() || !context.has_properties(database) {
+    if !context.defers_ddl() {
         return context.create_objects(CatalogChange::PutRelations { database, edit }).await;
     }
     context

@@ -9,7 +9,7 @@ use model::schema::namespace::split_name;
 use model::schema::sequence::{Sequence, SequenceDefinition, SequenceOptions};
 use model::{Result, error, fail};
 
-use super::{apply_edit, check_name_free, check_supported, edited, new_record, place_new};
+use super::{apply_edit, check_name_free, edited, new_record, place_new};
 use crate::statement::{StatementContext, notice_skipped, resolve};
 use sql_context::access::Need;
 use sql_context::catalogs::namespaces::SequenceValues;
@@ -87,7 +87,6 @@ pub(super) fn alter_options(
 
 /// Restarts a sequence as part of the current transaction.
 pub(super) fn restart(context: &StatementContext, database: &Database, sequence: &Sequence, value: i64) -> Result<()> {
-    check_supported(context, database)?;
     context.plane().catalog().check_writable(database.id, sequence.relation.suid)?;
     context.sequences.restart(sequence, value, context.transaction.savepoint_count());
     Ok(())
@@ -98,10 +97,6 @@ pub(crate) async fn restart_owned(context: &mut StatementContext, tables: &[Tabl
     for name in tables {
         let found =
             resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::TRUNCATE)).await?;
-        if !super::is_supported(context, &found.database) {
-            context.warn("01000", "RESTART IDENTITY is ignored until all dnodes are upgraded");
-            continue;
-        }
         for sequence in found.database.sequences_owned_by(found.relation()?).collect::<Vec<_>>() {
             let object = Object::Sequence(sequence.relation.suid, sequence.column);
             context.authorizer().require(Need::Alter, &found.database, object, &sequence.name).await?;

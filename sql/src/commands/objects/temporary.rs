@@ -11,7 +11,7 @@ use model::catalog::{CatalogChange, Database};
 use model::schema::property::Property;
 
 use super::dependents::DropSet;
-use super::{SchemaObject, check_supported, schemas};
+use super::{SchemaObject, schemas};
 use crate::commands::completion::finish_statement;
 use crate::commands::dml::truncate::truncate_tables;
 use crate::statement::{StatementContext, resolve, wall_clock_us};
@@ -20,7 +20,6 @@ use syntax::statement::{DropBehavior, OnCommit};
 /// Returns the name of the session's temporary schema, after creating it in `database` if necessary. ROLLBACK does not
 /// remove the schema.
 pub(super) async fn ensure_schema(context: &mut StatementContext, database: &Database) -> Result<String> {
-    check_supported(context, database)?;
     context.authorizer().require_temporary(database)?;
     let owner = context.owner().await?;
     // A process id can be reused, so the time makes the name unique.

@@ -13,13 +13,13 @@ use model::schema::{Column, Relation, RelationKind};
 use model::{Catalog, Error, Result};
 
 use super::dependents::{drop_views_cascade, may_contain_name, store_drops};
-use super::{is_supported, put_relations, views};
+use super::{put_relations, views};
 use crate::commands::ddl::plain::drop::check_cascade;
 use crate::statement::StatementContext;
 use sql_query::lower::view_text::ColumnChange;
-use sql_query::tables::PlanContext;
 use sql_query::tables::context::ReadAccess;
 use sql_query::tables::names::{CatalogMatch, ResolvedTable, lookup_in_catalog, parse_view};
+use sql_query::tables::{PlanContext, SqlOrigin};
 use syntax::parser::rename_tables;
 
 /// The changes to views that one ALTER TABLE requires.
@@ -45,7 +45,7 @@ impl ViewUpdates {
     ///
     /// # Errors
     ///
-    /// With `postgres_tables`, 2BP01 if a view of the same database reads another dropped column.
+    /// 2BP01 if a view of the same database reads another dropped column.
     pub(crate) async fn prepare(
         context: &mut StatementContext,
         database: &Database,
@@ -67,17 +67,15 @@ impl ViewUpdates {
             view_updates.warnings.extend(adapted.as_ref().err().map(|error| describe_failure(&view, error)));
             let Ok(Some(rewritten)) = adapted else { continue };
 
-            // A view that reads a dropped column is dropped, makes the statement fail, or only causes a warning.
+            // A view that reads a dropped column is dropped or makes the statement fail. One of another database
+            // only causes a warning.
             let lost_columns = &rewritten.lost_columns;
             if let Some(column) = lost_columns.iter().find(|column| cascaded.contains(column)).or(lost_columns.first())
             {
                 let source = format!("column {column} of table {}", before.name);
                 let dependent = format!("view {}", view.name);
                 let cascade = cascaded.contains(column);
-                let is_materialized = owner.relations.get_by_suid(view.suid).is_some();
-                if owner.id == database.id
-                    && (cascade || is_materialized || context.settings.snapshot().postgres_tables())
-                {
+                if owner.id == database.id {
                     context.notice("00000", check_cascade(&source, &dependent, cascade)?);
                     view_updates.dropped.push(view);
                     continue;
@@ -137,7 +135,7 @@ impl ViewUpdates {
         Ok(view_updates)
     }
 
-    /// Adds the updates for a table or view whose stored name changes. Without `defaults = 2`, views keep the old name.
+    /// Adds the updates for a table or view whose stored name changes.
     pub(super) fn follow_rename(&mut self, context: &StatementContext, database: &Database, old: &str, new: &str) {
         if old == new {
             return;
@@ -158,19 +156,12 @@ impl ViewUpdates {
             let earlier = self.updates.iter().find(|update| update.view.suid == view.suid);
             let text = earlier.map_or(&view.query, |update| &update.view.query);
             let Some(query) = rename_tables(text, rename).ok().filter(|query| query != text) else { continue };
-            if context.settings().has_safe_defaults() {
-                self.updates.retain(|update| update.view.suid != view.suid);
-                self.updates.push(ViewUpdate {
-                    database: owner,
-                    view: View { query, ..View::clone(&view) },
-                    is_stored: false,
-                });
-            } else {
-                self.warnings.push(format!(
-                    "view {} still reads the name {old}; with defaults = 2 it follows a rename",
-                    view.name
-                ));
-            }
+            self.updates.retain(|update| update.view.suid != view.suid);
+            self.updates.push(ViewUpdate {
+                database: owner,
+                view: View { query, ..View::clone(&view) },
+                is_stored: false,
+            });
         }
     }
 
@@ -204,9 +195,6 @@ impl ViewUpdates {
         context: &mut StatementContext,
         database: &Arc<Database>,
     ) -> Result<RelationEdit> {
-        if !is_supported(context, database) {
-            return Ok(RelationEdit::default());
-        }
         let mut edit = self.take_drops(context, database)?;
         for update in self.updates.iter_mut().filter(|update| update.database.id == database.id && !update.is_stored) {
             views::store_query(&mut edit, &update.database, &update.view);
@@ -248,15 +236,11 @@ impl ViewUpdates {
 impl ViewUpdate {
     async fn store(&self, context: &mut StatementContext, is_deferred: bool) -> Result<()> {
         let database = self.database.id;
-        let name = self.view.name.clone();
-        let query = self.view.query.clone();
         let plane = Arc::clone(&context.engine.plane);
-        if !is_supported(context, &self.database) {
-            let change = CatalogChange::CreateView { database, name, query, or_replace: true };
-            return plane.change_catalog(change).await.map(drop);
-        }
-        let committed =
-            plane.catalog().database_by_id(database).and_then(|database| Some(database.views.get(&name)?.suid));
+        let committed = plane
+            .catalog()
+            .database_by_id(database)
+            .and_then(|database| Some(database.views.get(&self.view.name)?.suid));
         let mut edit = RelationEdit::default();
         views::store_query(&mut edit, &self.database, &self.view);
         if is_deferred || committed != Some(self.view.suid) {
@@ -292,6 +276,7 @@ fn view_context(context: &StatementContext, database: &Database, view: &View) ->
     let mut context = context.committed_context();
     let schema = split_name(&view.name).0;
     context.read_access = ReadAccess::Unchecked;
+    context.origin = SqlOrigin::of_view(&context.catalog, database.id, view);
     context.database.clone_from(&database.name);
     context.search_path = context.search_path.for_views();
     context.search_path.temporary = is_temporary_schema(schema).then(|| schema.into());

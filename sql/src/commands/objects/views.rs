@@ -13,7 +13,7 @@ use model::{Result, Suid, error, fail};
 
 use super::columns::bind_sequences;
 use super::view_updates::ViewUpdates;
-use super::{apply_edit, check_name_free, is_supported, place_new};
+use super::{apply_edit, check_name_free, place_new};
 use crate::statement::internal_queries::parse_internal_query;
 use crate::statement::stream_checks::check_not_materialized;
 use crate::statement::{StatementContext, resolve};
@@ -75,9 +75,9 @@ pub(crate) async fn create(
 
     let is_deferred = context.defers_ddl();
     let is_simple = edit == RelationEdit::default() && keeps_owner && !is_deferred && split_name(&name).0 == PUBLIC;
-    if is_simple || !is_supported(context, &database) {
+    if is_simple {
         // Unlike an edit, this change succeeds if another session replaces the view at the same time.
-        let or_replace = or_replace && (replaced.is_some() || !principal.is_restricted());
+        let or_replace = or_replace && (replaced.is_some() || principal.is_superuser());
         context.create_objects(CatalogChange::CreateView { database: database.id, name, query, or_replace }).await?;
     } else {
         edit.dropped.extend(replaced.map(|old| old.suid));

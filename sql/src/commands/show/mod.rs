@@ -56,7 +56,7 @@ async fn resolve_show(context: &StatementContext, statement: &Statement) -> Resu
     };
 
     let writer = DefinitionWriter {
-        postgres_tables: context.settings().postgres_tables(),
+        is_tdengine_dialect: context.settings().is_tdengine_dialect(),
         parser_options: context.parser_options(),
         tdengine_results: context.settings.snapshot().tdengine_results(),
     };

@@ -11,10 +11,10 @@ use model::{Result, Suid, error, fail};
 
 use super::alter::warn_if_frozen;
 use super::border::{TargetReader, format_ticks};
+use super::now_ms;
 use super::shape::QueryShape;
 use super::source::{parse_select, source_name};
 use super::target::TargetSchema;
-use super::{check_stream_state, now_ms};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use syntax::statement::streams::CreateStream;
@@ -127,7 +127,6 @@ impl Adoption<'_> {
         }
         let order = self.schema.match_columns(&target)?;
         if !order.is_sorted() {
-            check_stream_state(self.context)?;
             self.definition
                 .query
                 .annotate(Annotation::ColumnOrder, order.iter().map(usize::to_string).collect::<Vec<_>>().join(" "));
@@ -182,7 +181,6 @@ impl Adoption<'_> {
 
     /// Takes over the final windows of `old`. A materialized view gets its new columns, which are NULL in those.
     fn replace_stream(&mut self, old: &StreamDefinition, target: &mut Relation) -> Result<()> {
-        check_stream_state(self.context)?;
         let definition = &mut self.definition;
         let new_table = &self.schema.table;
         let setting = |query: &SourceQuery| query.settings.iter().find(|(name, _)| name == "TimeZone").cloned();

@@ -8,7 +8,7 @@ use sqlparser::ast::Expr;
 use std::sync::Arc;
 
 use super::border::{TargetReader, format_ticks};
-use super::final_ends::FinalEnds;
+use super::final_ends::{FinalEnds, RecordedEnds};
 use super::shape::QueryShape;
 use super::source::open_owner_session;
 use super::{evaluate_time, now_ms};
@@ -19,19 +19,20 @@ use sql_context::access::Need;
 use sql_context::catalogs::tdengine::stream_status::StreamStatus;
 use syntax::statement::{ObjectAction, TableName};
 
+/// Moves the border before which the windows of a stream are final.
 pub(super) async fn set_since(
     context: &mut StatementContext,
     stream: &Stream,
     time: &Expr,
     is_forced: bool,
-) -> Result<StreamDefinition> {
+) -> Result<()> {
     let mut definition = StreamDefinition::clone(&stream.definition);
     let precision = stream.database.options.precision;
     definition.since = evaluate_time(context, Some(time), precision).await?;
 
     if is_forced {
         definition.expired_before = definition.expired_before.min(definition.since);
-        super::zone_rules::accept_shift(&mut definition.query, &context.plane().catalog());
+        super::zone_rules::accept_shift(&mut definition.query);
     } else if definition.since < definition.expired_before {
         context.warn(
             "01000",
@@ -54,21 +55,28 @@ pub(super) async fn set_since(
     }
 
     // A stream that cannot be analyzed can still be altered.
-    let Ok((owner, shape)) = analyze_as_owner(context, stream).await else { return Ok(definition) };
+    let Ok((owner, shape)) = analyze_as_owner(context, stream).await else {
+        return super::control::store(context.plane(), stream, Some(definition)).await;
+    };
     if let Ok(open) = shape.find_window_start(&owner, precision.ms_to_ticks(now_ms()), precision).await {
         warn_if_frozen(context, definition.since, open, precision);
     }
 
+    let mut stream = stream.clone();
     if let Some(since) = definition.since.filter(|_| shape.row_window.is_some()) {
-        let tables = Box::pin(FinalEnds { context: &owner, stream, shape: &shape }.record(since)).await?;
-        if tables > 0 {
+        let ends = FinalEnds { context: &owner, stream: &stream, shape: &shape };
+        let RecordedEnds { has_tags, missing } = Box::pin(ends.record(since)).await?;
+        if has_tags {
+            Arc::make_mut(&mut stream.target).replace_property(model::schema::property::Property::FinalWindows);
+        }
+        if missing > 0 {
             context.warn(
                 "01000",
-                &format!("in {tables} of the tables, a window that is open or has no result is now final"),
+                &format!("in {missing} of the tables, a window that is open or has no result is now final"),
             );
         }
     }
-    Ok(definition)
+    super::control::store(context.plane(), &stream, Some(definition)).await
 }
 
 /// Warns if changes before `since` have yet to be computed.
@@ -143,7 +151,6 @@ pub(super) async fn set_source(
     stream: &Stream,
     name: &TableName,
 ) -> Result<StreamDefinition> {
-    super::check_stream_state(context)?;
     let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(Privileges::SELECT)).await?;
     let source = found.relation()?;
     let mut definition = StreamDefinition::clone(&stream.definition);

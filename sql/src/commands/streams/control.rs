@@ -176,7 +176,7 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
             }
         }
         StreamAction::SetSince(time, is_forced) => {
-            definition = Box::pin(alter::set_since(context, stream, time, *is_forced)).await?
+            return Box::pin(alter::set_since(context, stream, time, *is_forced)).await;
         }
     }
     store(&*plane, stream, Some(definition)).await

@@ -3,7 +3,7 @@
 use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
-use model::{Precision, Result, SqlState, Suid, error, fail, feature_level};
+use model::{Precision, Result, SqlState, Suid, error, fail};
 use syntax::parser::markers::{Markers, Unit};
 use syntax::pgvalue::TimeZone;
 
@@ -11,7 +11,7 @@ use super::adoption::{self, Adoption};
 use super::shape::{QueryShape, Windowing};
 use super::source::{BoundSource, is_wildcard, parse_select, refuse, source_name};
 use super::target::TargetSchema;
-use super::{check_feature_level, control, evaluate_time, now_ms, topics, whole_rows};
+use super::{control, evaluate_time, now_ms, topics, whole_rows};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::quote_table_name;
@@ -26,7 +26,6 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
 
     let (database, stored) = objects::place_new(context, &create.target).await?;
     let catalog = context.engine.plane.catalog();
-    check_feature_level(&catalog, &database)?;
     let (name, table) = match create.kind {
         StreamKind::View if is_temporary_schema(split_name(&stored).0) => return Err(refuse("a temporary schema")),
         StreamKind::View => (stored.clone(), adoption::choose_view_table(&database, &stored)),
@@ -69,7 +68,6 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
 
     check_definition(&definition, &database, &source, &shape)?;
     check_subtable(&create, &database, &source, &shape)?;
-    check_shape_level(&create, &shape, catalog.database_level(database.id))?;
     if database.relations.get(&table).is_none_or(|target| target.stream().is_none()) {
         topics::check_watcher_limit(&context.engine.plane, &source.database, &source.table).await?;
     }
@@ -88,16 +86,6 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
         let _ = Box::pin(warn_of_final_window(context, &stream, &shape)).await;
     }
     start(context, &create, &stream, is_new).await
-}
-
-fn check_shape_level(create: &CreateStream, shape: &QueryShape, level: u32) -> Result<()> {
-    if (shape.row_window.is_some() || shape.has_derived_bucket) && level < feature_level::ROW_WINDOW_STREAMS {
-        return Err(feature_level::upgrade_required("has no streams with such windows"));
-    }
-    if create.affixes.is_some() && shape.tags.len() > 1 && level < feature_level::RELEASE_1_1 {
-        return Err(feature_level::upgrade_required("has no SUBTABLE with several keys"));
-    }
-    Ok(())
 }
 
 /// Lengthens the INTERVAL that ends a query by one tick, so that a row on a border belongs to both windows.

@@ -53,7 +53,7 @@ pub(super) async fn store(
                 record.properties.retain(|property| !matches!(property, Property::Group(known) if known.name == name))
             }
         }
-        if record == **stored || record.level() > catalog.database_level(database) {
+        if record == **stored {
             return Ok(());
         }
         match plane.change_catalog(CatalogChange::put_relation(database, record)).await {

@@ -39,8 +39,7 @@ pub(crate) mod whole_rows;
 pub(crate) mod zone_rules;
 
 use datafusion::common::ScalarValue;
-use model::catalog::Database;
-use model::{Catalog, DatabaseId, Precision, Result, error, feature_level};
+use model::{DatabaseId, Precision, Result, error};
 use sqlparser::ast::{self, Expr};
 
 use crate::statement::row_query::{collect_batch, numbered_items};
@@ -74,20 +73,6 @@ pub(crate) fn is_data_error(error: &model::Error) -> bool {
 
 pub(crate) fn now_ms() -> i64 {
     wall_clock_us() / 1000
-}
-
-fn check_feature_level(catalog: &Catalog, database: &Database) -> Result<()> {
-    match catalog.database_level(database.id) {
-        feature_level::STREAMS.. => Ok(()),
-        _ => Err(feature_level::upgrade_required("has no streams or topics")),
-    }
-}
-
-pub(crate) fn check_stream_state(context: &StatementContext) -> Result<()> {
-    match context.plane().catalog().level {
-        feature_level::STREAM_STATE.. => Ok(()),
-        _ => Err(feature_level::upgrade_required("cannot do this with a stream or topic")),
-    }
 }
 
 /// Chooses among the streams or topics that have the wanted name. Each comes with its own database and that of its

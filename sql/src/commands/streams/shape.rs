@@ -47,8 +47,6 @@ pub(crate) struct QueryShape {
     pub(crate) grid: Grid,
     /// The call that computes the start of a bucket.
     bucket: Option<ast::Function>,
-    /// Whether that call was added to the query, whose own key is an ordinary result.
-    pub(super) has_derived_bucket: bool,
     /// The name of the source's timestamp key.
     time_column: String,
 }
@@ -77,7 +75,9 @@ impl QueryShape {
             .map(|key| resolve_key(key, &select, source))
             .collect();
 
-        let has_derived_bucket = !clauses.has_window() && add_derived_bucket(&mut select, &mut keys, source);
+        if !clauses.has_window() {
+            add_derived_bucket(&mut select, &mut keys, source);
+        }
         let bucket = keys.iter().find_map(|key| as_bucket(key, source)).filter(|_| !clauses.has_window());
 
         // The kind of window determines the expression for its start.
@@ -125,18 +125,7 @@ impl QueryShape {
 
         let row_window = clauses.row_window;
         let time_column = source.columns[0].name.clone();
-        Ok(Self {
-            select,
-            written_columns,
-            columns,
-            tags,
-            windowing,
-            row_window,
-            grid,
-            bucket,
-            has_derived_bucket,
-            time_column,
-        })
+        Ok(Self { select, written_columns, columns, tags, windowing, row_window, grid, bucket, time_column })
     }
 
     /// Returns the start of the earliest window that contains a time.
@@ -249,8 +238,8 @@ fn resolve_key(key: &Expr, select: &ast::Select, source: &Relation) -> Expr {
     item.and_then(item_expr).unwrap_or(key).clone()
 }
 
-/// If no key is a bucket, replaces one that stands for a bucket with it, and groups by both. Returns whether it did.
-fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Relation) -> bool {
+/// If no key is a bucket, replaces one that stands for a bucket with it, and groups by both.
+fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Relation) {
     if let GroupByExpr::Expressions(grouped, _) = &mut select.group_by
         && !grouped.is_empty()
         && keys.iter().all(|key| as_bucket(key, source).is_none())
@@ -258,9 +247,7 @@ fn add_derived_bucket(select: &mut ast::Select, keys: &mut [Expr], source: &Rela
     {
         *key = Expr::Function(call);
         grouped.push(key.clone());
-        return true;
     }
-    false
 }
 
 /// Arranges the columns and tags as in an adopted target, which may have them in another order.

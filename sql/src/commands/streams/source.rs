@@ -16,12 +16,12 @@ use sqlparser::ast::{self, Expr, SelectItem, SetExpr, TableFactor};
 use syntax::function_class::{FunctionClass, find_call};
 
 use super::{view_rows, zone_rules};
-use crate::commands::defaults::warn_or_refuse;
 use crate::commands::objects::definitions::expand_functions;
 use crate::statement::resolve::{self, TableOrView};
 use crate::statement::{Engine, Login, StatementContext};
 use sql_context::access::Need;
 use sql_query::plan::PlannedQuery;
+use sql_query::tables::SqlOrigin;
 use sql_query::tree::Tree;
 use syntax::build::{self, fold_ident, fold_name_parts};
 use syntax::functions::{Function, FunctionKind};
@@ -112,9 +112,8 @@ impl BoundSource {
                 .filter_map(|name| Some(((*name).to_owned(), settings.get(name)?.to_owned())))
                 .collect(),
         };
-        let catalog = context.plane().catalog();
-        if zone_rules::are_outdated(&query, &catalog) {
-            zone_rules::record(&mut query, &catalog, None);
+        if zone_rules::are_outdated(&query) {
+            zone_rules::record(&mut query, None);
         }
 
         // A window must get the same result whenever it is computed.
@@ -137,22 +136,12 @@ impl BoundSource {
 }
 
 /// Checks that a new query reads neither the clock nor the session, also within users' functions.
-fn check_stable_calls(context: &mut StatementContext, select: ast::Select) -> Result<()> {
-    // Version 1.0.0 refused only the direct calls of these.
-    let refused = find_call(&select, |name, class| match class {
-        FunctionClass::Clock => name != "transaction_timestamp",
-        _ => matches!(name, "current_setting" | "pg_backend_pid" | "txid_current"),
-    });
-    if let Some(name) = refused {
-        return Err(refuse(&format!("{name}(), whose value changes")));
-    }
+fn check_stable_calls(context: &StatementContext, select: ast::Select) -> Result<()> {
     let expanded = expand_functions(context, build::query(select))?;
-    if let Some(name) = find_call(&expanded, |_, class| matches!(class, FunctionClass::Clock | FunctionClass::Session))
-    {
-        let message = format!("the value of {name}() changes, so results depend on when they are computed");
-        warn_or_refuse(context, error!(FeatureNotSupported, "{message}"))?;
+    match find_call(&expanded, |_, class| matches!(class, FunctionClass::Clock | FunctionClass::Session)) {
+        Some(name) => Err(refuse(&format!("{name}(), whose value changes"))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Plans a query that reads committed rows from leaders, whatever the session's `max_staleness` is.
@@ -291,7 +280,7 @@ pub(crate) async fn open_owner_session(
     let owner = engine.plane.catalog().access.owner(database.id, &Object::Relation(object.suid)).to_owned();
     let fixed = [("role".to_owned(), owner.clone()), ("statement_timeout".to_owned(), "0".to_owned())];
     let parameters = query.settings.iter().cloned().chain(fixed).collect();
-    let context = StatementContext::open(
+    let mut context = StatementContext::open(
         engine,
         Login { user: ROOT.to_owned(), database: database.name.clone(), parameters, ..Login::default() },
     )
@@ -299,5 +288,6 @@ pub(crate) async fn open_owner_session(
     if context.current_user() != owner {
         return Err(error!(InsufficientPrivilege, "cannot run as role \"{owner}\""));
     }
+    context.origin = SqlOrigin::of_relation(&engine.plane.catalog(), database.id, object);
     Ok(context)
 }

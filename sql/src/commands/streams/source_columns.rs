@@ -75,10 +75,10 @@ impl ColumnRename<'_> {
         stored: &SourceQuery,
     ) -> Result<SourceQuery> {
         let mut query = stored.clone();
-        let Some(change) = ColumnChange::between(self.before, self.after) else { return Ok(query) };
+        let Some(mut change) = ColumnChange::between(self.before, self.after) else { return Ok(query) };
         let session = open_owner_session(&context.engine, self.database, reader, stored).await?;
-        // This leaves `*` alone, which stands for the columns at CREATE.
-        session.settings.update(|settings| settings.set("postgres_tables", "off", false))?;
+        // A `*` stands for the columns at CREATE.
+        change.spares_wildcards = true;
         let is_moved = stored.database != self.database.name;
         let text = replace_source(&stored.text, None, stored.child.as_ref().unwrap_or(&self.before.name), is_moved);
         let view = View { suid: Suid::NEW, name: reader.name.clone(), query: text, created_ms: 0 };

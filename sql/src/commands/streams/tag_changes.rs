@@ -5,7 +5,7 @@ use model::schema::ChildTable;
 use model::stream::Stream;
 use model::watch::{WatchAction, WatchOp};
 use model::write::Change;
-use model::{Catalog, ColumnId, Value, feature_level};
+use model::{Catalog, ColumnId, Value};
 
 use super::whole_rows::may_read_whole_rows;
 
@@ -16,8 +16,7 @@ pub(crate) fn plan_tag_change(catalog: &Catalog, child: &ChildTable, values: Vec
     let changed: Vec<_> = child.parent.tags.iter().filter(|tag| values.iter().any(|(id, _)| *id == tag.id)).collect();
     let is_unaffected = |stream: &Stream| {
         let query = &stream.definition.query;
-        catalog.level >= feature_level::IGNORED_TAG_CHANGES
-            && !changed.is_empty()
+        !changed.is_empty()
             && changed.iter().all(|tag| !query.columns.contains(&tag.name))
             && catalog.digest_owner_condition(stream.target.suid, suid) == Some(0)
             && !may_read_whole_rows(query)

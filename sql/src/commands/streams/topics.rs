@@ -15,7 +15,7 @@ use model::{DataPlane, Error, Result, error, fail};
 
 use super::control::skip_or_fail;
 use super::source::{BoundSource, parse_select};
-use super::{check_feature_level, choose_by_database, groups};
+use super::{choose_by_database, groups};
 use crate::commands::objects;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
@@ -47,7 +47,6 @@ pub(super) async fn create(
             fail!(FeatureNotSupported, "a topic must be in the database and schema of its table");
         }
     }
-    check_feature_level(&context.plane().catalog(), database)?;
     objects::authorize_creation(context, database, PUBLIC).await?;
     let name = objects::qualify_new_name(PUBLIC, &name.name)?;
     if database.relations.get(&name).is_some_and(|record| record.topic().is_some()) {

@@ -4,7 +4,7 @@
 //! joins them to the final ones.
 
 use model::stream::{Annotation, SourceQuery, Stream};
-use model::{Catalog, Result, error, feature_level};
+use model::{Catalog, Result, error};
 use syntax::pgvalue::{TimeZone, tzdata};
 
 use super::grid::CLOCK_CHANGE_MS;
@@ -62,14 +62,9 @@ fn find_setting<'q>(query: &'q SourceQuery, name: &str) -> Option<&'q str> {
     query.settings.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 
-/// Names the rules in use. Until all dnodes are upgraded, one of them can run the stream with other rules unnoticed.
-fn describe_rules(catalog: &Catalog) -> String {
-    format!("{}{}", tzdata::version(), if catalog.level < feature_level::ZONE_RULES { " or older" } else { "" })
-}
-
 /// Returns whether a query uses a zone of the tz database, and has not recorded the present rules.
-pub(crate) fn are_outdated(query: &SourceQuery, catalog: &Catalog) -> bool {
-    uses_named_zone(query) && query.annotation(Annotation::ZoneRules) != Some(describe_rules(catalog))
+pub(crate) fn are_outdated(query: &SourceQuery) -> bool {
+    uses_named_zone(query) && query.annotation(Annotation::ZoneRules) != Some(tzdata::version().to_string())
 }
 
 fn uses_named_zone(query: &SourceQuery) -> bool {
@@ -78,8 +73,8 @@ fn uses_named_zone(query: &SourceQuery) -> bool {
 }
 
 /// Records the present rules.
-pub(crate) fn record(query: &mut SourceQuery, catalog: &Catalog, seam: Option<Seam>) {
-    query.annotate(Annotation::ZoneRules, describe_rules(catalog));
+pub(crate) fn record(query: &mut SourceQuery, seam: Option<Seam>) {
+    query.annotate(Annotation::ZoneRules, tzdata::version());
     match seam {
         Some(seam) => query.annotate(Annotation::ZoneSeam, format!("{} {}", seam.first_start, seam.first_row)),
         None => query.remove_annotation(Annotation::ZoneSeam),
@@ -108,8 +103,8 @@ pub(crate) fn check_source_bound(stream: &Stream, seam: Seam, catalog: &Catalog)
 }
 
 /// Lets a stream go on that [`check_source_bound`] has stopped.
-pub(super) fn accept_shift(query: &mut SourceQuery, catalog: &Catalog) {
-    if are_outdated(query, catalog) {
+pub(super) fn accept_shift(query: &mut SourceQuery) {
+    if are_outdated(query) {
         query.annotate(Annotation::ZoneRules, SHIFT_ACCEPTED);
     }
 }

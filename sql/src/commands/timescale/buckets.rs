@@ -238,9 +238,6 @@ impl Buckets {
         }
         let mut view = Relation::clone(view);
         view.replace_property(Property::Cuts(cuts));
-        if view.level() > catalog.database_level(database.id) {
-            return Ok(());
-        }
         // ROLLBACK must undo this together with the rows.
         if context.transaction.is_block() {
             context.open_overlay().await?;

@@ -21,11 +21,9 @@ use crate::statement::{StatementContext, resolve};
 /// The most bytes of a batch, unless one row is larger. A log entry has room for more.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// Runs CLUSTER. It has no effect on other tables, or with the defaults of version 1.0.0.
+/// Runs CLUSTER. It has no effect on other tables.
 pub(crate) async fn run(context: &mut StatementContext, name: &TableName) -> Result<String> {
-    if context.settings().has_safe_defaults()
-        && let Some(table) =
-            resolve::table(context.plane(), &context.name_scope(), name, Need::Alter).await?.plain_table()
+    if let Some(table) = resolve::table(context.plane(), &context.name_scope(), name, Need::Alter).await?.plain_table()
         && table.relation.hypertable().is_some()
         && table.relation.materialized_query().is_none()
     {

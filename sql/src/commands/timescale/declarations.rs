@@ -5,24 +5,18 @@ use model::catalog::Database;
 use model::schema::definition::Hypertable;
 use model::schema::property::{Index, IndexKey, Property};
 use model::schema::{Column, Relation};
-use model::{ColumnId, DataType, Result, Suid, error, fail, feature_level};
+use model::{ColumnId, DataType, Result, Suid, error, fail};
 use sql_context::catalogs::names::parse_ident;
 use syntax::build;
 use syntax::statement::ChunkOption;
 
 use super::arguments::INTERVAL;
 use super::is_time;
-use crate::commands::defaults::warn_or_refuse;
 use crate::commands::streams::evaluate;
 use crate::statement::StatementContext;
 
 const SHARD_RULES: &str = "commits are atomic only within each vgroup, unique keys must contain the segment columns, \
     these cannot change, and foreign keys and SKIP LOCKED are not supported";
-
-/// Returns whether all dnodes, and those of a sink, can store the options.
-pub(crate) fn has_options(context: &StatementContext, database: &Database) -> bool {
-    context.plane().catalog().database_level(database.id) >= feature_level::RELEASE_1_1
-}
 
 pub(super) fn find_time_column(table: &Relation, name: &str) -> Result<ColumnId> {
     let column = table.column(name).ok_or_else(|| error!(UndefinedColumn, "column \"{name}\" does not exist"))?;
@@ -33,42 +27,34 @@ pub(super) fn find_time_column(table: &Relation, name: &str) -> Result<ColumnId>
 }
 
 /// Applies `WITH (tsdb.hypertable)` to a new plain table. Its time column defaults to the first timestamp.
-pub(crate) fn declare_hypertable(
-    context: &mut StatementContext,
-    database: &Database,
-    table: &mut Relation,
-    time: Option<&str>,
-) -> Result<()> {
+pub(crate) fn declare_hypertable(table: &mut Relation, time: Option<&str>) -> Result<()> {
     let first_timestamp = table.columns.iter().find(|column| column.data_type.is_timestamp());
     let time = match time.or(first_timestamp.map(|column| column.name.as_str())) {
         Some(name) => find_time_column(table, name),
         None => Err(error!(InvalidTableDefinition, "a hypertable needs a timestamp column, or tsdb.partition_column")),
-    };
-    match time {
-        Ok(time) => table.replace_property(Property::Hypertable(Hypertable { time, ..Hypertable::default() })),
-        Err(error) => return warn_or_refuse(context, error),
-    }
-    table.edit_hypertable_options(|options| options.is_only_declared = has_options(context, database));
+    }?;
+    table.replace_property(Property::Hypertable(Hypertable { time, ..Hypertable::default() }));
+    table.edit_hypertable_options(|options| options.is_only_declared = true);
     Ok(())
 }
 
-/// Applies options to a plain table. Version 1.0.0 ignored them, so an invalid one may only be a warning.
+/// Applies options to a plain table.
 pub(crate) async fn set_chunk_options(
     context: &mut StatementContext,
-    database: &Database,
     table: &mut Relation,
     options: &[ChunkOption],
 ) -> Result<()> {
     for option in options {
-        let outcome = match option {
-            _ if !has_options(context, database) => Err(feature_level::upgrade_required("has no chunks")),
-            ChunkOption::SegmentBy(names) => find_columns(table, names.as_deref().unwrap_or_default())
-                .map(|ids| table.edit_hypertable_options(|options| options.segments = ids)),
-            ChunkOption::Interval(text) => parse_interval(context, table, text.as_deref())
-                .await
-                .map(|length| table.edit_hypertable_options(|options| options.interval = length)),
-        };
-        outcome.or_else(|error| if table.is_sharded() { Err(error) } else { warn_or_refuse(context, error) })?;
+        match option {
+            ChunkOption::SegmentBy(names) => {
+                let ids = find_columns(table, names.as_deref().unwrap_or_default())?;
+                table.edit_hypertable_options(|options| options.segments = ids);
+            }
+            ChunkOption::Interval(text) => {
+                let length = parse_interval(context, table, text.as_deref()).await?;
+                table.edit_hypertable_options(|options| options.interval = length);
+            }
+        }
     }
     Ok(())
 }

@@ -259,10 +259,7 @@ impl ProcedureCall<'_> {
         for stream in self.context.plane().catalog().readers(self.table.suid).0 {
             self.context.warn("01000", &format!("{} forgets these rows, except before its `since`", stream.describe()));
         }
-        // Version 1.0.0 promises no names.
-        if self.context.settings().has_safe_defaults() {
-            self.chunks = chunks;
-        }
+        self.chunks = chunks;
         Ok(())
     }
 
@@ -330,12 +327,8 @@ impl ProcedureCall<'_> {
     }
 
     async fn store(&mut self, mut table: Relation, options: &[ChunkOption]) -> Result<()> {
-        declarations::set_chunk_options(self.context, &self.database, &mut table, options).await?;
+        declarations::set_chunk_options(self.context, &mut table, options).await?;
         declarations::check_rules(self.context, &self.table, &table)?;
-        if self.context.transaction.is_block() && !self.context.defers_ddl() {
-            self.context.notice("00000", "this change takes effect at once and is not undone by ROLLBACK".to_owned());
-        }
-
         objects::apply_edit(
             self.context,
             &self.database,
@@ -395,10 +388,7 @@ impl ProcedureCall<'_> {
                 ObjectNotInPrerequisiteState,
                 "\"{}\" is a time series that is in use, and cannot become a hypertable", old.name
             )
-            .with_hint(
-                "A time series merges rows with equal times. Create the table with timestamptz, or after \
-                 SET postgres_tables = on.",
-            ));
+            .with_hint("A time series merges rows with equal times. Create the table WITH (kind = 'plain')."));
         }
 
         // Build a plain table with the same columns.
@@ -421,7 +411,7 @@ impl ProcedureCall<'_> {
         ];
 
         // One catalog change drops the old table and creates the new one.
-        declarations::set_chunk_options(self.context, &self.database, &mut table, options).await?;
+        declarations::set_chunk_options(self.context, &mut table, options).await?;
         let edit = RelationEdit { relations: vec![table], dropped: vec![old.suid], ..RelationEdit::default() };
         self.context.create_objects(CatalogChange::PutRelations { database: self.database.id, edit }).await.map(drop)
     }

@@ -3,12 +3,12 @@
 use model::policy::{JobKind, JobOptions, PolicyJob};
 use model::schema::definition::Policy;
 use model::schema::property::Property;
-use model::{Result, error, fail, feature_level};
+use model::{Result, error, fail};
 use syntax::pgtype::PgType;
 use syntax::statement::procedures::ProcedureKind;
 
 use super::arguments::Arguments;
-use super::{ProcedureCall, declarations, jobs};
+use super::{ProcedureCall, jobs};
 use crate::commands::streams::now_ms;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::parse_internal_query;
@@ -154,9 +154,6 @@ impl ProcedureCall<'_> {
             given.milliseconds(context, "max_runtime").await?.or(options.max_runtime_ms).filter(|limit| *limit > 0);
         options.retry_period_ms = given.milliseconds(context, "retry_period").await?.or(options.retry_period_ms);
         options.name = given.text(context, "job_name").await?.or(options.name.take());
-        if *options != JobOptions::default() && !declarations::has_options(context, &self.database) {
-            return Err(feature_level::upgrade_required("has no options of jobs"));
-        }
         Ok(job)
     }
 

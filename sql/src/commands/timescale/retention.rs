@@ -12,7 +12,7 @@ use model::lock::{Lock, LockMode, LockTarget, WaitPolicy};
 use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest};
 use model::schema::{Column, Relation};
 use model::write::{Change, Tables, WriteBatch};
-use model::{ColumnId, DataType, Precision, Result, SqlState, TimeRange, VgroupId, fail, feature_level};
+use model::{ColumnId, DataType, Precision, Result, SqlState, TimeRange, VgroupId, fail};
 use sql_context::catalogs::hypertables::{fetch_chunks, name_chunk};
 use sql_context::plain_table::{PlainTable, row_ids};
 use syntax::parser::parse_expression;
@@ -87,8 +87,7 @@ pub(super) async fn drop_rows(
     else {
         return Ok(false);
     };
-    if catalog.level < feature_level::RELEASE_1_1
-        || context.transaction.is_block()
+    if context.transaction.is_block()
         || context.transaction.is_dirty()
         || !table.database.references_to(&table.relation).is_empty()
     {

@@ -11,7 +11,7 @@ use model::lock::{Lock, LockMode, LockTarget};
 use model::scan::{ColumnFilter, KeyedRequest, RowStream, RowsRequest, ScanRequest};
 use model::schema::property::IndexKey;
 use model::write::{Overlay, UNCOMMITTED_ROW_ID};
-use model::{ColumnId, Error, Result, SqlState, TimeRange, feature_level};
+use model::{ColumnId, Error, Result, SqlState, TimeRange};
 
 use super::keys::{KeyConstraint, KeySet, RowKeys};
 use crate::statement::StatementContext;
@@ -128,7 +128,6 @@ impl KeyConstraint {
     ) -> ScanRequest {
         let rows = self.table.request_rows(columns, overlay);
         if context.settings.snapshot().pushdown().keys
-            && context.plane().catalog().level >= feature_level::KEY_LOOKUPS
             && let Some(columns) = self.index.columns()
             && let Some(lookup) = LookupKey::new(&self.table.relation, &columns, rows.precision)
             && keys.hashes.iter().all(|hash| keys.values.contains_key(hash))

@@ -107,13 +107,12 @@ impl KeyConstraint {
             None => value,
         };
 
-        // Each computed key comes with the form that is hashed. Older dnodes hash the value itself.
-        let hashes_keys = context.plane().catalog().level >= model::feature_level::RELEASE_1_2;
+        // Each computed key comes with the form that is hashed.
         let mut expressions = Vec::new();
         for key in &self.index.keys {
             if let IndexKey::Expression(text) = key {
                 let value = restrict(parse_expression(text)?);
-                let hashed = if hashes_keys { build::call(UNIQUE_KEY, vec![value.clone()]) } else { value.clone() };
+                let hashed = build::call(UNIQUE_KEY, vec![value.clone()]);
                 expressions.extend([value, hashed]);
             }
         }

@@ -16,7 +16,7 @@ use model::quote::double_quote;
 use model::replication::partner::TableRole;
 use model::schema::namespace::split_name;
 use model::schema::sequence::{Sequence, SequenceOptions};
-use model::{Catalog, DataPlane, Error, Precision, Result, SqlState, error, fail, feature_level};
+use model::{Catalog, DataPlane, Error, Precision, Result, SqlState, error, fail};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -172,21 +172,8 @@ impl SequenceAllocator {
 
     /// Sends a change to the mnode group. Returns the first reserved value and the new counter.
     async fn change_counter(&self, (suid, column): CounterKey, change: CounterChange) -> Result<(i64, Counter)> {
-        let (request, count) = match change {
-            _ if self.plane.catalog().level >= feature_level::SCHEMAS => {
-                (CatalogChange::ChangeCounter { suid, column, change }, 0)
-            }
-            CounterChange::Reserve { count, largest_used, .. } => {
-                let floor = largest_used.unwrap_or(0).max(0).saturating_add(1);
-                (CatalogChange::TakeSerials { suid, column, floor, count }, i64::from(count))
-            }
-            CounterChange::Set(_) => return Err(feature_level::upgrade_required("cannot set a sequence")),
-        };
-        match self.plane.change_catalog(request).await? {
+        match self.plane.change_catalog(CatalogChange::ChangeCounter { suid, column, change }).await? {
             CatalogOutcome::Counter(first, end) => Ok((first, end)),
-            CatalogOutcome::Serial(first) => {
-                Ok((first, Counter { last: first + count - 1, is_called: true, is_descending: false, epoch: 0 }))
-            }
             other => fail!(InternalError, "unexpected reply to a change of a sequence: {other:?}"),
         }
     }
@@ -200,10 +187,11 @@ impl SequenceAllocator {
             catalog.relation(sequence.relation.suid).filter(|(_, table)| table.column_by_id(sequence.column).is_some());
         let Some((database, _)) = stored else { return Ok(None) };
         let Some((table, column)) = database.sequence_owner(sequence) else { return Ok(None) };
-        // In PostgreSQL, a new sequence ignores the values that rows were given explicitly.
+        // In PostgreSQL, a new sequence ignores the values that rows were given explicitly. The users of an old
+        // table did not have to call `setval`.
         let starts_as_declared = !catalog.serials.contains_key(&sequence.key())
             && catalog.ownership(database.id, table.suid).term == 0
-            && context.catalogs.as_ref().is_some_and(|catalogs| catalogs.settings.snapshot().postgres_tables());
+            && !catalog.is_old_object(database.id, sequence.relation.created_ms);
         let is_number = column.data_type.arrow(Precision::default()).is_numeric();
         if starts_as_declared || options.increment < 0 || options.cycle || !is_number {
             return Ok(None);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Result, feature_level};
+use model::Result;
 use sql_query::plan::TransactionSnapshot;
 use syntax::statement::Statement;
 
@@ -20,7 +20,6 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
     if context.snapshot.is_none()
         && !context.transaction.is_dirty()
         && is_repeatable(settings.get("transaction_isolation").unwrap_or_default())
-        && (settings.is_read_only() || settings.postgres_isolation())
     {
         context.snapshot = Box::pin(take_snapshot(context)).await?.map(Arc::new);
     }
@@ -34,7 +33,7 @@ pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &
     Ok(())
 }
 
-/// Returns `None` until all dnodes support snapshots.
+/// Returns `None` if the data plane has no snapshots.
 async fn take_snapshot(context: &StatementContext) -> Result<Option<TransactionSnapshot>> {
     let plane = &context.engine.plane;
     let mut retries = PlanRetries::default();
@@ -54,20 +53,9 @@ fn is_repeatable(level: &str) -> bool {
 
 /// Warns if a setting has just requested a stronger isolation level than transactions get.
 pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str, value: &str) {
-    if !matches!(setting, "transaction_isolation" | "default_transaction_isolation") || !is_repeatable(value) {
-        return;
+    if matches!(setting, "transaction_isolation" | "default_transaction_isolation")
+        && value.eq_ignore_ascii_case("serializable")
+    {
+        context.warn("01000", "isolation level SERIALIZABLE is not supported, so transactions run as REPEATABLE READ");
     }
-    let level = value.to_ascii_uppercase();
-    let settings = context.settings.snapshot();
-    let consequence = if context.plane().catalog().level < feature_level::SNAPSHOTS {
-        "is not supported until all dnodes are upgraded, so transactions run as READ COMMITTED"
-    } else if !settings.is_read_only() && !settings.postgres_isolation() {
-        "is not supported, so transactions run as READ COMMITTED; \
-         with READ ONLY or postgres_isolation = on, they run as REPEATABLE READ"
-    } else if level == "SERIALIZABLE" {
-        "is not supported, so transactions run as REPEATABLE READ"
-    } else {
-        return;
-    };
-    context.warn("01000", &format!("isolation level {level} {consequence}"));
 }

@@ -163,7 +163,7 @@ impl SchemaOverlay {
         let mut hidden = Relation { name: format!(".{now_us:x}.{}", relation.name), ..relation.clone() };
         hidden.properties.extend([Property::Hidden, Property::Owner(self.owner)]);
         let edit = RelationEdit { relations: vec![hidden], ..RelationEdit::default() };
-        let change = CatalogChange::PutRelations { database, edit }.with_creator(creator, &self.plane.catalog());
+        let change = CatalogChange::PutRelations { database, edit }.with_creator(creator);
         let CatalogOutcome::Relation(suid) = supervisor::untracked(self.plane.change_catalog(change)).await? else {
             return Err(Error::internal("CREATE TABLE did not return a relation"));
         };
@@ -238,7 +238,7 @@ impl SchemaOverlay {
         // stay hidden, they are dropped when the session has ended.
         self.state.lock().hidden.retain(|_, id| *id != database);
         let change = CatalogChange::PutRelations { database, edit };
-        let change = change.with_creator(self.state.lock().access.creator(), &self.plane.catalog());
+        let change = change.with_creator(self.state.lock().access.creator());
         self.plane.change_catalog(change).await.map(drop)
     }
 

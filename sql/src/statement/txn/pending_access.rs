@@ -7,7 +7,7 @@ use model::access::{AccessChange, Acl, EVERYONE, Object, Privileges, ROOT};
 use model::catalog::relations::RelationEdit;
 use model::catalog::{Database, View};
 use model::schema::Relation;
-use model::{Catalog, DatabaseId, Result, Suid, fail, feature_level};
+use model::{Catalog, DatabaseId, Result, Suid, fail};
 
 /// An object that the transaction has created, with the owner and grants that it started with.
 struct NewObject {
@@ -67,7 +67,7 @@ impl PendingAccess {
         savepoints: usize,
     ) {
         self.creators.insert(creator.to_owned());
-        let Some(old) = before.database_by_id(database).filter(|_| before.level >= feature_level::PRIVILEGES) else {
+        let Some(old) = before.database_by_id(database) else {
             return;
         };
         let (mut new, mut access, mut objects) = (Database::clone(old), before.access.clone(), Vec::new());

@@ -1,4 +1,4 @@
-//! DDL in transactions. With `postgres_tables`, changes to plain tables, views and schemas take effect at COMMIT.
+//! DDL in transactions. Changes to plain tables, views and schemas take effect at COMMIT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use model::catalog::CatalogChange;
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::relations::RelationEdit;
 use model::write::{Change, WriteBatch};
-use model::{DatabaseId, Result, Suid, fail, feature_level};
+use model::{Result, Suid, fail};
 
 use super::overlay::SchemaOverlay;
 use crate::statement::StatementContext;
@@ -66,14 +66,9 @@ impl PendingDdl {
 }
 
 impl StatementContext {
-    /// Returns whether plain tables in `database` can have properties.
-    pub(crate) fn has_properties(&self, database: DatabaseId) -> bool {
-        self.engine.plane.catalog().database_level(database) >= feature_level::TABLE_PROPERTIES
-    }
-
     /// Returns whether DDL of plain tables waits for COMMIT.
     pub(crate) fn defers_ddl(&self) -> bool {
-        self.pending_ddl.is_some() || (self.transaction.is_open() && self.settings.snapshot().postgres_tables())
+        self.pending_ddl.is_some() || self.transaction.is_open()
     }
 
     /// Returns whether the open transaction has created this table, which no other session can see yet.
@@ -113,7 +108,7 @@ impl StatementContext {
             .map(|table| (table.suid, table.version))
             .collect();
 
-        if !tables.is_empty() && plane.catalog().level >= feature_level::INTEGRITY {
+        if !tables.is_empty() {
             plane.change_catalog(CatalogChange::Integrity(IntegrityChange::AnnounceEdits(tables))).await?;
         }
         self.locks.verify().await?;

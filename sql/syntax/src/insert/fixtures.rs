@@ -64,6 +64,7 @@ impl Tables {
             Table::Child(ChildTable {
                 ttl: None,
                 comment: None,
+                final_window: None,
                 parent: st.clone(),
                 name: name.to_owned(),
                 uid: 1,

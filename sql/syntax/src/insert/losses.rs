@@ -9,8 +9,6 @@ use crate::literal::LiteralContext;
 pub struct InputLosses {
     /// Whether a timestamp key was rounded to the database's precision.
     pub has_rounded_keys: bool,
-    /// A child table whose rows disagree about its tags.
-    pub table_with_other_tags: Option<String>,
     /// For each child table, the tags that later rows have, but not its first one. They are lost if the table is new.
     pub later_tags: std::collections::BTreeMap<String, Vec<(ColumnId, Value)>>,
 }
@@ -20,7 +18,7 @@ impl InputLosses {
     ///
     /// # Errors
     ///
-    /// 23514 if they differ, with `defaults = 2`.
+    /// 23514 if they differ.
     pub fn compare_tags(
         &mut self,
         table: &str,
@@ -39,10 +37,7 @@ impl InputLosses {
             false
         };
         if context.checks_tags && later.iter().any(&mut differs) {
-            if context.has_safe_defaults {
-                return Err(ignored_tags_error(table));
-            }
-            self.table_with_other_tags.get_or_insert_with(|| table.to_owned());
+            return Err(ignored_tags_error(table));
         }
         Ok(())
     }

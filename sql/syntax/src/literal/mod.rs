@@ -43,8 +43,8 @@ pub struct LiteralContext {
     pub date_order: Option<DateOrder>,
     /// The session's IntervalStyle, which decides whether a leading minus sign applies to all fields of an interval.
     pub interval_style: IntervalStyle,
-    /// Whether the session has `defaults = 2`.
-    pub has_safe_defaults: bool,
+    /// Whether a number that falls in 1970 is refused, and rounded keys are reported, as for the rows of a write.
+    pub checks_times: bool,
     /// Whether the tags that a row gives are compared with those of its child table.
     pub checks_tags: bool,
 }
@@ -58,7 +58,7 @@ impl LiteralContext {
             now_nanos,
             date_order: None,
             interval_style: IntervalStyle::Postgres,
-            has_safe_defaults: false,
+            checks_times: false,
             checks_tags: false,
         }
     }

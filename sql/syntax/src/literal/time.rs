@@ -148,9 +148,9 @@ pub fn is_in_1970(ticks: i64, precision: Precision) -> bool {
 ///
 /// # Errors
 ///
-/// 22008 in that case, with `defaults = 2`.
+/// 22008 in that case, if the context checks times.
 pub fn check_epoch_number(ticks: i64, precision: Precision, reading: &LiteralContext) -> Result<()> {
-    if reading.has_safe_defaults && is_in_1970(ticks, precision) {
+    if reading.checks_times && is_in_1970(ticks, precision) {
         let unit = precision.name();
         return Err(error!(DatetimeFieldOverflow, "timestamp {ticks} falls in 1970, because a number counts {unit}")
             .with_hint("Convert seconds with to_timestamp(). If you mean 1970, write the time as text."));

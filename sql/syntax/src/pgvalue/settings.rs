@@ -23,8 +23,6 @@ pub struct ValueSettings {
     pub extra_float_digits: i32,
     /// Whether `bytea_output` is `escape` instead of `hex`.
     pub bytea_escape: bool,
-    /// The setting `postgres_values`, with which clients receive a `char(n)` padded to its length.
-    pub postgres_values: bool,
     /// Resolves the OIDs of `regclass` and similar types to names. Without it, they are printed as numbers.
     pub oid_names: Option<Arc<dyn OidNames>>,
 }
@@ -38,7 +36,6 @@ impl Default for ValueSettings {
             interval_style: IntervalStyle::Postgres,
             extra_float_digits: 1,
             bytea_escape: false,
-            postgres_values: false,
             oid_names: None,
         }
     }

@@ -54,7 +54,6 @@ fn parse_settings(line: &str) -> Arc<ValueSettings> {
         date_order,
         interval_style: IntervalStyle::parse(parts[2]).unwrap(),
         extra_float_digits: parts[3].parse().unwrap(),
-        postgres_values: false,
         bytea_escape: parts[4] == "escape",
         oid_names: None,
     })

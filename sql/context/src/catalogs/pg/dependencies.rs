@@ -184,11 +184,8 @@ pub(crate) fn add_view_table_usage(context: &CatalogContext, rows: &mut RowsBuil
 fn add_rule_dependencies(context: &CatalogContext, objects: &DatabaseObjects, view: &View, rows: &mut RowsBuilder) {
     let rule = [PG_REWRITE, names::index_oid(view.suid)];
     add_dependency(rows, rule, [PG_CLASS, relation_oid(view.suid)], 0, "i");
-    // From these rows, dbt concludes that the view is dropped along with a table that it has renamed and replaced. That
-    // is true only with `defaults = 2`. Otherwise a view keeps the old name, and so reads the replacement.
-    if objects.is_dump || context.settings.snapshot().has_safe_defaults() {
-        for source in find_view_sources(context, objects, view) {
-            add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
-        }
+    // From these rows, dbt concludes that the view is dropped along with a table that it has renamed and replaced.
+    for source in find_view_sources(context, objects, view) {
+        add_dependency(rows, rule, [PG_CLASS, source], 0, "n");
     }
 }

@@ -6,14 +6,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{ArrayRef, AsArray as _, RecordBatch};
 use datafusion::common::ScalarValue;
 use futures::TryStreamExt as _;
 use model::catalog::Database;
 use model::catalog::presets::Ttl;
 use model::quote::{quote_literal, quote_standard_literal, quote_with_backticks};
 use model::scan::{ScanRequest, Series, TagsRequest};
-use model::schema::{ChildTable, Relation, RelationKind};
+use model::schema::{ChildTable, Relation, RelationKind, final_window};
 use model::{Result, Suid, error};
 use syntax::pgvalue::scalar_text;
 use syntax::statement::DumpedTimeSeries;
@@ -26,6 +26,9 @@ const DEFINITION_BYTES_MAX: usize = 32 << 20;
 
 /// The number of child tables that one statement of a definition creates.
 const CHILDREN_PER_STATEMENT: usize = 1000;
+
+/// The position of [`final_window::TAG`] in a tags scan that lists the hidden tags first.
+const FINAL_WINDOW_COLUMN: usize = 6;
 
 /// Returns whether the client is pg_dump. Users can override its application name, but not these two settings.
 pub fn is_dumping(context: &CatalogContext) -> bool {
@@ -106,7 +109,7 @@ fn format_child(parent: &Relation, children: &RecordBatch, row: usize) -> Result
         scalar_text(&ScalarValue::try_from_array(column, row).map_err(model::Error::internal)?, &settings)
     };
     let values = children.columns().iter().map(to_text).collect::<Result<Vec<_>>>()?;
-    let [_, Some(name), _, _, ttl, comment, tags @ ..] = values.as_slice() else {
+    let [_, Some(name), _, _, ttl, comment, _, tags @ ..] = values.as_slice() else {
         return Err(model::Error::internal("a tags scan returned a child table without a name"));
     };
     let tags: Vec<_> = tags.iter().map(|tag| tag.as_deref().map_or_else(|| "NULL".to_owned(), quote_literal)).collect();
@@ -119,8 +122,9 @@ fn format_child(parent: &Relation, children: &RecordBatch, row: usize) -> Result
     if let Some(bits) = ttl.as_ref().and_then(|bits| bits.parse().ok()) {
         text += &format!(" TTL {}", Ttl::from_bits(bits).days);
     }
-    if let Some(comment) = comment {
-        text += &format!(" COMMENT {}", quote_literal(comment));
+    let window = children.column(FINAL_WINDOW_COLUMN).as_binary::<i32>().value(row);
+    if let Some(comment) = final_window::dump_comment(comment.as_deref(), final_window::decode(window)) {
+        text += &format!(" COMMENT {}", quote_literal(&comment));
     }
     Ok(text)
 }

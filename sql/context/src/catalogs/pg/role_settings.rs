@@ -3,6 +3,7 @@
 
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::SettingValues;
+use model::removed_settings;
 
 use crate::catalogs::rows::{Cell, RowsBuilder};
 use crate::catalogs::{CatalogContext, names};
@@ -23,10 +24,14 @@ pub(crate) fn user_config(context: &CatalogContext, name: &str) -> Cell {
 }
 
 fn config_cell(values: &SettingValues) -> Cell {
-    let settings = values.iter().filter(|(name, _)| !Attribute::is_key(name));
+    let settings = values.iter().filter(|(name, _)| is_shown(name));
     Cell::Texts(settings.map(|(name, value)| format!("{name}={value}")).collect())
 }
 
 fn has_settings(values: &SettingValues) -> bool {
-    !values.keys().all(|name| Attribute::is_key(name))
+    values.keys().any(|name| is_shown(name))
+}
+
+fn is_shown(name: &str) -> bool {
+    !Attribute::is_key(name) && removed_settings::find_value(name).is_none()
 }

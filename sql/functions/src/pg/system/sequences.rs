@@ -87,11 +87,8 @@ fn with_sequence<T: Into<Cell>>(
         let Some(values) = &context.sequences else { fail!(FeatureNotSupported, "sequences cannot be used here") };
         let authorize = |sequence: &Sequence| {
             let user = &context.user;
-            let missing = &context.missing_privileges;
-            let check = || {
-                AccessCheck { catalog: &context.plane.catalog(), user, missing }
-                    .require_on_sequence(privileges, sequence)
-            };
+            let check =
+                || AccessCheck { catalog: &context.plane.catalog(), user }.require_on_sequence(privileges, sequence);
             wait_for(std::pin::pin!(retry_refusal(&*context.plane, check)))
         };
         let body = |context: &CatalogContext, sequence: &Sequence| {

@@ -32,7 +32,7 @@ pub(super) fn functions() -> [ScalarUDF; 2] {
     ]
 }
 
-/// Returns the `time_bucket` of `defaults = 2`, which returns a date for a date unless a third argument is text.
+/// Returns the `time_bucket` that returns a date for a date unless a third argument is text.
 pub fn date_keeping_bucket() -> ScalarUDF {
     let describe = |fields: &[FieldRef]| match fields {
         [_, day, rest @ ..] if *day.data_type() == DataType::Date32 && !rest.iter().any(is_text) => {

@@ -11,7 +11,7 @@ use arrow::datatypes::IntervalMonthDayNano;
 use chrono::Utc;
 use sqlparser::ast::{BinaryOperator, DataType, DateTimeField, Expr, Interval, TimezoneInfo, TypedString, Value};
 
-pub(super) use arguments::order_named_arguments;
+pub(crate) use arguments::order_named_arguments;
 use syntax::build::{as_string_literal, call, cast, null, number, text};
 use syntax::pgvalue::{IntervalQualifier, IntervalStyle};
 

@@ -279,7 +279,7 @@ impl VgroupScanExec {
     fn bound_request(&self, partition: usize) -> (VgroupId, ScanRequest) {
         let (vgroup, mut request) = self.requests[partition].clone();
         if let ScanRequest::Rows(rows) = &mut request {
-            let narrowing = Narrowing::new(self.plane.as_ref(), None, self.list_outputs());
+            let narrowing = Narrowing::new(None, self.list_outputs());
             self.late_conditions.iter().for_each(|condition| narrowing.restrict(rows, condition));
         }
         (vgroup, request)
@@ -296,8 +296,7 @@ impl VgroupScanExec {
         let (vgroup, request) = self.requests[partition].clone();
         let plane = Arc::clone(&self.plane);
         let predicates = [&self.late_conditions[..], &self.dynamic_filters].concat();
-        let narrowing =
-            (!predicates.is_empty()).then(|| Narrowing::new(plane.as_ref(), Some(context), self.list_outputs()));
+        let narrowing = (!predicates.is_empty()).then(|| Narrowing::new(Some(context), self.list_outputs()));
 
         async move {
             let Some(mut narrowing) = narrowing else { return Ok(Some(request)) };

@@ -34,7 +34,7 @@ impl Lowering<'_> {
         let mut select = build::empty_select();
         select.from = build::from(factor.clone());
         let mut query = build::query(select);
-        compat::rewrite(&mut query, self.context.postgres_values, &mut self.counter)?;
+        compat::rewrite(&mut query, self.context.postgres_chars, &mut self.counter)?;
         if let SetExpr::Select(select) = query.body.as_mut() {
             *factor = select.from.swap_remove(0).relation;
         }

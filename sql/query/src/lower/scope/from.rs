@@ -166,7 +166,9 @@ impl Lowering<'_> {
             ResolvedTable::View(database, view, query) => {
                 let owner = self.names.catalog.access.owner(database.id, &Object::Relation(view.suid));
                 let tenant = self.find_tenant(&database, &view);
-                let (query, outs) = self.lower_view(&database.name, tenant.as_deref().unwrap_or(owner), &query)?;
+                let origin = crate::tables::SqlOrigin::of_view(&self.names.catalog, database.id, &view);
+                let (query, outs) =
+                    self.lower_view(&database.name, tenant.as_deref().unwrap_or(owner), origin, &query)?;
                 let outs = apply_column_aliases(outs, &mut alias)?;
 
                 let factor = TableFactor::Derived {

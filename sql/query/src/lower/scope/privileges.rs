@@ -13,7 +13,7 @@ use sql_context::access::{AccessCheck, Need, check_child};
 impl Lowering<'_> {
     fn access_check(&self) -> AccessCheck<'_> {
         let user = self.view_owners.last().unwrap_or(&self.context.user);
-        AccessCheck { catalog: &self.names.catalog, user, missing: &self.catalogs.missing_privileges }
+        AccessCheck { catalog: &self.names.catalog, user }
     }
 
     /// Checks that the query may read a table. Returns the condition that limits it to some child tables.

@@ -36,6 +36,8 @@ pub struct ColumnChange {
     old: Vec<String>,
     /// The name of each column afterwards, with its index in `old` unless it was added.
     new: Vec<(String, Option<usize>)>,
+    /// Whether a `*` is left as it is, and not replaced with the columns that it stands for.
+    pub spares_wildcards: bool,
 }
 
 impl ColumnChange {
@@ -56,13 +58,18 @@ impl ColumnChange {
             new.extend(columns.iter().map(|column| (column.name.clone(), find_origin(column).map(|at| at + offset))));
         }
         let old: Vec<String> = before.columns.iter().chain(&before.tags).map(|column| column.name.clone()).collect();
-        old.iter().ne(new.iter().map(|(name, _)| name)).then_some(Self { table: before.suid, old, new })
+        old.iter().ne(new.iter().map(|(name, _)| name)).then_some(Self {
+            table: before.suid,
+            old,
+            new,
+            spares_wildcards: false,
+        })
     }
 
     /// Compares the columns of a view with those of its replacement. Returns `None` if they are the same.
     pub fn of_view(view: Suid, old: Vec<String>, new: &[String]) -> Option<Self> {
         let origins = new.iter().map(|name| (name.clone(), old.iter().position(|known| known == name))).collect();
-        (old != new).then_some(Self { table: view, old, new: origins })
+        (old != new).then_some(Self { table: view, old, new: origins, spares_wildcards: false })
     }
 
     /// Returns the names of the added columns and the new names of the renamed ones.
@@ -119,8 +126,7 @@ pub(crate) fn rewrite_view(
     rewriter.alias_tables(&reserved);
     rewriter.rewrite_references(&reserved);
 
-    // Programs for earlier releases may rely on a `*` that follows the table. A materialized view has fixed columns.
-    if catalogs.settings.snapshot().postgres_tables() || names.catalog.relation(view.suid).is_some() {
+    if !change.spares_wildcards {
         found.wildcards.iter().for_each(|wildcard| rewriter.expand_wildcard(wildcard));
     }
     Ok(RewrittenView { query: rewriter.editor.finish(), lost_columns: rewriter.lost_columns })

@@ -106,7 +106,7 @@ pub(in crate::plan) fn cast_assigned_texts(plan: LogicalPlan, context: &PlanCont
     }
     let is_address = |at: &usize| find_type(at) == Some(PgType::INET);
     let is_char_array =
-        |at: &usize| context.postgres_values && find_type(at).is_some_and(|given| given.element == PgType::BPCHAR.oid);
+        |at: &usize| context.postgres_chars && find_type(at).is_some_and(|given| given.element == PgType::BPCHAR.oid);
     let is_padded = |at: &usize| fields.get(*at).is_some_and(|field| super::padding::is_padded(field));
     let needs_cast = |at: &usize| is_address(at) || is_padded(at) || is_char_array(at);
     let cast: Vec<usize> = context.assigned_outputs.iter().copied().filter(needs_cast).collect();

@@ -20,7 +20,8 @@ const SUSPECT_TICKS_MAX: u64 = 100_000;
 /// Warns about `now() - 90`, which means days in other databases.
 pub(super) fn check_shift(coercer: &Coercer<'_>, time: &Expr, ticks: &Expr, tick_nanos: i64) {
     // On the columns of a time series, ticks are TDengine's usual arithmetic.
-    let is_usual = varies_by_row(time) && !coercer.context.table_precision.has_finer_columns;
+    let is_usual =
+        coercer.context.expects_ticks || varies_by_row(time) && !coercer.context.table_precision.has_finer_columns;
     let is_suspect = |ticks: i64| (1..=SUSPECT_TICKS_MAX).contains(&ticks.unsigned_abs());
     if !is_usual && as_integer_literal(ticks).is_none_or(is_suspect) {
         let unit = find_precision(tick_nanos).name();
@@ -80,6 +81,7 @@ pub(super) fn check_text_casts(coercer: &Coercer<'_>, expr: &Expr) {
 fn check_compared_ticks(coercer: &Coercer<'_>, number: &Expr, unit: TimeUnit) {
     let precision = find_precision(unit_nanos(unit));
     if coercer.context.warnings.is_some()
+        && !coercer.context.expects_ticks
         && let Some(ticks) = evaluate_integer(coercer, number)
         && ticks != 0
         && is_in_1970(ticks, precision)

@@ -1,7 +1,7 @@
 //! Makes comparisons, keys and casts to text ignore the spaces that pad a CHAR(n). Table columns are stored without
 //! padding, but casts add it, so a union can contain both forms.
 //!
-//! This knows the types of columns and casts. With `postgres_values`, [`super::chars`] has already resolved the
+//! This knows the types of columns and casts. With `postgres_chars`, [`super::chars`] has already resolved the
 //! comparisons, also those of computed values.
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use syntax::pgtype::{PG_TYPMOD, PgType};
 
 /// Returns whether a CHAR(n) keeps its type in expressions.
 pub(super) fn follows_postgres(context: &PlanContext) -> bool {
-    context.postgres_values && !context.tdengine_functions
+    context.postgres_chars && !context.tdengine_functions
 }
 
 /// Returns whether `expr` is a cast to CHAR(n).
@@ -141,7 +141,7 @@ impl Coercer<'_> {
                 let rows = Arc::clone(&test.subquery.subquery);
                 let [field] = &rows.schema().fields()[..] else { return Ok(expr) };
                 let row_type = field.data_type().is_string().then(|| PgType::from_field(field));
-                let meets_char = self.context.postgres_values && self.char_field(&test.expr).is_some();
+                let meets_char = self.context.postgres_chars && self.char_field(&test.expr).is_some();
                 if row_type == Some(PgType::BPCHAR) {
                     *test.expr = self.trim_operand(std::mem::take(&mut *test.expr));
                 }
@@ -171,7 +171,7 @@ impl Coercer<'_> {
             Expr::Placeholder(_) if self.arrow_type(&operand).is_some_and(|data_type| data_type.is_string()) => {
                 unpad(operand)
             }
-            _ if self.context.postgres_values
+            _ if self.context.postgres_chars
                 && self.expr_type(&operand).is_some_and(|operand_type| operand_type.pg == PgType::VARCHAR) =>
             {
                 unpad(operand)

@@ -29,7 +29,7 @@ use datafusion::common::ScalarValue;
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
-use model::{Result, feature_level};
+use model::Result;
 
 pub(super) use exchange::{CoordinatorExec, StageExec};
 pub(super) use execution::{StageReports, StagedRun};
@@ -159,9 +159,7 @@ impl Planner {
         let Some(rows_min) = context.distributed_rows_min.filter(|_| context.pushdown.limits) else {
             return Ok(Err("distributed is off"));
         };
-        Ok(Err(if context.catalog.level < feature_level::QUERY_STAGES {
-            "some dnodes run an older version"
-        } else if context.follower_read.is_some() {
+        Ok(Err(if context.follower_read.is_some() {
             "max_staleness reads from near replicas"
         } else if context.catalog.pending_vgroups().next().is_some() {
             "a vgroup is being split"

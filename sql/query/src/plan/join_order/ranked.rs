@@ -50,6 +50,5 @@ fn find_ranked_scan(node: &LogicalPlan) -> Option<(usize, usize)> {
 
     // The joins may run several times, but only the rows of the last run count. A work table can be read only once.
     let can_run_again = !is_volatile(&sort.input) && !reads_outer_work_table(&sort.input);
-    let has_ranking = table.plane().catalog().level >= model::feature_level::TOP_ROWS;
-    (can_rank && can_run_again && has_ranking).then_some((table.scan_number(), limit))
+    (can_rank && can_run_again).then_some((table.scan_number(), limit))
 }

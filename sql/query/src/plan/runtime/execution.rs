@@ -6,6 +6,7 @@
 //! Start reading at [`QueryExecution::into_stream`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::execution::runtime_env::RuntimeEnv;
@@ -23,6 +24,9 @@ use sql_context::error::from_datafusion;
 use sql_context::memory::admission::{QueryPool, QuerySlot};
 use sql_context::memory::query_context::ScopedStream;
 use sql_context::memory::{SpillGuard, SqlMemory};
+
+/// How long a restart waits for the tasks of the last run.
+const TASKS_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A plan that is being executed, with its output stream and its memory pool. The fields are dropped in declaration
 /// order.
@@ -109,8 +113,14 @@ impl QueryExecution {
     async fn restart(self) -> Result<Self> {
         let Self { rows, spill_guard: spilling, plan, tasks, pool, slot, memory } = self;
         let waits = pool.needs_slot();
+        let tasks_end = pool.until_tasks_end();
         drop((rows, spilling, pool));
-        // Discard the state that operators keep in the plan. That includes the filters that joins pass to scans.
+
+        // Discarding the operators' state aborts their tasks. One that is running may still store the value of a
+        // subquery, which all copies of the plan share, so the state is discarded again afterwards.
+        let plan = reset_plan_states(plan).map_err(from_datafusion)?;
+        tokio::time::timeout(TASKS_END_TIMEOUT, tasks_end).await.ok();
+        // The state includes the filters that joins pass to scans.
         let plan = reset_plan_states(plan)
             .and_then(|plan| connect_filters(plan, tasks.session_config().options()))
             .map_err(from_datafusion)?;

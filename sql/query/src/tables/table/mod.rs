@@ -313,12 +313,18 @@ impl RelationTable {
 
     /// Determines how a scan of this table can use `filter`.
     pub(crate) fn classify(&self, filter: &Expr) -> ScanPredicate {
-        let level = if self.exact_filters { self.catalog.level } else { 0 };
-        classify(filter, ConditionBuilder { relation: &self.relation, precision: self.precision, level })
+        classify(
+            filter,
+            ConditionBuilder {
+                relation: &self.relation,
+                precision: self.precision,
+                allows_all_tests: self.exact_filters,
+            },
+        )
     }
 
-    pub(crate) fn allows_all_tests(&self) -> bool {
-        self.exact_filters && self.catalog.level >= model::feature_level::RELEASE_1_1
+    pub(crate) const fn allows_all_tests(&self) -> bool {
+        self.exact_filters
     }
 
     /// Returns the kind of pushdown that `filter` gets, such as a time range or a tag filter, without the specific
@@ -422,8 +428,7 @@ impl RelationTable {
         let referenced = predicate.column_refs();
         let used: Vec<_> =
             self.relation.tags.iter().filter(|tag| referenced.iter().any(|column| column.name == tag.name)).collect();
-        let can_look_up = self.use_keys && self.catalog.level >= model::feature_level::TAG_LOOKUPS;
-        let filters = if can_look_up { extract_tag_filters(&predicate, &used, self.precision) } else { Vec::new() };
+        let filters = if self.use_keys { extract_tag_filters(&predicate, &used, self.precision) } else { Vec::new() };
         let request = TagsRequest {
             relation: Arc::clone(&self.relation),
             precision: self.precision,

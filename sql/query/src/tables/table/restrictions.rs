@@ -79,11 +79,7 @@ impl RelationTable {
                 ScanPredicate::ExactBounds(bounds)
                 | ScanPredicate::InexactBounds(bounds)
                 | ScanPredicate::ImpliedBounds(bounds) => chosen.bounds.push(bounds),
-                ScanPredicate::Alternatives(filters)
-                    if self.exact_filters && self.catalog.level >= model::feature_level::ALTERNATIVE_FILTERS =>
-                {
-                    chosen.alternatives = filters
-                }
+                ScanPredicate::Alternatives(filters) if self.exact_filters => chosen.alternatives = filters,
                 ScanPredicate::Alternatives(_) | ScanPredicate::Unsupported => {}
             }
         }
@@ -92,17 +88,12 @@ impl RelationTable {
         let is_listed = |id: &ColumnId| {
             chosen.conditions.iter().any(|condition| condition.column == *id && condition.list_values().is_some())
         };
-        let prefers_scan = |(columns, keys): &mut KeyList| {
-            let has_index_lists = self.catalog.level >= model::feature_level::RELEASE_1_2;
-            let are_devices = columns.iter().all(|id| self.relation.segments().contains(id));
-            !is_unique_key(&self.relation, columns)
-                && (keys.len() == 1 || has_index_lists || are_devices)
-                && columns.iter().all(is_listed)
-        };
+        let prefers_scan =
+            |(columns, _): &mut KeyList| !is_unique_key(&self.relation, columns) && columns.iter().all(is_listed);
         if self.allows_all_tests() && self.use_keys {
             chosen.keys.take_if(prefers_scan);
             if chosen.keys.is_none() && self.is_plain() {
-                mark_indexed(&self.relation, &mut chosen.conditions, self.catalog.level);
+                mark_indexed(&self.relation, &mut chosen.conditions);
             }
         }
 

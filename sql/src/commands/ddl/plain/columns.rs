@@ -292,7 +292,7 @@ impl TableEditor<'_> {
         let is_string = |data_type| matches!(column_type(data_type), PgType::TEXT | PgType::VARCHAR);
         let changes_rules = match (column.data_type, to) {
             (DataType::Char(_), _) => is_string(to) && self.table.has_postgres_values(),
-            (from, DataType::Char(_)) => is_string(from) && self.context.value_settings().postgres_values,
+            (from, DataType::Char(_)) => is_string(from),
             _ => false,
         };
         if changes_rules {
@@ -306,20 +306,16 @@ impl TableEditor<'_> {
 
     /// Puts the filled column `new` in the place of `old`, and marks everything that uses it as unchecked.
     async fn replace_column(&mut self, old: &Column, new: Column) -> Result<()> {
+        let mutable_keys = self.list_mutable_keys(old).await;
         self.table.remap_columns(|id| if id == old.id { new.id } else { id });
         *self.column_mut(&old.name)? = new.clone();
         self.unchecked_columns.insert(new.id);
         for mut property in self.table.properties.clone().into_iter().filter(|property| uses_column(property, &new)) {
             self.unchecked_constraints.extend(property.label().map(|(id, _)| id));
-            let role = if matches!(property, Property::Index(_)) {
-                ExpressionRole::IndexKey
-            } else {
-                ExpressionRole::Conversion
-            };
+            let is_index = matches!(property, Property::Index(_));
             for text in property.expressions_mut() {
-                if role == ExpressionRole::Conversion {
-                    self.adopt_postgres_values(text);
-                }
+                let stays_immutable = is_index && !mutable_keys.contains(text);
+                let role = if stays_immutable { ExpressionRole::IndexKey } else { ExpressionRole::Stored };
                 self.check_expression(text, role).await?;
             }
             let connected: Vec<_> = match &property {

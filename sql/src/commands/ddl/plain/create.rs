@@ -19,7 +19,7 @@ use syntax::statement::{
     Constraint, ConstraintKind, CreateTable, HYPERTABLE_CONSTRAINT, LikeClause, OnCommit, TableName, decode_hypertable,
 };
 
-/// Returns the series name for a new table, or `None` if the table cannot have properties.
+/// Returns the series name for a new table, or `None` for a time series.
 pub(in crate::commands::ddl) fn choose_series(
     context: &StatementContext,
     database: DatabaseId,
@@ -28,8 +28,7 @@ pub(in crate::commands::ddl) fn choose_series(
 ) -> Option<String> {
     // The stored catalog still has the tables that the transaction has dropped.
     let stored = context.engine.plane.catalog();
-    let database =
-        stored.database_by_id(database).filter(|_| kind == RelationKind::Plain && context.has_properties(database))?;
+    let database = stored.database_by_id(database).filter(|_| kind == RelationKind::Plain)?;
     let is_sharded_dump = |constraint: &Constraint| {
         constraint.name.as_deref() == Some(HYPERTABLE_CONSTRAINT)
             && matches!(&constraint.kind, ConstraintKind::Check(text)
@@ -51,7 +50,7 @@ pub(in crate::commands::ddl) async fn create_table(
     create: CreateTable,
     series: String,
 ) -> Result<CatalogOutcome> {
-    let CreateTable { table: name, columns, mut constraints, likes, comment, sequences, if_not_exists, .. } = create;
+    let CreateTable { table: name, columns, constraints, likes, comment, sequences, if_not_exists, .. } = create;
     let table = Relation {
         comment,
         properties: vec![Property::Series(series)],
@@ -78,22 +77,15 @@ pub(in crate::commands::ddl) async fn create_table(
         editor.sequence_binder(&column)?.define(declared)?;
     }
 
-    if !editor.context.settings.snapshot().postgres_tables() {
-        editor.relax_primary_key(&mut constraints);
-    } else if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
+    if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
         model::fail!(DuplicateTable, "relation \"{}\" already exists", name.name);
     }
     editor.add_constraints(constraints).await?;
 
     if create.is_hypertable {
-        declarations::declare_hypertable(
-            editor.context,
-            database,
-            &mut editor.table,
-            create.partition_column.as_deref(),
-        )?;
+        declarations::declare_hypertable(&mut editor.table, create.partition_column.as_deref())?;
     }
-    declarations::set_chunk_options(editor.context, database, &mut editor.table, &create.chunk_options).await?;
+    declarations::set_chunk_options(editor.context, &mut editor.table, &create.chunk_options).await?;
 
     match editor.finish().await {
         // Another session may have created the table in the meantime.
@@ -108,22 +100,6 @@ pub(in crate::commands::ddl) async fn create_table(
 }
 
 impl TableEditor<'_> {
-    /// Accepts what earlier releases did: several PRIMARY KEY clauses form one key, and its name need not be free.
-    fn relax_primary_key(&self, constraints: &mut Vec<Constraint>) {
-        let merged =
-            constraints.extract_if(.., |constraint| constraint.is_simple_primary_key()).reduce(|mut first, next| {
-                if let (ConstraintKind::Key { columns, .. }, ConstraintKind::Key { columns: mut more, .. }) =
-                    (&mut first.kind, next.kind)
-                {
-                    more.retain(|new| columns.iter().all(|old| old.name != new.name));
-                    columns.extend(more);
-                }
-                first
-            });
-        constraints
-            .extend(merged.map(|key| Constraint { name: key.name.filter(|name| !self.is_relation_name(name)), ..key }));
-    }
-
     /// Appends the columns of a LIKE clause, with the parts that it includes.
     async fn copy_table(&mut self, like: &LikeClause) -> Result<()> {
         let found = resolve::table(
@@ -144,7 +120,7 @@ impl TableEditor<'_> {
         }
         source.remap_columns(|id| ids.get(&id).copied().unwrap_or(id));
 
-        // The copied expressions keep their rules for `char(n)`, unless the session has the newer ones.
+        // The copied expressions keep their rules for `char(n)`, unless they can get PostgreSQL's.
         if ["CONSTRAINTS", "GENERATED", "INDEXES"].into_iter().any(includes) {
             if source.has_postgres_values() {
                 self.table.replace_property(Property::PostgresValues);

@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
 use futures::FutureExt;
-use model::feature_level::RELEASE_1_2;
 use model::schema::Column;
 use model::schema::Relation;
 use model::schema::property::Property;
@@ -14,7 +13,6 @@ use syntax::function_class::{FunctionClass, find_call};
 use syntax::pgtype::PgType;
 
 use super::TableEditor;
-use crate::commands::defaults::warn_or_refuse;
 use crate::commands::objects::binding::bind_times;
 use crate::commands::objects::definitions::expand_functions;
 use crate::values::column_type;
@@ -31,6 +29,8 @@ pub(super) enum ExpressionRole {
     IndexPredicate,
     Generated(model::DataType),
     Conversion,
+    /// An expression that the table has already, and that only has to stay valid.
+    Stored,
 }
 
 /// Rejects the parts of an expression that do not depend on the row alone.
@@ -45,17 +45,6 @@ fn check_syntax(text: &str, place: &str) -> Result<()> {
         })
     });
     found.break_value().map_or(Ok(()), Err)
-}
-
-/// Returns whether version 1.0.0 refused a direct call of this function in an index or a generated column.
-fn is_always_refused(name: &str, class: FunctionClass) -> bool {
-    match class {
-        FunctionClass::Immutable | FunctionClass::SetConfig => false,
-        FunctionClass::Session => ["current_", "currval", "lastval", "pg_", "session_user", "user"]
-            .iter()
-            .any(|start| name.starts_with(start)),
-        _ => name != "age",
-    }
 }
 
 /// Returns whether an expression over `table` reads a `char(n)` column, or casts to that type.
@@ -87,6 +76,7 @@ impl TableEditor<'_> {
             ExpressionRole::IndexPredicate => ("index predicate", true),
             ExpressionRole::Generated(_) => ("generation expression", true),
             ExpressionRole::Conversion => ("USING", false),
+            ExpressionRole::Stored => ("table definition", false),
         };
         check_syntax(text, place)?;
         if role != ExpressionRole::Conversion {
@@ -101,7 +91,7 @@ impl TableEditor<'_> {
             }
             _ => text.to_owned(),
         };
-        let expanded = if immutable { self.check_immutable(&stored, place)? } else { None };
+        let expanded = immutable.then(|| self.check_immutable(&stored, place)).transpose()?;
         if referenced_columns(text)?.iter().any(|name| name == "_rowid") {
             fail!(InvalidColumnReference, "cannot use _rowid in {place}");
         }
@@ -118,27 +108,40 @@ impl TableEditor<'_> {
             && self.reads_session_zone(&expanded).await
         {
             let error = error!(InvalidObjectDefinition, "{place} depends on the session's time zone");
-            warn_or_refuse(self.context, error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."))?;
+            return Err(error.with_hint("Name the zone, as in (ts AT TIME ZONE 'UTC')::date."));
         }
         unqualify_columns(&self.bind_times(text).await?)
     }
 
-    /// Makes the table keep the session's rules for `char(n)`, if the new expression `text` is the first that depends
+    /// Returns the expressions of the indexes on `column` that a new index could not have, because they are not
+    /// immutable.
+    pub(super) async fn list_mutable_keys(&self, column: &Column) -> Vec<String> {
+        let mut indexes = self.table.properties.clone();
+        indexes.retain(|property| matches!(property, Property::Index(_)) && uses_column(property, column));
+        let mut mutable = Vec::new();
+        for text in indexes.iter_mut().flat_map(Property::expressions_mut) {
+            match self.check_immutable(text, "index expression") {
+                Ok(expanded) if !self.reads_session_zone(&expanded).await => {}
+                _ => mutable.push(text.clone()),
+            }
+        }
+        mutable
+    }
+
+    /// Makes the table keep PostgreSQL's rules for `char(n)`, if the new expression `text` is the first that depends
     /// on them. The stored results of an earlier one must not change.
     pub(super) fn adopt_postgres_values(&mut self, text: &str) {
-        let needs_rules = self.context.value_settings().postgres_values && may_use_char(&self.table, text);
-        if !needs_rules || self.table.has_postgres_values() {
+        if !may_use_char(&self.table, text) || self.table.has_postgres_values() {
             return;
         }
         let mut stored = self.before.properties.clone();
         let has_earlier =
             stored.iter_mut().flat_map(Property::expressions_mut).any(|old| may_use_char(&self.before, old));
-        if !has_earlier && self.context.plane().catalog().database_level(self.database.id) >= RELEASE_1_2 {
+        if !has_earlier {
             return self.table.properties.push(Property::PostgresValues);
         }
-        let reason =
-            if has_earlier { "the table has older expressions that do" } else { "not all dnodes are upgraded" };
-        self.context.warn("01000", &format!("{text} reads char(n) without postgres_values, because {reason}"));
+        let reason = "the table has older expressions that read it so";
+        self.context.warn("01000", &format!("{text} reads char(n) without PostgreSQL's padding, because {reason}"));
     }
 
     async fn bind_times(&self, text: &str) -> Result<String> {
@@ -151,17 +154,12 @@ impl TableEditor<'_> {
 
     /// Checks that an expression calls only immutable functions, also within users' functions. If so, returns it with
     /// those expanded.
-    fn check_immutable(&mut self, text: &str, place: &str) -> Result<Option<Expr>> {
-        let written = parse_expression(text)?;
-        let expanded = expand_functions(self.context, written.clone())?;
-        let Some(name) = find_call(&expanded, |_, class| class != FunctionClass::Immutable) else {
-            return Ok(Some(expanded));
-        };
-        if let Some(name) = find_call(&written, is_always_refused) {
+    fn check_immutable(&self, text: &str, place: &str) -> Result<Expr> {
+        let expanded = expand_functions(self.context, parse_expression(text)?)?;
+        if let Some(name) = find_call(&expanded, |_, class| class != FunctionClass::Immutable) {
             fail!(InvalidObjectDefinition, "cannot use {name} in {place}, because it is not immutable");
         }
-        warn_or_refuse(self.context, error!(InvalidObjectDefinition, "{place} uses {name}, which is not immutable"))?;
-        Ok(None)
+        Ok(expanded)
     }
 
     /// Checks that the default of `column` reads no rows and, if it is a constant, fits the column.

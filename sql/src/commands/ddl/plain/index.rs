@@ -96,10 +96,8 @@ async fn create_index(context: &mut StatementContext, create: CreateIndex) -> Re
         Some(method) => context.notice("00000", format!("a {method} index speeds up only comparisons for equality")),
     }
 
-    // Earlier releases accepted the same CREATE INDEX any number of times.
-    let may_exist = if_not_exists || !(unique || context.settings.snapshot().postgres_tables());
     let mut editor = TableEditor::open(context, &found.database, found.relation()?).await?;
-    if let Some(name) = name.as_ref().filter(|name| may_exist && editor.is_relation_name(name)) {
+    if let Some(name) = name.as_ref().filter(|name| if_not_exists && editor.is_relation_name(name)) {
         notice_skipped(context, "42P07", &format!("relation \"{name}\" already exists"));
         return Ok(());
     }

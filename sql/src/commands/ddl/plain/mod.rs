@@ -20,7 +20,7 @@ use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogOutcome, Database};
 use model::schema::property::Property;
 use model::schema::{Column, Relation};
-use model::{ColumnId, Result, Suid, error, fail, feature_level};
+use model::{ColumnId, Result, Suid, error, fail};
 use syntax::statement::AlterColumn;
 
 use super::alter::{skip_existing_column, skip_missing_column};
@@ -82,10 +82,6 @@ pub(super) fn check_editable(context: &StatementContext, database: &Database, ta
             "\"{}\" is a time series, which has no constraints, defaults or conversions with USING", table.name
         )
         .with_hint("Use a plain table. In a time series, ALTER COLUMN … TYPE can only widen a column."));
-    }
-    if !context.has_properties(database.id) {
-        return Err(feature_level::upgrade_required("does not support this schema change")
-            .with_detail("The dnodes of a cluster that replicates this database count too."));
     }
     context.plane().catalog().check_writable(database.id, table.suid)
 }
@@ -175,7 +171,7 @@ impl<'a> TableEditor<'a> {
             }
             AlterTable::Expiry(expiry) => expiries.push(expiry),
             AlterTable::ChunkOptions(options) => {
-                declarations::set_chunk_options(self.context, &self.database, &mut self.table, &options).await?
+                declarations::set_chunk_options(self.context, &mut self.table, &options).await?
             }
             AlterTable::Ignored(name) => self.context.notice("00000", format!("{name} is accepted but has no effect")),
             AlterTable::AddTag(_)

@@ -76,23 +76,12 @@ impl TableEditor<'_> {
         planned.map_err(|error| Error::new(error.state(), error.fields().message.clone()))
     }
 
-    /// Fails if the statement takes effect at once, but depends on rows that ROLLBACK could still change.
-    fn check_rows_committed(&self, table: &Relation) -> Result<()> {
-        let mut written = self.context.transaction.changes_since(0);
-        if !self.context.defers_ddl() && written.any(|change| change.suid() == table.suid) {
-            return Err(error!(ObjectInUse, "cannot check the rows of \"{}\": some are not committed yet", table.name)
-                .with_hint("COMMIT first, or SET postgres_tables = on, which makes DDL a part of the transaction."));
-        }
-        Ok(())
-    }
-
     /// Returns the first row of a query as text, if there is one.
     async fn find_row(&self, query: &str, tables: &[&Relation]) -> Result<Option<String>> {
-        tables.iter().try_for_each(|table| self.check_rows_committed(table))?;
         let mut planning = self.definition_context();
-        // The keys of two tables are compared by the session's rules for padding.
+        // The keys of two tables are compared by PostgreSQL's rules for padding.
         if tables.len() > 1 {
-            Arc::make_mut(&mut planning).postgres_values = self.context.value_settings().postgres_values;
+            Arc::make_mut(&mut planning).postgres_chars = true;
         }
         let planned = self.plan_in(planning, &format!("{query} LIMIT 1"), tables).await?;
         let batches: Vec<_> = self.context.planner.execute(&planned, Vec::new()).await?.1.try_collect().await?;
@@ -225,7 +214,6 @@ impl TableEditor<'_> {
         source: &Relation,
         expression: Option<&str>,
     ) -> Result<()> {
-        self.check_rows_committed(&self.table)?;
         let cast = if column.data_type.is_plain_text() { "::text" } else { "" };
         let query =
             format!("SELECT ({}){cast} AS v, _rowid FROM {}", expression.unwrap_or("NULL"), self.table_source());

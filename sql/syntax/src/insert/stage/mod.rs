@@ -524,7 +524,7 @@ impl RowStage {
                 };
                 check_key(tick, rows.precision, rows.keep)?;
                 rows.keys.push(tick);
-                rows.losses.has_rounded_keys |= self.context.has_safe_defaults && is_rounded(literal, rows.precision);
+                rows.losses.has_rounded_keys |= self.context.checks_times && is_rounded(literal, rows.precision);
             }
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];

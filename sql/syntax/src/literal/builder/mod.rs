@@ -172,7 +172,7 @@ impl ColumnBuilder {
             return Ok(());
         }
 
-        if reading.has_safe_defaults {
+        if reading.checks_times {
             self.check_epoch_number(literal, reading)?;
         }
 

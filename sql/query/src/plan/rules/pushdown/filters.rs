@@ -43,8 +43,7 @@ pub(super) fn translate_filter(
     scan: &VgroupScanExec,
     rows: &RowsRequest,
 ) -> Option<Vec<ColumnFilter>> {
-    let level = scan.plane().catalog().level;
-    let builder = ConditionBuilder { relation: &rows.relation, precision: rows.precision, level };
+    let builder = ConditionBuilder { relation: &rows.relation, precision: rows.precision, allows_all_tests: true };
     split_conjunction(predicate).into_iter().map(|part| builder.translate(&to_logical(part, scan, rows)?)).collect()
 }
 

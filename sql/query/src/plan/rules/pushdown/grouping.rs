@@ -137,8 +137,7 @@ struct ScanColumns<'a> {
 impl<'a> ScanColumns<'a> {
     fn new(input: &ScanInput<'a>, rows: &'a RowsRequest, keys: &[Expr]) -> Self {
         let scan = input.scan;
-        let has_readings =
-            rows.relation.may_hold_readings() && scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
+        let has_readings = rows.relation.may_hold_readings();
         let used = keys.iter().chain(&input.other_conditions).flat_map(collect_columns).map(|column| column.index());
         let is_time =
             |column: &schema::Column| column.id == ColumnId::KEY || has_readings && column.data_type.is_timestamp();
@@ -185,7 +184,7 @@ impl<'a> ScanColumns<'a> {
         if self.has_readings && supports_grouping(data_type) && table.primary_key != [id] {
             return is_key || table.segments().contains(&id) || data_type == model::DataType::Date;
         }
-        is_key && data_type.is_plain_text() && self.scan.plane().catalog().level >= model::feature_level::TEXT_GROUPS
+        is_key && data_type.is_plain_text()
     }
 
     /// Returns the windows if `expr` stands for an INTERVAL or RANGE clause.

@@ -6,8 +6,8 @@ use datafusion::common::Result;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::sorts::sort::SortExec;
+use model::ColumnId;
 use model::scan::{Output, Ranking, ScanRequest, ValueTest};
-use model::{ColumnId, feature_level};
 
 use super::input::ScanInput;
 use crate::exec::scan::VgroupScanExec;
@@ -35,7 +35,6 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
 
     let descending = first.options.descending;
     let conditions = input.other_conditions.clone();
-    let level = scan.plane().catalog().level;
     let is_useful = match column {
         ColumnId::KEY if sort.expr().len() == 1 && conditions.is_empty() => {
             return scan.with_time_order(descending, Some(limit));
@@ -46,13 +45,12 @@ fn limit_scan(sort: &SortExec, input: &ScanInput<'_>) -> Option<VgroupScanExec> 
         // Only an index can rank text. It starts at the filters' bounds, which must cover most of the conditions.
         _ => {
             rows.relation.has_ordered_index(column)
-                && level >= feature_level::RELEASE_1_2
                 && rows.filters.iter().all(|filter| filter.column == column && filter.test == ValueTest::Range)
                 && (conditions.is_empty() || !rows.filters.is_empty())
         }
     };
 
     let ranking = Ranking { column, descending, nulls_first: first.options.nulls_first, rows: limit };
-    (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX && level >= feature_level::TOP_ROWS)
+    (is_useful && rows.limit.is_none() && limit <= RANKED_ROWS_MAX)
         .then(|| scan.with_top_rows(Some(TopRows::new(ranking, conditions))))
 }

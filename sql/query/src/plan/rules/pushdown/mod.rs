@@ -182,14 +182,12 @@ impl PartialAggregate<'_> {
         let scan = input.scan;
         let requests = input.list_requests().unwrap_or_default();
         let (_, rows) = requests.first().ok_or("this kind of scan")?;
-        let has_options = scan.plane().catalog().level >= model::feature_level::RELEASE_1_1;
         let mut builder = RequestBuilder {
             input: &input,
             rows,
             aggregates: Vec::new(),
             filter: Vec::new(),
-            allows_filters: has_options && pushdown.conditions,
-            allows_time_column: has_options && !rows.relation.is_time_series(),
+            allows_filters: pushdown.conditions,
             time: None,
         };
 
@@ -223,7 +221,7 @@ impl PartialAggregate<'_> {
             statistics: pushdown.statistics,
             options: AggregateOptions {
                 last_cache: pushdown.last_cache,
-                window_cache: has_options && pushdown.aggregate_cache,
+                window_cache: pushdown.aggregate_cache,
                 filters: builder.list_filters(),
                 time: grouping.time.or(builder
                     .time
@@ -274,7 +272,6 @@ struct RequestBuilder<'a> {
     /// The conditions of the call that is being added.
     filter: Vec<ColumnFilter>,
     allows_filters: bool,
-    allows_time_column: bool,
     /// The column that orders the rows for windows, `first` and `last`. A request has only one.
     time: Option<ColumnId>,
 }
@@ -328,7 +325,7 @@ impl RequestBuilder<'_> {
     fn count_selection_states(&mut self, key: &Arc<dyn PhysicalExpr>) -> Option<usize> {
         let column = key.downcast_ref::<Column>().and_then(|key| self.input.scan.stored_column(key.index()));
         let time = column
-            .filter(|column| self.allows_time_column && column.data_type.is_timestamp())
+            .filter(|column| !self.rows.relation.is_time_series() && column.data_type.is_timestamp())
             .map_or(ColumnId::KEY, |column| column.id);
         (*self.time.get_or_insert(time) == time).then_some(())?;
         let call = key.downcast_ref::<datafusion::physical_expr::ScalarFunctionExpr>();

@@ -226,8 +226,7 @@ impl<'a> JoinParts<'a> {
         let key = input.inline(&to_inner(best_rows.order.expr.downcast_ref()?)?)?;
         let column = input.scan.stored_column(key.downcast_ref::<Column>()?.index())?;
         let can_rank = (column.id == ColumnId::KEY || Ranking::supports(column.data_type))
-            && (1..=RANKED_ROWS_MAX).contains(&best_rows.rows)
-            && input.scan.plane().catalog().level >= model::feature_level::TOP_ROWS;
+            && (1..=RANKED_ROWS_MAX).contains(&best_rows.rows);
         let options = best_rows.order.options;
         let ranking = Ranking {
             column: column.id,
