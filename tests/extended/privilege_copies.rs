@@ -11,9 +11,7 @@ const DENIED: &str = "42501";
 const METERS: &str = "SELECT sum(v) FROM d.m";
 const SECRET: &str = "SELECT v FROM d.secret";
 const VIEW: &str = "SELECT * FROM d.total";
-/// Gives default access to `legacy`, which has no grants.
-const OPEN: &str = "privileges=open";
-const USERS: &str = "CREATE USER tenant; CREATE USER viewer; CREATE USER idle; CREATE USER legacy; CREATE ROLE readers";
+const USERS: &str = "CREATE USER tenant; CREATE USER viewer; CREATE USER idle; CREATE USER broad; CREATE ROLE readers";
 
 /// The dropped column makes the ids of the tags differ from those in a new table.
 const SETUP: &str = "CREATE STABLE m (ts TIMESTAMP, gone INT, v INT) TAGS (site VARCHAR(8), other VARCHAR(8));
@@ -22,7 +20,7 @@ const SETUP: &str = "CREATE STABLE m (ts TIMESTAMP, gone INT, v INT) TAGS (site 
     CREATE TABLE secret (v INT); INSERT INTO secret VALUES (7);
     CREATE VIEW total AS SELECT sum(v) AS v FROM m;
     GRANT READ ON d.m WITH site = 'a' TO tenant; ALTER VIEW total OWNER TO tenant; GRANT SELECT ON total TO viewer;
-    GRANT SELECT ON secret TO readers; GRANT readers TO viewer; REVOKE ALL ON *.* FROM idle";
+    GRANT SELECT ON secret TO readers; GRANT readers TO viewer; GRANT ALL ON *.* TO broad";
 
 /// The user, the statement and its answer after [`SETUP`].
 const ANSWERS: [(&str, &str, &str); 8] = [
@@ -33,7 +31,7 @@ const ANSWERS: [(&str, &str, &str); 8] = [
     ("viewer", METERS, DENIED),
     ("viewer", "DROP VIEW d.total", DENIED),
     ("idle", METERS, DENIED),
-    ("legacy", METERS, "3"),
+    ("broad", METERS, "3"),
 ];
 
 /// Runs a statement as `user`, and returns its first value or its SQLSTATE.
@@ -80,7 +78,7 @@ async fn set_up(server: &Server, options: &str) {
 #[tokio::test]
 async fn restored_databases_and_tables_keep_their_grants() {
     let site = Site::new();
-    let server = site.start("one", &[OPEN]).await;
+    let server = site.start("one", &[]).await;
     set_up(&server, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 600", site.url())).await;
     run_each(&server, "CREATE TABLE late (v INT)").await;
     let then = now(&server.connect("d").await).await;
@@ -98,7 +96,7 @@ async fn restored_databases_and_tables_keep_their_grants() {
         assert_eq!(answer(&server, "tenant", &METERS.replace("d.m", table)).await, wanted, "{table}");
     }
 
-    let other = site.start("two", &[OPEN]).await;
+    let other = site.start("two", &[]).await;
     notices(&other, "CREATE USER viewer");
     let said = notices(&other, "RESTORE CLUSTER FROM ''");
     assert!(said.contains("do not exist here") && said.contains("tenant"), "{said}");
@@ -108,17 +106,16 @@ async fn restored_databases_and_tables_keep_their_grants() {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_keeps_memberships_and_enforcement() {
+async fn a_restored_cluster_keeps_memberships_and_cluster_wide_grants() {
     let site = Site::new();
-    let (one, two, three) =
-        tokio::join!(site.start("one", &[OPEN]), site.start("two", &[OPEN]), site.start("three", &[OPEN]));
+    let (one, two, three) = tokio::join!(site.start("one", &[]), site.start("two", &[]), site.start("three", &[]));
     set_up(&one, "").await;
     run_each(&one, "BACKUP CLUSTER TO '' WITH (USERS = 'plain')").await;
     notices(&two, "RESTORE CLUSTER FROM ''");
     assert_answers(&two, "d").await;
-    run_each(&one, "ALTER SYSTEM SET privileges = 'enforced'; BACKUP CLUSTER TO '' WITH (USERS = 'plain')").await;
-    assert!(notices(&three, "RESTORE CLUSTER FROM ''").contains("now enforced"));
-    assert_eq!(answer(&three, "legacy", METERS).await, DENIED);
+    run_each(&one, "REVOKE ALL ON *.* FROM broad; BACKUP CLUSTER TO '' WITH (USERS = 'plain')").await;
+    notices(&three, "RESTORE CLUSTER FROM ''");
+    assert_eq!(answer(&three, "broad", METERS).await, DENIED);
 }
 
 #[tokio::test]
@@ -126,7 +123,7 @@ async fn a_standby_follows_grants_with_or_without_the_accounts() {
     for is_encrypted in [true, false] {
         let site = Site::new();
         let key = site.write_key();
-        let settings = Vec::from_iter(is_encrypted.then_some(key.as_str()).into_iter().chain([OPEN]));
+        let settings = Vec::from_iter(is_encrypted.then_some(key.as_str()));
         let (one, two) = tokio::join!(site.start("one", &settings), site.start("two", &settings));
         set_up(&one, &format!("WAL_ARCHIVE '{}' ARCHIVE_INTERVAL 1", site.url())).await;
         run_each(&one, "GRANT SELECT ON secret TO tenant; GRANT pg_read_all_data TO idle").await;
@@ -146,23 +143,23 @@ async fn a_standby_follows_grants_with_or_without_the_accounts() {
 async fn an_acknowledged_revoke_survives_the_loss_of_the_server() {
     let site = Site::new();
     let key = site.write_key();
-    let mut one = site.start("one", &[OPEN, &key]).await;
+    let mut one = site.start("one", &[&key]).await;
     set_up(&one, &format!("WAL_REMOTE '{}' LINGER 0", site.url())).await;
     run_each(&one, "GRANT SELECT ON m TO idle; UPDATE secret SET v = 7; REVOKE SELECT ON m FROM idle").await;
     one.kill();
-    assert_answers(&site.start("two", &[OPEN, &key, &format!("recover_from={}", site.url())]).await, "d").await;
+    assert_answers(&site.start("two", &[&key, &format!("recover_from={}", site.url())]).await, "d").await;
 }
 
 #[tokio::test]
 async fn a_pair_with_users_agrees_on_privileges() {
-    let pair = ClusterPair::start(&Options::default().set(OPEN)).await;
+    let pair = ClusterPair::start(&Options::default()).await;
     let [one, two] = &pair.servers;
     set_up(one, "").await;
     notices(two, "CREATE DATABASE d VGROUPS 1");
     run_each(two, "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site VARCHAR(8), other VARCHAR(8))").await;
     pair.link(1, "d --both --users");
-    wait_for_answer(two, "legacy", METERS, "3").await;
-    wait_for_answer(two, "legacy", SECRET, "7").await;
+    wait_for_answer(two, "broad", METERS, "3").await;
+    wait_for_answer(two, "broad", SECRET, "7").await;
     assert_answers(two, "d").await;
 
     pair.run_on_both("stop");
@@ -179,29 +176,29 @@ async fn a_pair_with_users_agrees_on_privileges() {
     }
 
     pair.run_on_both("stop");
-    run_each(one, "DROP USER idle; CREATE USER idle; ALTER SYSTEM SET privileges = 'enforced'").await;
+    run_each(one, "DROP USER idle; CREATE USER idle; REVOKE ALL ON *.* FROM broad").await;
     pair.run_on_both("restart");
     for server in [two, one] {
-        wait_for_answer(server, "legacy", SECRET, DENIED).await;
+        wait_for_answer(server, "broad", SECRET, DENIED).await;
         assert_eq!(answer(server, "idle", SECRET).await, DENIED);
     }
 }
 
 #[tokio::test]
 async fn the_replication_role_copies_data_but_no_users() {
-    let pair = ClusterPair::start(&Options::default().set(OPEN)).await;
+    let pair = ClusterPair::start(&Options::default()).await;
     let [one, two] = &pair.servers;
     set_up(one, "").await;
     run_each(one, "GRANT marigraph_replication TO idle; CREATE VIEW shown AS SELECT v FROM secret").await;
     let sink = two.connect("postgres").await;
     let create = |user| format!("CREATE REPLICA r FROM 'postgresql://{user}@127.0.0.1:{}' DATABASE d", one.port);
-    assert_eq!(sqlstate(&sink, &create("legacy")).await, DENIED);
+    assert_eq!(sqlstate(&sink, &create("broad")).await, DENIED);
     assert_eq!(sqlstate(&sink, &format!("{} WITH (REVERSE = '127.0.0.1:{}')", create("idle"), two.port)).await, DENIED);
     run(&sink, &create("idle")).await;
     wait_for_answer(two, "root", METERS, "3").await;
 
     run_each(two, "CREATE USER guest; GRANT SELECT ON total, shown TO guest").await;
-    assert_eq!(answer(two, "guest", VIEW).await, DENIED, "the view of a restricted user does not read as root");
+    assert_eq!(answer(two, "guest", VIEW).await, DENIED, "the view of an ordinary user does not read as root");
     run_each(one, "CREATE OR REPLACE VIEW shown AS SELECT -v AS v FROM secret").await;
     wait_for_answer(two, "guest", "SELECT * FROM d.shown", "-7").await;
 
@@ -219,7 +216,7 @@ async fn the_backup_role_uses_only_the_listed_stores() {
     set_up(&server, "").await;
     run_each(&server, "GRANT marigraph_backup TO idle").await;
     let backup = format!("BACKUP DATABASE d TO '{url}/d'");
-    assert_eq!([answer(&server, "legacy", &backup).await, answer(&server, "idle", &backup).await], [DENIED, ""]);
+    assert_eq!([answer(&server, "broad", &backup).await, answer(&server, "idle", &backup).await], [DENIED, ""]);
     for sql in [&format!("SHOW BACKUPS FROM '{url}/d'"), "SHOW WAL ARCHIVE"] {
         assert_eq!(answer(&server, "idle", sql).await, answer(&server, "root", sql).await);
     }
@@ -237,14 +234,13 @@ async fn the_backup_role_uses_only_the_listed_stores() {
 #[tokio::test]
 async fn a_restore_does_not_widen_access() {
     let site = Site::new();
-    let server = site.start("one", &[OPEN]).await;
+    let server = site.start("one", &[]).await;
     set_up(&server, "").await;
-    let script =
-        "GRANT tenant TO legacy; GRANT READ ON d.* TO legacy; ALTER DEFAULT PRIVILEGES GRANT READ ON TABLES TO idle;
-        ALTER SYSTEM SET privileges = 'enforced'; BACKUP DATABASE d TO ''; ALTER SYSTEM SET privileges = 'open';
-        REVOKE tenant FROM legacy; DROP TABLE secret; RESTORE TABLE secret FROM ''";
+    let script = "REVOKE ALL ON *.* FROM broad; GRANT tenant TO broad; GRANT READ ON d.* TO broad;
+        ALTER DEFAULT PRIVILEGES GRANT READ ON TABLES TO idle; BACKUP DATABASE d TO '';
+        REVOKE tenant FROM broad; DROP TABLE secret; RESTORE TABLE secret FROM ''";
     run_each(&server, script).await;
     assert_eq!(answer(&server, "idle", SECRET).await, DENIED);
-    assert!(notices(&server, "RESTORE DATABASE d FROM '' AS e").contains("the source enforced privileges"));
-    assert_eq!(answer(&server, "legacy", "SELECT sum(v) FROM e.m").await, "1");
+    notices(&server, "RESTORE DATABASE d FROM '' AS e");
+    assert_eq!(answer(&server, "broad", "SELECT sum(v) FROM e.m").await, "1");
 }

@@ -39,9 +39,8 @@ fn run_matrix(port: u16, script: &str) -> Vec<(&str, &str, Vec<String>)> {
 }
 
 #[tokio::test]
-async fn enforced_privileges_match_postgres() {
-    let server = Server::start_temporary(&Options::default().set("privileges=enforced")).await;
-    run_all(&mut RawClient::connect(server.port, "postgres"), "ALTER DATABASE postgres SET postgres_tables = on");
+async fn privileges_match_postgres() {
+    let server = Server::start_temporary(&Options::default()).await;
     let postgres = Postgres::start().await;
     let script =
         std::fs::read_to_string(tests::root().join("tests/extended/privileges.sql")).expect("the script exists");
@@ -70,7 +69,7 @@ async fn enforced_privileges_match_postgres() {
 
 #[tokio::test]
 async fn revoke_stops_prepared_statements_and_cached_plans() {
-    let server = Server::start_temporary(&Options::default().set("privileges=enforced")).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE USER bob; CREATE ROLE staff NOLOGIN");
     run_all(
@@ -113,7 +112,7 @@ async fn revoke_stops_prepared_statements_and_cached_plans() {
 async fn grant_holds_at_once_on_another_dnode() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let port = free_port();
-    let options = Options::default().set("privileges=enforced");
+    let options = Options::default();
     let first = Server::start(&folder.path().join("1"), &options.clone().dnode(port, None)).await;
     let root = &mut RawClient::connect(first.port, "postgres");
     run_all(root, "CREATE USER ann");
@@ -134,40 +133,68 @@ async fn grant_holds_at_once_on_another_dnode() {
 }
 
 #[tokio::test]
-async fn user_without_grants_has_default_access() {
-    let server = Server::start_temporary(&Options::default().set("privileges=open")).await;
+async fn all_on_everything_covers_data_but_no_administration() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let root = &mut RawClient::connect(server.port, "postgres");
     run_all(
-        &mut RawClient::connect(server.port, "postgres"),
+        root,
         "CREATE USER ann; CREATE DATABASE d; USE d; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT);
          CREATE TABLE t (id SERIAL PRIMARY KEY, v INT); CREATE VIEW w AS SELECT v FROM t; CREATE SEQUENCE q;
          CREATE SCHEMA s",
     );
     let ann = &mut RawClient::connect_as(server.port, "ann", "d");
+    let risks = "SELECT name FROM information_schema.ins_risks WHERE risk = 'access'";
+    assert_eq!(outcome(ann.query("SELECT * FROM m")), ["error 42501"]);
+    assert_eq!(outcome(root.query(risks)), ["complete SELECT 0"]);
+
+    run_all(root, "GRANT ALL ON *.* TO ann; GRANT SELECT ON t TO ann");
+    assert_eq!(outcome(root.query(risks)), ["row ann", "complete SELECT 1"]);
     run_all(
         ann,
         "INSERT INTO c USING m TAGS (1) VALUES (now, 1); CREATE TABLE c2 USING m TAGS (2); SELECT * FROM m;
          ALTER TABLE c SET TAG site = 3; ALTER STABLE m ADD COLUMN x INT; DESCRIBE m; SHOW CREATE STABLE m;
-         SHOW TABLES; SHOW TAGS FROM c; SHOW DNODES; SHOW USERS; SHOW CREATE DATABASE d; DELETE FROM c; DROP TABLE c2;
+         SHOW TABLES; SHOW TAGS FROM c; SHOW CREATE DATABASE d; DELETE FROM c; DROP TABLE c2;
          INSERT INTO t (v) VALUES (1) RETURNING id; COPY t FROM STDIN; COPY t TO STDOUT; UPDATE t SET v = v + 1;
          SELECT * FROM t FOR UPDATE; BEGIN; LOCK t; COMMIT; TRUNCATE t RESTART IDENTITY; CREATE INDEX i ON t (v);
          DROP INDEX i; COMMENT ON TABLE t IS 'text'; CREATE OR REPLACE VIEW w AS SELECT v FROM t WHERE v > 0;
          SELECT * FROM w; SELECT nextval('q'), setval('q', 5); ALTER SEQUENCE q RESTART; CREATE SCHEMA own;
-         CREATE TABLE s.r (id INT REFERENCES t); FLUSH DATABASE d; TRIM DATABASE d; COMPACT DATABASE d;
+         CREATE TABLE s.r (id INT REFERENCES t);
          DROP SCHEMA s CASCADE; DROP VIEW w; DROP SEQUENCE q; ALTER TABLE t RENAME TO u; DROP TABLE u; DROP STABLE m",
     );
-    for sql in ["DROP DATABASE d", "ALTER DATABASE d KEEP 100", "CREATE DATABASE e", "CREATE USER bob", "SHOW BACKUPS"]
-    {
+    let maintenance = "FLUSH DATABASE d; TRIM DATABASE d; COMPACT DATABASE d";
+    let monitoring = "SHOW DNODES; SHOW USERS";
+    let administration = "DROP DATABASE d; ALTER DATABASE d KEEP 100; CREATE DATABASE e; CREATE USER bob; SHOW BACKUPS";
+    for sql in [maintenance, monitoring, administration].into_iter().flat_map(|script| script.split(';')) {
         assert_eq!(outcome(ann.query(sql)), ["error 42501"], "{sql}");
     }
+
+    run_all(root, "CREATE TABLE kept (v INT); REVOKE ALL ON *.* FROM ann");
+    assert_eq!(outcome(ann.query("SELECT * FROM kept")), ["error 42501"]);
+    assert_eq!(outcome(root.query(risks)), ["complete SELECT 0"]);
+
+    run_all(root, "ALTER DATABASE d OWNER TO ann; GRANT pg_monitor TO ann");
+    run_all(ann, &format!("{maintenance}; {monitoring}"));
+}
+
+#[tokio::test]
+async fn rollback_undoes_a_grant_in_the_dialect() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let root = &mut RawClient::connect(server.port, "postgres");
+    run_all(root, "CREATE USER ann; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT); SET dialect = 'tdengine'");
+    let ann = &mut RawClient::connect_as(server.port, "ann", "postgres");
+    run_all(root, "BEGIN; GRANT READ ON m TO ann; ROLLBACK");
+    assert_eq!(outcome(ann.query("SELECT * FROM m")), ["error 42501"]);
+    run_all(root, "BEGIN; GRANT READ ON m TO ann; COMMIT");
+    run_all(ann, "SELECT * FROM m");
 }
 
 #[tokio::test]
 async fn risky_and_ineffective_statements_warn() {
-    let server = Server::start_temporary(&Options::default().set("privileges=open")).await;
+    let server = Server::start_temporary(&Options::default()).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT)");
+    run_all(root, "GRANT READ ON m WITH site = 1 TO ann");
     for (sql, message) in [
-        ("GRANT READ ON m WITH site = 1 TO ann", "has ended"),
         ("GRANT READ ON *.* TO ann", "both a condition on tags and a grant"),
         ("REVOKE READ ON m WITH site = 2 FROM ann", "nothing was revoked"),
     ] {

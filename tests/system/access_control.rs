@@ -6,15 +6,13 @@ use tests::{Options, Server, column, sqlstate, start_connected};
 
 #[tokio::test]
 async fn users_are_isolated_from_each_other() {
-    let server = Server::start_temporary(&Options::default().set("log=debug").set("privileges=open")).await;
+    let server = Server::start_temporary(&Options::default().set("log=debug")).await;
     let root = server.connect("postgres").await;
     let port = server.port;
     let asked = move || {
         let root = &mut RawClient::connect(port, "postgres");
         for user in ["ann", "bob"] {
-            let responses = root.query(&format!("CREATE USER {user}"));
-            assert!(responses[0].contains("has default access"), "{responses:?}");
-            assert_eq!(responses[1..], ["complete CREATE ROLE", "ready I"]);
+            assert_eq!(root.query(&format!("CREATE USER {user}")), ["complete CREATE ROLE", "ready I"]);
         }
         let mut ann = RawClient::connect_as(port, "ann", "postgres");
         let mut bob = RawClient::connect_as(port, "bob", "postgres");

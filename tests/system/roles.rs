@@ -22,7 +22,6 @@ async fn a_session_has_a_role_only_while_its_user_is_a_member() {
     ann.batch_execute("RESET ROLE").await.expect("reset");
     assert_eq!(column(&ann, "SELECT current_user").await, ["ann"]);
 
-    root.batch_execute("ALTER SYSTEM SET privileges = 'enforced'").await.expect("enforced");
     assert_eq!(sqlstate(&root, "CREATE ROLE pg_team").await, "42939");
     assert_eq!(sqlstate(&root, "CREATE SCHEMA AUTHORIZATION nobody").await, "42704");
 }

@@ -1,12 +1,13 @@
-//! Tests strict privileges, CREATEROLE, VALID UNTIL and the limits of users.
+//! Tests CONNECT, TEMPORARY, USAGE on schemas, CREATEROLE, VALID UNTIL and the limits of users.
 
 use tests::fixtures::cluster::Cluster;
-use tests::fixtures::statements::{log_in, notices, run, run_each};
+use tests::fixtures::statements::{log_in, run, run_each};
 use tests::{Options, Server, column, sqlstate, wait_for, wait_until};
 use tokio_postgres::{Client, NoTls};
 
-async fn start(setting: &str, setup: &str) -> (Cluster, Client) {
-    let cluster = Cluster::start_with(1, |_| Options::default().set(setting)).await;
+async fn start(settings: &[&str], setup: &str) -> (Cluster, Client) {
+    let options = settings.iter().fold(Options::default(), |options, setting| options.set(setting));
+    let cluster = Cluster::start_with(1, |_| options.clone()).await;
     let root = cluster.servers[0].connect("postgres").await;
     run_each(&root, setup).await;
     (cluster, root)
@@ -27,13 +28,13 @@ async fn assert_denied(client: &Client, statements: &str) {
 }
 
 #[tokio::test]
-async fn strict_mode_closes_databases_and_schemas() {
+async fn revocations_close_databases_and_schemas() {
     let setup = "CREATE USER ann; CREATE DATABASE d VGROUPS 1; CREATE TABLE d.t (v int); CREATE SCHEMA s; \
         CREATE TABLE s.t (v int); CREATE VIEW window_on_s AS SELECT * FROM s.t; \
-        GRANT SELECT, INSERT ON d.t, s.t, window_on_s TO ann; REVOKE CONNECT ON DATABASE d FROM PUBLIC; \
-        REVOKE TEMP ON DATABASE postgres FROM PUBLIC; CREATE STABLE d.m (ts timestamp, v int) TAGS (g int); \
+        GRANT SELECT, INSERT ON d.t, s.t, window_on_s TO ann; GRANT USAGE ON SCHEMA s TO ann; \
+        CREATE STABLE d.m (ts timestamp, v int) TAGS (g int); \
         CREATE TABLE d.c USING d.m TAGS (1); GRANT SELECT ON d.m TO ann";
-    let (cluster, root) = start("privileges=enforced", setup).await;
+    let (cluster, root) = start(&[], setup).await;
     let server = &cluster.servers[0];
     let ann = log_in(server, "ann", "").await.unwrap();
     let uses = "SELECT * FROM d.t; INSERT INTO d.t VALUES (1); SELECT * FROM s.t; INSERT INTO s.t VALUES (1); \
@@ -42,7 +43,9 @@ async fn strict_mode_closes_databases_and_schemas() {
         run_each(&ann, &format!("{uses}; USE postgres")).await;
     }
 
-    run(&root, "ALTER SYSTEM SET privileges = 'strict'").await;
+    let revocations = "REVOKE CONNECT ON DATABASE d FROM PUBLIC; REVOKE TEMP ON DATABASE postgres FROM PUBLIC; \
+        REVOKE USAGE ON SCHEMA s FROM ann";
+    run_each(&root, revocations).await;
     assert_denied(&ann, &format!("{uses}; DESCRIBE d.t; SHOW CREATE TABLE d.t")).await;
     assert_eq!(login_state(server, "ann", "d").await, "42501");
     assert_eq!(column(&ann, "SELECT count(*) FROM information_schema.ins_tags").await, ["0"]);
@@ -74,9 +77,8 @@ async fn strict_mode_closes_databases_and_schemas() {
 async fn createrole_manages_only_its_own_users() {
     let setup = "CREATE TABLE t (v int); CREATE ROLE readers; GRANT SELECT ON t TO readers; CREATE USER other; \
         CREATE USER signup CREATEROLE CONNECTION LIMIT 5 IN ROLE readers";
-    let (cluster, root) = start("privileges=open", setup).await;
+    let (cluster, root) = start(&[], setup).await;
     let server = &cluster.servers[0];
-    assert!(notices(server, "REVOKE ALL ON t FROM PUBLIC").contains("default access"));
     let signup = log_in(server, "signup", "").await.unwrap();
     run(&signup, "CREATE USER ann PASSWORD 'a long one' VALID UNTIL '2001-01-01'").await;
     assert_eq!(log_in(server, "ann", "a long one").await.err().as_deref(), Some("28P01"));
@@ -105,7 +107,7 @@ async fn createrole_manages_only_its_own_users() {
 async fn user_cannot_exceed_its_limits() {
     let setup = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (tenant INT); CREATE TABLE other USING m TAGS (2); \
         CREATE USER ann CONNECTION LIMIT 1 MAX_TABLES 2 MAX_TEMP_MB 1; GRANT READ, WRITE ON m WITH tenant = 1 TO ann";
-    let (cluster, root) = start("memory=256MiB", setup).await;
+    let (cluster, root) = start(&["memory=256MiB"], setup).await;
     let ann = log_in(&cluster.servers[0], "ann", "").await.unwrap();
     assert_eq!(login_state(&cluster.servers[0], "ann", "postgres").await, "53300");
 
@@ -127,7 +129,7 @@ async fn user_cannot_exceed_its_limits() {
 #[tokio::test]
 async fn open_transactions_of_one_user_do_not_stop_another() {
     let setup = "CREATE USER ann; CREATE USER bob; CREATE TABLE t (v text); GRANT INSERT ON t TO ann, bob";
-    let (cluster, root) = start("memory=256MiB", setup).await;
+    let (cluster, root) = start(&["memory=256MiB"], setup).await;
     let fill = |rows| format!("BEGIN; INSERT INTO t SELECT repeat('x', 10000) FROM generate_series(1, {rows})");
     let mut open = Vec::new();
     loop {
@@ -143,7 +145,7 @@ async fn open_transactions_of_one_user_do_not_stop_another() {
 
 #[tokio::test]
 async fn json_log_names_the_user_of_a_slow_statement() {
-    let (cluster, _root) = start("log_format=json", "SELECT 1; SELECT pg_sleep(1.1)").await;
+    let (cluster, _root) = start(&["log_format=json"], "SELECT 1; SELECT pg_sleep(1.1)").await;
     cluster.servers[0].wait_for_log("slow statement").await;
     let line: serde_json::Value = serde_json::from_str(&cluster.search_logs("pg_sleep")[0]).unwrap();
     assert_eq!((&line["spans"][0]["user"], &line["spans"][1]["number"]), (&"root".into(), &2.into()));
@@ -153,7 +155,7 @@ async fn json_log_names_the_user_of_a_slow_statement() {
 async fn a_waiting_consumer_stops_when_its_privilege_is_revoked() {
     let setup = "CREATE USER ann; CREATE STABLE m (ts timestamp, v int) TAGS (g int); \
         CREATE TOPIC p AS SELECT * FROM m; GRANT SELECT ON p TO ann";
-    let (cluster, root) = start("privileges=enforced", setup).await;
+    let (cluster, root) = start(&[], setup).await;
     let ann = log_in(&cluster.servers[0], "ann", "").await.unwrap();
     let revoke = async {
         wait_for(&root, "SELECT least(count(*), 1) FROM information_schema.ins_subscriptions", 1).await;
