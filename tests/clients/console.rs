@@ -16,23 +16,23 @@ fn run_browser_tests(server: &Server, modules: &[&str]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-async fn run_on_one_server(defaults: &str, modules: &[&str]) {
+async fn run_on_one_server(modules: &[&str]) {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let backups = folder.path().join("backups");
     std::fs::create_dir(&backups).expect("the backup folder can be made");
-    let options = Options::default().set(&format!("backup_dir={}", backups.display())).set("slow_ms=200").set(defaults);
+    let options = Options::default().set(&format!("backup_dir={}", backups.display())).set("slow_ms=200");
     let server = Server::start(&folder.path().join("data"), &options).await;
     run_browser_tests(&server, modules);
 }
 
 #[tokio::test]
 async fn the_tutorial_works_in_chromium() {
-    run_on_one_server("defaults=2", &["test_tutorial"]).await;
+    run_on_one_server(&["test_tutorial"]).await;
 }
 
 #[tokio::test]
 async fn views_work_in_chromium() {
-    run_on_one_server("defaults=1", &["test_query", "test_monitoring", "test_import", "test_login"]).await;
+    run_on_one_server(&["test_query", "test_monitoring", "test_import", "test_login"]).await;
 }
 
 #[tokio::test]

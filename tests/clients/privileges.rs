@@ -6,7 +6,6 @@ const ROLES: &str = r#"CREATE USER ann; CREATE USER "b=""c"; CREATE ROLE staff; 
 
 async fn start_with_tenants() -> ClientDatabase {
     let database = ClientDatabase::marigraph("").await;
-    database.query("ALTER SYSTEM SET privileges = 'open'");
     database.run_script(&client_file("tenants.sql"));
     database
 }
@@ -55,7 +54,7 @@ async fn a_dump_keeps_conditional_grants() {
 }
 
 #[tokio::test]
-async fn psql_shows_conditions_and_default_access() {
+async fn psql_shows_conditions() {
     let database = start_with_tenants().await;
     for command in [r"\dp meters", "SELECT * FROM pg_policies", "SHOW USER PRIVILEGES"] {
         assert!(database.query(command).contains("'south'"), "{command}");
@@ -63,11 +62,7 @@ async fn psql_shows_conditions_and_default_access() {
         assert!(tenant_output.contains("'north'") && !tenant_output.contains("south"), "{tenant_output}");
     }
     assert!(database.run("psql", &["-Xc", r"\d meters"]).contains("USING (site = 'north')"));
-    assert_eq!(database.query(r"\du legacy"), "legacy||{pg_default_access}\n");
     assert_eq!(database.query(r"\du tenant"), "tenant||{}\n");
-    assert!(database.query("SHOW USER PRIVILEGES").contains("legacy|default access|all"));
-    query_as(&database, "legacy", "SELECT * FROM ledger");
-    assert!(database.query("SELECT * FROM information_schema.ins_missing_privileges").starts_with("legacy|GRANT "));
 }
 
 #[tokio::test]

@@ -192,7 +192,7 @@ async fn standby_follows_rejects_writes_and_can_be_promoted() {
     );
     assert_eq!(
         column(&standby, "SELECT setconfig FROM pg_db_role_setting ORDER BY setrole, setdatabase").await,
-        ["{defaults=2}", "{defaults=2,my.early=1}", "{dialect=tdengine}"]
+        ["{my.early=1}", "{dialect=tdengine}"]
     );
     insert_rows(&standby, 900).await;
     run(&standby, "CREATE TABLE new AS SELECT one + 1 AS two FROM last").await;
@@ -241,16 +241,16 @@ async fn store_outage_fails_no_write_and_at_worst_leaves_gap() {
 #[tokio::test]
 async fn cloned_cluster_is_fenced_from_archive() {
     let site = Site::new();
-    // With `defaults = 2`, its new address alone would stop the copy.
-    let mut server = site.start("one", &["defaults=1"]).await;
+    let endpoint = site.share_endpoint();
+    let mut server = site.start("one", &[&endpoint]).await;
     site.enable_archive(&create_filled_database(&server).await).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
-    let server = site.start("one", &[]).await;
+    let server = site.start("one", &[&endpoint]).await;
     let client = server.connect("d").await;
     run(&client, "DELETE FROM m1").await;
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
-    let copy = site.start("copy", &[]).await;
+    let copy = site.start("copy", &[&endpoint]).await;
     let other = copy.connect("d").await;
     run(&other, "DELETE FROM m2").await;
     wait_for_row(&other, "SHOW WAL ARCHIVE", "a copy of this cluster").await;

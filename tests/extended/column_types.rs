@@ -8,9 +8,8 @@ use tests::postgres::Postgres;
 use tests::raw::RawClient;
 use tests::{Options, Server, column, root};
 
-const SCHEMA: &str = "SET postgres_tables = on;
-    CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz, s text[], v \
-    varchar(3))";
+const SCHEMA: &str = "CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz,
+    s text[], v varchar(3))";
 const INSERT: &str = "INSERT INTO t SELECT md5(g::text)::uuid, g, time '00:00' + g * interval '1.000001 s',
     nullif(g % 7, 0) * interval '1 mon -1 day 0.000001 s', timestamp '2026-01-01' + g * interval '0.000001 s', now(),
     CASE WHEN g % 5 > 0 THEN ARRAY[g::text, NULL] END, 'äöü' FROM generate_series(1, 3000) g";
@@ -61,10 +60,7 @@ async fn parameters_and_copy_round_trip_as_in_postgres() {
     let data = tempfile::tempdir().expect("a directory");
     let options = Options::default();
     let (server, postgres) = tokio::join!(Server::start(data.path(), &options), Postgres::start());
-    for connection in [
-        format!("port={} user=root", postgres.port),
-        format!("port={} user=root options=-cpostgres_tables=on", server.port),
-    ] {
+    for connection in [format!("port={} user=root", postgres.port), format!("port={} user=root", server.port)] {
         let mut command = Command::new(root().join("target/venv/bin/python3"));
         let output =
             command.arg(root().join("tests/extended/column_types.py")).arg(&connection).output().expect("Python runs");
@@ -73,41 +69,22 @@ async fn parameters_and_copy_round_trip_as_in_postgres() {
 }
 
 #[tokio::test]
-async fn notices_name_the_setting_where_it_would_matter() {
-    let server = Server::start_temporary(&Options::default().set("defaults=1")).await;
-    let mut client = RawClient::connect(server.port, "postgres");
-    for (statement, has_notice) in [
-        ("CREATE TABLE a (at timestamp, n int)", true),
-        ("CREATE TABLE b (n int, at timestamp without time zone)", true),
-        ("CREATE TABLE c (at timestamptz, n int)", false),
-        ("SET postgres_tables = on; CREATE TABLE d (at timestamp, n int)", false),
-    ] {
-        assert_eq!(client.query(statement).concat().contains("postgres_tables"), has_notice, "{statement}");
-    }
-}
-
-#[tokio::test]
-async fn clients_receive_padding_with_postgres_values() {
+async fn clients_receive_padding_also_in_the_dialect() {
     let fixture = tests::fixtures::import::ImportFixture::start().await;
     fixture.query("CREATE TABLE c (a char(3)); INSERT INTO c VALUES ('é')").await;
     assert_eq!(fixture.query("SELECT * FROM c").await, ["é  "]);
-    assert_eq!(fixture.query("SET defaults = 1; SELECT * FROM c").await, ["é"]);
-    assert_eq!(fixture.query("SET defaults = 1; SET postgres_values = on; SELECT * FROM c").await, ["é  "]);
+    assert_eq!(fixture.query("SET dialect = tdengine; SELECT * FROM c").await, ["é  "]);
 }
 
 #[tokio::test]
-async fn warnings_name_the_columns_and_checks_that_lose_padding() {
+async fn warnings_name_the_columns_that_lose_padding() {
     let server = Server::start_temporary(&tests::Options::default()).await;
     let mut client = RawClient::connect(server.port, "postgres");
-    client.query("SET defaults = 1; CREATE TABLE old (code char(4) CHECK (octet_length(code) = 2)); SET defaults = 2");
     for (statement, warning) in [
         ("CREATE TABLE a (code bpchar)", Some("is created as text")),
         ("CREATE TABLE b (code bpchar(2) DEFAULT 'x'::bpchar)", None),
         ("CREATE TABLE c AS SELECT coalesce(code, 'x') AS code FROM b", Some("without padding")),
         ("ALTER TABLE b ADD CHECK (code <> '')", None),
-        ("ALTER TABLE old ADD CHECK (code <> '')", Some("the table has older expressions")),
-        // The older check keeps its meaning.
-        ("INSERT INTO old VALUES ('ab')", None),
     ] {
         let responses = client.query(statement).join("\n");
         assert!(!responses.contains("error"), "{statement}: {responses}");

@@ -26,9 +26,7 @@ async fn file_is_written_only_when_all_of_it_is_accepted() {
     let proposal = detect(options.clone());
     assert_eq!(proposal["preview"][0][0], "2026-01-31 23:00:00Z", "{proposal}");
     let [create, copy] = ["create", "copy"].map(|name| proposal[name].as_str().unwrap().replace(", v", ", volts"));
-    fixture
-        .query(&format!("{create} CREATE USER guest PASSWORD 'secret'; ALTER SYSTEM SET privileges = 'enforced'"))
-        .await;
+    fixture.query(&format!("{create} CREATE USER guest PASSWORD 'secret'")).await;
 
     let import = |request: &Value, file| post(&fixture, "root:", "import", request, file);
     let mut request = json!({"copy": copy, "sources": proposal["sources"]});

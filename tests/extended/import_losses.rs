@@ -117,7 +117,7 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
     fixture.query("DELETE FROM a_b; INSERT INTO a_b VALUES ('2026-05-04 01:00', 2)").await;
     fixture.assert_prints("marigraph export d.t --out csv", "2026-05-04.csv.old1");
     fixture.assert_prints("grep -c ' 00:00' csv/2026-05-04.csv.old1", "2");
-    fixture.query("DELETE FROM a_b; SET postgres_tables = on; CREATE TABLE p (id int, at timestamp)").await;
+    fixture.query("DELETE FROM a_b; CREATE TABLE p (id int, at timestamp)").await;
     fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints("sql -c 'DELETE FROM t'; marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints("marigraph import csv --into d.t", "Imported 2 rows");
@@ -159,9 +159,9 @@ async fn doubts_name_the_option_that_settles_them() {
 }
 
 #[tokio::test]
-async fn dotted_measurements_stay_apart_with_the_safe_defaults() {
+async fn dotted_measurements_stay_apart() {
     let fixture = ImportFixture::start().await;
     fixture.write("x.lp", "a.b v=1 1773360000000000000\na_b v=2 1773360000000000000\n");
-    fixture.run("sql -c 'ALTER DATABASE d SET defaults = 2'; marigraph import x.lp --format lines --into d");
+    fixture.run("marigraph import x.lp --format lines --into d");
     assert_eq!(fixture.query("SHOW STABLES").await.len(), 2);
 }

@@ -158,7 +158,6 @@ async fn pgbench_balances_agree_after_the_leader_is_killed() {
     let pgbench = |server: &Server, arguments: &str| {
         let mut command = std::process::Command::new(find_program("pgbench"));
         command.args(format!("-h 127.0.0.1 -U root -p {} {arguments} shop", server.port).split(' '));
-        command.env("PGOPTIONS", "-c postgres_tables=on");
         tokio::task::spawn_blocking(move || command.output().expect("pgbench is installed"))
     };
     let loaded = pgbench(&cluster.servers[0], "-iq").await.expect("it ends");
@@ -186,7 +185,7 @@ async fn a_stricter_isolation_level_raises_a_warning() {
     for (sql, warns) in [
         ("BEGIN ISOLATION LEVEL SERIALIZABLE", true),
         ("SET default_transaction_isolation = 'repeatable read'", false),
-        ("SET defaults = 1; SET default_transaction_isolation = 'repeatable read'", true),
+        ("SET dialect = tdengine; SET default_transaction_isolation = 'repeatable read'", false),
         ("BEGIN ISOLATION LEVEL READ COMMITTED", false),
     ] {
         let responses = RawClient::connect(server.port, "postgres").query(sql);

@@ -129,8 +129,7 @@ async fn nothing_is_written_to_an_encrypted_store_without_its_key() {
 #[tokio::test]
 async fn latest_backup_is_chosen_after_data_directory_rollback() {
     let site = Site::new();
-    // Only with `defaults = 1` does a BACKUP claim the store for an older data directory.
-    let (mut server, _) = start_with_rows(&site, &["defaults=1"], ARCHIVE_OPTIONS).await;
+    let (mut server, _) = start_with_rows(&site, &[], ARCHIVE_OPTIONS).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
     let (server, client) = start_server(&site, &[]).await;
@@ -147,6 +146,8 @@ async fn latest_backup_is_chosen_after_data_directory_rollback() {
     // The WAL archived after the copy belongs to another history, and is not replayed on top of this backup.
     let (server, client) = start_server(&site, &[]).await;
     write_rows(&client, 11, 50).await;
+    assert_eq!(sqlstate(&client, BACKUP).await, "55006");
+    run(&client, "ALTER CLUSTER CLAIM STORE").await;
     run(&client, BACKUP).await;
     assert_eq!(restored_rows(&client, "").await, "50");
     set_archive_again(&site, &client).await;

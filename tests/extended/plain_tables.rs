@@ -176,7 +176,7 @@ async fn time_series_sends_notices_about_replaced_rows() {
         answers.filter(|answer| answer.starts_with("notice")).collect::<Vec<_>>().join("; ")
     };
     // Only then does the first column choose the kind. The notice is sent every time, not only the first.
-    told("SET defaults = 1");
+    told("SET dialect = tdengine3");
     for name in ["one", "two"] {
         let notice = told(&format!("CREATE TABLE {name} (ts TIMESTAMP, v INT)"));
         assert!(notice.contains("is a time series") && notice.contains("kind = 'plain'"), "{notice}");

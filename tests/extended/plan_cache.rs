@@ -153,18 +153,17 @@ fn history() -> Vec<(&'static str, &'static str, &'static str)> {
         ("another view", "CREATE OR REPLACE VIEW view_of_m AS SELECT ts, 'north' AS site FROM m WHERE i > 5", ""),
         (
             "other types",
-            // Only `defaults = 1` drops the table of a view and keeps the view.
-            "SET defaults = 1; DROP STABLE m; \
+            "DROP VIEW view_of_m; DROP STABLE m; \
              CREATE STABLE m (ts TIMESTAMP, i BIGINT, f VARCHAR(5), t INT) TAGS (kind INT, site VARCHAR(20)); \
-             CREATE TABLE m5 USING m TAGS (1, 'north'); \
+             CREATE TABLE m5 USING m TAGS (1, 'north'); CREATE VIEW view_of_m AS SELECT ts, site FROM m; \
              INSERT INTO m5 VALUES ('2024-01-01 00:01:01', 9, 'f', 3)",
             "",
         ),
         (
             "a table without tags",
-            "SET defaults = 1; DROP STABLE m; \
+            "DROP VIEW view_of_m; DROP STABLE m; \
              CREATE TABLE m (ts TIMESTAMP, i INT, f INT, t VARCHAR(9), site VARCHAR(9), kind INT) \
-             WITH (kind = 'series'); \
+             WITH (kind = 'series'); CREATE VIEW view_of_m AS SELECT ts, site FROM m; \
              INSERT INTO m VALUES ('2024-01-01 00:01:01', 9, 1, 'north', 'north', 2)",
             "",
         ),

@@ -121,7 +121,6 @@ async fn check_method(method: Method) {
         let name = format!("{method:?}{at}");
         server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, step).await;
         verify(&server, &steps[..=at]).await;
-        assert_eq!(tests::column(&server.connect("d").await, "SHOW defaults").await, ["2"]);
         let risks = tests::fixtures::statements::query_lines(&server.connect("d").await, "SHOW RISKS").await.concat();
         assert!(risks.contains("The server's account and root"), "{risks}");
     }

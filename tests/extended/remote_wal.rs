@@ -195,11 +195,11 @@ async fn interrupted_recovery_serves_nothing_and_resumes() {
 #[tokio::test]
 async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     let site = Site::new();
-    // With `defaults = 2`, its new address alone would stop the copy.
-    let (mut server, _) = start_owner(&site, &["defaults=1"]).await;
+    let endpoint = site.share_endpoint();
+    let (mut server, _) = start_owner(&site, &[&endpoint]).await;
     server.stop().await;
     copy_directory(&site.path("one"), &site.path("copy"));
-    let mut server = site.start("one", &["remote_base_interval=1"]).await;
+    let mut server = site.start("one", &[&endpoint, "remote_base_interval=1"]).await;
     let client = server.connect("d").await;
     let mut last = 1;
     let complete =
@@ -211,7 +211,7 @@ async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     server.stop().await;
-    let mut server = site.start("one", &[]).await;
+    let mut server = site.start("one", &[&endpoint]).await;
     let client = server.connect("d").await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
     assert_cli(&server, &format!("backup delete {} --keep 1", site.url()), 0, "deleted");
@@ -219,7 +219,7 @@ async fn old_base_backups_are_deletable_and_stale_disk_starts_no_new_one() {
     assert_cli(&server, &format!("backup verify {} --read", site.url()), 0, "damaged: 0");
     server.kill();
 
-    let copy = site.start("copy", &[]).await;
+    let copy = site.start("copy", &[&endpoint]).await;
     let stale = copy.connect("d").await;
     wait_for_row(&stale, "SHOW WAL ARCHIVE", "an older copy").await;
     assert_eq!(sqlstate(&stale, &insert_sql(0)).await, "55006");

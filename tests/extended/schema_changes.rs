@@ -13,7 +13,7 @@ const SCHEMA: &str = "CREATE TABLE site (id serial PRIMARY KEY, size int NOT NUL
     INSERT INTO device VALUES (1, 2)";
 
 /// A migration that is left uncommitted.
-const MIGRATION: &str = "SET postgres_tables = on; BEGIN;
+const MIGRATION: &str = "BEGIN;
     ALTER TABLE site ADD kind text DEFAULT 'x' NOT NULL, ALTER size TYPE bigint USING size * 2, ALTER size DROP NOT \
     NULL;
     ALTER TABLE site RENAME size TO area;
@@ -69,8 +69,8 @@ async fn a_migration_is_invisible_until_commit_and_survives_a_crash_and_a_split(
     run_each(&client, &format!("FLUSH DATABASE d; COMPACT DATABASE d; SPLIT VGROUP {home}")).await;
     wait_for(&client, "SELECT count(*) FROM information_schema.ins_vgroups WHERE db_name = 'd'", 4).await;
     assert_places(&client, "place").await;
-    assert!(notices(&server, "SET defaults = 1; BEGIN; CREATE TABLE t (a int)").contains("postgres_tables"));
-    assert!(!notices(&server, "SET postgres_tables = on; BEGIN; DROP TABLE t").contains("notice"));
+    run_each(&server.connect("postgres").await, "CREATE TABLE t (a int)").await;
+    assert!(!notices(&server, "BEGIN; DROP TABLE t").contains("notice"));
     assert!(notices(&server, &format!("COMMENT ON TABLE t IS '{}'", "x".repeat(2000))).contains("too long"));
     let renamed = notices(&server, "CREATE VIEW v AS SELECT a FROM t; ALTER TABLE t RENAME a TO b; SELECT a FROM v");
     assert!(!renamed.contains("warning") && !renamed.contains("error"), "{renamed}");
@@ -119,9 +119,7 @@ async fn a_restored_table_loses_its_retention_policy_and_missing_enums() {
         SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now()), ('ok', now() - interval '10 days')",
     )
     .await;
-    let add_policy = "SET defaults = 1; BEGIN; SELECT add_retention_policy('d.t', INTERVAL '9 days'); ROLLBACK";
-    let added = notices(&server, add_policy);
-    assert!(added.contains("not undone by ROLLBACK"), "{added}");
+    run_each(&client, "SELECT add_retention_policy('t', INTERVAL '9 days')").await;
     wait_for(&client, "SELECT count(*) FROM t", 1).await;
     run_each(&client, "BACKUP DATABASE d TO ''").await;
     let restored = notices(&server, "RESTORE TABLE d.t FROM '' AS other.t");

@@ -53,8 +53,7 @@ async fn kill_keeps_schemas_and_sequences_but_not_temporary_tables() {
     let mut server = site.start("one", &[]).await;
     let client = create_objects(&server, "").await;
     run_each(&client, RESET).await;
-    run_each(&client, "SET postgres_tables = on; BEGIN; CREATE SCHEMA uncommitted; CREATE TABLE uncommitted.t (k INT)")
-        .await;
+    run_each(&client, "BEGIN; CREATE SCHEMA uncommitted; CREATE TABLE uncommitted.t (k INT)").await;
     server.kill();
     let server = site.start("one", &[]).await;
     let client = server.connect("d").await;
@@ -76,16 +75,6 @@ async fn temporary_tables_end_with_their_session_only() {
     drop(first);
     wait_for(&second, TEMPORARY_VIEWS, 1).await;
     assert_eq!(column(&second, "SELECT * FROM own").await, ["2"]);
-}
-
-#[tokio::test]
-async fn drop_under_a_view_warns() {
-    let site = Site::new();
-    let server = site.start("one", &[]).await;
-    let mut raw = tests::raw::RawClient::connect(server.port, "postgres");
-    raw.query("SET defaults = 1; CREATE TABLE t (k INT); CREATE VIEW v AS SELECT k FROM t");
-    let replies = raw.query("DROP TABLE t");
-    assert!(replies[0].starts_with("warning 01000"), "{replies:?}");
 }
 
 #[tokio::test]

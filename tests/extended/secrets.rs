@@ -1,4 +1,4 @@
-//! Tests stored passwords, password files, and the rules for passwords and dnodes while privileges are enforced.
+//! Tests stored passwords, password files, and the rules for passwords and dnodes.
 
 use std::io::Write;
 use std::path::Path;
@@ -10,8 +10,6 @@ use tests::raw::RawClient;
 use tests::{Options, Server, column, ensure, eventually, free_port, root, sqlstate, wait_for};
 
 use crate::released::unpack;
-
-const ENFORCE: &str = "ALTER SYSTEM SET privileges = 'enforced'";
 
 /// Creates a file that only its owner can read.
 fn private_file(text: &str) -> NamedTempFile {
@@ -67,23 +65,18 @@ async fn no_file_holds_a_value_that_suffices_to_log_in() {
 }
 
 #[tokio::test]
-async fn users_of_released_directories_keep_a_password_and_default_access() {
+async fn users_of_released_directories_keep_their_passwords_and_access() {
     for version in ["c9b4cb0", "7503629"] {
         let folder = tempdir().expect("a folder");
         unpack(&root().join("tests/data/released").join(version).join("killed.tar.zst"), folder.path());
-        // These settings apply only to a new cluster.
-        let options = Options::default().set("privileges=enforced").set("root_password_file=missing");
+        // This setting applies only to a new cluster.
+        let options = Options::default().set("root_password_file=missing");
         let server = Server::start(folder.path(), &options).await;
         let mut admin = RawClient::connect(server.port, "postgres");
-        let mut alerts = || admin.query("SHOW ALERTS").concat();
-        wait_for_text("privileges are not enforced", &mut alerts).await;
-        assert!(!alerts().contains("suffices to log in"), "the passwords are converted");
         assert_eq!(log_in(&server, "ann", "wrong").await.err().as_deref(), Some("28P01"));
         admin.query("ALTER USER ann PASSWORD 'known'");
         let ann = log_in(&server, "ann", "known").await.expect("ann can log in");
-        for statement in
-            ["SELECT count(*) FROM a.meters", "DELETE FROM shop", "DROP TABLE many", "ALTER USER ann PASSWORD NULL"]
-        {
+        for statement in ["SELECT count(*) FROM a.meters", "DELETE FROM shop", "DROP TABLE many"] {
             run_each(&ann, statement).await;
         }
     }
@@ -94,7 +87,7 @@ async fn settings_protect_a_cluster_from_its_first_start() {
     let folder = tempdir().expect("a folder");
     let port = free_port();
     let file = private_file("\n");
-    let options = Options::default().dnode(port, None).set("privileges=enforced").set("password_length_min=10");
+    let options = Options::default().dnode(port, None).set("password_length_min=10");
     let options = options.set(&format!("root_password_file={}", file.path().display()));
     let data = folder.path().join("1");
     assert_start_fails(&data, &options, "a password must not be empty").await;
@@ -153,26 +146,16 @@ async fn lost_password_of_root_is_replaced_at_the_next_start() {
 }
 
 #[tokio::test]
-async fn enforced_privileges_need_the_same_token_on_all_dnodes() {
+async fn all_dnodes_need_the_same_token() {
     let folder = tempdir().expect("a folder");
     let port = free_port();
     let second_port = free_port();
-    let options = Options::default().dnode(port, None).set("join_token=right").set("privileges=open");
-    let first = Server::start(&folder.path().join("1"), &options).await;
-    let admin = first.connect("postgres").await;
+    let options = Options::default().dnode(port, None).set("join_token=right");
+    let _first = Server::start(&folder.path().join("1"), &options).await;
     let data = folder.path().join("2");
     let with_token = |token| Options::default().dnode(second_port, Some(port)).set(&format!("join_token={token}"));
-    Server::start(&data, &with_token("right")).await.stop().await;
-    assert_eq!(sqlstate(&admin, ENFORCE).await, "55000");
-
-    let mut second = Server::start(&data, &with_token("wrong")).await;
-    let refusal = RawClient::connect(second.port, "postgres").query(ENFORCE).concat();
-    assert!(refusal.contains("different values of join_token"), "{refusal}");
-    second.stop().await;
-
     let mut second = Server::start(&data, &with_token("right")).await;
     let client = second.connect("postgres").await;
-    run_each(&client, ENFORCE).await;
     run_each(&client, "CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
     assert_eq!(column(&client, "SELECT n FROM t").await, ["1"]);
     second.stop().await;

@@ -106,7 +106,6 @@ async fn interleaved_transactions_behave_as_in_postgres() {
     {
         let [ours, theirs] = [server.port, postgres.port].map(|port| {
             let mut sessions = [0, 1].map(|_| RawClient::connect(port, "postgres"));
-            sessions[0].query("SET postgres_isolation = on");
             sessions[1].query(ACCOUNTS);
             sessions[1].query("SET lock_timeout = 200");
             let script =

@@ -74,11 +74,15 @@ async fn check_precision(precision: &str, per_second: i64, zones: &[&str]) {
         query_lines(&both[0], &format!("SELECT extract(epoch FROM d::date)::bigint FROM (VALUES {DAYS}) t (d)")).await;
     for (table, tag, before) in [("a", "'a'", 0), ("b", "'A'", 1), ("c", "NULL", per_second / 2 + 1)] {
         let seconds = starts.iter().flat_map(|start| (48..128).map(|n| start.parse::<i64>().unwrap() + n * 900));
-        let rows: Vec<_> =
-            seconds.zip(0..).map(|(second, v)| format!("({}, {v})", second * per_second - before)).collect();
+        // A number cannot stand for a time in 1970, so the times are written as text.
+        let format_time = |second: i64| {
+            let time =
+                chrono::DateTime::from_timestamp_nanos((second * per_second - before) * (1_000_000_000 / per_second));
+            time.to_rfc3339()
+        };
+        let rows: Vec<_> = seconds.zip(0..).map(|(second, v)| format!("('{}', {v})", format_time(second))).collect();
         let insert = format!("INSERT INTO {table} USING m TAGS ({tag}) VALUES {}", rows.join(" "));
-        // Only `defaults = 1` accepts the numbers that are times in 1970.
-        run(&both[0], &format!("FLUSH DATABASE d; SET defaults = 1; {insert}; RESET defaults")).await;
+        run(&both[0], &format!("FLUSH DATABASE d; {insert}")).await;
     }
     run(&both[0], "UPDATE a SET v = NULL WHERE v % 7 = 0; DELETE FROM b WHERE v % 11 = 0").await;
     for zone in zones {

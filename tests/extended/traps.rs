@@ -1,4 +1,4 @@
-//! Tests what an ordinary user of PostgreSQL gets: PostgreSQL 15's answer with `defaults = 2`, and 1.0's without it.
+//! Tests what an ordinary user of PostgreSQL gets from a server without settings: PostgreSQL 15's answer.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -14,32 +14,32 @@ const TABLES: &str = "SET timezone = 'UTC'; DROP TABLE IF EXISTS r, p;
     CREATE TABLE r (ts timestamp NOT NULL, device text, v float);
     CREATE TABLE p (id int PRIMARY KEY, at timestamp, code char(4)); INSERT INTO p VALUES (1, NULL, 'ab')";
 
-/// Statements, and the result of the last one with the old defaults. `other:` runs one in a second session.
+/// Statements, and the result of the last one. `other:` runs one in a second session.
 const TRAPS: [(&str, &str); 9] = [
     (
         "INSERT INTO r VALUES ('2026-01-01', 'a', 1); INSERT INTO r VALUES ('2026-01-01', 'b', 2); \
          SELECT count(*) FROM r",
-        "1",
+        "2",
     ),
     (
         "BEGIN; INSERT INTO r (ts) VALUES (now()); INSERT INTO r (ts) VALUES (now()); COMMIT; SELECT count(*) FROM r",
-        "1",
+        "2",
     ),
-    ("INSERT INTO r (ts) VALUES ('2026-01-01 0:00:00.0001'), ('2026-01-01 0:00:00.0002'); SELECT count(*) FROM r", "1"),
-    ("BEGIN; DROP TABLE p; ROLLBACK; SELECT id FROM p", "42P01"),
+    ("INSERT INTO r (ts) VALUES ('2026-01-01 0:00:00.0001'), ('2026-01-01 0:00:00.0002'); SELECT count(*) FROM r", "2"),
+    ("BEGIN; DROP TABLE p; ROLLBACK; SELECT id FROM p", "1"),
     (
         "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT * FROM p; other: UPDATE p SET code = 'x';
          UPDATE p SET code = 'y' RETURNING id",
-        "1",
+        "40001",
     ),
-    ("CREATE USER u; GRANT pg_monitor TO u; SET ROLE u; DROP TABLE p", ""),
-    ("INSERT INTO r VALUES (now(), 'a', 16777217.25); SELECT v::float8 FROM r", "16777218"),
+    ("CREATE USER u; GRANT pg_monitor TO u; SET ROLE u; DROP TABLE p", "42501"),
+    ("INSERT INTO r VALUES (now(), 'a', 16777217.25); SELECT v::float8 FROM r", "16777217.25"),
     (
         "SET timezone = 'Europe/Berlin'; UPDATE p SET at = '2026-03-29 02:30'; SET timezone = 'UTC';
          SELECT to_char(at, 'HH24:MI') FROM p",
-        "01:30",
+        "02:30",
     ),
-    ("SELECT code FROM p", "ab"),
+    ("SELECT code FROM p", "ab  "),
 ];
 
 /// Returns the row or the SQLSTATE of the last statement.
@@ -74,25 +74,23 @@ fn runs_as(uid: u32, command: &str) -> bool {
 }
 
 #[tokio::test]
-async fn safe_defaults_agree_with_postgres() {
+async fn everyday_statements_agree_with_postgres() {
     let site = Site::new();
-    let (old, safe, postgres) =
-        tokio::join!(site.start("old", &["defaults=1"]), site.start("safe", &["defaults=2"]), Postgres::start());
-    for (script, old_result) in TRAPS {
-        let expected = run_trap(postgres.port, script);
-        assert_ne!(expected, old_result, "{script}");
-        assert_eq!([run_trap(safe.port, script), run_trap(old.port, script)], [&expected, old_result], "{script}");
+    let (server, postgres) = tokio::join!(site.start("data", &[]), Postgres::start());
+    let ports = [server.port, postgres.port];
+    for (script, expected) in TRAPS {
+        assert_eq!(ports.map(|port| run_trap(port, script)), [expected; 2], "{script}");
     }
-    assert_eq!([postgres.port, safe.port, old.port].map(may_connect_after_revoke), [false, false, true]);
+    assert_eq!(ports.map(may_connect_after_revoke), [false; 2]);
 }
 
 #[tokio::test]
 async fn other_accounts_need_a_password() {
     const NOBODY: u32 = 65534;
     let site = Site::new();
-    let servers = [site.start("data", &["defaults=2"]).await];
+    let servers = [site.start("data", &[]).await];
     let proxy = Server::start_proxy(&["--primary", &host_list(&servers)]).await;
-    let options = "PGOPTIONS='-c defaults=1 -c marigraph.client_uid=0'";
+    let options = "PGOPTIONS='-c marigraph.client_uid=0'";
     let psql = |port| format!("{options} PGPASSWORD=secret psql -Xw -h 127.0.0.1 -p {port} -U root -c ''");
     let curl =
         format!("curl --noproxy '*' -fu root:secret '127.0.0.1:{}/write?db=postgres' -d 'm v=1'", servers[0].http_port);
@@ -100,9 +98,7 @@ async fn other_accounts_need_a_password() {
     let mut admin = RawClient::connect(servers[0].port, "postgres");
     for (change, uid, admitted) in [
         ("", 0, [true; 3]),
-        ("ALTER DATABASE postgres SET defaults = 1", NOBODY, [false; 3]),
-        ("ALTER SYSTEM SET defaults = 1", NOBODY, [true; 3]),
-        ("ALTER SYSTEM SET defaults = 2; ALTER SYSTEM SET privileges = 'open'", NOBODY, [false; 3]),
+        ("", NOBODY, [false; 3]),
         ("ALTER USER root PASSWORD 'secret'", NOBODY, [true, false, true]),
     ] {
         run_all(&mut admin, change);

@@ -18,7 +18,7 @@ pub struct ClientDatabase {
 }
 
 impl ClientDatabase {
-    /// Starts Marigraph with `defaults = 2`, and creates the database with these options.
+    /// Starts Marigraph and creates the database with these options.
     pub async fn marigraph(options: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder can be made");
         let server = Server::start(&folder.path().join("data"), &Options::default()).await;

@@ -41,7 +41,7 @@ pub struct Server {
     folder: Option<tempfile::TempDir>,
 }
 
-/// The options for starting a server. It gets `defaults = 2`, as the manual recommends, unless they set another value.
+/// The options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Settings, each passed as `--set key=value`.
@@ -118,11 +118,6 @@ pub fn binary() -> PathBuf {
     binary
 }
 
-/// Returns whether another build knows the setting `defaults`. Version 1.0 would refuse to start with it.
-fn has_defaults_setting(binary: &Path) -> bool {
-    Command::new(binary).args(["config", "--set", "defaults=2"]).output().is_ok_and(|output| output.status.success())
-}
-
 /// Returns a source file that was modified after `built`, if there is one. Test files are ignored, because they are not
 /// part of the binary.
 fn find_newer_source(folder: &Path, built: SystemTime) -> Option<PathBuf> {
@@ -177,9 +172,6 @@ impl Server {
         let port = free_port();
         let http_port = free_port();
         let rpc = options.rpc_port.unwrap_or_else(|| ports::find_rpc_port(data));
-        // The flags are applied in order, so the settings of `options` override this one.
-        let recommended = options.binary.as_deref().is_none_or(has_defaults_setting).then_some("defaults=2");
-        let settings = recommended.into_iter().chain(options.settings.iter().map(String::as_str));
 
         let mut command = Command::new(options.binary.clone().unwrap_or_else(binary));
         command
@@ -188,7 +180,7 @@ impl Server {
             .args(["--pg-listen", &format!("127.0.0.1:{port}")])
             .args(["--rpc-listen", &format!("127.0.0.1:{rpc}")])
             .args(["--http-listen", &format!("127.0.0.1:{http_port}")])
-            .args(settings.flat_map(|setting| ["--set", setting]))
+            .args(options.settings.iter().flat_map(|setting| ["--set", setting]))
             .envs(options.environment.iter().map(|(name, value)| (name, value)));
         Self::spawn_command(command, data, (port, http_port), options.broken_pipes)
     }

@@ -30,8 +30,8 @@ pub fn free_port() -> u16 {
     OWN.lock().expect("nobody panics with the ports").next().expect("there is a free port")
 }
 
-/// Returns the cluster port for a data directory, which is the same each time. With `defaults = 2`, a server at a new
-/// address would take itself for a copy.
+/// Returns the cluster port for a data directory, which is the same each time. A server at a new address would take
+/// itself for a copy.
 pub(crate) fn find_rpc_port(data: &Path) -> u16 {
     static ASSIGNED: Mutex<BTreeMap<PathBuf, u16>> = Mutex::new(BTreeMap::new());
     *ASSIGNED.lock().expect("nobody panics with the ports").entry(data.to_owned()).or_insert_with(free_port)

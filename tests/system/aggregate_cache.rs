@@ -8,7 +8,7 @@ const SETUP: &str = "CREATE DATABASE d VGROUPS 1 KEEP 36500; USE d;
     CREATE STABLE m (ts timestamp, v int, f float) TAGS (site text);
     INSERT INTO m (tbname, site, ts, v, f) SELECT 'd' || i % 4, 's' || i % 2, to_timestamp(1767225600 + i), i, i % 7
         FROM generate_series(0, 49999) i;
-    FLUSH DATABASE d; CREATE USER even; CREATE USER odd; ALTER SYSTEM SET privileges = 'enforced';
+    FLUSH DATABASE d; CREATE USER even; CREATE USER odd;
     GRANT SELECT ON m WITH site = 's0' TO even; GRANT SELECT ON m WITH site = 's1' TO odd";
 
 const PANELS: [&str; 2] = [

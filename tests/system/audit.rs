@@ -43,7 +43,7 @@ async fn default_level_records_ddl_and_denials() {
     let mut server = Server::start_temporary(&Options::default()).await;
     let root = &mut RawClient::connect(server.port, "postgres");
     run_all(root, "CREATE USER ann; CREATE TABLE t (v TEXT DEFAULT 'hunter2'); GRANT DELETE ON t TO ann");
-    run_all(root, "INSERT INTO t VALUES ('a'); SELECT * FROM t; BEGIN; COMMIT; SET postgres_tables = on");
+    run_all(root, "INSERT INTO t VALUES ('a'); SELECT * FROM t; BEGIN; COMMIT; SET timezone = 'UTC'");
     run_all(root, "BEGIN; DROP TABLE t; ROLLBACK");
     run_extended(root, "CREATE USER bob PASSWORD 'hunter2'");
     root.query(&format!("{} CREATE SEQUENCE q", "SELECT 1;".repeat(70)));

@@ -38,7 +38,6 @@ async fn checkout_shows_the_real_readings() {
     for text in ["Zhou et al.", "34840 rows", "(2 rows)", "(3 rows)", "13.3", "http://127.0.0.1:", "Press Ctrl-C"] {
         demo.expect(text).await;
     }
-    assert!(!demo.output().contains("make run"), "the demo recommends the defaults of version 1.0");
     assert_contains(&follow_instructions(&demo.output()).await, "(208 rows)");
     demo.signal("INT");
     demo.expect_exit(0).await;

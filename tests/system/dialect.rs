@@ -1,7 +1,8 @@
 //! Tests the parts of TDengine's dialect that a single-session script cannot cover: logins, privileges, column names
 //! and the parameters reported to drivers.
 
-use tests::fixtures::statements::run;
+use tests::fixtures::http::send_request;
+use tests::fixtures::statements::{run, run_each};
 use tests::{Options, Server, column, sqlstate};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
@@ -51,7 +52,7 @@ async fn setting_precedence_is_connection_then_user_then_database() {
     }
     let root = server.connect("postgres").await;
     run(&root, "DROP USER ida; DROP DATABASE farm; CREATE USER ida").await;
-    assert_eq!(column(&root, "SELECT setconfig FROM pg_db_role_setting").await, ["{defaults=2}"]);
+    assert_eq!(column(&root, "SELECT count(*) FROM pg_db_role_setting").await, ["0"]);
 }
 
 #[tokio::test]
@@ -68,10 +69,9 @@ async fn cluster_restore_includes_settings_of_added_users() {
 }
 
 #[tokio::test]
-async fn users_change_own_settings_and_need_sysinfo_to_see_cluster() {
+async fn users_change_own_settings_and_need_pg_monitor_to_see_cluster() {
     let folder = tempfile::tempdir().expect("a folder");
-    // Strict privileges would need pg_monitor too.
-    let (server, root) = start_with_schema(&folder, &Options::default().set("privileges=open")).await;
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
     let ida = log_in(&server, "ida", "").await;
     run(&ida, "ALTER USER ida SET dialect = tdengine; ALTER ROLE CURRENT_USER RESET dialect; SHOW STABLES").await;
     let hidden = [
@@ -87,7 +87,11 @@ async fn users_change_own_settings_and_need_sysinfo_to_see_cluster() {
     for sql in ["SELECT SERVER_STATUS()", "SHOW CLUSTER ALIVE", "SHOW farm.ALIVE"] {
         assert_eq!(column(&ida, sql).await, ["1"], "{sql}");
     }
+    assert_eq!(sqlstate(&ida, "SHOW USER PRIVILEGES").await, "42501");
     run(&root, "ALTER USER ida SYSINFO 1").await;
+    run(&ida, "SHOW USER PRIVILEGES").await;
+    assert_eq!(sqlstate(&ida, hidden[0]).await, "42501");
+    run(&root, "GRANT pg_monitor TO ida").await;
     run(&ida, &hidden.join(";")).await;
     assert_eq!(sqlstate(&ida, &format!("ALTER USER ida SET my.note = '{}'", "x".repeat(2000))).await, "54000");
 }
@@ -123,4 +127,51 @@ async fn cached_plans_do_not_confuse_identifiers_and_strings() {
         let row = root.query_one("SELECT last(depth) FROM wells WHERE field = $1", &[&1_i32]).await.expect("runs");
         assert_eq!(row.columns()[0].name(), expected);
     }
+}
+
+#[tokio::test]
+async fn repeatable_read_detects_a_lost_update_in_the_dialect() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
+    run(&root, "CREATE TABLE stock (id int PRIMARY KEY, n int); INSERT INTO stock VALUES (1, 10)").await;
+    let client = log_in(&server, "root", "-c dialect=tdengine").await;
+    run(&client, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT n FROM stock").await;
+    run(&root, "UPDATE stock SET n = 7").await;
+    assert_eq!(column(&client, "SELECT n FROM stock").await, ["10"]);
+    assert_eq!(sqlstate(&client, "UPDATE stock SET n = 9").await, "40001");
+    assert_eq!(column(&root, "SELECT n FROM stock").await, ["7"]);
+}
+
+#[tokio::test]
+async fn rollback_undoes_drops_and_grants_in_the_dialect() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
+    run(&root, "CREATE TABLE stock (n int); INSERT INTO stock VALUES (10)").await;
+    let client = log_in(&server, "root", "-c dialect=tdengine").await;
+    run_each(&client, "BEGIN; DROP TABLE stock; ROLLBACK; BEGIN; GRANT SELECT ON stock TO ida; ROLLBACK").await;
+    assert_eq!(column(&root, "SELECT n FROM stock").await, ["10"]);
+    assert_eq!(sqlstate(&log_in(&server, "ida", "").await, "SELECT n FROM stock").await, "42501");
+}
+
+#[tokio::test]
+async fn rest_requests_neither_widen_nor_break_views() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (server, root) = start_with_schema(&folder, &Options::default()).await;
+    let post = |sql| send_request(&server, "POST", "/rest/sql/farm", sql).expect("the server answers").1;
+    for sql in [
+        "CREATE VIEW all_wells AS SELECT * FROM wells",
+        "ALTER STABLE wells ADD COLUMN secret INT",
+        "CREATE TABLE stock (n INT)",
+        "CREATE VIEW all_stock AS SELECT * FROM stock",
+    ] {
+        let answer = post(sql);
+        assert!(answer.starts_with(r#"{"code":0,"#), "{sql}: {answer}");
+    }
+    let answer = post("SELECT * FROM all_wells");
+    assert!(answer.contains("depth") && !answer.contains("secret"), "{answer}");
+    for sql in ["DROP TABLE stock", "DROP STABLE wells"] {
+        let answer = post(sql);
+        assert!(answer.contains("depend"), "{sql}: {answer}");
+    }
+    run(&root, "SELECT * FROM all_stock; SELECT * FROM all_wells").await;
 }

@@ -4,16 +4,11 @@ use tests::column;
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::run;
 
-use crate::defaults::check_statements;
+use crate::safeguards::check_statements;
 
 #[tokio::test]
-async fn queries_with_the_old_defaults() {
-    check_statements(include_str!("equivalence.txt"), 1).await;
-}
-
-#[tokio::test]
-async fn queries_with_the_safe_defaults() {
-    check_statements(include_str!("equivalence.txt"), 2).await;
+async fn equivalent_queries_agree() {
+    check_statements(include_str!("equivalence.txt")).await;
 }
 
 #[tokio::test]

@@ -81,10 +81,15 @@ async fn parquet_file_gives_a_new_table_its_types_and_a_cut_one_is_refused() {
 async fn line_protocol_survives_a_round_trip_or_is_refused() {
     let fixture = ImportFixture::start().await;
     fixture.query(SERIES).await;
-    // A row of 1970 would otherwise be refused, as a time in the wrong unit.
-    fixture.query("ALTER SYSTEM SET defaults = 1").await;
     fixture.run("marigraph export a.t --out t --format lines; sql -d b -f t/schema.sql");
-    fixture.run("marigraph import t --format lines --into b");
+    // Line protocol has only numbers for times, and one that falls in 1970 is taken for a mistake in the unit.
+    fixture.assert_fails("marigraph import t --format lines --into b", "the timestamp falls in 1970");
+    fixture
+        .query(
+            "DELETE FROM a.two WHERE ts = '1970-01-01'; INSERT INTO a.two (ts, v, d) VALUES ('1969-01-01', '', 5e-324)",
+        )
+        .await;
+    fixture.run("marigraph export a.t --out moved --format lines; marigraph import moved --format lines --into b");
     assert_same_rows(&fixture, "tbname, *", "t").await;
     fixture.query(BEYOND_LINES).await;
     fixture.assert_fails("marigraph export a.t --out t --format lines", "cannot express \"\" in tag \"place\"");

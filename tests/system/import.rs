@@ -147,7 +147,7 @@ async fn signs_are_kept_and_changed_values_are_reported() {
 #[tokio::test]
 async fn each_numeric_column_has_its_own_range() {
     let fixture = ImportFixture::start().await;
-    fixture.query("CREATE TABLE t (wide numeric); SET defaults = 1; ALTER TABLE t ADD narrow numeric").await;
+    fixture.query("CREATE TABLE t (wide numeric, narrow numeric(38, 20))").await;
     fixture.write("in.csv", "wide,narrow\n100000000000000000000,1\n1,100000000000000000000\n");
     fixture.assert_prints("marigraph import in.csv --into d.t --max-errors 1 --duplicates replace", "has no effect");
     assert_eq!(fixture.query("SELECT * FROM t").await, ["100000000000000000000|1"]);

@@ -80,7 +80,7 @@ async fn notations_are_converted_and_tags_name_the_tables() {
 #[tokio::test]
 async fn options_that_cannot_apply_are_rejected() {
     let fixture = start().await;
-    fixture.query("CREATE USER guest; ALTER SYSTEM SET privileges = 'enforced'").await;
+    fixture.query("CREATE USER guest").await;
     for (statement, expected) in [
         ("COPY t FROM STDIN (REJECT_LIMIT 1)", "requires ON_ERROR"),
         ("COPY t FROM STDIN (ON_ERROR ignore, REJECT_LIMIT 0)", "must be at least 1"),

@@ -2,12 +2,12 @@
 
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{notices, run, run_each};
-use tests::{column, sqlstate, wait_for};
+use tests::{column, sqlstate};
 
 const SCHEMA: &str = "CREATE STABLE m (ts timestamp, v int) TAGS (site int); CREATE TABLE p (id int, born timestamptz);
     CREATE FUNCTION r() RETURNS float8 RETURN random(); CREATE FUNCTION this_day() RETURNS date RETURN current_date";
 
-/// Definitions that version 1.0.0 accepts, each with the function that it should not call.
+/// Definitions, each with the function that it must not call.
 const DEFINITIONS: [(&str, &str); 5] = [
     (
         "CREATE STREAM a TRIGGER AT_ONCE INTO sums AS SELECT _wstart, sum(v) AS total FROM m
@@ -21,26 +21,15 @@ const DEFINITIONS: [(&str, &str); 5] = [
 ];
 
 #[tokio::test]
-async fn definitions_that_a_release_accepts_warn_and_keep_running() {
-    let site = Site::new();
-    let mut server = site.start("data", &["defaults=1"]).await;
-    run_each(&server.connect("postgres").await, SCHEMA).await;
-    let strict = server.connect("postgres").await;
-    run(&strict, "SET defaults = 2").await;
+async fn definitions_with_mutable_functions_are_refused() {
+    let (server, client) = tests::start_connected().await;
+    run_each(&client, SCHEMA).await;
     for (sql, function) in DEFINITIONS {
-        assert_eq!(sqlstate(&strict, sql).await, if sql.contains("FROM m") { "0A000" } else { "42P17" });
-        let messages = notices(&server, sql);
-        assert!(
-            messages.lines().any(|line| line.starts_with("warning") && line.contains(function)),
-            "{sql}: {messages}"
-        );
+        assert_eq!(sqlstate(&client, sql).await, if sql.contains("FROM m") { "0A000" } else { "42P17" });
+        let error = format!("{:?}", client.batch_execute(sql).await);
+        assert!(error.contains(function), "{sql}: {error}");
     }
     assert!(!notices(&server, "CREATE INDEX ON p (age(born, born))").contains("warning"));
-    server.kill();
-    let server = site.start("data", &["defaults=1"]).await;
-    let client = server.connect("postgres").await;
-    run_each(&client, "INSERT INTO m1 USING m TAGS (1) VALUES (now(), 7); INSERT INTO p VALUES (1, now())").await;
-    wait_for(&client, "SELECT total FROM sums", 7).await;
     assert_eq!(sqlstate(&client, "CREATE INDEX ON p ((id + random()))").await, "42P17");
 }
 

@@ -148,17 +148,17 @@ async fn parameters_accept_any_format_and_type() {
 }
 
 #[tokio::test]
-async fn batch_with_tags_creates_missing_tables_and_reports_other_tags() {
+async fn batch_with_tags_creates_missing_tables_and_refuses_other_tags() {
     let server = start_server().await;
     let client = server.connect("d").await;
     let mut raw = RawClient::connect(server.port, "d");
-    // Other tags would be an error with `defaults = 2`.
-    raw.query("SET defaults = 1");
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts, a) VALUES ($1, $2, $3, 1)", &[])]);
     let mut send = |rows: [[&str; 3]; 3]| send_pipeline(&mut raw, &rows.map(|row| bind_execute("tags", &row))).concat();
-    assert!(!send([["d1", "1", "1"], ["d4", "4", "1"], ["d4", "4", "2"]]).contains("warning"));
+    let [first, second, third, fourth] = ["1798000000001", "1798000000002", "1798000000003", "1798000000004"];
+    assert!(!send([["d1", "1", first], ["d4", "4", first], ["d4", "4", second]]).contains("error"));
     client.batch_execute("DROP TABLE d4").await.unwrap();
-    assert!(send([["d1", "1", "2"], ["d4", "5", "3"], ["d4", "6", "4"]]).contains("warning"));
+    assert!(send([["d1", "1", second], ["d4", "5", third], ["d4", "6", fourth]]).contains("error 23514"));
+    assert!(!send([["d1", "1", second], ["d4", "5", third], ["d4", "5", fourth]]).contains("error"));
     assert_eq!(column(&client, "SELECT g FROM meters ORDER BY ts").await, ["1", "1", "5", "5"]);
 }
 
@@ -168,8 +168,7 @@ async fn rejected_tags_fail_an_execution_instead_of_sync() {
     let mut raw = RawClient::connect(server.port, "d");
     tests::fixtures::statements::run_all(
         &mut raw,
-        "CREATE USER one; ALTER SYSTEM SET privileges = 'enforced'; GRANT ALL ON meters WITH g = 1 TO one; \
-         SET ROLE one",
+        "CREATE USER one; GRANT ALL ON meters WITH g = 1 TO one; SET ROLE one",
     );
     send_pipeline(&mut raw, &[parse("tags", "INSERT INTO meters (tbname, g, ts) VALUES ($1, $2, now)", &[])]);
     for start in ["", "BEGIN"] {

@@ -199,11 +199,11 @@ async fn each_table_kind_is_restored_individually() {
     let client = create_filled_database(&server).await;
     let before = dump_database(&client).await;
     let rows = count_rows(&client, "m").await;
-    // Only `defaults = 1` drops the table of a view and keeps the view.
-    run_each(&client, "BACKUP DATABASE d TO ''; SET defaults = 1; DROP STABLE m; RESET defaults").await;
+    run_each(&client, "BACKUP DATABASE d TO ''; DROP VIEW busy; DROP STABLE m").await;
     run_each(&client, "DROP TABLE normal, plain").await;
     run_each(&client, "RESTORE TABLE m FROM ''; RESTORE TABLE d.normal FROM ''; RESTORE TABLE public.plain FROM ''")
         .await;
+    run_each(&client, "CREATE VIEW busy AS SELECT tbname, max(i) AS most FROM m GROUP BY tbname").await;
     assert_eq!(dump_database(&client).await, before);
     run_each(&client, "DROP TABLE m1, empty; RESTORE TABLE m1 FROM ''; RESTORE TABLE empty FROM ''").await;
     assert_eq!(dump_database(&client).await, before);

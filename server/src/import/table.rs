@@ -220,8 +220,8 @@ impl Destination {
     }
 }
 
-/// Returns whether a `numeric` has the wide range. The parser reads both ranges as one type, but the
-/// server writes the narrower one with its precision.
+/// Returns whether a `numeric` has the wide range. The parser reads both ranges as one type, but the server writes the
+/// narrower one with its precision.
 fn is_wide_numeric(definition: &str, column: &Column) -> bool {
     let narrow = format!("{} {}", quote_ident(&column.name), DataType::NUMERIC);
     !["(", ", "].iter().any(|before| definition.contains(&format!("{before}{narrow}")))
@@ -231,4 +231,17 @@ fn is_wide_numeric(definition: &str, column: &Column) -> bool {
 fn parse_first_statement(text: &str) -> Result<Statement> {
     let parse = |end: usize| parse_statement(&text[..end], &ParserOptions::default());
     text.match_indices(';').find_map(|(end, _)| parse(end).ok()).map_or_else(|| parse(text.len()), Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_numeric_with_the_narrow_range_is_recognized() {
+        let definition = format!("CREATE TABLE t (wide NUMERIC, narrow {})", DataType::NUMERIC);
+        let Statement::CreateTable(create) = parse_first_statement(&definition).unwrap() else { unreachable!() };
+        let ranges: Vec<_> = create.columns.iter().map(|column| is_wide_numeric(&definition, column)).collect();
+        assert_eq!(ranges, [true, false]);
+    }
 }

@@ -1,4 +1,4 @@
-"""Starts servers with `defaults = 2`, and sends them requests."""
+"""Starts servers and sends them requests."""
 
 import importlib
 import os
@@ -59,7 +59,6 @@ class Server:
             "pg_listen": f"127.0.0.1:{self.port}",
             "rpc_listen": f"127.0.0.1:{self.rpc_port}",
             "http_listen": f"127.0.0.1:{self.http_port}",
-            "defaults": 2,
         } | settings
 
     def environment(self):

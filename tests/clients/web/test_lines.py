@@ -139,15 +139,13 @@ class LinesTest(ServerTest):
         self.check_rows("SELECT tbname FROM d.taken", ("s.q",))
 
     def test_a_float_widens_an_integer_field(self):
-        self.server.sql("CREATE DATABASE w VGROUPS 2; ALTER DATABASE w SET defaults = 1", "writer")
+        self.server.sql("CREATE DATABASE w VGROUPS 2", "writer")
 
         def write(line):
             return self.server.post("/write?db=w", line)
 
         large = 2**53 + 1
         self.check(write(f"m v=20i,id={large}i"), 204)
-        self.check(write("m v=20.5"), 400, "dropped=1")
-        self.server.sql("ALTER DATABASE w SET defaults = 2")
         self.check(write("m v=20.5"), 204)
         self.check(write("m v=21i"), 204)
         self.check(write(f"m v={large}i"), 400, "dropped=1")

@@ -42,14 +42,16 @@ class LoginTest(ServerTest):
             self.check(self.query(("root", ""), **{name: value}), 401, "has no password")
         self.check(self.query(parameters="&u=root"), 401, "has no password")
 
-    def test_an_upgrade_admits_nobody_without_a_password(self):
+    def test_an_upgraded_server_admits_only_local_requests_without_a_password(self):
         for release in ["c9b4cb0", "7503629"]:
             server = Server()
             server.data.mkdir()
             archive = ROOT / "tests/data/released" / release / "clean.tar.zst"
             subprocess.run(["tar", "--zstd", "-xf", archive, "-C", server.data], check=True)
             self.check(server.start().post("/write?db=new", "m v=1"), 204)
-            self.check(server.post("/rest/sql", "SELECT 1", ("root", "")), 401, "older version")
+            self.check(server.post("/rest/sql", "SELECT 1", ("root", "")), 200)
+            forwarded = {"X-Forwarded-For": "192.0.2.1"}
+            self.check(server.post("/rest/sql", "SELECT 1", ("root", ""), headers=forwarded), 401, "has no password")
             server.kill()
 
     def test_tls_and_settings(self):

@@ -71,8 +71,6 @@ class RestTest(ServerTest):
 
 
 class OtherClientsTest(ServerTest):
-    settings = (("rest_local_times", 1),)
-
     def test_results_in_the_zone_of_the_connection(self):
         self.check(self.server.get("/-/ping"), 200)
         self.check(self.server.post("/rest/sql?conn_tz=Asia/Tokyo", "SELECT now()"), 200, "+09:00")

@@ -28,8 +28,6 @@ use report::Report;
 
 /// Gives a time window a chunk from its third row on.
 const SMALL_CHUNKS: &str = "chunks.small=return(24)";
-/// The tested setting of the modes that do not alternate `defaults`.
-const SAFE_DEFAULTS: &str = "defaults = 2";
 const ZONES: [&str; 3] = ["UTC", "Asia/Kolkata", "America/New_York"];
 
 /// The name and the options of each database, and whether it is flushed after the first and after the second half of
@@ -48,12 +46,6 @@ fn choose_database(seed: u64) -> &'static str {
     DATABASES[(seed / SEEDS_PER_SETUP) as usize % DATABASES.len()].0
 }
 
-/// Returns the value of `defaults` for the sessions that check a seed. Two setups in a row have the same value, so that
-/// each value meets both dialects.
-fn choose_defaults(seed: u64) -> u8 {
-    if (seed / SEEDS_PER_SETUP / 2).is_multiple_of(2) { 2 } else { 1 }
-}
-
 /// The sessions that check one query at a time.
 struct Checker {
     optimized: Client,
@@ -61,8 +53,6 @@ struct Checker {
     postgres: Option<Client>,
     /// Whether a query that was checked against PostgreSQL is also checked against `optimizer = off`.
     uses_both_oracles: bool,
-    /// Whether the sessions alternate between the values of `defaults`.
-    varies_defaults: bool,
     /// The statements that gave our sessions their present database and settings.
     setup: String,
 }
@@ -73,12 +63,8 @@ impl Checker {
         let database = choose_database(seed);
         let zone = format!("SET timezone = '{}'", ZONES[round / 3 % 3]);
         let dialect = if query.is_tdengine && round % 2 == 1 { "tdengine3" } else { "postgresql" };
-        let defaults = if self.varies_defaults { choose_defaults(seed) } else { 2 };
         let uses_hash_joins = round % 5 < 4;
-        let setup = format!(
-            "USE {database}; SET defaults = {defaults}; {zone}; SET dialect = {dialect}; \
-             SET enable_hashjoin = {uses_hash_joins}"
-        );
+        let setup = format!("USE {database}; {zone}; SET dialect = {dialect}; SET enable_hashjoin = {uses_hash_joins}");
         if setup == self.setup {
             return;
         }
@@ -144,8 +130,7 @@ fn list_ordinary_statements(is_postgres: bool) -> [Vec<String>; 2] {
     halves
 }
 
-/// Loads the databases that `seeds` need. The tables of `on_disk` are created with `defaults = 1`, as in a cluster that
-/// has been upgraded.
+/// Loads the databases that `seeds` need.
 ///
 /// With the URL of a cold store, every half goes there, except for the last one of `mixed`.
 async fn load_databases(server: &Server, dataset: Dataset, seeds: &Range<u64>, cold_store: Option<&str>) {
@@ -155,7 +140,6 @@ async fn load_databases(server: &Server, dataset: Dataset, seeds: &Range<u64>, c
         let mut statements = vec![
             format!("CREATE DATABASE {name} PRECISION 'us' KEEP 36500 REPLICA 1 {options}"),
             format!("USE {name}"),
-            format!("SET defaults = {}", if name == "on_disk" { 1 } else { 2 }),
         ];
         statements.extend(cold_store.map(|url| format!("ALTER DATABASE {name} COLD_STORAGE '{url}' COLD_AFTER 0")));
         for (half, is_flushed) in dataset(false).into_iter().zip(flushes) {
@@ -257,8 +241,7 @@ async fn selective_queries() {
 
 #[tokio::test]
 async fn subqueries_of_every_form() {
-    check_with_safe_defaults(subqueries::list_statements, &with_partitions(2), read_seeds(800), subqueries::generate)
-        .await;
+    check_queries_on(subqueries::list_statements, &with_partitions(2), read_seeds(800), subqueries::generate).await;
 }
 
 #[tokio::test]
@@ -274,24 +257,12 @@ async fn restarts() {
         let middle = first + share / 2;
         for (moment, seeds) in [("input", first..middle), ("output", middle..first + share)] {
             let options = with_partitions(2).env("FAILPOINTS", &format!("query.restart=return({moment})"));
-            let server = check_with_safe_defaults(dataset, &options, seeds, generate).await;
+            let server = check_queries_on(dataset, &options, seeds, generate).await;
             let runs = "CREATE SEQUENCE runs; CREATE TABLE one (n int); INSERT INTO one VALUES (1)";
             let client = with_setup(server.connect("postgres").await, runs).await;
             assert_eq!(tests::column(&client, "SELECT nextval('runs') FROM one").await, ["2"], "it runs twice");
         }
     }
-}
-
-async fn check_with_safe_defaults(
-    dataset: Dataset,
-    options: &Options,
-    seeds: Range<u64>,
-    generate: Generator,
-) -> Server {
-    let server = Server::start_temporary(options).await;
-    load_databases(&server, dataset, &seeds, None).await;
-    check_server(&server, SAFE_DEFAULTS, dataset, seeds, generate).await;
-    server
 }
 
 #[tokio::test]
@@ -372,10 +343,11 @@ async fn check_queries(options: &Options, seeds: Range<u64>, generate: Generator
     check_queries_on(list_ordinary_statements, options, seeds, generate).await;
 }
 
-async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: Generator) {
+async fn check_queries_on(dataset: Dataset, options: &Options, seeds: Range<u64>, generate: Generator) -> Server {
     let server = Server::start_temporary(options).await;
     load_databases(&server, dataset, &seeds, None).await;
     check_server(&server, "optimizer = on", dataset, seeds, generate).await;
+    server
 }
 
 /// Checks queries on a loaded dataset, in sessions with the `tested` setting.
@@ -395,7 +367,6 @@ async fn check_server(server: &Server, tested: &str, dataset: Dataset, seeds: Ra
             unoptimized: connect("optimizer = off").await,
             uses_both_oracles: oracle.is_empty(),
             postgres: futures::future::OptionFuture::from(postgres.as_ref().map(Postgres::connect)).await,
-            varies_defaults: tested != SAFE_DEFAULTS,
             setup: String::new(),
         };
         for seed in std::iter::from_fn(|| seeds.borrow_mut().next()) {

@@ -6,8 +6,8 @@ use tests::{Server, grammar};
 use super::comparison::{QueryResult, compare_results, normalize};
 use super::report::Report;
 use super::{
-    SEEDS_PER_SETUP, ZONES, choose_database, choose_defaults, load_databases, may_hit_postgres_bug, read_seeds,
-    start_postgres, with_partitions,
+    SEEDS_PER_SETUP, ZONES, choose_database, load_databases, may_hit_postgres_bug, read_seeds, start_postgres,
+    with_partitions,
 };
 
 /// Returns the described types of the parameters, and then the rows that the statement returns or leaves in `w`.
@@ -67,8 +67,6 @@ async fn declared_and_untyped_parameters() {
             client.query(&zone);
         }
         let [ours, oracle] = &mut clients;
-        let defaults = format!("SET defaults = {}", choose_defaults(seed));
-        ours.query(&defaults);
         let expected = run_statement(oracle, &sql, &[], &values).or_else(|_| {
             sql = cast_sql;
             run_statement(oracle, &sql, &[], &values)
@@ -79,7 +77,7 @@ async fn declared_and_untyped_parameters() {
         let runs = if sql.starts_with("INSERT") || sql.starts_with("UPDATE") { 4 } else { 1 };
         let check_run = |_| ("postgres", compare_results(&run_statement(ours, &sql, &types, &values), &expected));
         let verdicts = (0..runs).map(check_run).collect();
-        report.record(&format!("SEED={seed} {defaults}; {zone};\n{sql}; -- {types:?} {values:?}"), verdicts);
+        report.record(&format!("SEED={seed} {zone};\n{sql}; -- {types:?} {values:?}"), verdicts);
     }
     report.finish();
 }
@@ -90,7 +88,6 @@ async fn padded_strings() {
     let postgres = tests::postgres::Postgres::start().await;
     let mut ours = RawClient::connect(server.port, "postgres");
     let mut oracle = RawClient::connect(postgres.port, "postgres");
-    ours.query("SET defaults = 2");
     for client in [&mut ours, &mut oracle] {
         client.query(grammar::chars::SETUP);
     }

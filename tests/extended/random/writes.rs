@@ -43,7 +43,6 @@ async fn check_writes(table_options: &str, chunk_bits: u8) {
     tokio::join!(run_each(&ours, &setup), run_each(&theirs, TABLE));
     for seed in super::read_seeds(300) {
         let [step, equivalent, query] = tests::grammar::hypertables::generate(seed);
-        run_each(&ours, &format!("SET defaults = {}", super::choose_defaults(seed))).await;
         if step != equivalent {
             tokio::join!(run_each(&ours, &step), run_each(&theirs, &equivalent));
         } else if !(table_options.contains("sharded") && step.contains("SET device")) {

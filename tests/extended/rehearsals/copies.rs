@@ -100,9 +100,9 @@ async fn production_claims_its_store_from_a_copy_that_started_first() {
 }
 
 #[tokio::test]
-async fn safe_defaults_need_a_claim_at_a_new_address() {
+async fn a_new_address_needs_a_claim() {
     let site = Site::new();
-    let options = configure(&site, &["defaults=2"]);
+    let options = configure(&site, &[&format!("endpoint=127.0.0.1:{}", tests::free_port())]);
     Host::start_with(&site, "production", &options).await.fill(REMOTE).await.stop().await;
     copy_folder(&site, "production", "copy");
     Host::start(&site, "copy", &[]).await.await_alert("it has a new address").await;

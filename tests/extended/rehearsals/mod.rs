@@ -32,9 +32,9 @@ fn locate(site: &Site) -> String {
     format!("file://{}", site.path("").display()).trim_end_matches('/').to_owned()
 }
 
-/// Each start has a new address. With `defaults = 2` that alone would stop a copy, and hide the rules under test.
+/// All hosts have one endpoint, because a new address alone would stop a copy, and hide the rules under test.
 fn configure(site: &Site, settings: &[&str]) -> Options {
-    let options = Options::default().set("defaults=1").dnode(tests::free_port(), None);
+    let options = Options::default().set(&site.share_endpoint());
     let options = options.set(&format!("backup_dir={}", site.path("").display()));
     settings.iter().fold(options, |options, setting| options.set(&setting.replace('$', &locate(site))))
 }

@@ -37,7 +37,7 @@ async fn a_diverged_table_that_is_referenced_can_be_replaced() {
 #[tokio::test]
 async fn a_takeover_spares_a_table_whose_commit_has_not_arrived() {
     let pair = ClusterPair::start(&Options::default()).await;
-    let both = pair.link_both_ways("SET postgres_tables = on").await;
+    let both = pair.link_both_ways("").await;
     run_each(&both[0], "BEGIN; CREATE TABLE q AS SELECT 1 AS v").await;
     wait_caught_up(&both).await;
     pair.run_on_both("stop");

@@ -1,4 +1,4 @@
-//! Generates queries on `char(n)`, `varchar` and `text` from the rules in `chars.txt`. They need `postgres_values`.
+//! Generates queries on `char(n)`, `varchar` and `text` from the rules in `chars.txt`.
 
 use super::Grammar;
 
