@@ -14,7 +14,7 @@ use model::{AlertKind, DnodeId, Error, Result, error, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::context::{AlertCondition, DnodeContext};
+use crate::context::{AlertCondition, DnodeContext, format_with_hint};
 use crate::identity::ABANDONED_UUID;
 use crate::peers::{Caller, Hello, Request, Response};
 
@@ -44,8 +44,8 @@ struct PeerInfo {
     version: String,
     tzdata_version: Option<String>,
     level: u32,
-    /// The time that the dnode reported. `None` if it runs the first release, which does not report its clock.
-    clock: Option<ClockReading>,
+    /// The time that the dnode reported.
+    clock: ClockReading,
 }
 
 impl PeerInfo {
@@ -57,7 +57,7 @@ impl PeerInfo {
             version: versions.next().unwrap_or_default(),
             tzdata_version: versions.next(),
             level: hello.level,
-            clock: Some((sent_at, hello.now_ms)),
+            clock: (sent_at, hello.now_ms),
         }
     }
 }
@@ -81,6 +81,8 @@ pub(crate) struct PeerMonitor {
     missed_polls: Mutex<BTreeMap<DnodeId, u32>>,
     /// The last other cluster that has called this dnode as its member, and when.
     foreign_call: Mutex<Option<(u64, Instant)>>,
+    /// The reason why the last attempt to raise the level found no shared `join_token`.
+    token_error: Mutex<Option<Error>>,
     context: Arc<DnodeContext>,
 }
 
@@ -90,6 +92,7 @@ impl PeerMonitor {
             reports: Mutex::default(),
             missed_polls: Mutex::default(),
             foreign_call: Mutex::default(),
+            token_error: Mutex::default(),
             context: Arc::clone(context),
         })
     }
@@ -135,22 +138,10 @@ impl PeerMonitor {
     }
 
     async fn poll_peer(&self, endpoint: &str) -> Option<PeerInfo> {
-        let ask = async |request| {
-            let call = self.context.world.network.call(endpoint, request);
-            tokio::time::timeout(POLL_TIMEOUT, call).await.ok()
-        };
         let started_at = Instant::now();
-        match ask(Request::Hello).await? {
-            Ok(Response::Hello(hello)) => Some(PeerInfo::new(&hello, started_at + started_at.elapsed() / 2)),
-            // A dnode of the first release does not understand this request, but it does answer a status request.
-            Err(unreachable) if !unreachable.sent => match ask(Request::Status).await? {
-                Ok(Response::Status(_)) => {
-                    let version = feature_level::version(feature_level::FIRST).unwrap_or_default().to_owned();
-                    let hello = Hello { version, level: feature_level::FIRST, now_ms: 0 };
-                    Some(PeerInfo { clock: None, ..PeerInfo::new(&hello, started_at) })
-                }
-                _ => None,
-            },
+        let call = self.context.world.network.call(endpoint, Request::Hello);
+        match tokio::time::timeout(POLL_TIMEOUT, call).await {
+            Ok(Ok(Response::Hello(hello))) => Some(PeerInfo::new(&hello, started_at + started_at.elapsed() / 2)),
             _ => None,
         }
     }
@@ -173,7 +164,7 @@ impl PeerMonitor {
     pub(crate) fn peer_clocks(&self) -> Vec<(DnodeId, ClockReading)> {
         let catalog = self.context.catalog();
         joined_peers(&catalog, self.context.dnode())
-            .filter_map(|peer| Some((peer.id, self.recent_peer_info(peer.id)?.clock?)))
+            .filter_map(|peer| Some((peer.id, self.recent_peer_info(peer.id)?.clock)))
             .collect()
     }
 
@@ -187,25 +178,17 @@ impl PeerMonitor {
         }
         // Poll again first. Raising the level is irreversible, and a dnode may have been downgraded since its last
         // response.
-        self.next_feature_level_without(catalog, &BTreeSet::new()).await
-    }
-
-    /// Polls all dnodes now, and returns the change that raises the feature level if all except those in `gone` support
-    /// a higher one.
-    pub(crate) async fn next_feature_level_without(
-        &self,
-        catalog: &Catalog,
-        gone: &BTreeSet<DnodeId>,
-    ) -> Option<CatalogChange> {
         let started_at = Instant::now();
         self.poll().await;
-        let remaining = active_dnodes(catalog).filter(|dnode| !gone.contains(dnode));
-        let levels = remaining.map(|dnode| {
-            self.peer_info_since(dnode, Some(started_at)).map_or(feature_level::FIRST, |hello| hello.level)
-        });
-        let level = levels.min()?;
+        let levels = active_dnodes(catalog).map(|dnode| Some(self.peer_info_since(dnode, Some(started_at))?.level));
+        let level = levels.min().flatten()?;
+
+        // The conversion makes privileges strict, which would cut off a dnode with another token.
+        let token_error = self.check_shared_token().await.err();
+        let has_shared_token = token_error.is_none();
+        *self.token_error.lock() = token_error;
         let known_by = catalog.dnodes.keys().filter(|dnode| catalog.has_joined(**dnode)).copied().collect();
-        (level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
+        (has_shared_token && level > catalog.level).then_some(CatalogChange::RaiseLevel { level, known_by })
     }
 
     /// Returns an alert for each dnode that keeps the cluster below the feature level that this dnode supports.
@@ -229,7 +212,11 @@ impl PeerMonitor {
             );
             Some((peer.id, AlertKind::Level, message))
         };
-        joined_peers(catalog, self.context.dnode()).filter_map(to_alert).collect()
+        let token_alert = self.token_error.lock().as_ref().map(|error| {
+            let message = format!("the cluster stays at feature level {}: {}", catalog.level, format_with_hint(error));
+            (self.context.dnode(), AlertKind::Level, message)
+        });
+        joined_peers(catalog, self.context.dnode()).filter_map(to_alert).chain(token_alert).collect()
     }
 
     /// Returns an alert for each dnode that has other time zone rules than this one.
@@ -302,7 +289,7 @@ impl PeerMonitor {
     /// Rejects a caller whose version does not support the cluster's feature level. The receiver must check this,
     /// because released versions that predate feature levels cannot check it themselves.
     pub(crate) fn check_version(&self, caller: &Caller) -> Result<()> {
-        let level = self.context.catalog().level;
+        let level = self.context.catalog().level.max(feature_level::OLDEST_RUNNING);
         if caller.supported_level >= level { Ok(()) } else { Err(version_too_old(caller.supported_level, level)) }
     }
 }

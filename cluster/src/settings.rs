@@ -31,12 +31,6 @@ pub struct Settings {
     pub self_join: bool,
     /// Whether the network authenticates other dnodes by their certificates.
     pub has_peer_certificates: bool,
-    /// Whether this dnode accepts clients on an address other than loopback.
-    pub has_remote_clients: bool,
-    /// Whether a cluster that this dnode creates has `defaults = 2`.
-    pub has_safe_defaults: bool,
-    /// The checks of privileges in a cluster that this dnode creates.
-    pub privileges: model::access::PrivilegeMode,
     /// The password of `root` in a cluster that this dnode creates, or the reason why it could not be read. An existing
     /// cluster starts in either case.
     pub root_password: Option<Result<ScramVerifier, String>>,
@@ -141,9 +135,6 @@ impl Default for Settings {
             join_token: String::new(),
             self_join: true,
             has_peer_certificates: false,
-            has_remote_clients: false,
-            has_safe_defaults: false,
-            privileges: model::access::PrivilegeMode::Open,
             root_password: None,
             num_of_mnodes: 3,
             support_vnodes: 1024,

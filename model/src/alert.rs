@@ -32,9 +32,6 @@ macro_rules! alert_kinds {
 }
 
 alert_kinds! {
-    Access "access":
-        "Other machines can connect, and some users have default access to all data.",
-        "Grant them what they need, or [enforce privileges](privileges.md).";
     Archive "archive":
         "A WAL archive or remote WAL fails, lags or has no base backup.",
         "Read the reason in `SHOW WAL ARCHIVE`, and repair the access to the store.";
@@ -65,21 +62,18 @@ alert_kinds! {
     Constraint "constraint":
         "The rows of a table have failed validation.",
         "Correct them, and run `ALTER TABLE … VALIDATE CONSTRAINT`.";
+    Converted "converted":
+        "Within the last day, options or privileges of an earlier release were converted.",
+        "Run the statements in the message to undo what you do not want. See [Upgrades](upgrades.md).";
     Copy "copy":
         "The copy of a vnode to another dnode has had to start again.",
         "Remove the cause that the message names, such as a full disk.";
-    Defaults "defaults":
-        "The server has `defaults = 2`, but its cluster was created with 1.",
-        "Run `ALTER SYSTEM SET defaults = 2`.";
     Disk "disk":
         "Less than 2% of the disk is free, or less than both 10% and 5 GiB.",
         "Enlarge the disk, lower KEEP, or move old rows to cold storage.";
     Dropped "dropped":
         "Past event: a dnode was dropped after `offline_threshold`.",
         "Add another dnode.";
-    Enforcement "enforcement":
-        "The setting `privileges` is stricter than the cluster.",
-        "Run `ALTER SYSTEM SET privileges`.";
     Failed "failed":
         "Past event: a backup or restore has failed.",
         "Remove the cause, and run it again.";
@@ -129,9 +123,6 @@ alert_kinds! {
     Partial "partial":
         "A backup lacks a run of cold storage.",
         "See [Cold storage](cold-storage.md).";
-    Passwords "passwords":
-        "Passwords are stored in a weaker form, for an old subscriber.",
-        "Upgrade the subscriber.";
     Quorum "quorum":
         "The mnodes or a vgroup have no quorum.",
         "Start or reconnect the dnodes that the message names.";

@@ -3,9 +3,11 @@
 //!
 //! During an upgrade the dnodes run two versions, and an older dnode stops at a log entry, catalog change or request
 //! that it does not know. So each release gets one line in `levels!` below, and what it adds is used only where
-//! `catalog.level >= feature_level::ITS_NAME`. Below that level, the code keeps its old behaviour or rejects the
-//! request. The level rises automatically once the last dnode is upgraded (`cluster/src/peer_status.rs`). After that,
-//! no dnode can be downgraded.
+//! `catalog.level >= feature_level::ITS_NAME`. The level rises automatically once the last dnode is upgraded
+//! (`cluster/src/peer_status.rs`). After that, no dnode can be downgraded.
+//!
+//! A running cluster has at least [`OLDEST_RUNNING`]. The lower levels matter only to the replay of old logs, and to
+//! the readers of stored data.
 
 use crate::{Error, error};
 
@@ -132,7 +134,12 @@ levels! {
     RELEASE_1_1 "1.1.0",
     /// Everything that version 1.2.0 adds.
     RELEASE_1_2 "1.2.0",
+    /// Everything that version 2.0.0 adds, starting with the conversion of the catalog.
+    RELEASE_2_0 "2.0.0",
 }
+
+/// The level of the oldest version whose dnodes and clusters can work with this one.
+pub const OLDEST_RUNNING: u32 = RELEASE_1_2;
 
 /// The newest feature level that this version supports.
 pub const NEWEST: u32 = VERSIONS.len() as u32 - 1;

@@ -28,6 +28,7 @@ pub mod policy;
 pub mod quote;
 pub mod recovery;
 pub mod redundancy;
+pub mod removed_settings;
 pub mod replication;
 pub mod scan;
 pub mod schema;

@@ -121,6 +121,12 @@ impl Default for DatabaseOptions {
 }
 
 impl DatabaseOptions {
+    /// Returns the options of a new database that the statement does not choose, apart from its replicas.
+    #[must_use]
+    pub fn recommended() -> Self {
+        Self { wal_level: 2, wal_fsync_period_ms: 0, keep_minutes: [36_500 * 1440; 3], ..Self::default() }
+    }
+
     /// Returns the sync policy for the logs of this database's vgroups.
     #[must_use]
     pub const fn fsync_policy(&self) -> FsyncPolicy {
@@ -145,7 +151,3 @@ impl DatabaseOptions {
         i64::from(self.duration_minutes) * 60 * self.precision.ticks_per_second()
     }
 }
-
-/// The comment of a database that was created while dnodes were missing. It gets three replicas once that is
-/// possible, unless its comment has been changed.
-pub const AWAITS_REPLICAS: &str = "gets REPLICA 3 once the cluster has three dnodes again";

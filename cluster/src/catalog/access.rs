@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::access::{AccessChange, DatabaseAccess, EVERYONE, Object, ROOT, RoleAccess};
+use model::access::{DatabaseAccess, EVERYONE, Object, ROOT, RoleAccess};
 use model::catalog::CatalogChange;
 use model::recovery::RecoveryChange;
 use model::replication::ReplicationChange;
@@ -71,10 +71,9 @@ pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
     catalog.access = access;
 }
 
-/// Returns whether `change` sets `privileges` to `enforced`, by a statement or as a copy from another cluster.
+/// Returns whether `change` copies enforced privileges from another cluster, which matters before the conversion.
 pub(crate) fn enforces_privileges(change: &CatalogChange) -> bool {
     match change {
-        CatalogChange::Access(changes) => changes.contains(&AccessChange::Enforce(true)),
         CatalogChange::Recovery(change) => {
             matches!(&**change, RecoveryChange::UsersWithAccess(_, saved, _) if saved.enforced)
         }

@@ -18,6 +18,7 @@ pub(crate) mod recovery;
 mod relation;
 pub(crate) mod relation_edit;
 pub(crate) mod replication;
+mod sent_names;
 mod serial;
 pub(crate) mod split;
 mod stream_bindings;
@@ -46,7 +47,7 @@ pub const SYSTEM_DATABASES: [&str; 3] = ["information_schema", "performance_sche
 ///
 /// The error to report to the client if the change is rejected. The catalog is then unchanged.
 pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<(Catalog, CatalogOutcome)> {
-    let has_safe_defaults = change.has_safe_defaults();
+    let is_for_new_database = change.is_for_new_database();
     let (creator, change) = change.split_creator();
     if let Some(dropped) = creator.filter(|creator| !catalog.has_role(creator)) {
         fail!(UndefinedObject, "role \"{dropped}\" does not exist");
@@ -55,8 +56,8 @@ pub fn apply(catalog: &Catalog, change: &CatalogChange, stamp_ms: i64) -> Result
     recovery::archival::check_drop_lock(catalog, change)?;
     let mut next = catalog.clone();
     let defined = dispatch_change(&mut next, change, stamp_ms)?;
-    if has_safe_defaults && defined == CatalogOutcome::Done {
-        presets::give_safe_defaults(&mut next, catalog.next.database);
+    if matches!((change, &defined), (CatalogChange::CreateDatabase { .. }, CatalogOutcome::Done)) {
+        presets::mark_new_database(&mut next, catalog.next.database, is_for_new_database);
     }
     access::adopt_new_objects(catalog, &mut next, change, creator);
     after_change(catalog, &mut next, change, stamp_ms)?;
@@ -125,7 +126,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::Integrity(change) => integrity::apply(next, change),
         CatalogChange::Replication(change) => replication::apply(next, change, stamp_ms)?,
         CatalogChange::Access(changes) => next.change_access(changes).map(|()| CatalogOutcome::Done)?,
-        CatalogChange::As(..) | CatalogChange::WithSafeDefaults(_) => {
+        CatalogChange::As(..) | CatalogChange::ForNewDatabase(_) => {
             fail!(InternalError, "a catalog change names its creator twice")
         }
     })
@@ -134,6 +135,10 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
 /// Updates the state that depends on the rest of the catalog, after `change` has turned `catalog` into `next`.
 fn after_change(catalog: &Catalog, next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) -> Result<()> {
     streams::after_change(catalog, next, change, stamp_ms)?;
+    recovery::finish_restores(next);
+    // The WAL archives must record what these two change.
+    model::catalog::conversion::convert(catalog, next, stamp_ms);
+    sent_names::after_change(catalog, next);
     recovery::after_change(catalog, next, stamp_ms);
     next.successors.retain(|url, _| next.recovery.archives.values().any(|archive| archive.url == *url));
     streams::after_restores(catalog, next, stamp_ms)?;
@@ -332,5 +337,7 @@ fn vgroup(catalog: &Catalog, id: VgroupId) -> Result<&Vgroup> {
     })
 }
 
+#[cfg(test)]
+mod conversion_tests;
 #[cfg(test)]
 mod tests;

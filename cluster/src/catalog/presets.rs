@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 
 use model::catalog::attributes::Attribute;
-use model::catalog::defaults::{DEFAULTS, SAFE};
 use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
-use model::catalog::{CatalogChange, CatalogOutcome};
-use model::recovery::RecoveryChange;
-use model::{Catalog, Result, error, fail, feature_level};
+use model::catalog::CatalogOutcome;
+use model::{Catalog, DatabaseId, Result, error, fail, feature_level};
 
 use super::recovery::{restores, standby};
 
@@ -18,37 +16,13 @@ const SETTINGS_MAX: usize = 128;
 /// The maximum size of one stored session default: the bytes of its name and its value together.
 const SETTING_BYTES_MAX: usize = 1024;
 
-/// Rejects a change to session defaults, TTL or KEEP while some dnode runs a version that could not decode it. Called
-/// before the change is proposed.
-pub(crate) fn check_feature_level(catalog: &Catalog, change: &CatalogChange) -> Result<()> {
-    use RecoveryChange::{DatabasePresets, RestoreWithPresets, UserPresets};
-    let new = match change {
-        CatalogChange::Recovery(change) => {
-            matches!(**change, RestoreWithPresets(..) | DatabasePresets(..) | UserPresets(_))
-        }
-        other => matches!(other, CatalogChange::Preset(_)),
-    };
-    if new && catalog.level < feature_level::PRESETS {
-        return Err(feature_level::upgrade_required("does not support stored settings"));
+/// Keeps the conversion from taking a database that was just created for an old one.
+pub(super) fn mark_new_database(catalog: &mut Catalog, database: DatabaseId, is_for_new_database: bool) {
+    if catalog.level >= feature_level::RELEASE_2_0 {
+        catalog.presets.databases.entry(database).or_default().mark_as_converted();
+    } else if is_for_new_database {
+        catalog.presets.databases.entry(database).or_default().mark_as_new();
     }
-    let sets_defaults = match change {
-        CatalogChange::Preset(PresetChange::Set(_, name, _)) => name == DEFAULTS,
-        CatalogChange::Recovery(change) => {
-            matches!(&**change, RestoreWithPresets(_, presets) | DatabasePresets(_, presets)
-                if presets.has_safe_defaults())
-        }
-        other => other.has_safe_defaults(),
-    };
-    if sets_defaults && catalog.level < feature_level::RELEASE_1_1 {
-        return Err(feature_level::upgrade_required("would ignore the setting defaults"));
-    }
-    Ok(())
-}
-
-/// Gives a database `defaults = 2`, unless it has a value.
-pub(super) fn give_safe_defaults(catalog: &mut Catalog, database: model::DatabaseId) {
-    let settings = &mut catalog.presets.databases.entry(database).or_default().settings;
-    settings.entry(DEFAULTS.to_owned()).or_insert_with(|| SAFE.to_owned());
 }
 
 /// Sets or resets a setting of a user or database, or the TTL or KEEP of a relation.
@@ -69,10 +43,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Cata
         PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
         PresetChange::Reset(owner, None) => {
             let keeps_attributes = catalog.level >= feature_level::ATTRIBUTES;
-            let keeps_defaults =
+            let keeps_mark =
                 catalog.level >= feature_level::RELEASE_1_1 && matches!(owner, PresetOwner::Database(_));
             settings_mut(catalog, owner)?
-                .retain(|name, _| keeps_attributes && Attribute::is_key(name) || keeps_defaults && name == DEFAULTS);
+                .retain(|name, _| keeps_attributes && Attribute::is_key(name) || keeps_mark && DatabasePresets::is_mark(name));
         }
         PresetChange::Attributes(owner, attributes) => {
             let values = settings_mut(catalog, owner)?;

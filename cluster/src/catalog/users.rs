@@ -32,7 +32,7 @@ pub(super) fn alter(catalog: &mut Catalog, name: &str, created_ms: i64, fields: 
     put(catalog, &user, false, created_ms)
 }
 
-/// Applies DROP USER. Neither `root` nor an owner without default access can be dropped.
+/// Applies DROP USER. Neither `root` nor an owner can be dropped, except in old logs that know default access.
 pub(super) fn drop(catalog: &mut Catalog, name: &str) -> Result<CatalogOutcome> {
     if name == ROOT {
         fail!(InsufficientPrivilege, "user \"{ROOT}\" cannot be dropped");

@@ -9,8 +9,8 @@ use crate::identity::{ABANDONED_UUID, Identity};
 use crate::peers::Caller;
 
 impl MembershipService {
-    /// Checks that a request comes from a dnode of this cluster. While privileges are enforced, it is not enough to
-    /// know the cluster's id.
+    /// Checks that a request comes from a dnode of this cluster. Knowing the cluster's id is enough only in an
+    /// upgraded cluster whose privileges are not converted yet.
     pub(crate) fn authorize_peer(&self, caller: &Caller) -> Result<()> {
         self.check_identity(&caller.identity)?;
         let catalog = self.context.catalog();
@@ -37,7 +37,7 @@ impl MembershipService {
             InsufficientPrivilege,
             "dnodes {calling_dnode} and {local_dnode} have different values of join_token"
         )
-        .with_hint("Enforced privileges need the same join_token on all dnodes, or rpc_tls_dir"))
+        .with_hint("Give all dnodes the same join_token, or rpc_tls_dir"))
     }
 
     /// Rejects a caller that belongs to another cluster, was dropped, or has lost its data directory.
@@ -67,7 +67,7 @@ impl MembershipService {
 
     /// Checks that the dnode at `endpoint` may join the cluster. Its `token` must match this dnode's `join_token`.
     /// Unless a token or `self_join` is configured, CREATE DNODE must also have registered the endpoint. `self_join`
-    /// does not apply once privileges are enforced and root has a password.
+    /// does not apply once root has a password.
     pub(crate) fn authorize_join(&self, endpoint: &str, token: &str) -> Result<()> {
         if !constant_time_eq(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
             return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
@@ -88,8 +88,7 @@ impl MembershipService {
         }
         let authorised = catalog.dnodes.values().any(|dnode| dnode.endpoint == endpoint);
         // While root has no password, any local process could run CREATE DNODE itself.
-        let is_protected =
-            catalog.access.enforced && catalog.users.get(ROOT).is_some_and(|root| root.password.is_some());
+        let is_protected = catalog.users.get(ROOT).is_some_and(|root| root.password.is_some());
         let is_expected = !is_protected || endpoint == self.context.settings.arbitrator;
         let open = (self.context.settings.self_join && is_expected) || !self.context.settings.join_token.is_empty();
         if !authorised && !open {

@@ -2,8 +2,9 @@
 //! prevent a dead dnode from being dropped. A later change of the replica count by a user is respected.
 
 use model::DatabaseId;
+use model::catalog::attributes::Attribute;
 use model::catalog::{Catalog, CatalogChange, Database};
-use model::options::{AWAITS_REPLICAS, DatabaseOptions};
+use model::options::DatabaseOptions;
 
 use crate::catalog::FIRST_DATABASE;
 
@@ -23,25 +24,22 @@ pub(super) struct InitialDatabase {
 
 impl InitialDatabase {
     /// Updates `needs_replicas` from the catalog.
-    ///
-    /// `upgraded` is true during an upgrade from the first release. That release never added replicas to the initial
-    /// database, even in a large cluster.
-    pub(super) fn update(&mut self, catalog: &Catalog, upgraded: bool) {
+    pub(super) fn update(&mut self, catalog: &Catalog) {
         let old = catalog.replica_hosts().filter(|dnode| !catalog.work.new_dnodes.contains(&dnode.id));
-        self.needs_replicas = unreplicated_database(catalog).is_some()
-            && (self.needs_replicas || upgraded || old.count() < usize::from(REPLICAS));
+        self.needs_replicas =
+            unreplicated_database(catalog).is_some() && (self.needs_replicas || old.count() < usize::from(REPLICAS));
     }
 
-    /// Returns the change that adds replicas to the initial database, or to one that a collector created while dnodes
+    /// Returns the change that adds replicas to the initial database, or to one that was created while dnodes
     /// were missing, if it is due and there are enough dnodes.
     pub(super) fn plan_replica_increase(&self, catalog: &Catalog) -> Option<CatalogChange> {
-        let awaits = |database: &&Database| database.options.comment.as_deref() == Some(AWAITS_REPLICAS);
+        let awaits =
+            |database: &&Database| catalog.database_attribute(database.id, Attribute::AwaitsReplicas).is_some();
         let waiting =
             catalog.databases.values().map(AsRef::as_ref).filter(awaits).find(|database| database.options.replica == 1);
         let first = unreplicated_database(catalog).filter(|_| self.needs_replicas);
         let database = first.or(waiting.filter(|_| !self.was_rejected))?;
-        let comment = database.options.comment.clone().filter(|_| !awaits(&database));
-        let options = DatabaseOptions { replica: REPLICAS, comment, ..database.options.clone() };
+        let options = DatabaseOptions { replica: REPLICAS, ..database.options.clone() };
         let change = CatalogChange::AlterDatabase { database: database.id, options };
         (catalog.replica_hosts().count() >= usize::from(REPLICAS)).then_some(change)
     }
@@ -81,22 +79,20 @@ mod tests {
         let name = FIRST_DATABASE.to_owned();
         change(&mut catalog, &CatalogChange::CreateDatabase { name, options, if_not_exists: false });
         join(&mut catalog, 2);
-        first.update(&catalog, false);
+        first.update(&catalog);
         assert!(first.plan_replica_increase(&catalog).is_none(), "two dnodes are too few");
 
         // The rebalance for the second dnode was in flight when the third one joined.
         join(&mut catalog, 3);
         change(&mut catalog, &CatalogChange::Balance);
-        first.update(&catalog, false);
+        first.update(&catalog);
         let mut grown = catalog.clone();
         change(&mut grown, &first.plan_replica_increase(&catalog).expect("there are three"));
         assert_eq!(grown.database(FIRST_DATABASE).expect("there").options.replica, 3);
 
         // A user goes back to one replica.
-        first.update(&grown, false);
-        first.update(&catalog, false);
+        first.update(&grown);
+        first.update(&catalog);
         assert!(first.plan_replica_increase(&catalog).is_none(), "the user's choice is respected");
-        first.update(&catalog, true);
-        assert!(first.plan_replica_increase(&catalog).is_some(), "an upgrade from the first release adds replicas");
     }
 }

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::access::{PrivilegeMode, ROOT};
+use futures::future::join_all;
+use model::access::ROOT;
 use model::catalog::{CatalogChange, CatalogOutcome, User};
+use model::feature_level::OLDEST_RUNNING;
 use model::options::{DatabaseOptions, FsyncPolicy};
 use model::{SqlState, VgroupId};
+use tokio::time::timeout;
 
 use super::open::{check_feature_level, io_context};
 use super::startup_status::StartupStatus;
@@ -38,6 +41,7 @@ impl Node {
         takeover: Option<String>,
         is_copy: bool,
     ) -> Result<(), StartError> {
+        self.check_peer_versions().await?;
         // Serve peers first, because the mnode group may need this dnode's vote to elect a leader.
         let service: Arc<dyn crate::peers::Service> = self.peer_service.clone();
         self.context.world.network.serve(&self.context.settings.endpoint, Arc::downgrade(&service));
@@ -64,7 +68,7 @@ impl Node {
         self.finish_crash_recovery()?;
 
         // The other dnodes of a larger cluster may be the ones that write.
-        if is_copy && !self.jobs.stores.ownership.is_enabled() && self.context.catalog().dnodes.len() == 1 {
+        if is_copy && self.context.catalog().dnodes.len() == 1 {
             self.jobs.stores.look_for_original().await;
         }
         self.jobs.restores.is_taking_over.store(takeover.is_some(), std::sync::atomic::Ordering::Release);
@@ -86,9 +90,48 @@ impl Node {
     /// Catches up with the catalog, and records this start in it.
     async fn register_with_mnodes(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         self.bootstrap_cluster(waiting).await?;
+        self.leave_old_level(waiting).await?;
         self.context.startup_index.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
         self.allocate_writer_id(waiting).await?;
         self.register_zone(waiting).await
+    }
+
+    /// Fails if a running dnode is too old to work with this one, before this one has taken part in an election.
+    async fn check_peer_versions(&self) -> Result<(), StartError> {
+        if self.context.catalog().level >= OLDEST_RUNNING {
+            return Ok(());
+        }
+        let peers = self.context.mnode.other_members();
+        let answers = join_all(peers.iter().map(|peer| self.is_too_old(peer)).collect::<Vec<_>>()).await;
+        let Some((peer, _)) = peers.iter().zip(answers).find(|(_, is_too_old)| *is_too_old) else { return Ok(()) };
+        Err(StartError::NotJoined(format!(
+            "dnode {} at {} runs a version before 1.2.0: stop all dnodes, and then start them with this version",
+            peer.dnode.0, peer.endpoint
+        )))
+    }
+
+    async fn is_too_old(&self, peer: &Member) -> bool {
+        let ask = |request| timeout(PROBE_TIMEOUT, self.context.world.network.call(&peer.endpoint, request));
+        // Every release answers the first request, and all but 0.1.0 understand the second.
+        if !matches!(ask(Request::Status).await, Ok(Ok(Response::Status(_)))) {
+            return false;
+        }
+        match ask(Request::Hello).await {
+            Ok(Ok(Response::Hello(hello))) => hello.level < OLDEST_RUNNING,
+            Ok(Err(failure)) => !failure.sent,
+            _ => false,
+        }
+    }
+
+    /// Raises the level of a cluster that an older release has left. No dnode must confirm it, because this version
+    /// admits none that lacks it.
+    async fn leave_old_level(&self, waiting: &StartupStatus) -> Result<(), StartError> {
+        let catalog = self.context.catalog();
+        if catalog.level < OLDEST_RUNNING {
+            let known_by = catalog.dnodes.keys().copied().collect();
+            self.define_with_retry(CatalogChange::RaiseLevel { level: OLDEST_RUNNING, known_by }, waiting).await?;
+        }
+        Ok(())
     }
 
     /// Initializes the mnode group with this dnode as its only member, unless the group already exists.
@@ -148,18 +191,11 @@ impl Node {
         }
     }
 
-    /// Sets the feature level, the defaults, the privileges and root's password, before any client or dnode is served.
+    /// Sets the feature level and root's password, before any client or dnode is served.
     async fn configure_new_cluster(&self) -> Result<(), StartError> {
         let level = self.context.world.feature_level;
         let known_by = BTreeSet::from([FIRST_DNODE]);
         self.define_at_startup(CatalogChange::RaiseLevel { level, known_by }).await?;
-        if self.context.settings.privileges > PrivilegeMode::Open {
-            self.define_at_startup(CatalogChange::Access(self.context.settings.privileges.changes())).await?;
-        }
-        if self.context.settings.has_safe_defaults {
-            let [rule_for_logins, _] = model::catalog::defaults::set_cluster_defaults(true);
-            self.define_at_startup(rule_for_logins).await?;
-        }
         if let Some(password) = self.context.settings.root_password.clone() {
             let password = Some(password.map_err(StartError::Setting)?);
             let user = User { password, ..self.context.catalog().users[ROOT].clone() };
@@ -201,7 +237,7 @@ impl Node {
     /// Sends a status request to a peer. Returns the error if the peer rejects it.
     async fn probe_rejection(&self, peer: &Member) -> Option<model::Error> {
         let call = self.context.world.network.call(&peer.endpoint, Request::Status);
-        match tokio::time::timeout(PROBE_TIMEOUT, call).await {
+        match timeout(PROBE_TIMEOUT, call).await {
             Ok(Ok(Response::Failed(refusal))) => Some(refusal.into()),
             _ => None,
         }
@@ -334,9 +370,9 @@ impl Node {
         if catalog.next.database != model::DatabaseId(1) {
             return Ok(());
         }
-        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::for_defaults(catalog.has_safe_defaults()) };
+        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::recommended() };
         let create = CatalogChange::CreateDatabase { name: FIRST_DATABASE.to_owned(), options, if_not_exists: true };
-        match self.define_at_startup(create.with_safe_defaults(catalog.has_safe_defaults())).await {
+        match self.define_at_startup(create.for_new_database()).await {
             // The database exists in the catalog, so startup need not wait for its vgroup to elect a leader.
             Err(StartError::NoLeader(why)) if self.context.catalog().database(FIRST_DATABASE).is_some() => {
                 tracing::warn!(why, database = FIRST_DATABASE, "a new database has no leader yet");

@@ -6,48 +6,26 @@ use std::sync::Arc;
 use model::access::transfer::ClusterAccess;
 use model::access::{Access, AccessChange, Acl, DatabaseAccess, EVERYONE, Object, Permission, Privileges};
 use model::catalog::User;
-use model::recovery::RecoveryChange;
 use model::recovery::backup::RestoreCommand;
 use model::schema::Relation;
 use model::{Catalog, ColumnId, DatabaseId};
 
-use crate::catalog::recovery::is_empty_initial_database;
-
-/// Returns the change that imports users and their rights, in a form that older dnodes know if no rights are involved.
-pub(crate) fn import_change(
-    catalog: &Catalog,
-    users: Option<Vec<User>>,
-    access: ClusterAccess,
-    time_ms: i64,
-) -> Option<RecoveryChange> {
-    if access == ClusterAccess::default() && !catalog.access.enforced && catalog.access.roles.is_empty() {
-        return users.map(|users| RecoveryChange::Users(users, time_ms));
-    }
-    Some(RecoveryChange::UsersWithAccess(users, access, time_ms))
-}
-
-/// Returns the cluster-wide rights that `command` imports together with the accounts `users`. Even without its grants,
-/// a restricted user stays restricted.
+/// Returns the cluster-wide rights that `command` imports together with the accounts `users`.
 pub(super) fn select_cluster_access(
     catalog: &Catalog,
     command: &RestoreCommand,
     saved: &ClusterAccess,
     users: &[User],
 ) -> ClusterAccess {
-    let mut selected = ClusterAccess { enforced: catalog.access.enforced, ..ClusterAccess::default() };
-    match (&command.database, command.skip_privileges) {
-        (Some(_), true) => {}
-        (Some(_), false) => selected.restrict(saved.restricted_users().filter(|name| catalog.has_role(name))),
-        (None, true) => selected.restrict(saved.restricted_users().filter(|name| !catalog.has_role(name))),
-        (None, false) if catalog.databases.values().all(|database| is_empty_initial_database(database)) => {
-            selected = saved.clone()
-        }
-        (None, false) => selected.roles = saved.roles.clone(),
+    let new_users = || users.iter().filter(|user| !catalog.has_role(&user.name));
+    let mut selected = ClusterAccess::default();
+    if command.database.is_none() && !command.skip_privileges {
+        selected = saved.clone();
+        selected.convert(new_users());
     }
-    if saved.enforced && !selected.enforced {
-        selected.restrict(users.iter().map(|user| &user.name).filter(|name| !catalog.has_role(name)));
-    }
-    selected
+    // Until the conversion, this cluster would give them default access.
+    selected.restrict(new_users().map(|user| &user.name));
+    ClusterAccess { enforced: catalog.access.enforced, ..selected }
 }
 
 /// Gives users the conditions of the roles that they had in the backup but lack here, as far as those narrowed a grant
@@ -59,9 +37,8 @@ pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess
     target.access.databases.insert(id, Arc::clone(restored));
     for user in saved.roles.keys() {
         let principal = target.principal(user);
-        let is_wide = |privilege: &Privileges| {
-            principal.granted_permission(*privilege, id, &Object::Contents) == Permission::Full
-        };
+        let is_wide =
+            |privilege: &Privileges| principal.permission(*privilege, id, &Object::Contents) == Permission::Full;
         let wide = Privileges::ALL
             .iter()
             .map(|(privilege, _)| privilege)
@@ -90,20 +67,10 @@ fn list_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     (!quoted.is_empty()).then(|| quoted.join(", "))
 }
 
-/// Returns the notices about an import that turned the catalog `before` into `after`, and had rights for `named`.
-pub(crate) fn describe_import(before: &Catalog, after: &Catalog, named: &BTreeSet<String>) -> Vec<String> {
-    let missing = list_names(named.iter().filter(|name| *name != EVERYONE && !after.has_role(name)));
-    let has_lost = |name: &&String| before.principal(name).has_default_access() && after.access.is_restricted(name);
-    let mode = if after.access.enforced { "now" } else { "no longer" };
-    let notes = [
-        missing.map(|names| format!("skipped the grants and ownerships of users that do not exist here: {names}")),
-        list_names(before.users.keys().filter(has_lost)).map(|names| format!("default access has ended for {names}")),
-        (before.access.enforced != after.access.enforced)
-            .then(|| format!("privileges are {mode} enforced, as in the source")),
-        (!before.has_safe_defaults() && after.has_safe_defaults())
-            .then(|| "the cluster now has defaults = 2, as the source had".to_owned()),
-    ];
-    notes.into_iter().flatten().collect()
+/// Returns the notice about the roles in `named` that an import had rights for, but that `catalog` lacks.
+pub(crate) fn describe_missing_roles(catalog: &Catalog, named: &BTreeSet<String>) -> Option<String> {
+    let missing = list_names(named.iter().filter(|name| *name != EVERYONE && !catalog.has_role(name)))?;
+    Some(format!("skipped the grants and ownerships of users that do not exist here: {missing}"))
 }
 
 /// Returns the changes that give the restored table `target` the saved owner and grants of `source`, and the roles that

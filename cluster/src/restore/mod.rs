@@ -15,6 +15,7 @@ use futures::future::join_all;
 use model::access::DatabaseAccess;
 use model::access::transfer::ClusterAccess;
 use model::catalog::User;
+use model::catalog::conversion::convert_settings;
 use model::catalog::presets::{DatabasePresets, Lifetime, SettingValues};
 use model::recovery::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
 use model::recovery::{DatabaseMetadata, RecoveryChange, Restore};
@@ -76,21 +77,21 @@ fn rename_restored_database(slice: &mut DatabaseMetadata, new: &str, rewriter: O
 fn restore_change_for_slice(
     plan: &RestorePlan,
     slice: DatabaseMetadata,
-    access: Arc<DatabaseAccess>,
+    mut access: Arc<DatabaseAccess>,
     options: &RestoreOptions,
     follow: bool,
 ) -> Result<RecoveryChange> {
     check_definition_size(&slice)?;
+    // A standby is converted at its promotion.
+    if !follow && !plan.access().cluster.is_strict() {
+        Arc::make_mut(&mut access).grant_schemas(&slice.database);
+    }
     let options = options.clone();
     let point = plan.point();
     let follow = follow.then(|| plan.replay_state());
     let presets = presets_to_restore(plan.presets().database, &options);
     let restore = Box::new(Restore { options, point, slice, follow, suids: BTreeMap::new(), built: BTreeMap::new() });
-    Ok(match presets == DatabasePresets::default() {
-        _ if !access.acls.is_empty() => RecoveryChange::RestoreWithAccess(restore, presets, access),
-        true => RecoveryChange::Restore(restore),
-        false => RecoveryChange::RestoreWithPresets(restore, presets),
-    })
+    Ok(RecoveryChange::RestoreWithAccess(restore, presets, access))
 }
 
 /// Returns the database settings from the backup that should be restored. A KEEP in the RESTORE statement applies to
@@ -166,6 +167,8 @@ struct PreparedRestore {
     changes: Vec<RecoveryChange>,
     /// The names of the restored databases.
     names: Vec<String>,
+    /// Whether one of the databases is [old](model::catalog::conversion).
+    has_old_database: bool,
     /// The newest copy of the user accounts in the object store, as (version, accounts, settings by user name).
     users: Option<(CatalogVersion, Vec<User>, BTreeMap<String, SettingValues>)>,
     /// The cluster-wide rights that were saved with the databases.
@@ -253,8 +256,9 @@ impl PreparedRestore {
         let mut slice = plan.metadata();
         self.notes.extend(rename_restored_database(&mut slice, name, command.view_rewriter));
         let saved = plan.access();
-        self.access.insert(plan.catalog_version(), saved.cluster);
         let granted = if command.skip_privileges { Arc::default() } else { saved.database };
+        self.access.insert(plan.catalog_version(), saved.cluster);
+        self.has_old_database |= plan.presets().database.is_unconverted_and_old();
         self.named_roles.extend(access::named_roles(granted.acls.values()));
         self.changes.push(restore_change_for_slice(plan, slice, granted, &command.options, command.follow)?);
         self.names.push(name.to_owned());
@@ -289,9 +293,6 @@ impl RestoreService {
         archive.url().clone_into(&mut command.options.url);
         let found = archive.list_backups(Vec::new()).await?;
         let catalog = self.context.catalog();
-        if command.options.downloads_cold {
-            crate::catalog::recovery::cold::check_level(&catalog, "cold storage")?;
-        }
         let bases = match command.table {
             Some(_) => selection::list_table_sources((&archive, &found), &command, catalog.cluster_id).await?,
             None => selection::select_base_backups((&archive, &found), &command, catalog.cluster_id).await?,
@@ -355,15 +356,10 @@ impl RestoreService {
                     access::keep_narrowing_conditions(&catalog, &saved, restored);
                 }
             }
-            if saved.enforced && !catalog.access.enforced {
-                notes.push(
-                    "the source enforced privileges, but here users with default access reach all data".to_owned(),
-                );
-            }
             notes.extend(self.run_restores(changes).await?);
         }
 
-        notes.extend(access::describe_import(&before, &self.context.catalog(), &prepared.named_roles));
+        notes.extend(access::describe_missing_roles(&self.context.catalog(), &prepared.named_roles));
         for name in prepared.names {
             // The database is restored even if it has no leaders yet, so report that only as a notice.
             let result = self.router.wait_for_leaders(&name).await;
@@ -383,12 +379,11 @@ impl RestoreService {
         saved.restrict(prepared.access.get(&version).into_iter().flat_map(ClusterAccess::restricted_users));
         let selected = access::select_cluster_access(&catalog, command, &saved, &users);
         prepared.named_roles.extend(selected.roles.keys().cloned());
-        if let Some(change) =
-            access::import_change(&catalog, (!users.is_empty()).then_some(users), selected, version.time_ms)
-        {
-            self.changes.define(change.into()).await?;
-        }
+        let import = RecoveryChange::UsersWithAccess((!users.is_empty()).then_some(users), selected, version.time_ms);
+        self.changes.define(import.into()).await?;
+
         presets.retain(|name, _| !catalog.users.contains_key(name));
+        presets.values_mut().for_each(|values| convert_settings(values, prepared.has_old_database));
         if !presets.is_empty() {
             self.router.apply_recovery_change(RecoveryChange::UserPresets(presets)).await?;
         }

@@ -44,7 +44,7 @@ pub enum AccessChange {
     },
     /// OWNER TO.
     Owner(DatabaseId, Object, String),
-    /// `ALTER SYSTEM SET privileges`.
+    /// Sets [`Access::enforced`]. Only the logs of earlier releases have it.
     Enforce(bool),
 }
 

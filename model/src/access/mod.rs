@@ -3,10 +3,11 @@
 
 mod change;
 pub mod condition;
+mod conversion;
+mod initial;
 mod lifecycle;
 mod principal;
 mod privileges;
-mod strict;
 pub mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,6 @@ pub use change::AccessChange;
 pub use condition::{TagCondition, TagTest};
 pub use principal::{Permission, Principal};
 pub use privileges::Privileges;
-pub use strict::PrivilegeMode;
 
 /// The superuser that every cluster has.
 pub const ROOT: &str = "root";
@@ -44,7 +44,7 @@ pub const BUILT_IN_ROLES: [&str; 6] = [READ_ALL_DATA, WRITE_ALL_DATA, MONITOR, S
 /// The owners, memberships and grants of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Access {
-    /// Whether default access has ended for all present and future users.
+    /// Whether default access has ended for all users. It is false only before the conversion to 2.0.
     pub enforced: bool,
     /// The cluster-wide rights of users, and of [`EVERYONE`]. Those with only the defaults have no entry.
     pub roles: Arc<BTreeMap<String, RoleAccess>>,
@@ -150,12 +150,6 @@ impl Access {
     pub fn owner(&self, database: DatabaseId, object: &Object) -> &str {
         let stored = |object: &Object| self.acl(database, object)?.owner.as_deref();
         stored(&object.owned_with()).or_else(|| stored(&Object::Database)).unwrap_or(ROOT)
-    }
-
-    /// Returns whether a user's default access has ended.
-    #[must_use]
-    pub fn is_restricted(&self, user: &str) -> bool {
-        self.enforced || self.roles.get(user).is_some_and(|role| role.restricted)
     }
 }
 

@@ -25,6 +25,7 @@ pub struct Principal<'a> {
     /// The roles of which the user is a member. A user from an earlier release may be named like a built-in role.
     roles: BTreeSet<&'a str>,
     is_superuser: bool,
+    /// Whether the user will get `ALL ON *.*` from the conversion, which has not run yet.
     has_default_access: bool,
 }
 
@@ -35,7 +36,8 @@ impl Catalog {
         let access = &self.access;
         let record = self.users.get(user);
         let is_superuser = record.is_some_and(|user| user.superuser);
-        let has_default_access = record.is_some() && !is_superuser && !access.is_restricted(user);
+        let has_default_access =
+            record.is_some_and(|user| user.enabled) && !is_superuser && !access.is_restricted(user);
         let mut roles = BTreeSet::new();
         let mut grantees = BTreeSet::new();
         if !is_superuser {
@@ -67,16 +69,12 @@ impl Principal<'_> {
         self.is_superuser
     }
 
-    /// Returns whether the user, who is not a superuser, may use and manage the contents of all databases.
+    /// Returns whether the user, who is not a superuser, has `ALL ON *.*` itself.
     #[must_use]
-    pub const fn has_default_access(&self) -> bool {
+    pub fn has_all_everywhere(&self, user: &str) -> bool {
+        let granted = self.access.roles.get(user).map_or(Privileges::NONE, |role| role.everywhere);
         self.has_default_access
-    }
-
-    /// Returns whether the user has only what it owns or was granted.
-    #[must_use]
-    pub const fn is_restricted(&self) -> bool {
-        !self.is_superuser && !self.has_default_access
+            || !self.is_superuser && granted.within(Privileges::ALL_EVERYWHERE) == Privileges::ALL_EVERYWHERE
     }
 
     /// Returns whether the user is this role, a member of it, or a superuser.
@@ -86,7 +84,7 @@ impl Principal<'_> {
         self.is_superuser || known.contains(role)
     }
 
-    /// Returns whether the user may act as the owner of an object. Default access does not count.
+    /// Returns whether the user may act as the owner of an object.
     #[must_use]
     pub fn owns(&self, database: DatabaseId, object: &Object) -> bool {
         self.is_member_of(self.access.owner(database, object))
@@ -101,12 +99,6 @@ impl Principal<'_> {
     /// Returns the extent to which the user has at least one of the `privileges`.
     #[must_use]
     pub fn permission(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> Permission {
-        if self.is_restricted() { self.granted_permission(privileges, database, object) } else { Permission::Full }
-    }
-
-    /// Returns the [`Self::permission`] that the user would have without default access.
-    #[must_use]
-    pub fn granted_permission(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> Permission {
         if self.owns(database, object) || self.held(database, object).with(self.built_in()).overlaps(privileges) {
             return Permission::Full;
         }
@@ -127,15 +119,15 @@ impl Principal<'_> {
     /// Returns whether the user has a privilege on a whole object other than through `d.*` or a built-in role.
     #[must_use]
     pub fn has_directly(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> bool {
-        !self.is_restricted() || self.owns(database, object) || self.held(database, object).overlaps(privileges)
+        self.owns(database, object) || self.held(database, object).overlaps(privileges)
     }
 
-    /// Returns whether the user has CONNECT or TEMPORARY on a database, or USAGE on a schema. Everyone does, unless the
-    /// mode is strict. Any grant on all tables of a database includes the use of its schemas.
+    /// Returns whether the user has CONNECT or TEMPORARY on a database, or USAGE on a schema. Any grant on all tables
+    /// of a database includes the use of its schemas. Before the conversion, a cluster may check none of this.
     #[must_use]
     pub fn may_enter(&self, privileges: Privileges, database: DatabaseId, object: &Object) -> bool {
         let covers_tables = || self.inherited(database, object).with(self.built_in()).overlaps(Privileges::ALL);
-        self.access.mode() < super::PrivilegeMode::Strict
+        !self.access.is_strict()
             || self.owns(database, object)
             || self
                 .held(database, object)
@@ -171,6 +163,9 @@ impl Principal<'_> {
     fn inherited(&self, database: DatabaseId, object: &Object) -> Privileges {
         let everywhere = self.grantees.iter().filter_map(|grantee| Some(self.access.roles.get(*grantee)?.everywhere));
         let mut held = everywhere.fold(self.held(database, &Object::Contents), Privileges::with);
+        if self.has_default_access {
+            held = held.with(Privileges::ALL_EVERYWHERE);
+        }
         if let Object::Sequence(table, _) = object {
             held = held.with(self.held(database, &Object::Relation(*table)).within(Privileges::USAGE));
         }

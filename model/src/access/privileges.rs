@@ -23,18 +23,20 @@ impl Privileges {
     pub const REFERENCES: Self = Self(1 << 5);
     /// Has no effect.
     pub const TRIGGER: Self = Self(1 << 6);
-    /// Takes values from a sequence. On a table it covers its SERIAL columns, and on a schema it has no effect.
+    /// Takes values from a sequence. On a table it covers its SERIAL columns, and on a schema it lets a user in.
     pub const USAGE: Self = Self(1 << 7);
     /// Creates schemas in a database, or objects in a schema.
     pub const CREATE: Self = Self(1 << 8);
     /// Alters and drops objects.
     pub const MANAGE: Self = Self(1 << 9);
-    /// Has no effect.
+    /// Logs in to a database, or uses it.
     pub const CONNECT: Self = Self(1 << 10);
-    /// Has no effect.
+    /// Creates temporary tables in a database.
     pub const TEMPORARY: Self = Self(1 << 11);
     /// Every privilege.
     pub const ALL: Self = Self((1 << Self::KEYWORDS.len()) - 1);
+    /// The privileges that `GRANT ALL ON *.*` gives.
+    pub const ALL_EVERYWHERE: Self = Self::ALL.without(Self::CONNECT).without(Self::TEMPORARY);
     /// TDengine's WRITE on a table. On `d.*` and `*.*`, it also includes CREATE and MANAGE.
     pub const WRITE: Self = Self::INSERT.with(Self::UPDATE).with(Self::DELETE).with(Self::TRUNCATE).with(Self::USAGE);
 
@@ -54,10 +56,10 @@ impl Privileges {
         (Self::TEMPORARY, "TEMPORARY"),
     ];
 
-    /// Marks `privileges = 'strict'` in the grant on `*.*` to everyone.
+    /// Marks in the grant on `*.*` to everyone that CONNECT, TEMPORARY and USAGE on schemas are checked.
     pub const STRICT: Self = Self(1 << 15);
-    /// Marks the cluster's `defaults = 2` in the same grant.
-    pub const SAFE_DEFAULTS: Self = Self(1 << 14);
+    /// Marks in the same grant that only the server's account and root log in without a password.
+    pub const LOCAL_LOGINS: Self = Self(1 << 14);
     const REVOKED_SHIFT: u32 = 16;
 
     /// Returns the bits that record that these initial privileges were revoked from everyone.

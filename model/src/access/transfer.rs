@@ -53,7 +53,7 @@ pub enum AclEntry {
 }
 
 /// The cluster-wide rights of one user, as a replication source sends them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatedRole {
     /// The rights.
     pub access: RoleAccess,

@@ -3,8 +3,8 @@
 //! They are stored among the session defaults, under names that no setting can have. Backups, standbys and pairs
 //! therefore carry them without a format of their own.
 
-use super::Catalog;
-use super::presets::SettingValues;
+use super::presets::{PresetChange, PresetOwner, SettingValues};
+use super::{Catalog, CatalogChange};
 use crate::id::DatabaseId;
 use crate::{Result, error};
 
@@ -31,6 +31,14 @@ pub enum Attribute {
     RefuseConnections,
     /// Whether a database drops child tables that have no rows and are older than KEEP.
     DropEmptyTables,
+    /// Whether a database has one replica only until the cluster has three dnodes.
+    AwaitsReplicas,
+    /// The time of a database's [conversion](super::conversion).
+    ConvertedMs,
+    /// The time before which the objects of a database are old.
+    OldBeforeMs,
+    /// The options of a database that its conversion has replaced, as SQL.
+    FormerOptions,
 }
 
 impl Attribute {
@@ -53,6 +61,10 @@ impl Attribute {
             Self::Creator => "@CREATOR",
             Self::RefuseConnections => "@REFUSE_CONNECTIONS",
             Self::DropEmptyTables => "@DROP_EMPTY_TABLES",
+            Self::AwaitsReplicas => "@AWAITS_REPLICAS",
+            Self::ConvertedMs => "@CONVERTED_MS",
+            Self::OldBeforeMs => "@OLD_BEFORE_MS",
+            Self::FormerOptions => "@FORMER_OPTIONS",
         }
     }
 
@@ -68,7 +80,14 @@ impl Attribute {
         name.starts_with(PREFIX)
     }
 
-    fn read(self, values: Option<&SettingValues>) -> Option<i64> {
+    /// Returns the change that gives a database this attribute.
+    #[must_use]
+    pub fn set_for_database(self, database: &str, value: i64) -> CatalogChange {
+        let values = vec![(self.key().to_owned(), Some(value.to_string()))];
+        CatalogChange::Preset(PresetChange::Attributes(PresetOwner::Database(database.to_owned()), values))
+    }
+
+    pub(super) fn read(self, values: Option<&SettingValues>) -> Option<i64> {
         values?.get(self.key())?.parse().ok()
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::presets::PresetChange;
 use super::relations::RelationEdit;
-use super::{Catalog, User, counter, integrity, user};
+use super::{User, counter, integrity, user};
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
 use crate::recovery::RecoveryChange;
@@ -216,7 +216,7 @@ pub enum CatalogChange {
     },
     /// Raises the cluster's feature level. This change is proposed only when all dnodes support the new level.
     RaiseLevel {
-        /// The cluster's new feature level; see [`Catalog::level`].
+        /// The cluster's new feature level; see [`super::Catalog::level`].
         level: u32,
         /// The dnodes that have reported support for the level.
         known_by: BTreeSet<DnodeId>,
@@ -275,15 +275,15 @@ pub enum CatalogChange {
     Access(Vec<crate::access::AccessChange>),
     /// A change whose new objects belong to this user. Code that inspects a change calls [`Self::split_creator`] first.
     As(String, Box<Self>),
-    /// Records the new addresses of dnodes. Needs [`crate::feature_level::NEW_ENDPOINTS`].
+    /// Records the new addresses of dnodes.
     SetEndpoints {
         /// The `host:port` of each dnode that has moved.
         endpoints: BTreeMap<DnodeId, String>,
         /// Whether the cluster runs on copied directories, and so must stop replicating from other clusters.
         is_copy: bool,
     },
-    /// A change whose new database has `defaults = 2`. Needs [`crate::feature_level::RELEASE_1_1`].
-    WithSafeDefaults(Box<Self>),
+    /// A change whose new database is not [old](super::conversion). Dnodes of 1.2.0 need to be told so.
+    ForNewDatabase(Box<Self>),
 }
 
 impl CatalogChange {
@@ -293,10 +293,10 @@ impl CatalogChange {
         Self::PutRelations { database, edit: RelationEdit { relations: vec![relation], ..RelationEdit::default() } }
     }
 
-    /// Returns the change with the owner of the objects that it creates, if the cluster of `catalog` records owners.
+    /// Returns the change with the owner of the objects that it creates.
     #[must_use]
-    pub fn with_creator(self, creator: &str, catalog: &Catalog) -> Self {
-        if catalog.level < crate::feature_level::PRIVILEGES { self } else { Self::As(creator.to_owned(), self.into()) }
+    pub fn with_creator(self, creator: &str) -> Self {
+        Self::As(creator.to_owned(), self.into())
     }
 
     /// Returns the owner of the objects that the change creates, if it names one, and the change itself.
@@ -304,24 +304,24 @@ impl CatalogChange {
     pub fn split_creator(&self) -> (Option<&str>, &Self) {
         match self {
             Self::As(creator, change) => (Some(creator), change.split_creator().1),
-            Self::WithSafeDefaults(change) => change.split_creator(),
+            Self::ForNewDatabase(change) => change.split_creator(),
             _ => (None, self),
         }
     }
 
-    /// Returns the change so that its new database gets `defaults = 2`, if `is_wanted`.
+    /// Wraps the change that creates a database in [`Self::ForNewDatabase`].
     #[must_use]
-    pub fn with_safe_defaults(self, is_wanted: bool) -> Self {
-        if is_wanted { Self::WithSafeDefaults(self.into()) } else { self }
+    pub fn for_new_database(self) -> Self {
+        Self::ForNewDatabase(self.into())
     }
 
-    /// Returns whether the change gives its new database `defaults = 2`.
+    /// Returns whether the change is wrapped in [`Self::ForNewDatabase`].
     #[must_use]
-    pub fn has_safe_defaults(&self) -> bool {
+    pub fn is_for_new_database(&self) -> bool {
         if let Self::As(_, change) = self {
-            change.has_safe_defaults()
+            change.is_for_new_database()
         } else {
-            matches!(self, Self::WithSafeDefaults(_))
+            matches!(self, Self::ForNewDatabase(_))
         }
     }
 

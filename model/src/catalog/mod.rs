@@ -5,6 +5,7 @@
 
 pub mod attributes;
 mod change;
+pub mod conversion;
 pub mod counter;
 pub mod defaults;
 pub mod integrity;
@@ -100,8 +101,7 @@ pub struct Catalog {
     pub access: crate::access::Access,
     /// The times at which they changed, so that the later change wins between two clusters.
     pub access_times: crate::access::transfer::AccessTimes,
-    /// The feature level at which the cluster was created, or 0 if that was below
-    /// [`crate::feature_level::HTTP_LOGINS`].
+    /// The feature level at which the cluster was created, or 0. It is stored, but no longer read.
     pub founding_level: u32,
     /// The ids of the clusters that have replaced this one, by the URL of the object store that says so.
     pub successors: BTreeMap<String, u64>,

@@ -141,7 +141,7 @@ pub enum PresetChange {
     Reset(PresetOwner, Option<String>),
     /// Sets the KEEP or TTL of a relation. `None` removes it.
     Lifetime(Suid, Option<Lifetime>),
-    /// Sets or removes [attributes](super::attributes) by their keys. Needs [`crate::feature_level::ATTRIBUTES`].
+    /// Sets or removes [attributes](super::attributes) by their keys.
     Attributes(PresetOwner, Vec<(String, Option<String>)>),
 }
 

@@ -32,7 +32,7 @@ pub enum WithholdReason {
     Rehearsal(u64),
 }
 
-/// The catalog state of ownership. Needs [`feature_level::RELEASE_1_1`].
+/// The catalog state of ownership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreOwnership {
     /// The last token of each process, oldest first.
@@ -125,9 +125,11 @@ impl Catalog {
         archives.chain(schedules).chain(cold).map(String::as_str).collect()
     }
 
-    /// With `defaults = 2`, withholds all stores from a cluster that has got new addresses.
+    /// Withholds all stores from a cluster that has got new addresses.
     pub fn withhold_stores_after_move(&mut self) {
-        if self.level >= feature_level::RELEASE_1_1 && self.has_safe_defaults() {
+        if self.level >= feature_level::RELEASE_2_0
+            || self.level >= feature_level::RELEASE_1_1 && self.access.has_login_mark()
+        {
             for store in &self.stores.marked {
                 self.store_ownership.withheld.entry(store.url.clone()).or_insert(WithholdReason::NewAddress);
             }

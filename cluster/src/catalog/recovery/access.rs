@@ -42,12 +42,12 @@ pub(super) fn import(catalog: &mut Catalog, users: Option<&[User]>, saved: &Clus
     if let Some(users) = users {
         import_users(catalog, users, time_ms);
     }
-    let knows_defaults = catalog.level >= model::feature_level::RELEASE_1_1;
-    let had_safe_defaults = knows_defaults && catalog.has_safe_defaults();
+    let knows_mark = catalog.level >= model::feature_level::RELEASE_1_1;
+    let had_mark = knows_mark && catalog.access.has_login_mark();
     if !catalog.is_standby() {
         // A restore never weakens the rule for logins, or the privileges that come with it.
-        let kept = if knows_defaults { Privileges::SAFE_DEFAULTS.with(Privileges::STRICT) } else { Privileges::NONE };
-        catalog.access.enforced = saved.enforced || catalog.access.enforced && had_safe_defaults;
+        let kept = if knows_mark { Privileges::LOCAL_LOGINS.with(Privileges::STRICT) } else { Privileges::NONE };
+        catalog.access.enforced = saved.enforced || catalog.access.enforced && had_mark;
         for (name, role) in saved.roles.iter() {
             let local_role = catalog.access.role_mut(name);
             if local_role.member_of.is_empty() && !local_role.everywhere.overlaps(Privileges::ALL) {
@@ -61,16 +61,16 @@ pub(super) fn import(catalog: &mut Catalog, users: Option<&[User]>, saved: &Clus
         (catalog.access.enforced, catalog.access.roles) = (followed.enforced, followed.roles);
         catalog.access_times.standby_ms = time_ms;
     }
-    if knows_defaults
-        && !had_safe_defaults
-        && catalog.has_safe_defaults()
+    if knows_mark
+        && !had_mark
+        && catalog.access.has_login_mark()
         && let Some(first) = catalog
             .databases
             .values()
             .find(|database| super::is_empty_initial_database(database))
             .map(|database| database.id)
     {
-        crate::catalog::presets::give_safe_defaults(catalog, first);
+        catalog.presets.databases.entry(first).or_default().mark_as_new();
     }
     saved.restricted_users().for_each(|name| catalog.access.role_mut(name).restricted = true);
 }

@@ -2,7 +2,7 @@
 
 use model::catalog::Catalog;
 use model::cold::{ColdCatalog, ColdChange, ColdOptions, ColdRoot};
-use model::{DatabaseId, Result};
+use model::DatabaseId;
 
 /// A former mnode leader may still complete an update that it has announced.
 const TOKENS_MAX: usize = 8;
@@ -77,12 +77,4 @@ pub(super) fn prune(catalog: &mut Catalog) {
     let mut databases = std::mem::take(&mut catalog.cold.databases);
     databases.retain(|id, _| catalog.database_by_id(*id).is_some() || is_being_restored(catalog, *id));
     catalog.cold.databases = databases;
-}
-
-/// Fails unless all dnodes support cold storage, and the `feature` that came with it.
-pub(crate) fn check_level(catalog: &Catalog, feature: &str) -> Result<()> {
-    if catalog.level < model::feature_level::COLD_STORAGE {
-        return Err(model::feature_level::upgrade_required(&format!("does not support {feature}")));
-    }
-    Ok(())
 }

@@ -22,6 +22,7 @@ use model::{AlertKind, Catalog, DatabaseId, Error, Result, error};
 
 use super::{ROOT, moves};
 pub(crate) use archive::DEFAULT_ARCHIVE_INTERVAL_S;
+pub(super) use restore::finish_restores;
 pub(crate) use restore::is_empty_initial_database;
 
 /// The maximum number of concurrent backups. Each one uses disk space, because it keeps data files that compaction
@@ -106,10 +107,9 @@ fn fail_job(catalog: &mut Catalog, transaction: u64, dnode: model::DnodeId, erro
     }
 }
 
-/// Runs after every catalog change, with `old` as the previous catalog. Completes finished restores, starts archiving
-/// new databases, and queues schema changes for the WAL archives.
+/// Runs after every catalog change, with `old` as the previous catalog. Starts archiving new databases, and
+/// queues schema changes for the WAL archives.
 pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
-    restore::finish_restores(catalog);
     archival::archive_new_databases(old, catalog, stamp_ms);
     erasures::prune(catalog);
     cold::prune(catalog);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::catalog::moves::TransactionKind;
+use model::catalog::conversion::convert_database;
 use model::catalog::presets::DatabasePresets;
 use model::catalog::{CatalogOutcome, Database, Replica, Vgroup};
 use model::recovery::{DatabaseMetadata, IdCounters, Restore};
@@ -51,6 +52,11 @@ pub(super) fn begin(
     let database = &mut restore.slice.database;
     let vgroups = &mut restore.slice.vgroups;
     let options = &mut database.options;
+    let mut presets = presets.cloned();
+    // A KEEP in the statement holds as it is written, so the conversion comes first.
+    if catalog.is_converted() {
+        convert_database(options, presets.get_or_insert_default(), stamp_ms);
+    }
     options.replica = restore.options.replica.unwrap_or(options.replica);
     options.keep_minutes = restore.options.keep_minutes.unwrap_or(options.keep_minutes);
     options.vgroups = u32::try_from(vgroups.len()).unwrap_or(u32::MAX);
@@ -65,7 +71,7 @@ pub(super) fn begin(
         .map_err(add_hint("Start more dnodes, or request fewer replicas: WITH (REPLICA = 1)"))?;
 
     // A standby keeps the relation ids of its source. Any other restore has assigned new ones.
-    if let Some(DatabasePresets { settings, lifetimes }) = presets.cloned() {
+    if let Some(DatabasePresets { settings, lifetimes }) = presets {
         let renamed = |suid| if restore.follow.is_some() { Some(suid) } else { restore.suids.get(&suid).copied() };
         let lifetimes = lifetimes.into_iter().filter_map(|(suid, lifetime)| Some((renamed(suid)?, lifetime))).collect();
         catalog.presets.databases.insert(id, DatabasePresets { settings, lifetimes });
@@ -144,7 +150,7 @@ pub(super) fn record_built_replica(catalog: &mut Catalog, transaction: u64, repl
 }
 
 /// Ends the restores that have finished or can no longer succeed.
-pub(super) fn finish_restores(catalog: &mut Catalog) {
+pub(in crate::catalog) fn finish_restores(catalog: &mut Catalog) {
     let all: Vec<_> = restores(catalog).map(|(id, restore)| (id, Arc::clone(restore))).collect();
     for (id, restore) in all {
         match check(catalog, &restore) {

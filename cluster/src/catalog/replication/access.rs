@@ -12,7 +12,7 @@ use model::catalog::Database;
 use model::replication::RelationMapping;
 use model::replication::pair::Site;
 use model::replication::partner::UserRecord;
-use model::{Catalog, ColumnId, DatabaseId, Result, Suid};
+use model::{Catalog, ColumnId, DatabaseId, Result, Suid, feature_level};
 
 use super::{access_times, database_of_link, link_ended_error, users};
 use crate::catalog::database;
@@ -31,13 +31,17 @@ pub(crate) fn export(catalog: &Catalog, sink: u64) -> SourceAccess {
     let links = pairs.filter_map(|(id, paired)| {
         Some((paired.outbound.as_ref()?.link, export_database(catalog, catalog.database_by_id(*id)?)))
     });
-    SourceAccess {
+    let mut access = SourceAccess {
         cluster: catalog.cluster_id,
         users: users::user_states(catalog).iter().map(|state| users::user_record(catalog, &state.name)).collect(),
         enforced: (catalog.access_times.enforced_ms, catalog.access.enforced),
         roles: names.map(|name| (name.clone(), dated_role(catalog, name))).collect(),
         links: links.collect(),
+    };
+    if catalog.is_converted() && catalog.sink_levels.get(&sink) < Some(&feature_level::RELEASE_2_0) {
+        access.hide_mode();
     }
+    access
 }
 
 fn export_database(catalog: &Catalog, database: &Database) -> Vec<(Object, AclEntry, i64)> {
@@ -51,8 +55,13 @@ fn export_database(catalog: &Catalog, database: &Database) -> Vec<(Object, AclEn
 
 /// Returns the views of a database whose owners may read everything.
 pub(crate) fn unrestricted_views(catalog: &Catalog, database: &Database) -> BTreeSet<Suid> {
-    let owner = |suid: Suid| catalog.principal(catalog.access.owner(database.id, &Object::Relation(suid)));
-    database.views.values().map(|view| view.suid).filter(|suid| !owner(*suid).is_restricted()).collect()
+    let owner = |suid: Suid| catalog.access.owner(database.id, &Object::Relation(suid));
+    database.views.values().map(|view| view.suid).filter(|suid| !is_restricted(catalog, owner(*suid))).collect()
+}
+
+/// Returns whether a role is no superuser, and has no default access either.
+fn is_restricted(catalog: &Catalog, role: &str) -> bool {
+    catalog.users.get(role).is_none_or(|user| !user.superuser && catalog.access.is_restricted(role))
 }
 
 fn dropped_ms(catalog: &Catalog, name: &str) -> i64 {
@@ -237,7 +246,7 @@ impl AclMerger<'_> {
         }
         if let (Object::Database, AclEntry::Owner(previous)) = (&key.0, &local)
             && local != entry
-            && catalog.principal(previous).is_restricted()
+            && is_restricted(catalog, previous)
         {
             // The views of the previous owner must not start to read as the new one.
             for suid in &self.views {

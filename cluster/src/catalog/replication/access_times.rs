@@ -10,8 +10,9 @@ use model::{Catalog, Suid};
 
 /// Dates the privileges that `change` has altered, and forgets the times of dropped objects and users.
 pub(in crate::catalog) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
-    // Privileges from the partner come with their own times, and those from a backup are not new changes.
-    if !matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_)) {
+    // Privileges from the partner come with their own times. Those from a backup or from the conversion are not new
+    // changes.
+    if !matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_) | CatalogChange::RaiseLevel { .. }) {
         record_changes(old, catalog, stamp_ms);
     }
     prune(old, catalog);

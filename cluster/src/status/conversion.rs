@@ -1,0 +1,39 @@
+//! The alert that lists what the conversion to 2.0 has changed, with the statements that undo it.
+
+use model::catalog::attributes::Attribute;
+use model::quote::double_quote;
+use model::time::DAY_MS;
+use model::{AlertKind, Catalog};
+
+use crate::context::{AlertCondition, DnodeContext};
+
+/// Returns the alert for a day after a database was converted, if its options or any user's privileges have changed.
+pub(super) fn conversion_alert(context: &DnodeContext, catalog: &Catalog) -> Option<AlertCondition> {
+    let since_ms = context.world.clock.now_ms() - DAY_MS;
+    let mut changes = Vec::new();
+    let mut is_recent = false;
+    for database in catalog.databases.values() {
+        let Some(presets) = catalog.presets.databases.get(&database.id) else { continue };
+        if presets.converted_ms() <= Some(since_ms.max(0)) {
+            continue;
+        }
+        is_recent = true;
+        let name = double_quote(&database.name);
+        let former = presets.settings.get(Attribute::FormerOptions.key());
+        changes.extend(former.map(|options| format!("ALTER DATABASE {name} {options}")));
+    }
+
+    // A grant that a statement has made has a time, and one of the conversion has none.
+    let was_converted = |name: &&String| {
+        catalog.principal(name).has_all_everywhere(name) && !catalog.access_times.roles.contains_key(*name)
+    };
+    let users = catalog.users.keys().filter(|_| is_recent).filter(was_converted);
+    changes.extend(users.map(|name| format!("REVOKE ALL ON *.* FROM {}", double_quote(name))));
+
+    let message = format!(
+        "databases of an earlier release now sync each commit and keep rows for 100 years, and its users with default \
+         access have ALL ON *.*. These statements undo that: {}",
+        changes.join("; ")
+    );
+    (!changes.is_empty()).then(|| (context.dnode(), AlertKind::Converted, message))
+}
