@@ -1,7 +1,4 @@
-//! Runs the scripts under `cases/`, each on a server with `defaults = 2` and on one with 1 (`…@defaults1`).
-//!
-//! A script that has a line such as `# Needs defaults = 1, because …` runs only with that value. A single record is
-//! limited to one value by `onlyif defaults=1`. Some scripts also run in another [`Variant`].
+//! Runs the scripts under `cases/`, each on a single server. Some also run in another [`Variant`].
 //!
 //! `BLESS=1` writes the server's results into the scripts. `SETTINGS="a=1 b=2"` configures the single servers, and
 //! `STAGES=1` divides the plans of all scripts into stages.
@@ -47,16 +44,15 @@ struct Case {
     /// The database that is created for this run. Scripts mention it, so all servers have the same name for it.
     database: String,
     script: PathBuf,
-    defaults: u8,
     variant: Variant,
 }
 
-/// The servers that cases share, for `defaults` 1 and 2. They start on first use, because nextest runs this program
-/// once to list the cases and once for each.
+/// The servers that cases share. They start on first use, because nextest runs this program once to list the cases and
+/// once for each.
 #[derive(Default)]
 struct SharedServers {
-    singles: [OnceLock<Server>; 2],
-    clusters: [OnceLock<Cluster>; 2],
+    single: OnceLock<Server>,
+    cluster: OnceLock<Cluster>,
 }
 
 fn main() {
@@ -96,33 +92,22 @@ fn find_scripts(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the value of `defaults` that a script is limited to, if any.
-fn read_needed_defaults(script: &Path) -> Option<u8> {
-    let text = std::fs::read_to_string(script).expect("a script can be read");
-    [1, 2].into_iter().find(|value| text.contains(&format!("# Needs defaults = {value}")))
-}
-
 /// Returns the runs of a script that lies under `folder`.
 fn list_cases(folder: &Path, script: &Path) -> Vec<Case> {
     let name = script.strip_prefix(folder).expect("it lies there").with_extension("").display().to_string();
-    let needed = read_needed_defaults(script);
-    let defaults = needed.unwrap_or(2);
 
-    let mut variants = vec![("", defaults, Variant::Single)];
-    if needed.is_none() {
-        variants.push(("@defaults1", 1, Variant::Single));
-    }
+    let mut variants = vec![("", Variant::Single)];
     if STAGED_SCRIPTS.contains(&name.as_str()) {
-        variants.push(("@stages", defaults, Variant::Stages));
+        variants.push(("@stages", Variant::Stages));
     }
     if CHUNKED_SCRIPTS.contains(&name.as_str()) {
-        variants.push(("@chunks", defaults, Variant::Chunks));
+        variants.push(("@chunks", Variant::Chunks));
     }
     if PLAIN_SCRIPTS.contains(&name.as_str()) {
-        variants.push(("@plain", 2, Variant::Plain));
+        variants.push(("@plain", Variant::Plain));
     }
     if name.starts_with("tdengine/") {
-        variants.push(("@3", defaults, Variant::ThreeDnodes));
+        variants.push(("@3", Variant::ThreeDnodes));
     }
     // Two runs must not rewrite one file at the same time.
     if is_blessing() {
@@ -130,7 +115,7 @@ fn list_cases(folder: &Path, script: &Path) -> Vec<Case> {
     }
 
     let database = format!("slt_{}", name.replace(['/', '-', '.'], "_"));
-    let build_case = |(suffix, defaults, variant)| Case {
+    let build_case = |(suffix, variant)| Case {
         name: format!("{name}{suffix}"),
         database: match variant {
             // These share their server with the ordinary run.
@@ -138,28 +123,24 @@ fn list_cases(folder: &Path, script: &Path) -> Vec<Case> {
             _ => database.clone(),
         },
         script: script.to_owned(),
-        defaults,
         variant,
     };
     variants.into_iter().map(build_case).collect()
 }
 
 fn run_case(runtime: &Runtime, servers: &SharedServers, case: &Case) -> Result<(), Failed> {
-    let slot = usize::from(case.defaults - 1);
-    let options = Options::default().set(&format!("defaults={}", case.defaults));
+    let options = Options::default();
     let settings = std::env::var("SETTINGS").unwrap_or_default();
     let start_single = |options: Options| {
         runtime.block_on(Server::start_temporary(&settings.split_whitespace().fold(options, Options::set)))
     };
 
     let server = match case.variant {
-        Variant::Single | Variant::Stages | Variant::Plain => {
-            servers.singles[slot].get_or_init(|| start_single(options))
-        }
+        Variant::Single | Variant::Stages | Variant::Plain => servers.single.get_or_init(|| start_single(options)),
         Variant::Chunks => &start_single(options.env("FAILPOINTS", "chunks.small=return(2)")),
         Variant::ThreeDnodes => {
             let start_cluster = || runtime.block_on(Cluster::start_with(3, |_| options.clone()));
-            &servers.clusters[slot].get_or_init(start_cluster).servers[2]
+            &servers.cluster.get_or_init(start_cluster).servers[2]
         }
     };
     runtime.block_on(run_in_new_database(server, case))
@@ -192,7 +173,6 @@ async fn run_script(server: &Server, case: &Case) -> Result<(), Failed> {
         Ok(Connection::new(client))
     });
     runner.set_var("DATABASE".to_owned(), case.database.clone());
-    runner.add_label(&format!("defaults={}", case.defaults));
 
     let result = if is_blessing() {
         let updating =
