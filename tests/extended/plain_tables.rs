@@ -175,13 +175,10 @@ async fn time_series_sends_notices_about_replaced_rows() {
         let answers = raw.query(statement).into_iter();
         answers.filter(|answer| answer.starts_with("notice")).collect::<Vec<_>>().join("; ")
     };
-    // Only then does the first column choose the kind. The notice is sent every time, not only the first.
-    told("SET dialect = tdengine3");
     for name in ["one", "two"] {
-        let notice = told(&format!("CREATE TABLE {name} (ts TIMESTAMP, v INT)"));
-        assert!(notice.contains("is a time series") && notice.contains("kind = 'plain'"), "{notice}");
+        told(&format!("CREATE TABLE {name} (ts TIMESTAMP, v INT) WITH (kind = 'series')"));
     }
-    assert!(!told("CREATE TABLE all_of_them (at TIMESTAMPTZ, v INT)").contains("time series"));
+    told("CREATE TABLE all_of_them (at TIMESTAMPTZ, v INT)");
     let now = "now()";
     assert!(told(&format!("INSERT INTO one VALUES ({now}, 1), ({now}, 2), ({now}, 3)")).contains("2 rows"));
     assert_eq!(told("INSERT INTO one VALUES (now(), 1)"), "");

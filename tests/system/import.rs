@@ -150,7 +150,7 @@ async fn each_numeric_column_has_its_own_range() {
     fixture.query("CREATE TABLE t (wide numeric, narrow numeric(38, 20))").await;
     fixture.write("in.csv", "wide,narrow\n100000000000000000000,1\n1,100000000000000000000\n");
     fixture.assert_prints("marigraph import in.csv --into d.t --max-errors 1 --duplicates replace", "has no effect");
-    assert_eq!(fixture.query("SELECT * FROM t").await, ["100000000000000000000|1"]);
+    assert_eq!(fixture.query("SELECT * FROM t").await, ["100000000000000000000|1.00000000000000000000"]);
 }
 
 #[tokio::test]

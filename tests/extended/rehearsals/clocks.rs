@@ -47,7 +47,8 @@ async fn schedule_deletes_by_age_only_with_a_proven_clock() {
 #[tokio::test]
 async fn policy_ignores_a_jump_of_all_clocks() {
     let site = Site::new();
-    let options = Options { rpc_port: None, ..with_clock(&site, &[]) };
+    // An empty endpoint gives each dnode its own.
+    let options = with_clock(&site, &["endpoint="]);
     let cluster = Cluster::start_with(2, |_| options.clone()).await;
     let client = cluster.servers[0].connect("postgres").await;
     run_each(&client, POLICY).await;
