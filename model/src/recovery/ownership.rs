@@ -26,7 +26,7 @@ pub struct OwnerToken {
 pub enum WithholdReason {
     /// Another copy of the cluster has written there.
     OtherCopy,
-    /// The cluster has `defaults = 2` and a new address.
+    /// The cluster has a new address.
     NewAddress,
     /// The cluster has taken the place of the one with this id, but has not fenced it.
     Rehearsal(u64),

@@ -70,7 +70,7 @@ pub enum Property {
     /// The zone in which this continuous aggregate converts times, if its query does so.
     TimeZone(String),
     /// The checks, indexes and generated columns of this table compute values by PostgreSQL's rules.
-    PostgresValues,
+    PostgresChars,
     /// The names under which collectors send this time series and its columns.
     SentNames(super::sent_names::SentNames),
     /// The child tables may have the [hidden tag](super::final_window) of a stream's last final window.
@@ -111,7 +111,7 @@ impl Property {
             }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
-            Self::TimeZone(_) | Self::PostgresValues | Self::SentNames(_) | Self::FinalWindows => Vec::new(),
+            Self::TimeZone(_) | Self::PostgresChars | Self::SentNames(_) | Self::FinalWindows => Vec::new(),
         }
     }
 
@@ -366,10 +366,10 @@ impl Relation {
         self.properties.contains(&Property::Widened)
     }
 
-    /// Returns whether the table has [`Property::PostgresValues`].
+    /// Returns whether the table has [`Property::PostgresChars`].
     #[must_use]
-    pub fn has_postgres_values(&self) -> bool {
-        self.properties.contains(&Property::PostgresValues)
+    pub fn has_postgres_chars(&self) -> bool {
+        self.properties.contains(&Property::PostgresChars)
     }
 
     /// Returns whether the table's CREATE TABLE is not committed yet.

@@ -17,11 +17,9 @@ impl Rows {
     /// Pads the values of `char(n)` and `char(n)[]` columns to n characters.
     #[must_use]
     pub fn with_padding(self) -> Self {
-        let padded = self
-            .columns
-            .iter()
-            .enumerate()
-            .filter(|(_, column)| [column.pg_type.oid, column.pg_type.element].contains(&PgType::BPCHAR.oid));
+        let padded = self.columns.iter().enumerate().filter(|(_, column)| {
+            !column.is_unpadded && [column.pg_type.oid, column.pg_type.element].contains(&PgType::BPCHAR.oid)
+        });
         let widths: Vec<(usize, usize)> =
             padded.filter_map(|(at, column)| Some((at, (column.typmod - MODIFIER_OFFSET).try_into().ok()?))).collect();
         let Some(rows) = BATCH_PADDING_BYTES.checked_div(widths.iter().map(|(_, width)| width).sum()) else {

@@ -336,12 +336,22 @@ pub struct OutputColumn {
     pub attnum: i16,
     /// Whether the column is numeric only because of a literal such as `0.1`, which is a DOUBLE in TDengine.
     pub has_literal_scale: bool,
+    /// Whether a `char(n)` is sent without its padding, because the query reads it from an old table.
+    pub is_unpadded: bool,
 }
 
 impl OutputColumn {
     /// Describes a column without a source table or a type modifier.
     #[must_use]
     pub fn new(name: &str, pg_type: PgType) -> Self {
-        Self { name: name.to_owned(), pg_type, typmod: -1, table_oid: 0, attnum: 0, has_literal_scale: false }
+        Self {
+            name: name.to_owned(),
+            pg_type,
+            typmod: -1,
+            table_oid: 0,
+            attnum: 0,
+            has_literal_scale: false,
+            is_unpadded: false,
+        }
     }
 }

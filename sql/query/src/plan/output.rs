@@ -20,13 +20,14 @@ use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::find_expr;
 
 /// Returns the descriptions of a plan's result columns.
-pub(super) fn describe_plan(plan: &LogicalPlan) -> Arc<[OutputColumn]> {
+pub(super) fn describe_plan(plan: &LogicalPlan, is_unpadded: bool) -> Arc<[OutputColumn]> {
     let describe = |(at, field): (usize, &Arc<Field>)| {
         let column = describe_column(field);
         let is_names = column.pg_type.element == PgType::TEXT.oid && collected_type(plan, at) == Some(PgType::NAME);
         OutputColumn {
             pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type),
             has_literal_scale: has_literal_scale(plan, at),
+            is_unpadded,
             ..column
         }
     };

@@ -439,7 +439,7 @@ impl PlanContext {
     pub fn enter_table_definition(&mut self, database: &str, table: &model::schema::Relation) {
         database.clone_into(&mut self.database);
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
-        self.postgres_chars = table.has_postgres_values();
+        self.postgres_chars = table.has_postgres_chars();
         self.origin = super::SqlOrigin::Old;
     }
 

@@ -162,6 +162,16 @@ impl ResolvedNames {
         })
     }
 
+    /// Returns whether the statement itself names an [old](model::catalog::conversion) table with a `char(n)` column.
+    /// Its clients have always read those values without padding.
+    pub(crate) fn names_old_char_table(&self) -> bool {
+        self.plain_tables().any(|sql_context::plain_table::PlainTable { database, relation }| {
+            self.catalog.is_old_object(database.id, relation.created_ms)
+                && relation.columns.iter().any(|column| matches!(column.data_type, model::DataType::Char(_)))
+                && self.names_relation(relation.suid)
+        })
+    }
+
     /// Returns whether the statement reads a system table that lists the columns of views.
     pub(crate) fn lists_columns(&self) -> bool {
         self.tables.values().any(|found| match found {

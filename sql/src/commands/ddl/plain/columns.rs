@@ -291,7 +291,7 @@ impl TableEditor<'_> {
     fn keep_padding_rules(&mut self, column: &Column, to: DataType) -> Result<()> {
         let is_string = |data_type| matches!(column_type(data_type), PgType::TEXT | PgType::VARCHAR);
         let changes_rules = match (column.data_type, to) {
-            (DataType::Char(_), _) => is_string(to) && self.table.has_postgres_values(),
+            (DataType::Char(_), _) => is_string(to) && self.table.has_postgres_chars(),
             (from, DataType::Char(_)) => is_string(from),
             _ => false,
         };

@@ -122,11 +122,11 @@ impl TableEditor<'_> {
 
         // The copied expressions keep their rules for `char(n)`, unless they can get PostgreSQL's.
         if ["CONSTRAINTS", "GENERATED", "INDEXES"].into_iter().any(includes) {
-            if source.has_postgres_values() {
-                self.table.replace_property(Property::PostgresValues);
+            if source.has_postgres_chars() {
+                self.table.replace_property(Property::PostgresChars);
             }
             let expressions = source.properties.iter_mut().flat_map(Property::expressions_mut);
-            expressions.for_each(|text| self.adopt_postgres_values(text));
+            expressions.for_each(|text| self.adopt_postgres_chars(text));
         }
 
         for property in source.properties {

@@ -80,7 +80,7 @@ impl TableEditor<'_> {
         };
         check_syntax(text, place)?;
         if role != ExpressionRole::Conversion {
-            self.adopt_postgres_values(text);
+            self.adopt_postgres_chars(text);
         }
         // The value of a generated column is converted to its type.
         let stored = match role {
@@ -130,15 +130,15 @@ impl TableEditor<'_> {
 
     /// Makes the table keep PostgreSQL's rules for `char(n)`, if the new expression `text` is the first that depends
     /// on them. The stored results of an earlier one must not change.
-    pub(super) fn adopt_postgres_values(&mut self, text: &str) {
-        if !may_use_char(&self.table, text) || self.table.has_postgres_values() {
+    pub(super) fn adopt_postgres_chars(&mut self, text: &str) {
+        if !may_use_char(&self.table, text) || self.table.has_postgres_chars() {
             return;
         }
         let mut stored = self.before.properties.clone();
         let has_earlier =
             stored.iter_mut().flat_map(Property::expressions_mut).any(|old| may_use_char(&self.before, old));
         if !has_earlier {
-            return self.table.properties.push(Property::PostgresValues);
+            return self.table.properties.push(Property::PostgresChars);
         }
         let reason = "the table has older expressions that read it so";
         self.context.warn("01000", &format!("{text} reads char(n) without PostgreSQL's padding, because {reason}"));
