@@ -11,6 +11,7 @@ mod clients;
 mod cold_storage;
 mod column_types;
 mod composite_keys;
+mod conversion;
 mod dashboard_plans;
 mod ddl_races;
 mod disk_space;

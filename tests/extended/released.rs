@@ -3,9 +3,10 @@
 //!
 //! `tests/data/released/VERSION` holds a directory after a clean shutdown, one after a kill, and `answers.txt` with
 //! queries (`-- database: statement`) and psql's output for each. `store.tar.zst`, where present, holds a backup of the
-//! databases `a` and `b` (`full`) and the WAL archive of database `b` (`log`).
+//! databases `a` and `b` (`full`) and the WAL archive of database `b` (`log`). From 5b4dbc1 on, each directory has its
+//! cold runs in `…-cold.tar.zst`.
 
-use std::fs::Permissions;
+use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -38,22 +39,44 @@ fn find_differences(server: &Server, answers: &str, is_selected: impl Fn(&str) -
         .collect()
 }
 
+/// The folder in which the released directories expect their cold runs.
+const COLD_STORE: &str = "/tmp/mg-released-store";
+
 /// Checks the results of a released directory after two starts, because what the first start rewrites must be readable
-/// too.
-async fn check_directory(version: &str, archive: &str) {
+/// too. `state` is `clean` or `killed`.
+async fn check_directory(version: &str, state: &str) {
     let released = root().join("tests/data/released").join(version);
+    let archive = &format!("{state}.tar.zst");
+    let cold_runs = released.join(format!("{state}-cold.tar.zst"));
+    let _lock = cold_runs.exists().then(|| unpack_cold_runs(&cold_runs));
+    let options = if cold_runs.exists() {
+        Options::default().set(&format!("backup_dir={COLD_STORE}"))
+    } else {
+        Options::default()
+    };
+
     let answers = std::fs::read_to_string(released.join("answers.txt")).expect("the answers are there");
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     unpack(&released.join(archive), folder.path());
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("the folder is ours");
     for start in ["first", "second"] {
-        let mut server = Server::start(folder.path(), &Options::default()).await;
+        let mut server = Server::start(folder.path(), &options).await;
         let differences = find_differences(&server, &answers, |_| true);
         assert!(differences.is_empty(), "{start} start of {version}/{archive}\n{}", differences.join("\n"));
         assert_eq!(list_exposed_files(folder.path()), "", "{start} start of {version}/{archive}");
         assert_eq!(run_psql(&server, "postgres", "SHOW data_directory_mode"), "SET\n0700\n");
         assert!(server.stop().await.success(), "{}", server.log());
     }
+}
+
+/// Replaces the contents of [`COLD_STORE`], and keeps other tests away from it until the returned file is closed.
+fn unpack_cold_runs(archive: &Path) -> File {
+    let lock = File::create(format!("{COLD_STORE}.lock")).expect("the lock file can be made");
+    lock.lock().expect("the file can be locked");
+    std::fs::remove_dir_all(COLD_STORE).ok();
+    std::fs::create_dir(COLD_STORE).expect("the folder can be made");
+    unpack(archive, Path::new(COLD_STORE));
+    lock
 }
 
 pub(crate) fn unpack(archive: &Path, folder: &Path) {
@@ -69,22 +92,22 @@ fn list_exposed_files(folder: &Path) -> String {
 
 #[tokio::test]
 async fn first_release_directory_opens_after_clean_shutdown() {
-    check_directory("c9b4cb0", "clean.tar.zst").await;
+    check_directory("c9b4cb0", "clean").await;
 }
 
 #[tokio::test]
 async fn first_release_directory_opens_after_kill() {
-    check_directory("c9b4cb0", "killed.tar.zst").await;
+    check_directory("c9b4cb0", "killed").await;
 }
 
 #[tokio::test]
 async fn second_release_directory_opens_after_clean_shutdown() {
-    check_directory("7503629", "clean.tar.zst").await;
+    check_directory("7503629", "clean").await;
 }
 
 #[tokio::test]
 async fn second_release_directory_opens_after_kill() {
-    check_directory("7503629", "killed.tar.zst").await;
+    check_directory("7503629", "killed").await;
 }
 
 const ANSWERS: &str = include_str!("../data/released/7503629/answers.txt");
@@ -103,7 +126,7 @@ async fn check_restore(version: &str, restore: &str, answers: &str, databases: &
     assert!(differences.is_empty(), "{restore}\n{}", differences.join("\n"));
     if databases.contains(&"d") {
         // The rows of a hypertable from before chunks stay the same when they move into one.
-        let changes = "ALTER DATABASE d SET defaults = 2; ALTER TABLE trips SET (tsdb.segmentby = 'car');
+        let changes = "ALTER TABLE trips SET (tsdb.segmentby = 'car');
             INSERT INTO trips (time, car) SELECT time + i * interval '1 us', car
             FROM (SELECT * FROM trips LIMIT 1) t, generate_series(1, 5000) i";
         let client = server.connect("d").await;
@@ -141,8 +164,8 @@ async fn released_serial_column_has_a_sequence() {
 
 #[tokio::test]
 async fn third_release_directories_open() {
-    check_directory("73df31a", "clean.tar.zst").await;
-    check_directory("73df31a", "killed.tar.zst").await;
+    check_directory("73df31a", "clean").await;
+    check_directory("73df31a", "killed").await;
 }
 
 #[tokio::test]
@@ -167,4 +190,20 @@ async fn fifth_release_store_is_restored() {
     let restore = "RESTORE DATABASE a FROM 'URL/full'; RESTORE DATABASE b FROM 'URL/log';
         RESTORE DATABASE e FROM 'URL/cold'";
     check_restore("16a5fed", restore, answers, &["a", "b", "e"]).await;
+}
+
+#[tokio::test]
+async fn sixth_release_store_is_restored() {
+    let answers = include_str!("../data/released/a13666be/answers.txt");
+    let restore = "RESTORE DATABASE a FROM 'URL/full'; RESTORE DATABASE b FROM 'URL/log';
+        RESTORE DATABASE e FROM 'URL/cold'; RESTORE DATABASE f FROM 'URL/full'; RESTORE DATABASE g FROM 'URL/full'";
+    check_restore("a13666be", restore, answers, &["a", "b", "e", "f", "g"]).await;
+}
+
+#[tokio::test]
+async fn directories_with_cold_runs_open() {
+    for version in ["5b4dbc1", "16a5fed", "a13666be"] {
+        check_directory(version, "clean").await;
+        check_directory(version, "killed").await;
+    }
 }
