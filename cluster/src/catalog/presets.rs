@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use model::catalog::CatalogOutcome;
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
-use model::catalog::CatalogOutcome;
 use model::{Catalog, DatabaseId, Result, error, fail, feature_level};
 
 use super::recovery::{restores, standby};
@@ -43,10 +43,10 @@ pub(super) fn apply(catalog: &mut Catalog, change: &PresetChange) -> Result<Cata
         PresetChange::Reset(owner, Some(name)) => drop(settings_mut(catalog, owner)?.remove(name)),
         PresetChange::Reset(owner, None) => {
             let keeps_attributes = catalog.level >= feature_level::ATTRIBUTES;
-            let keeps_mark =
-                catalog.level >= feature_level::RELEASE_1_1 && matches!(owner, PresetOwner::Database(_));
-            settings_mut(catalog, owner)?
-                .retain(|name, _| keeps_attributes && Attribute::is_key(name) || keeps_mark && DatabasePresets::is_mark(name));
+            let keeps_mark = catalog.level >= feature_level::RELEASE_1_1 && matches!(owner, PresetOwner::Database(_));
+            settings_mut(catalog, owner)?.retain(|name, _| {
+                keeps_attributes && Attribute::is_key(name) || keeps_mark && DatabasePresets::is_mark(name)
+            });
         }
         PresetChange::Attributes(owner, attributes) => {
             let values = settings_mut(catalog, owner)?;

@@ -1,8 +1,8 @@
 //! The catalog state of cold storage: the options of databases, and the roots that this cluster maintains.
 
+use model::DatabaseId;
 use model::catalog::Catalog;
 use model::cold::{ColdCatalog, ColdChange, ColdOptions, ColdRoot};
-use model::DatabaseId;
 
 /// A former mnode leader may still complete an update that it has announced.
 const TOKENS_MAX: usize = 8;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use model::catalog::moves::TransactionKind;
 use model::catalog::conversion::convert_database;
+use model::catalog::moves::TransactionKind;
 use model::catalog::presets::DatabasePresets;
 use model::catalog::{CatalogOutcome, Database, Replica, Vgroup};
 use model::recovery::{DatabaseMetadata, IdCounters, Restore};

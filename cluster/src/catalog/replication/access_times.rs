@@ -12,7 +12,8 @@ use model::{Catalog, Suid};
 pub(in crate::catalog) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &CatalogChange, stamp_ms: i64) {
     // Privileges from the partner come with their own times. Those from a backup or from the conversion are not new
     // changes.
-    if !matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_) | CatalogChange::RaiseLevel { .. }) {
+    if !matches!(change, CatalogChange::Replication(_) | CatalogChange::Recovery(_) | CatalogChange::RaiseLevel { .. })
+    {
         record_changes(old, catalog, stamp_ms);
     }
     prune(old, catalog);
