@@ -174,7 +174,7 @@ fn history() -> Vec<(&'static str, &'static str, &'static str)> {
             "BEGIN; INSERT INTO c1 VALUES ('2024-01-01 00:01:09', 4, 4.5, 'north'); DELETE FROM c2",
         ),
         ("behind it", "", "ROLLBACK"),
-        ("nothing", "DROP STABLE others.m", ""),
+        ("nothing", "DROP VIEW others.view_of_m; DROP STABLE others.m", ""),
     ]
 }
 
