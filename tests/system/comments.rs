@@ -10,13 +10,14 @@ use tests::fixtures::statements::{query_lines, run, run_each};
 use tests::{Options, Server, column, root, wait_for};
 use tokio_postgres::Client;
 
+const COMMENTS: &str = "SELECT description FROM pg_description WHERE classoid = 'pg_class'::regclass ORDER BY 1";
 const COUNTS: &str = "SELECT count(*), count(DISTINCT tbname) FROM m";
 
 /// A session of three rows from second 10 to 14, which the border at second 11 cuts, and a later one.
 const SESSIONS: &str = "CREATE STABLE m (ts TIMESTAMP, v INT) TAGS (site INT);
     INSERT INTO a USING m TAGS (1)
     VALUES (1800000010000, 1), (1800000012000, 1), (1800000014000, 1), (1800000060000, 1)";
-const STREAM: &str = "CREATE STREAM s TRIGGER AT_ONCE INTO results AS \
+const STREAM: &str = "CREATE STREAM s TRIGGER AT_ONCE FILL_HISTORY 1 INTO results AS \
     SELECT _wstart, sum(v) AS total FROM m PARTITION BY tbname SESSION(ts, 5s); REFRESH STREAM s";
 const MAKE_FINAL: &str = "ALTER STREAM s SET (since = 1800000011000)";
 const DISCARD_ROWS: &str = "DELETE FROM m WHERE ts < 1800000011000; REFRESH STREAM s";
@@ -64,7 +65,7 @@ async fn a_comment_does_not_split_a_series() {
     run(&client, "COMMENT ON COLUMN m.host_tag IS 'the machine'").await;
     write_row(&fixture.server, "d", 1);
     assert_eq!(list_columns(&client, "m").await, ["_ts", "host", "host_tag"]);
-    assert_eq!(column(&client, "SELECT description FROM pg_description").await, ["the machine"]);
+    assert_eq!(column(&client, COMMENTS).await, ["the machine"]);
 
     run(&client, "ALTER STABLE m RENAME TAG host_tag machine").await;
     write_row(&fixture.server, "d", 2);
@@ -101,7 +102,7 @@ async fn sent_names_and_comments_survive_dumps_and_restores() {
         fixture.run(restore);
         write("a.b,rack=1,host=a host=2.5 1800000002");
         assert_eq!(query_lines(&client, "SHOW CREATE STABLE a_b").await, shown, "{restore}");
-        assert_eq!(column(&client, "SELECT description FROM pg_description ORDER BY 1").await, comments, "{restore}");
+        assert_eq!(column(&client, COMMENTS).await, comments, "{restore}");
     }
     run(&client, "RESTORE DATABASE d FROM '' AS e").await;
     assert_eq!(query_lines(&fixture.server.connect("e").await, "SHOW CREATE STABLE a_b").await, shown);
@@ -131,25 +132,23 @@ async fn a_pair_shares_sent_names() {
 #[tokio::test]
 async fn only_new_tables_keep_dotted_names_apart() {
     let site = Site::new();
-    let server = site.start("data", &[]).await;
-    let backup = root().join("tests/data/released/a13666be/store.tar.zst");
-    std::fs::create_dir_all(site.path("store")).unwrap();
-    let unpacked = Command::new("tar").args(["--zstd", "-xf"]).arg(backup).arg("-C").arg(site.path("store")).status();
+    let released = root().join("tests/data/released/a13666be/open.tar.zst");
+    let unpacked = Command::new("tar").args(["--zstd", "-xf"]).arg(released).arg("-C").arg(site.path("")).status();
     assert!(unpacked.unwrap().success());
-    let url = format!("file://{}/full", site.path("store").display());
-    run(&server.connect("postgres").await, &format!("RESTORE DATABASE f FROM '{url}'")).await;
-    let client = server.connect("f").await;
-    assert_contains(&query_lines(&client, "SHOW CREATE STABLE disk_used").await[0], "'original name: disk.used'");
-    assert_eq!(column(&client, "SELECT count(*) FROM pg_description WHERE description LIKE 'original%'").await, ["0"]);
+    let server = site.start("empty", &[]).await;
+    run(&server.connect("postgres").await, "RESTORE DATABASE old FROM ''").await;
+    let client = server.connect("old").await;
+    assert_contains(&query_lines(&client, "SHOW CREATE STABLE cpu_load").await[0], "'original name: cpu.load'");
+    assert_eq!(column(&client, COMMENTS).await, [""; 0]);
 
-    write_lines(&server, "f&table_name_key=host", "disk.used,host=a.example percent=1\ncpu_load,host=b.example v=1");
-    write_lines(&server, "f&table_name_key=host", "cpu.load,host=c v=1");
-    write_lines(&server, "f&table_name_key=host&dots=distinct", "disk.used,host=d percent=1");
+    let lines = "cpu.load,host=a.example host=1\ndisk_used,host=b.example v=1\ndisk.used,host=c v=1";
+    write_lines(&server, "old&table_name_key=host", lines);
+    write_lines(&server, "old&table_name_key=host&dots=distinct", "cpu.load,host=d v=1");
     let children = "SELECT regexp_replace(stable_name || ' ' || table_name, '[0-9a-f]{12}', '#') \
-        FROM information_schema.ins_tables WHERE db_name = 'f' AND stable_name ~ '^(disk|cpu)' AND table_name !~ '^t_' \
-        ORDER BY table_name";
-    let expected = ["disk_used a_example", "cpu_load b_example_#", "cpu_load_# c", "disk_used_# d"];
+        FROM information_schema.ins_tables WHERE db_name = 'old' AND stable_name ~ '^(disk|cpu)' ORDER BY table_name";
+    let expected = ["cpu_load a_example", "disk_used b_example_#", "disk_used_# c", "cpu_load_# d"];
     assert_eq!(column(&client, children).await, expected);
+    assert_eq!(list_columns(&client, "cpu_load").await, ["_ts", "host", "host_tag"]);
 }
 
 #[tokio::test]
@@ -159,7 +158,8 @@ async fn the_end_of_a_final_window_is_no_part_of_the_comment() {
     run_each(&client, &[SESSIONS, STREAM, MAKE_FINAL].join(";")).await;
     assert_eq!(column(&client, CHILD_COMMENT).await, ["none"]);
     let child = name_result_table(&client).await;
-    run_each(&client, &format!("ALTER TABLE `{child}` COMMENT 'mine'; {DISCARD_ROWS}; BACKUP DATABASE d TO ''")).await;
+    run_each(&client, &format!("DROP STREAM s; ALTER TABLE `{child}` COMMENT 'mine'; {STREAM}")).await;
+    run_each(&client, &format!("{DISCARD_ROWS}; BACKUP DATABASE d TO ''")).await;
     assert_eq!(column(&client, TOTALS).await, ["1", "3"]);
     dump(&fixture);
 
@@ -181,9 +181,9 @@ async fn the_end_of_a_final_window_is_no_part_of_the_comment() {
 async fn a_stream_moves_its_ends_out_of_old_comments() {
     let fixture = ImportFixture::start().await;
     let client = fixture.server.connect("d").await;
-    run_each(&client, &[SESSIONS, STREAM, "PAUSE STREAM s"].join(";")).await;
+    run_each(&client, &[SESSIONS, STREAM, "DROP STREAM s"].join(";")).await;
     let child = name_result_table(&client).await;
-    run_each(&client, &format!("ALTER TABLE `{child}` COMMENT 'mine {WINDOW}'; RESUME STREAM s")).await;
+    run_each(&client, &format!("ALTER TABLE `{child}` COMMENT 'mine {WINDOW}'; {STREAM}")).await;
     assert_has_window(&client, "mine").await;
 }
 
