@@ -31,9 +31,9 @@ pub fn decode(bytes: &[u8]) -> Option<TimeRange> {
 /// Splits the comment of a child table into the user's part and the window.
 #[must_use]
 pub fn split_comment(comment: &str) -> (&str, Option<TimeRange>) {
-    let parse = |(own, bounds): (_, &str)| {
+    let parse = |(text, bounds): (_, &str)| {
         let (min, max) = bounds.split_once(" to ")?;
-        Some((str::trim_end(own), Some(TimeRange { min: min.parse().ok()?, max: max.parse().ok()? })))
+        Some((str::trim_end(text), Some(TimeRange { min: min.parse().ok()?, max: max.parse().ok()? })))
     };
     comment.rsplit_once(COMMENT_PREFIX).and_then(parse).unwrap_or((comment, None))
 }
@@ -41,8 +41,8 @@ pub fn split_comment(comment: &str) -> (&str, Option<TimeRange>) {
 /// Returns the comment that stands for the user's part of `comment` and for `window`.
 #[must_use]
 pub fn format_comment(comment: &str, TimeRange { min, max }: TimeRange) -> String {
-    let own = split_comment(comment).0;
-    format!("{own}{}{COMMENT_PREFIX}{min} to {max}", if own.is_empty() { "" } else { " " })
+    let text = split_comment(comment).0;
+    format!("{text}{}{COMMENT_PREFIX}{min} to {max}", if text.is_empty() { "" } else { " " })
 }
 
 /// Returns the window of a child table with this comment and this window in [`TAG`]. One in the comment is newer,
@@ -77,10 +77,10 @@ mod tests {
     fn both_forms_keep_the_window_and_the_comment() {
         let Value::Bytes(bytes) = encode(WINDOW) else { panic!("the tag is binary") };
         assert_eq!((decode(&bytes), decode(&bytes[1..])), (Some(WINDOW), None));
-        for own in ["", "pump 7", "last final window: unknown"] {
-            assert_eq!(split_comment(own), (own, None));
-            let earlier = format_comment(own, TimeRange { min: 1, max: 2 });
-            assert_eq!(split_comment(&format_comment(&earlier, WINDOW)), (own, Some(WINDOW)));
+        for text in ["", "pump 7", "last final window: unknown"] {
+            assert_eq!(split_comment(text), (text, None));
+            let earlier = format_comment(text, TimeRange { min: 1, max: 2 });
+            assert_eq!(split_comment(&format_comment(&earlier, WINDOW)), (text, Some(WINDOW)));
         }
     }
 

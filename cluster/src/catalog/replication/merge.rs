@@ -249,9 +249,9 @@ fn merge_series_properties(
     is_later: bool,
 ) {
     if let Some(names) = remote.stored_sent_names() {
-        let theirs = names.clone().map_columns(|id| column_ids.get(&id).copied());
-        let own = merged.stored_sent_names().cloned().unwrap_or_default();
-        let (mut later, earlier) = if is_later { (theirs, own) } else { (own, theirs) };
+        let remote_names = names.clone().map_columns(|id| column_ids.get(&id).copied());
+        let local_names = merged.stored_sent_names().cloned().unwrap_or_default();
+        let (mut later, earlier) = if is_later { (remote_names, local_names) } else { (local_names, remote_names) };
         later.fill_from(earlier);
         merged.store_sent_names(later);
     }

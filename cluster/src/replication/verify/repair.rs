@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use model::catalog::Database;
 use model::catalog::presets::Ttl;
 use model::replication::partner::TableRole;
-use model::schema::{ChildTable, Column, Relation, Table};
+use model::schema::{ChildTable, Column, Relation, Table, final_window};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Error, Result, TimeRange, Value, fail};
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,10 @@ async fn write_changes(reader: &ChecksumReader<'_>, changes: Vec<Change>) -> Res
 fn set_all_tags(child: ChildTable) -> Change {
     let ttl = (Ttl::TAG, child.ttl.map_or(Value::Null, Ttl::value));
     let comment = (ChildTable::COMMENT_TAG, child.comment.map_or(Value::Null, Value::Text));
-    let values = child.parent.tags.iter().map(|tag| tag.id).zip(child.tags).chain([ttl, comment]).collect();
+    let window = (final_window::TAG, child.final_window.map_or(Value::Null, final_window::encode));
+    // A sink of 1.2.0 cannot take this tag, not even as NULL.
+    let hidden = [ttl, comment].into_iter().chain(child.parent.has_final_windows().then_some(window));
+    let values = child.parent.tags.iter().map(|tag| tag.id).zip(child.tags).chain(hidden).collect();
     Change::SetTags { suid: child.parent.suid, name: child.name, values }
 }
 

@@ -155,8 +155,9 @@ fn can_store_tags(plane: &dyn DataPlane, database: DatabaseId) -> bool {
 /// Returns the change that puts `window` into the hidden tag of a child table, and leaves none in its `comment`.
 fn store_window(suid: Suid, child: &str, comment: &str, window: TimeRange) -> Change {
     let mut values = Vec::new();
-    if let (own, Some(_)) = final_window::split_comment(comment) {
-        values.push((ChildTable::COMMENT_TAG, if own.is_empty() { Value::Null } else { Value::Text(own.to_owned()) }));
+    if let (text, Some(_)) = final_window::split_comment(comment) {
+        values
+            .push((ChildTable::COMMENT_TAG, if text.is_empty() { Value::Null } else { Value::Text(text.to_owned()) }));
     }
     values.push((final_window::TAG, final_window::encode(window)));
     Change::SetTags { suid, name: child.to_owned(), values }
