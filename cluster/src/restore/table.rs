@@ -236,7 +236,7 @@ impl TableRestorer<'_> {
         };
         let border = model::stream::Stream::of_target(&saved, source).map(|stream| stream.border_at(self.reached_ms));
         let mut table = Relation::clone(restored);
-        table.detach_stream(border.or(source.final_before()), catalog.database_level(database.id));
+        table.detach_stream(border.or(source.final_before()));
         if table == **restored {
             return Ok(());
         }
@@ -376,12 +376,7 @@ impl TableRestorer<'_> {
         let catalog = self.service.context.catalog();
         let Some((_, created)) = catalog.relation(suid) else { return Ok(()) };
         let mut table = Relation::clone(created);
-        if let Some(names) = source.stored_sent_names() {
-            let [old, new] = [source, created].map(|table| table.columns.iter().chain(&table.tags).map(|at| at.id));
-            let new_ids: std::collections::BTreeMap<_, _> = old.zip(new).collect();
-            table.store_sent_names(names.clone().map_columns(|id| new_ids.get(&id).copied()));
-        }
-        table.properties.extend(source.has_final_windows().then_some(Property::FinalWindows));
+        table.copy_series_properties(source);
         if table == **created {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 //! a suid, because restores and pairs renumber relations. Expressions are SQL text over the current, unqualified column
 //! names.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -383,6 +384,16 @@ impl Relation {
     #[must_use]
     pub fn has_original_nullability(&self) -> bool {
         self.properties.is_empty() || (self.version == 1 && !self.is_hidden())
+    }
+
+    /// Takes the sent names and the mark for final windows from `source`, which has the same columns and tags.
+    pub fn copy_series_properties(&mut self, source: &Self) {
+        if let Some(names) = source.stored_sent_names() {
+            let [old, new] = [source, &*self].map(|table| table.columns.iter().chain(&table.tags).map(|at| at.id));
+            let new_ids: BTreeMap<_, _> = old.zip(new).collect();
+            self.store_sent_names(names.clone().map_columns(|id| new_ids.get(&id).copied()));
+        }
+        self.properties.extend(source.has_final_windows().then_some(Property::FinalWindows));
     }
 
     /// Replaces the column ids in the primary key and in the properties.
