@@ -1,4 +1,4 @@
-//! Tests the conversion of a catalog that 1.2.0 has stored with `defaults = 1`, in a directory, a restore and a standby.
+//! Tests the conversion of what 1.2.0 has stored with `defaults = 1`, in a directory, a restore and a standby.
 //! `tests/data/released/a13666be/open.sql` has its objects.
 
 use tempfile::TempDir;

@@ -1,4 +1,4 @@
-//! Converts the catalog of an earlier release to version 2.0, which has one behavior where 1.2.0 had `defaults` 1 and 2.
+//! Converts the catalog of an earlier release to version 2.0, which has one behavior where 1.2.0 had two.
 //!
 //! [`convert`] runs after every change, so it also finds the databases that a restore brings. It waits until all dnodes
 //! run 2.0, and on a standby until the promotion, because that copies its source's state again and again. Meanwhile the

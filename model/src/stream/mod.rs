@@ -220,11 +220,10 @@ impl Relation {
         self.properties.extend(definition.map(|definition| Property::Stream(definition.into())));
     }
 
-    /// Makes this an ordinary table whose results before the tick `border` stay final, if the feature level allows
-    /// that.
-    pub fn detach_stream(&mut self, border: Option<i64>, level: u32) {
+    /// Makes this an ordinary table whose results before the tick `border` stay final.
+    pub fn detach_stream(&mut self, border: Option<i64>) {
         self.set_stream(None);
-        self.properties.extend(border.map(Property::FinalBefore).filter(|property| property.level() <= level));
+        self.properties.extend(border.map(Property::FinalBefore));
     }
 
     /// Returns the tick before which the results in this present or former target are final.

@@ -91,7 +91,7 @@ pub(super) fn merge(merged: &mut Relation, local: &Relation, remote: &Relation) 
             ..StreamDefinition::clone(remote)
         })),
         (Some(local), Some(remote)) => merged.set_stream(Some(merge_definitions(local, remote))),
-        (Some(local), None) if local.is_passive() => merged.detach_stream(local.final_before(), STREAM_STATE),
+        (Some(local), None) if local.is_passive() => merged.detach_stream(local.final_before()),
         (_, None) => {}
     }
 }

@@ -46,10 +46,7 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
             {
                 let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
                 let mut target = Relation::clone(found.relation()?);
-                target.detach_stream(
-                    ticks.to_string().parse().ok(),
-                    context.plane().catalog().database_level(database.id),
-                );
+                target.detach_stream(ticks.to_string().parse().ok());
                 context.plane().change_catalog(CatalogChange::put_relation(database.id, target)).await?;
                 has_border = true;
             }

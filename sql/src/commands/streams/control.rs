@@ -187,10 +187,7 @@ pub(crate) async fn store(plane: &dyn DataPlane, stream: &Stream, definition: Op
     let mut target = Relation::clone(&stream.target);
     match definition {
         Some(_) => target.set_stream(definition),
-        None => target.detach_stream(
-            stream.lasting_border(&plane.catalog(), now_ms()),
-            plane.catalog().database_level(stream.database.id),
-        ),
+        None => target.detach_stream(stream.lasting_border(&plane.catalog(), now_ms())),
     }
     plane.change_catalog(CatalogChange::put_relation(stream.database.id, target)).await.map(|_| ())
 }

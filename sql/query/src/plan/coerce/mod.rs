@@ -321,7 +321,7 @@ impl Coercer<'_> {
                 Expr::Between(between) => Transformed::yes(self.coerce_between(between)?),
                 Expr::InList(list) => Transformed::yes(self.coerce_in_list(list)?),
                 Expr::InSubquery(subquery) => Transformed::yes(self.coerce_in_subquery(subquery)?),
-                Expr::Like(like) => Transformed::yes(self.coerce_like(like)?),
+                Expr::Like(like) => Transformed::yes(operators::like::coerce_like(self, like)?),
                 Expr::Case(case) => Transformed::yes(self.coerce_case(case)?),
                 Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
                 Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),

@@ -4,7 +4,7 @@
 //! Start reading at [`Coercer::coerce_binary`].
 
 mod categories;
-mod like;
+pub(super) mod like;
 mod timestamps;
 
 use std::sync::Arc;
