@@ -88,7 +88,8 @@ async fn system_tables_hide_other_tenants() {
     }
     assert_refused(&database, "tenant", "SELECT has_table_privilege('s1', 'select')", "does not exist");
     assert_eq!(query_as(&database, "device", "SHOW TABLES; SHOW STABLES"), "meters\n");
-    assert_eq!(query_as(&database, "legacy", "SHOW TABLES"), "ledger\nn1\ns1\n");
+    database.query("CREATE USER reader; GRANT ALL ON *.* TO reader");
+    assert_eq!(query_as(&database, "reader", "SHOW TABLES"), "ledger\nn1\ns1\n");
 }
 
 #[tokio::test]
@@ -98,7 +99,6 @@ async fn cluster_internals_need_pg_monitor() {
     for sql in ["SHOW DNODES", "SHOW VGROUPS", "SHOW USERS", "SHOW REPLICAS", "SHOW VARIABLES"] {
         assert_refused(&database, "tenant", sql, "pg_monitor");
         query_as(&database, "device", sql);
-        query_as(&database, "legacy", sql);
     }
 }
 

@@ -4,7 +4,7 @@
 use tempfile::TempDir;
 use tests::fixtures::http::send_request;
 use tests::fixtures::statements::{log_in, query_lines, run, run_each, wait_for_row};
-use tests::{Options, Server, column, root, sqlstate, wait_for};
+use tests::{Options, Server, column, root, sqlstate, wait_for, wait_until};
 use tokio_postgres::Client;
 
 use crate::released::unpack;
@@ -88,6 +88,8 @@ async fn directory_is_converted_once() {
     check_converted(&server).await;
     run(&server.connect("postgres").await, "ALTER DATABASE old WAL_LEVEL 1 WAL_FSYNC_PERIOD 3000 KEEP 3650").await;
     run(&server.connect("postgres").await, "ALTER DATABASE old RESET ALL").await;
+    let alerts = async || query_lines(&server.connect("postgres").await, "SHOW ALERTS").await.concat();
+    wait_until("the alert omits what was undone", async || !alerts().await.contains(r#"DATABASE "old""#)).await;
     server.kill();
 
     let server = restart(&folder, "data").await;
@@ -112,6 +114,18 @@ async fn restore_keeps_the_retention_that_it_names() {
     let root = server.connect("postgres").await;
     run(&root, "RESTORE DATABASE old FROM '' WITH (KEEP = 3650d)").await;
     assert_eq!(query_lines(&root, OPTIONS).await, ["old|2|0|5256000m"]);
+}
+
+#[tokio::test]
+async fn restored_tables_keep_their_serials_and_collectors() {
+    let (_folder, server) = start("empty").await;
+    let root = server.connect("postgres").await;
+    let restores = "CREATE DATABASE old; RESTORE TABLE old.jobs FROM ''; RESTORE TABLE old.cpu_load FROM ''; USE old";
+    run_each(&root, restores).await;
+    assert_eq!(column(&root, "INSERT INTO jobs DEFAULT VALUES RETURNING id").await, ["2"]);
+    let line = "cpu.load,host=a.example host=2.5 1780480860000000000";
+    assert_eq!(send_request(&server, "POST", "/write?db=old&table_name_key=host", line).unwrap().0, 204);
+    assert_eq!(query_lines(&root, "SELECT tbname, count(*) FROM cpu_load GROUP BY 1").await, ["a_example|2"]);
 }
 
 #[tokio::test]

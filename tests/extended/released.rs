@@ -124,6 +124,14 @@ async fn check_restore(version: &str, restore: &str, answers: &str, databases: &
     run_psql(&server, "postgres", &restore.replace("URL", &format!("file://{}", store.path().display())));
     let differences = find_differences(&server, answers, |database| databases.contains(&database));
     assert!(differences.is_empty(), "{restore}\n{}", differences.join("\n"));
+    if databases.contains(&"f") {
+        // The char(n) of an old table has no padding, except through a view.
+        assert_eq!(
+            run_psql(&server, "f", "UPDATE jobs SET note = note WHERE id = 7 RETURNING code"),
+            "SET\nab\nUPDATE 1\n"
+        );
+        assert_eq!(run_psql(&server, "f", "SELECT code FROM all_jobs WHERE id = 7"), "SET\nab  \n");
+    }
     if databases.contains(&"d") {
         // The rows of a hypertable from before chunks stay the same when they move into one.
         let changes = "ALTER TABLE trips SET (tsdb.segmentby = 'car');

@@ -355,16 +355,16 @@ impl TableRestorer<'_> {
         // Let the sequences continue from their values in the backup.
         let counters = Counter::load_all(&self.slice.numbers.serials);
         for (sequence, name) in self.column_sequences(source) {
-            let Some((counter, column)) =
-                counters.get(&sequence.key()).zip(target.column(&name).map(|column| column.id))
-            else {
-                continue;
-            };
-            let change = match counter.epoch {
-                0 if !counter.is_descending => {
-                    CatalogChange::TakeSerials { suid, column, floor: counter.last.saturating_add(1), count: 0 }
+            let Some(column) = target.column(&name).map(|column| column.id) else { continue };
+            let take_from = |floor| CatalogChange::TakeSerials { suid, column, floor, count: 0 };
+            let change = match counters.get(&sequence.key()) {
+                Some(counter) if counter.epoch == 0 && !counter.is_descending => {
+                    take_from(counter.last.saturating_add(1))
                 }
-                _ => CatalogChange::ChangeCounter { suid, column, change: CounterChange::Set(*counter) },
+                Some(counter) => CatalogChange::ChangeCounter { suid, column, change: CounterChange::Set(*counter) },
+                // With a counter, an unused sequence continues above the stored values, as that of an old table does.
+                None if sequence.options.increment == 1 => take_from(sequence.options.start),
+                None => continue,
             };
             self.service.changes.define(change).await?;
         }

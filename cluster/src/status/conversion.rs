@@ -1,6 +1,7 @@
 //! The alert that lists what the conversion to 2.0 has changed, with the statements that undo it.
 
 use model::catalog::attributes::Attribute;
+use model::options::DatabaseOptions;
 use model::quote::double_quote;
 use model::time::DAY_MS;
 use model::{AlertKind, Catalog};
@@ -19,8 +20,16 @@ pub(super) fn conversion_alert(context: &DnodeContext, catalog: &Catalog) -> Opt
         }
         is_recent = true;
         let name = double_quote(&database.name);
+        // An option that has been set since needs no undoing.
+        let recommended = DatabaseOptions::recommended();
+        let is_unchanged = |option: &&[&str]| match option[0] {
+            "KEEP" => database.options.keep_minutes == recommended.keep_minutes,
+            _ => database.options.wal_level == recommended.wal_level,
+        };
         let former = presets.settings.get(Attribute::FormerOptions.key());
-        changes.extend(former.map(|options| format!("ALTER DATABASE {name} {options}")));
+        let words: Vec<_> = former.iter().flat_map(|options| options.split(' ')).collect();
+        let options: Vec<_> = words.chunks(2).filter(is_unchanged).flatten().copied().collect();
+        changes.extend((!options.is_empty()).then(|| format!("ALTER DATABASE {name} {}", options.join(" "))));
     }
 
     // A grant that a statement has made has a time, and one of the conversion has none.

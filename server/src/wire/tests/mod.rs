@@ -249,11 +249,19 @@ impl Backend for MockBackend {
 
 async fn caller(shared: &WireState<MockBackend>, address: &str) -> PendingClient {
     let guest = shared.pre_auth.acquire(&std::io::stdin()).await;
+    // A login without a password looks up the account that owns a real connection.
+    static CONNECTION: std::sync::LazyLock<(std::net::TcpListener, std::net::TcpStream)> =
+        std::sync::LazyLock::new(|| {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            (listener, client)
+        });
+    let (_, client) = &*CONNECTION;
     PendingClient {
         keep_alive: Default::default(),
-        address: format!("{address}:1").parse().unwrap(),
+        address: format!("{address}:{}", client.local_addr().unwrap().port()).parse().unwrap(),
         server_chain: None,
-        server_address: None,
+        server_address: client.peer_addr().ok(),
         pending: guest,
     }
 }

@@ -133,7 +133,7 @@ impl Draft<'_> {
     /// Returns the query with its plan. The caller adds the types of the parameters.
     fn finish(self, plan: LogicalPlan) -> PlannedQuery {
         PlannedQuery {
-            columns: output::describe_plan(&plan, self.names.names_old_char_table()),
+            columns: output::describe_plan(&plan, self.names.names_old_char_table(&self.context)),
             plan,
             parameters: Vec::new(),
             definitions: Arc::clone(self.names.used_definitions(&self.context)),

@@ -262,15 +262,15 @@ async fn column_bounds_are_pushed_down_for_every_type() {
     plane.create_relation("shop", "sales", RelationKind::Plain, &columns, &[]);
     let f = Fixture::with_plane(plane, "shop");
     for (condition, bounds) in [
-        ("day = '2024-01-02'", "1 in [Some(Int(19724)), Some(Int(19724))]"),
-        ("day >= DATE '2024-01-02'", "1 in [Some(Int(19724)), None]"),
-        ("day BETWEEN '2024-01-01' AND '2024-01-02'", "1 in [None, Some(Int(19724))]"),
-        ("paid", "2 in [Some(Bool(true)), Some(Bool(true))]"),
-        ("NOT paid", "2 in [Some(Bool(false)), Some(Bool(false))]"),
-        ("paid = false", "2 in [Some(Bool(false)), Some(Bool(false))]"),
-        ("price = 4.50", "3 in [Some(Decimal(450)), Some(Decimal(450))]"),
-        ("price < 4.00", "3 in [None, Some(Decimal(400))]"),
-        ("name = 'x'", "4 in [Some(Text(\"x\")), Some(Text(\"x\"))]"),
+        ("day = '2024-01-02'", "day in [Some(Int(19724)), Some(Int(19724))]"),
+        ("day >= DATE '2024-01-02'", "day in [Some(Int(19724)), None]"),
+        ("day BETWEEN '2024-01-01' AND '2024-01-02'", "day in [None, Some(Int(19724))]"),
+        ("paid", "paid in [Some(Bool(true)), Some(Bool(true))]"),
+        ("NOT paid", "paid in [Some(Bool(false)), Some(Bool(false))]"),
+        ("paid = false", "paid in [Some(Bool(false)), Some(Bool(false))]"),
+        ("price = 4.50", "c3 in [Some(Decimal(450)), Some(Decimal(450))]"),
+        ("price < 4.00", "c3 in [None, Some(Decimal(400))]"),
+        ("name = 'x'", "name in [Some(Text(\"x\")), Some(Text(\"x\"))]"),
     ] {
         let lines = f.explain_analyze(&format!("SELECT * FROM sales WHERE {condition}")).await;
         assert!(lines.contains(bounds), "{condition}\n{lines}");

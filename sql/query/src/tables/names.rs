@@ -162,14 +162,21 @@ impl ResolvedNames {
         })
     }
 
-    /// Returns whether the statement itself names an [old](model::catalog::conversion) table with a `char(n)` column.
-    /// Its clients have always read those values without padding.
-    pub(crate) fn names_old_char_table(&self) -> bool {
-        self.plain_tables().any(|sql_context::plain_table::PlainTable { database, relation }| {
-            self.catalog.is_old_object(database.id, relation.created_ms)
-                && relation.columns.iter().any(|column| matches!(column.data_type, model::DataType::Char(_)))
-                && self.names_relation(relation.suid)
-        })
+    /// Returns whether the statement itself reads or changes an [old](model::catalog::conversion) table with a
+    /// `char(n)` column. Its clients have always read those values without padding.
+    pub(crate) fn names_old_char_table(&self, context: &PlanContext) -> bool {
+        let is_old_char_table = |table: &model::schema::Relation| {
+            table.columns.iter().any(|column| matches!(column.data_type, model::DataType::Char(_)))
+                && self
+                    .catalog
+                    .relation(table.suid)
+                    .is_some_and(|(database, _)| self.catalog.is_old_object(database.id, table.created_ms))
+        };
+        let mut changed = context.changed_rows.iter().filter_map(|rows| rows.target.as_ref());
+        changed.any(|(_, table)| is_old_char_table(table))
+            || self
+                .plain_tables()
+                .any(|table| is_old_char_table(&table.relation) && self.names_relation(table.relation.suid))
     }
 
     /// Returns whether the statement reads a system table that lists the columns of views.

@@ -8,10 +8,10 @@ use model::aggregate::{AggregateRequest, Function, SUM_DIGITS, SeriesKey};
 use model::scan::Output;
 use model::{ColumnId, DataType, VgroupId};
 
-use super::{FakeState, build_array, scan_rows};
+use super::{FakeState, build_array, passes_filter, scan_rows};
 
-/// The rows of a group: each row's key, and its cell for each aggregate's column.
-type Group = Vec<(i64, Vec<ScalarValue>)>;
+/// The rows of a group: each row's key, and its cell for each aggregate whose filters it passes.
+type Group = Vec<(i64, Vec<Option<ScalarValue>>)>;
 
 /// Computes the groups and aggregate states that `request` selects from one vgroup.
 pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &AggregateRequest) -> RecordBatch {
@@ -23,6 +23,8 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         SeriesKey::Column(id) => Output::Column(*id),
     }));
     rows.output.extend(request.aggregates.iter().map(|aggregate| Output::Column(aggregate.column)));
+    let first_filtered = rows.output.len();
+    rows.output.extend(request.options.filters.iter().map(|(_, filter)| Output::Column(filter.column)));
     let read = scan_rows(inner, vgroup, &rows);
     let cell = |column: usize, row: usize| ScalarValue::try_from_array(read.column(column), row).expect("a cell");
     let mut groups: BTreeMap<String, (Vec<ScalarValue>, Group)> = BTreeMap::new();
@@ -33,7 +35,13 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
         if let Some(windows) = &request.windows {
             group.push(ScalarValue::Int64(Some(windows.bounds_of(key).0)));
         }
-        let cells = (0..request.aggregates.len()).map(|at| cell(1 + request.series.len() + at, row)).collect();
+        let is_counted = |aggregate: &usize| {
+            let mut filters = request.options.filters.iter().zip(first_filtered..);
+            filters
+                .all(|((at, filter), column)| at != aggregate || passes_filter(Some(&cell(column, row)), filter, &rows))
+        };
+        let read_cell = |at: usize| is_counted(&at).then(|| cell(1 + request.series.len() + at, row));
+        let cells = (0..request.aggregates.len()).map(read_cell).collect();
         groups.entry(format!("{group:?}")).or_insert_with(|| (group, Vec::new())).1.push((key, cells));
     }
     let schema = request.schema();
@@ -41,7 +49,8 @@ pub(super) fn aggregate_groups(inner: &FakeState, vgroup: VgroupId, request: &Ag
     for (group, rows) in groups.values() {
         let mut values = group.clone();
         for (at, aggregate) in request.aggregates.iter().enumerate() {
-            let cells: Vec<(i64, &ScalarValue)> = rows.iter().map(|(key, cells)| (*key, &cells[at])).collect();
+            let cells: Vec<(i64, &ScalarValue)> =
+                rows.iter().filter_map(|(key, cells)| Some((*key, cells[at].as_ref()?))).collect();
             values.extend(aggregate_states(aggregate.function, request.data_type(*aggregate), &cells));
         }
         columns.iter_mut().zip(values).for_each(|(column, value)| column.push(value));

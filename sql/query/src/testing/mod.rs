@@ -17,7 +17,7 @@ use model::options::DatabaseOptions;
 use model::plane::{Command, Reply, Status};
 use model::scan::{
     ColumnFilter, Order, Output, RowStream, RowsRequest, ScanRequest, Series, StatisticsRequest, TagsRequest,
-    statistics_schema,
+    ValueTest, statistics_schema,
 };
 use model::schema::{ChildTable, Column, Relation, RelationKind, Table};
 use model::write::{Change, Effect, Keys, NewTable, Outcome, RowBatch, ShardOutcome, Tables, WriteBatch};
@@ -344,18 +344,20 @@ fn build_array(values: Vec<ScalarValue>, data_type: &datafusion::arrow::datatype
     ScalarValue::iter_to_array(values).expect("values of one type")
 }
 
-/// Returns whether a cell is outside the bounds of a numeric predicate.
-fn violates_filter(cell: Option<&ScalarValue>, condition: &ColumnFilter) -> bool {
-    let number = |value: &Value| match value {
-        Value::Int(value) => *value as f64,
-        Value::UInt(value) => *value as f64,
-        Value::Float(value) => *value,
-        other => panic!("a number, not {other:?}"),
-    };
-    let float = cell.map(|cell| cell.cast_to(&datafusion::arrow::datatypes::DataType::Float64).expect("a number"));
-    let Some(ScalarValue::Float64(Some(value))) = float else { return true };
-    condition.min.as_ref().is_some_and(|min| value < number(min))
-        || condition.max.as_ref().is_some_and(|max| value > number(max))
+/// Returns whether the cell of a filter's column passes it.
+fn passes_filter(cell: Option<&ScalarValue>, filter: &ColumnFilter, request: &RowsRequest) -> bool {
+    let Some(cell) = cell.filter(|cell| !cell.is_null()) else { return filter.accepts_null() };
+    let column = request.relation.column_by_id(filter.column).expect("the planner filters its columns");
+    let value = crate::exec::key_sets::to_column_value(cell, column, request.precision).expect("a value of its column");
+    match &filter.test {
+        ValueTest::Range | ValueTest::Indexed => {
+            filter.min.as_ref().is_none_or(|min| value >= *min) && filter.max.as_ref().is_none_or(|max| value <= *max)
+        }
+        ValueTest::OneOf(values) | ValueTest::IndexedOneOf(values) => values.contains(&value),
+        ValueTest::NoneOf(values) => !values.contains(&value),
+        ValueTest::Null => false,
+        other => panic!("the fake plane does not test {other:?}"),
+    }
 }
 
 fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> RecordBatch {
@@ -363,7 +365,8 @@ fn scan_rows(inner: &FakeState, vgroup: VgroupId, request: &RowsRequest) -> Reco
     let mut rows: Vec<(u32, i64, String, FakeSeries)> = Vec::new();
     for (name, series) in inner.select_tables(vgroup, relation.suid, &request.series) {
         let cell = |key: &i64, filter: &ColumnFilter| series.rows[key].get(&filter.column);
-        let satisfies = |key: &i64| !request.conditions.iter().any(|filter| violates_filter(cell(key, filter), filter));
+        let satisfies =
+            |key: &i64| request.conditions.iter().all(|filter| passes_filter(cell(key, filter), filter, request));
         let inside = |key: &i64| request.range.contains(*key) && satisfies(key);
         let keys = series.rows.keys().copied().filter(inside).collect::<Vec<_>>();
         rows.extend(keys.into_iter().map(|key| (series.sid, key, name.clone(), series.clone())));
