@@ -172,7 +172,7 @@ impl Encoded for AppendEntriesRequest<Types> {
     }
 }
 
-/// A leader's message to its followers in the trailer of an append.
+/// A leader's message to its followers in the trailer of an append. The append of a log repair has no trailer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub(super) read_lease: Option<Duration>,
@@ -187,9 +187,13 @@ pub(super) fn encode_append(request: &AppendEntriesRequest<Types>, read_lease: D
 
 /// Decodes an append and its trailer.
 pub(super) fn decode_append(bytes: &[u8]) -> io::Result<(AppendEntriesRequest<Types>, Announcement)> {
-    let (layout, lease_ms, first_needed) = decode(bytes)?;
-    let announcement =
-        Announcement { read_lease: Some(Duration::from_millis(lease_ms)), first_needed: Some(first_needed) };
+    let (layout, trailer) = decode_prefix(bytes)?;
+    let mut announcement = Announcement::default();
+    if !trailer.is_empty() {
+        let (lease_ms, first_needed) = decode(trailer)?;
+        announcement =
+            Announcement { read_lease: Some(Duration::from_millis(lease_ms)), first_needed: Some(first_needed) };
+    }
     Ok((AppendEntriesRequest::from_layout(layout)?, announcement))
 }
 

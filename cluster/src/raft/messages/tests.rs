@@ -78,4 +78,5 @@ fn announcement_follows_the_released_append() {
     let bytes = encode_append(&append(), lease, 7);
     assert_eq!(bytes, [APPEND, &[172, 2, 7]].concat());
     assert_eq!(decode_append(&bytes).unwrap().1, Announcement { read_lease: Some(lease), first_needed: Some(7) });
+    assert_eq!(decode_append(APPEND).unwrap().1, Announcement::default());
 }
