@@ -107,9 +107,7 @@ impl DatabaseAccess {
         }
 
         for (schema, role) in needed {
-            let everyone = self.acls.get(&schema).and_then(|acl| acl.grants.get(EVERYONE));
-            let revoked = everyone.map_or(Privileges::NONE, |grant| grant.privileges.revoked());
-            if !schema.initial_privileges().without(revoked).overlaps(Privileges::USAGE) {
+            if !schema.unrevoked_privileges(self.acls.get(&schema)).overlaps(Privileges::USAGE) {
                 let grant = self.acls.entry(schema).or_default().grants.entry(role).or_default();
                 grant.privileges = grant.privileges.with(Privileges::USAGE);
             }

@@ -2,7 +2,7 @@
 //!
 //! Their revocation is stored as extra bits in the grants of [`EVERYONE`], so that it travels wherever grants do.
 
-use super::{Access, EVERYONE, Object, Privileges};
+use super::{Access, Acl, EVERYONE, Object, Privileges};
 use crate::id::DatabaseId;
 
 impl Object {
@@ -15,13 +15,18 @@ impl Object {
             _ => Privileges::NONE,
         }
     }
+
+    /// Returns the [`Self::initial_privileges`] that this object's `acl` does not revoke.
+    pub(super) fn unrevoked_privileges(&self, acl: Option<&Acl>) -> Privileges {
+        let grant = acl.and_then(|acl| acl.grants.get(EVERYONE));
+        self.initial_privileges().without(grant.map_or(Privileges::NONE, |grant| grant.privileges.revoked()))
+    }
 }
 
 impl Access {
     /// Returns the [`Object::initial_privileges`] that have not been revoked.
     #[must_use]
     pub fn remaining_initial_privileges(&self, database: DatabaseId, object: &Object) -> Privileges {
-        let grant = self.acl(database, object).and_then(|acl| acl.grants.get(EVERYONE));
-        object.initial_privileges().without(grant.map_or(Privileges::NONE, |grant| grant.privileges.revoked()))
+        object.unrevoked_privileges(self.acl(database, object))
     }
 }
