@@ -27,7 +27,7 @@ use crate::statement::row_query::numbered_items;
 /// The number of child tables that one write changes.
 const WRITTEN_TABLES_MAX: usize = 1000;
 
-/// What [`FinalEnds::record`] has found.
+/// The result of [`FinalEnds::record`].
 pub(super) struct RecordedEnds {
     /// Whether a hidden tag was set, so that the target needs [`Property::FinalWindows`].
     pub(super) has_tags: bool,

@@ -25,7 +25,7 @@ use sql_context::memory::admission::{QueryPool, QuerySlot};
 use sql_context::memory::query_context::ScopedStream;
 use sql_context::memory::{SpillGuard, SqlMemory};
 
-/// How long a restart waits for the tasks of the last run.
+/// The longest time that a restart waits for the tasks of the previous run to end.
 const TASKS_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A plan that is being executed, with its output stream and its memory pool. The fields are dropped in declaration
