@@ -68,6 +68,9 @@ async fn check_converted(server: &Server) {
     run_each(&root, "ALTER TABLE jobs RENAME day TO due; ALTER TABLE jobs ADD COLUMN secret int").await;
     assert_eq!(column(&root, "SELECT pg_typeof(week) FROM weeks").await, ["timestamp with time zone"]);
     assert_eq!(sqlstate(&root, "SELECT secret FROM everything").await, "42703");
+
+    // pg_dump reads the state of a sequence in this way.
+    assert_eq!(query_lines(&root, "SELECT last_value, is_called FROM jobs_id_seq").await, ["1|t"]);
     assert_eq!(column(&root, "INSERT INTO jobs DEFAULT VALUES RETURNING id").await, ["2"]);
 
     // A collector goes on in its tables.
@@ -126,6 +129,16 @@ async fn restored_tables_keep_their_serials_and_collectors() {
     let line = "cpu.load,host=a.example host=2.5 1780480860000000000";
     assert_eq!(send_request(&server, "POST", "/write?db=old&table_name_key=host", line).unwrap().0, 204);
     assert_eq!(query_lines(&root, "SELECT tbname, count(*) FROM cpu_load GROUP BY 1").await, ["a_example|2"]);
+}
+
+#[tokio::test]
+async fn restored_table_stays_old_under_another_name() {
+    let (_folder, server) = start("empty").await;
+    let root = server.connect("postgres").await;
+    run_each(&root, "CREATE DATABASE old; RESTORE TABLE old.cpu_load FROM '' AS old.load; USE old").await;
+    let line = "load,host=a.example host=2.5 1780480860000000000";
+    assert_eq!(send_request(&server, "POST", "/write?db=old&table_name_key=host", line).unwrap().0, 204);
+    assert_eq!(query_lines(&root, "SELECT tbname, count(*) FROM load GROUP BY 1").await, ["a_example|2"]);
 }
 
 #[tokio::test]

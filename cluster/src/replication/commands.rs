@@ -275,9 +275,8 @@ impl ReplicationService {
         let request = PartnerRequest::HasOnlyNewObjects(database.to_owned());
         let has_old_objects = !client.send_partner_request::<bool>(request).await?;
         let sink_database = self.ensure_sink_database(&source_database, has_old_objects).await?;
-        let becomes_old = has_old_objects && sink_database.relations.is_empty() && sink_database.views.is_empty();
-        if becomes_old {
-            self.mark_objects_as_old(sink_database.id).await?;
+        if has_old_objects && sink_database.relations.is_empty() && sink_database.views.is_empty() {
+            self.copy_old_border(client, &source_database).await?;
         }
         let (link, note) = self.start_link(client, (name, replica), &sink_database, dry_run).await?;
 
@@ -309,22 +308,28 @@ impl ReplicationService {
                 .as_ref()
                 .map(format_error_line),
         );
-        // The tables have been created here just now.
-        if becomes_old {
-            self.mark_objects_as_old(sink_database.id).await?;
-        }
         Ok(notes)
     }
 
-    /// Makes the present objects of a database [old](Catalog::is_old_object), so that they behave as at their source.
-    /// Before the conversion, all objects of a database that was not created as a new one are old.
-    async fn mark_objects_as_old(&self, id: DatabaseId) -> Result<()> {
-        let catalog = self.router.refresh().await?;
-        let Some(database) = catalog.database_by_id(id).filter(|_| catalog.is_converted()) else { return Ok(()) };
-        let latest_relation = database.relations.values().map(|relation| relation.created_ms).max();
-        let latest_view = database.views.values().map(|view| view.created_ms).max();
+    /// Takes over the time before which the objects of `source` are [old](Catalog::is_old_object), so that their copies
+    /// behave as they do.
+    async fn copy_old_border(&self, client: &SourceClient, source: &Database) -> Result<()> {
+        // Before the conversion, all objects of a database that was not created as a new one are old.
+        if !self.router.refresh().await?.is_converted() {
+            return Ok(());
+        }
+        let request = SourceRequest::Partner(Box::new(PartnerRequest::OldBefore(source.name.clone())));
+        let border_ms = match client.request(request).await {
+            Err(error) if error.state() == SqlState::FeatureNotSupported => i64::MAX,
+            other => other?,
+        };
+
+        // A source that is not converted yet has no border, and all of its present objects are old.
+        let latest_relation = source.relations.values().map(|relation| relation.created_ms).max();
+        let latest_view = source.views.values().map(|view| view.created_ms).max();
         let latest_ms = latest_relation.max(latest_view).unwrap_or(0).max(self.context.wall_clock_ms());
-        self.changes.define(Attribute::OldBeforeMs.set_for_database(&database.name, latest_ms + 1)).await.map(drop)
+        let border_ms = border_ms.min(latest_ms + 1);
+        self.changes.define(Attribute::OldBeforeMs.set_for_database(&source.name, border_ms)).await.map(drop)
     }
 
     /// Returns the local database that receives `source_database`, creating it with the same name and options if

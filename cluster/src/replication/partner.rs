@@ -64,6 +64,8 @@ pub(super) enum PartnerRequest {
     Claim(LinkClaim),
     /// Asks whether the sink with this cluster id and position is its only running copy. The response is empty.
     CheckSoleSink(u64, CatalogPosition),
+    /// Requests [`Catalog::old_before_ms`] of the named database. The response is an `i64`, or 0A000 from 1.2.0.
+    OldBefore(String),
 }
 
 /// A source's description of itself.
@@ -130,6 +132,9 @@ impl ReplicationService {
             }
             PartnerRequest::HasOnlyNewObjects(name) => {
                 encode(&catalog.database(&name).is_none_or(|database| catalog.old_before_ms(database.id) == 0))
+            }
+            PartnerRequest::OldBefore(name) => {
+                encode(&catalog.database(&name).map_or(0, |database| catalog.old_before_ms(database.id)))
             }
             PartnerRequest::Access(sink) => encode(&access::export(catalog, sink)),
             PartnerRequest::UnrestrictedViews(link) => {

@@ -106,6 +106,7 @@ pub(crate) fn check_role_request(bytes: &[u8]) -> Result<()> {
             | P::Rows { .. }
             | P::Level { .. }
             | P::HasOnlyNewObjects(_)
+            | P::OldBefore(_)
             | P::UnrestrictedViews(_) => return Ok(()),
         },
     };

@@ -59,12 +59,14 @@ pub(super) async fn restore_table(
     let options = command.options.clone();
     let point = plan.point();
     let access = if command.skip_privileges { Arc::default() } else { plan.access().database };
+    let old_before_ms = plan.presets().database.old_before_ms();
     let restore = Arc::new(Restore { options, point, slice, suids, follow: None, built: Default::default() });
     let builder = VnodeRestorer { service, restore: &restore, archive, plan, progress: Arc::default() };
     let mut copy = TableRestorer {
         service,
         slice: &restore.slice,
         reached_ms,
+        old_before_ms,
         table,
         database,
         access,
@@ -143,6 +145,8 @@ struct TableRestorer<'a> {
     service: &'a Arc<RestoreService>,
     slice: &'a DatabaseMetadata,
     reached_ms: i64,
+    /// The time before which the objects in the backup are [old](model::catalog::conversion).
+    old_before_ms: i64,
     table: &'a TableRestore,
     /// The database that receives the table.
     database: Arc<Database>,
@@ -335,7 +339,7 @@ impl TableRestorer<'_> {
         // From here on, a failure or a cancellation drops the new table.
         let changes = Arc::clone(&self.service.changes);
         self.undo = Some(Box::pin(async move { changes.define(CatalogChange::DropRelation { suid }).await.map(drop) }));
-        self.restore_series_properties(source, suid).await?;
+        self.restore_properties(source, suid).await?;
         let Some(target) = self.service.context.catalog().relation(suid).map(|(_, relation)| Arc::clone(relation))
         else {
             fail!(SerializationFailure, "table \"{name}\" was dropped during the restore");
@@ -371,16 +375,25 @@ impl TableRestorer<'_> {
         Ok(target)
     }
 
-    /// Gives a new time series the sent names of `source`, and its mark for final windows.
-    async fn restore_series_properties(&mut self, source: &Relation, suid: model::Suid) -> Result<()> {
+    /// Gives a new table the sent names of `source`, and its marks for final windows and for an old table.
+    async fn restore_properties(&mut self, source: &Relation, suid: model::Suid) -> Result<()> {
         let catalog = self.service.context.catalog();
         let Some((_, created)) = catalog.relation(suid) else { return Ok(()) };
         let mut table = Relation::clone(created);
         table.copy_series_properties(source);
+        self.keep_old(source, &mut table);
         if table == **created {
             return Ok(());
         }
         self.service.changes.define(CatalogChange::put_relation(self.database.id, table)).await.map(drop)
+    }
+
+    /// Makes `copy` old if `source` is, unless its database makes it so.
+    fn keep_old(&self, source: &Relation, copy: &mut Relation) {
+        let was_old = source.created_ms < self.old_before_ms || source.properties.contains(&Property::Old);
+        if was_old && self.service.context.catalog().old_before_ms(self.database.id) != i64::MAX {
+            copy.replace_property(Property::Old);
+        }
     }
 
     /// Creates the functions that the definition of `source` calls, unless they exist.
@@ -394,7 +407,8 @@ impl TableRestorer<'_> {
                 }
                 continue;
             }
-            let record = self.copy_definition(saved, &saved.name);
+            let mut record = self.copy_definition(saved, &saved.name);
+            self.keep_old(saved, &mut record);
             match self.service.changes.define(CatalogChange::put_relation(self.database.id, record)).await {
                 Ok(CatalogOutcome::Relation(suid)) => {
                     self.restore_privileges(saved, &Relation { suid, ..Relation::clone(saved) }).await?;

@@ -347,11 +347,14 @@ async fn old_objects_of_a_source_are_old_at_its_sink() {
     let database = create_database(&*source, "old", DatabaseOptions { vgroups: 1, ..DatabaseOptions::default() }).await;
     let created_ms = create(&*source, database, "s", RelationKind::Super).await.created_ms;
     source.change_catalog(Attribute::OldBeforeMs.set_for_database("old", created_ms + 1)).await.expect("set");
+    wait_until("the border has passed", async || SystemClock.now_ms() > created_ms + 1).await;
+    create(&*source, database, "newer", RelationKind::Super).await;
     pair.run_command(1, ReplicationCommand::Change(None, Action::Add(vec!["old".to_owned()]))).await;
 
     let catalog = pair.nodes[1].catalog();
     let copy = &catalog.databases["old"];
-    assert!(catalog.is_old_object(copy.id, copy.relations["s"].created_ms));
+    assert!(catalog.is_old_relation(copy.id, &copy.relations["s"]));
+    assert!(!catalog.is_old_relation(copy.id, &copy.relations["newer"]));
     assert!(!catalog.is_old_object(copy.id, SystemClock.now_ms() + HOUR_MS));
     pair.stop().await;
 }

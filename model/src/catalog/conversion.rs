@@ -13,7 +13,9 @@ use super::presets::{DatabasePresets, SettingValues};
 use super::{Catalog, Database};
 use crate::id::DatabaseId;
 use crate::options::DatabaseOptions;
+use crate::schema::Relation;
 use crate::schema::namespace::PUBLIC;
+use crate::schema::property::Property;
 use crate::{feature_level, removed_settings};
 
 /// The stored setting that tells the dnodes of 1.2.0, and the conversion, that a database is not old.
@@ -133,6 +135,15 @@ impl DatabasePresets {
     pub fn is_unconverted_and_old(&self) -> bool {
         self.converted_ms().is_none() && self.settings.get(DEFAULTS.0).is_none_or(|value| value != DEFAULTS.1)
     }
+
+    /// Returns the time before which the database's objects are old. It is 0 if none is, and `i64::MAX` if all are.
+    #[must_use]
+    pub fn old_before_ms(&self) -> i64 {
+        if self.is_unconverted_and_old() {
+            return i64::MAX;
+        }
+        Attribute::OldBeforeMs.read(Some(&self.settings)).unwrap_or(0)
+    }
 }
 
 impl Catalog {
@@ -142,19 +153,32 @@ impl Catalog {
         self.level >= feature_level::RELEASE_2_0 && !self.is_standby()
     }
 
-    /// Returns the time before which the objects of a database are old. It is 0 if none is, and `i64::MAX` if all are.
+    /// Returns [`DatabasePresets::old_before_ms`] of a database.
     #[must_use]
     pub fn old_before_ms(&self, database: DatabaseId) -> i64 {
-        if self.is_unconverted_and_old(database) {
-            return i64::MAX;
-        }
-        self.database_attribute(database, Attribute::OldBeforeMs).unwrap_or(0)
+        self.presets.databases.get(&database).map_or(i64::MAX, DatabasePresets::old_before_ms)
     }
 
     /// Returns whether a table, view, function or stream was defined under `defaults = 1`.
     #[must_use]
     pub fn is_old_object(&self, database: DatabaseId, created_ms: i64) -> bool {
         (1..self.old_before_ms(database)).contains(&created_ms)
+    }
+
+    /// Returns whether a table or function is an [old object](Self::is_old_object), or the restored copy of one.
+    #[must_use]
+    pub fn is_old_relation(&self, database: DatabaseId, relation: &Relation) -> bool {
+        self.is_old_object(database, relation.created_ms) || relation.properties.contains(&Property::Old)
+    }
+
+    /// Returns the creation time for the local copy of a source's relation, which is old if the original is.
+    #[must_use]
+    pub fn date_copy(&self, database: DatabaseId, original: &Relation, now_ms: i64) -> i64 {
+        match self.database_attribute(database, Attribute::OldBeforeMs) {
+            Some(border_ms) if original.created_ms < border_ms => border_ms - 1,
+            Some(border_ms) => now_ms.max(border_ms),
+            None => now_ms,
+        }
     }
 
     /// Returns stored settings as a session that starts now gets them.

@@ -76,6 +76,8 @@ pub enum Property {
     SentNames(super::sent_names::SentNames),
     /// The child tables may have the [hidden tag](super::final_window) of a stream's last final window.
     FinalWindows,
+    /// RESTORE TABLE has copied this table or function from an [old](crate::catalog::conversion) one.
+    Old,
 }
 
 impl Property {
@@ -83,7 +85,7 @@ impl Property {
     #[must_use]
     pub const fn level(&self) -> u32 {
         match self {
-            Self::SentNames(_) | Self::FinalWindows => feature_level::RELEASE_2_0,
+            Self::SentNames(_) | Self::FinalWindows | Self::Old => feature_level::RELEASE_2_0,
             // The catalog adds this one by itself, also while it replays an old log.
             Self::FinalBefore(_) => feature_level::STREAM_STATE,
             _ => 0,
@@ -112,7 +114,7 @@ impl Property {
             }
             Self::Series(_) | Self::Check(_) | Self::Hidden | Self::Schema | Self::Owner(_) => Vec::new(),
             Self::Stream(_) | Self::Topic(_) | Self::FinalBefore(_) | Self::Group(_) => Vec::new(),
-            Self::TimeZone(_) | Self::PostgresChars | Self::SentNames(_) | Self::FinalWindows => Vec::new(),
+            Self::TimeZone(_) | Self::PostgresChars | Self::SentNames(_) | Self::FinalWindows | Self::Old => Vec::new(),
         }
     }
 

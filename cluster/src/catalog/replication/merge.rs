@@ -206,8 +206,7 @@ impl<'a> SchemaMerger<'a> {
     fn create(&mut self, remote: &Relation, stamp_ms: i64) -> Result<MergedRelation> {
         relation::check_definition(remote.kind, &remote.columns, &remote.tags)
             .map_err(|error| conflict_error(&remote.name, error))?;
-        let (relation, mapping) =
-            schema_mapping::copy_relation(remote, schema_mapping::allocate_suid(self.catalog), stamp_ms);
+        let (relation, mapping) = schema_mapping::copy_relation(self.catalog, self.database, remote, stamp_ms);
         if mapping.copy {
             let record = Ownership::new(self.source, TableRole::Copy);
             partner_mut(self.catalog, self.database)?.tables.insert(relation.suid, record);

@@ -225,7 +225,7 @@ fn import_relation(
             let is_later = is_later(catalog, id, remote.altered_ms, local.altered_ms);
             (merge_relation(local, remote, &mut mapping.columns, is_later)?, mapping)
         }
-        None => copy_relation(remote, allocate_suid(catalog), stamp_ms),
+        None => copy_relation(catalog, id, remote, stamp_ms),
     };
     relation::check_definition(joined.kind, &joined.columns, &joined.tags)
         .map_err(|error| conflict_error(&remote.name, error))?;
@@ -239,9 +239,15 @@ fn import_relation(
     Ok(mapping)
 }
 
-/// Creates the local definition, with the id `suid`, of a relation that only the source cluster has. Also returns the
-/// mapping from the source's ids to the local ones.
-pub(super) fn copy_relation(remote: &Relation, suid: Suid, stamp_ms: i64) -> (Relation, RelationMapping) {
+/// Creates the local definition of a relation that only the source cluster has. Also returns the mapping from the
+/// source's ids to the local ones.
+pub(super) fn copy_relation(
+    catalog: &mut Catalog,
+    id: DatabaseId,
+    remote: &Relation,
+    stamp_ms: i64,
+) -> (Relation, RelationMapping) {
+    let suid = allocate_suid(catalog);
     let columns = remote
         .columns
         .iter()
@@ -249,7 +255,7 @@ pub(super) fn copy_relation(remote: &Relation, suid: Suid, stamp_ms: i64) -> (Re
         .chain(remote.hidden_columns())
         .map(|column| (column.id, column.id))
         .collect();
-    let relation = Relation { suid, version: 1, created_ms: stamp_ms, ..remote.clone() };
+    let relation = Relation { suid, version: 1, created_ms: catalog.date_copy(id, remote, stamp_ms), ..remote.clone() };
     (relation, RelationMapping { local: suid, version: 0, copy: remote.kind == RelationKind::Plain, columns })
 }
 

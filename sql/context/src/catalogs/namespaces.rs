@@ -25,6 +25,9 @@ pub trait SequenceValues: Send + Sync {
     /// Returns the state of a sequence. If another dnode has reserved values last, they all count as taken.
     fn state(&self, sequence: &Sequence) -> Counter;
 
+    /// Returns the state that a dump needs. An unused sequence of an old table continues above the stored values.
+    fn read_state<'a>(&'a self, context: &'a CatalogContext, sequence: &'a Sequence) -> BoxFuture<'a, Result<Counter>>;
+
     /// Returns the value that the session took last from this sequence, or with `None` from any sequence.
     fn session_value(&self, sequence: Option<&Sequence>) -> Option<i64>;
 }

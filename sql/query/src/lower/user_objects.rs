@@ -260,7 +260,7 @@ impl Expander<'_> {
             }
         }
 
-        let is_old = self.catalog.is_some_and(|catalog| catalog.is_old_object(self.database.id, record.created_ms));
+        let is_old = self.catalog.is_some_and(|catalog| catalog.is_old_relation(self.database.id, record));
         let adapt_part = |part: &mut Expr| match part {
             Expr::BinaryOp { op: ast::BinaryOperator::Divide, right, .. } => {
                 **right = mark_divisor(build::take(right));

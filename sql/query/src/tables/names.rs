@@ -170,7 +170,7 @@ impl ResolvedNames {
                 && self
                     .catalog
                     .relation(table.suid)
-                    .is_some_and(|(database, _)| self.catalog.is_old_object(database.id, table.created_ms))
+                    .is_some_and(|(database, _)| self.catalog.is_old_relation(database.id, table))
         };
         let mut changed = context.changed_rows.iter().filter_map(|rows| rows.target.as_ref());
         changed.any(|(_, table)| is_old_char_table(table))

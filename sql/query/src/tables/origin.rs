@@ -37,7 +37,8 @@ impl SqlOrigin {
         match relation.stream() {
             Some(stream) => Self::of_object(catalog, database, stream.created_ms),
             None if relation.time_column().is_some_and(|bucket| bucket.data_type == DataType::Date) => Self::Stored,
-            None => Self::of_object(catalog, database, relation.created_ms),
+            None if catalog.is_old_relation(database, relation) => Self::Old,
+            None => Self::Stored,
         }
     }
 

@@ -39,19 +39,21 @@ impl MeasurementTable {
             }
             Ok(Self { name, merges_dots })
         };
-        let old_before_ms = catalog.old_before_ms(database.id);
-        if dots != Dots::DistinctInNewTables || old_before_ms == 0 && !measurement.contains('.') {
+        if dots != Dots::DistinctInNewTables {
             return name_table(dots == Dots::Merged);
         }
         let merged = name_table(true)?;
         let is_old = match database.relations.get(&merged.name) {
-            // A dump or RESTORE TABLE makes an old table new, but keeps the name that was sent.
+            // A dump makes an old table new, but keeps the name that was sent.
             Some(table) if measurement.contains('.') && table.sent_name() == measurement => true,
-            Some(table) => catalog.is_old_object(database.id, table.created_ms),
+            Some(table) => catalog.is_old_relation(database.id, table),
             // Until its database is converted, a new table is old too, and the dnodes of 1.2.0 give it no hash.
-            None => old_before_ms == i64::MAX,
+            None => catalog.old_before_ms(database.id) == i64::MAX,
         };
-        if is_old { Ok(merged) } else { name_table(false) }
+        if is_old || !measurement.contains('.') {
+            return Ok(Self { merges_dots: is_old, ..merged });
+        }
+        name_table(false)
     }
 
     /// Returns the name of the child table that the value of a tag names.

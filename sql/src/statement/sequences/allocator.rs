@@ -179,7 +179,11 @@ impl SequenceAllocator {
     }
 
     /// Returns the largest value in the column that owns the sequence, if the sequence has to continue above it.
-    async fn find_largest_used(&self, sequence: &Sequence, context: Arc<PlanContext>) -> Result<Option<i64>> {
+    pub(super) async fn find_largest_used(
+        &self,
+        sequence: &Sequence,
+        context: Arc<PlanContext>,
+    ) -> Result<Option<i64>> {
         let catalog = Arc::clone(&context.catalog);
         let options = sequence.options;
         // A column that ALTER TABLE is adding is not in the catalog yet.
@@ -191,7 +195,7 @@ impl SequenceAllocator {
         // table did not have to call `setval`.
         let starts_as_declared = !catalog.serials.contains_key(&sequence.key())
             && catalog.ownership(database.id, table.suid).term == 0
-            && !catalog.is_old_object(database.id, sequence.relation.created_ms);
+            && !catalog.is_old_relation(database.id, &sequence.relation);
         let is_number = column.data_type.arrow(Precision::default()).is_numeric();
         if starts_as_declared || options.increment < 0 || options.cycle || !is_number {
             return Ok(None);

@@ -137,17 +137,16 @@ impl SessionSequences {
     }
 }
 
+fn build_plan_context(context: &CatalogContext) -> Arc<PlanContext> {
+    let mut planning = PlanContext::new(Arc::clone(&context.catalog), &context.database, context.now_us);
+    planning.search_path = context.search_path.clone();
+    planning.catalogs = Some(Arc::new(context.clone()));
+    Arc::new(planning)
+}
+
 impl SequenceValues for SessionSequences {
     fn next_value<'a>(&'a self, context: &'a CatalogContext, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
-        Box::pin(async move {
-            let plan_context = || {
-                let mut planning = PlanContext::new(Arc::clone(&context.catalog), &context.database, context.now_us);
-                planning.search_path = context.search_path.clone();
-                planning.catalogs = Some(Arc::new(context.clone()));
-                Arc::new(planning)
-            };
-            Ok(self.take(sequence, 1, &plan_context).await?[0])
-        })
+        Box::pin(async move { Ok(self.take(sequence, 1, &|| build_plan_context(context)).await?[0]) })
     }
 
     fn set_value<'a>(&'a self, sequence: &'a Sequence, value: i64, is_called: bool) -> BoxFuture<'a, Result<()>> {
@@ -174,6 +173,18 @@ impl SequenceValues for SessionSequences {
     fn state(&self, sequence: &Sequence) -> Counter {
         let private = self.state.lock().private_counter(sequence).copied();
         private.unwrap_or_else(|| self.allocator.state(sequence))
+    }
+
+    fn read_state<'a>(&'a self, context: &'a CatalogContext, sequence: &'a Sequence) -> BoxFuture<'a, Result<Counter>> {
+        Box::pin(async move {
+            let state = self.state(sequence);
+            if state.is_called || context.catalog.serials.contains_key(&sequence.key()) {
+                return Ok(state);
+            }
+            let largest = self.allocator.find_largest_used(sequence, build_plan_context(context)).await?;
+            let largest = largest.filter(|largest| *largest >= state.last);
+            Ok(largest.map_or(state, |last| Counter { last, is_called: true, ..state }))
+        })
     }
 
     fn session_value(&self, sequence: Option<&Sequence>) -> Option<i64> {

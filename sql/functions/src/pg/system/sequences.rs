@@ -48,14 +48,16 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
             value.map(Cell::from).ok_or_else(|| to_datafusion(undefined_value("lastval")))
         }),
         RowFunction::new("pg_sequence_last_value", "a", PgType::INT8, |call, args| {
-            with_sequence(call, &args[0], Privileges::USAGE.with(Privileges::SELECT), |_, values, sequence| {
-                let state = values.state(sequence);
+            with_sequence(call, &args[0], Privileges::USAGE.with(Privileges::SELECT), |context, values, sequence| {
+                let state = wait_for(values.read_state(context, sequence))?;
                 Ok(state.is_called.then_some(state.last))
             })
         }),
         // This supplies the column `last_value` of a sequence, which has a value even before the first call.
         RowFunction::new("pg_sequence_value", "a", PgType::INT8, |call, args| {
-            with_sequence(call, &args[0], Privileges::SELECT, |_, values, sequence| Ok(values.state(sequence).last))
+            with_sequence(call, &args[0], Privileges::SELECT, |context, values, sequence| {
+                Ok(wait_for(values.read_state(context, sequence))?.last)
+            })
         }),
     ];
 
