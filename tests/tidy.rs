@@ -116,6 +116,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 6] = [
             "functions",
             "scalar",
             "pgtype",
+            "charset",
             "pgvalue",
             "statement",
             "parser",

@@ -2,9 +2,6 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../server/src/wire/charset.rs"]
-mod charset;
-#[allow(dead_code)]
 #[path = "../../server/src/wire/frame.rs"]
 mod frame;
 

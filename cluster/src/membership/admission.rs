@@ -1,6 +1,7 @@
 //! Decides which dnodes may send requests to this one, and which may join the cluster.
 
 use model::{Result, error};
+use subtle::ConstantTimeEq;
 
 use super::MembershipService;
 use crate::catalog::ROOT;
@@ -28,7 +29,7 @@ impl MembershipService {
 
     /// Checks that the caller has the same `join_token` as this dnode.
     pub(crate) fn check_token(&self, caller: &Caller) -> Result<()> {
-        if caller.token.is_some_and(|token| constant_time_eq(&token, &self.context.settings.token_digest())) {
+        if caller.token.is_some_and(|token| token.ct_eq(&self.context.settings.token_digest()).into()) {
             return Ok(());
         }
         let calling_dnode = caller.identity.dnode.0;
@@ -69,7 +70,7 @@ impl MembershipService {
     /// Unless a token or `self_join` is configured, CREATE DNODE must also have registered the endpoint. `self_join`
     /// does not apply once root has a password.
     pub(crate) fn authorize_join(&self, endpoint: &str, token: &str) -> Result<()> {
-        if !constant_time_eq(token.as_bytes(), self.context.settings.join_token.as_bytes()) {
+        if token.as_bytes().ct_ne(self.context.settings.join_token.as_bytes()).into() {
             return Err(error!(InvalidAuthorizationSpecification, "the join token does not match this cluster's")
                 .with_hint("Start the new dnode with the same join_token as the other dnodes"));
         }
@@ -97,9 +98,4 @@ impl MembershipService {
         }
         Ok(())
     }
-}
-
-/// Compares two secrets in constant time, so that timing does not reveal where they differ.
-fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use syntax::charset::Charset;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::Instant;
 
 use super::message::{Message, MessageReader, REPLY_BYTES_MAX, reply};
 use super::stream::Stream;
-use crate::wire::charset::Charset;
 use crate::wire::output::Output;
 
 /// Exchanges messages with a server, and records the settings and the cancel key that it reports.

@@ -2,9 +2,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use model::{Error, Result, SqlState, fail};
+use syntax::charset::Charset;
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use crate::wire::charset::Charset;
 
 /// The maximum size in bytes of one message from a server. PostgreSQL has the same limit.
 pub(crate) const REPLY_BYTES_MAX: usize = 1 << 30;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use model::DataType;
+use percent_encoding::percent_decode_str;
 
 use super::layout::normalize_name;
 use super::source::InputFile;
@@ -22,8 +23,9 @@ pub(crate) struct Partition {
 
 /// Returns the column and the value in the name of a folder.
 pub(super) fn parse_folder(folder: &Path) -> Option<(String, String)> {
-    let name = folder.file_name()?.to_str().filter(|name| name.find('=') > Some(0))?;
-    form_urlencoded::parse(name.replace('+', "%2B").replace('&', "%26").as_bytes()).into_owned().next()
+    let (name, value) = folder.file_name()?.to_str()?.split_once('=').filter(|(name, _)| !name.is_empty())?;
+    let decode = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), String::from);
+    Some((decode(name), decode(value)))
 }
 
 fn parse_folders(path: &Path) -> BTreeMap<String, String> {

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
@@ -47,15 +47,14 @@ fn read_error(fault: io::Error) -> Error {
 
 /// Copies a pipe to a file without a name.
 fn spool_pipe(pipe: impl Read) -> Result<(File, u64)> {
-    let path = std::env::temp_dir().join(format!("marigraph-import-{:x}", rand::random::<u64>()));
     let copy = || -> io::Result<_> {
-        let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        std::fs::remove_file(&path)?;
+        let mut file = tempfile::tempfile()?;
         let bytes = io::copy(&mut progress_bar().with_message("reading the pipe").wrap_read(pipe), &mut file)?;
         Ok((file, bytes))
     };
-    copy()
-        .map_err(|fault| file_error("copy the input to", &path, &fault).with_hint("TMPDIR selects another directory."))
+    copy().map_err(|fault| {
+        file_error("copy the input to", &std::env::temp_dir(), &fault).with_hint("TMPDIR selects another directory.")
+    })
 }
 
 impl InputFile {

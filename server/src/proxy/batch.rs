@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use model::{Error, Result, fail};
 use sql::values::TransactionStatus;
+use syntax::charset::Charset;
 
 use super::action::{Action, PreparedStatement, classify};
 use super::state::SessionState;
 use crate::client::message::{Message, reply, request};
-use crate::wire::charset::Charset;
 
 /// A client message to which the server sends a reply.
 pub(super) struct Request {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use model::{Error, SqlState, error};
 use pgwire::messages::startup::{BackendKeyData, SecretKey};
 use sql::values::Notice;
+use syntax::charset::Charset;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::Instant;
 
@@ -24,7 +25,6 @@ use super::server::ServerConnection;
 use super::state::SessionState;
 use crate::client::message::{Message, MessageReader, reply, request};
 use crate::wire::CLOSE_TIMEOUT;
-use crate::wire::charset::Charset;
 use crate::wire::frame::READ_AHEAD_BYTES_MAX;
 use crate::wire::guard::shutting_down;
 use crate::wire::output::Output;

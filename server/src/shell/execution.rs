@@ -2,6 +2,7 @@
 
 use futures::FutureExt;
 use model::{Error, SqlState, error};
+use syntax::charset::Charset;
 use tokio::task::JoinHandle;
 
 use super::input::{CopyChunk, Input};
@@ -10,7 +11,6 @@ use super::report::{Failure, Location, print_diagnostic, print_message};
 use crate::client::message::{Message, reply, request};
 use crate::client::raw::RawConnection;
 use crate::signals::Signals;
-use crate::wire::charset::Charset;
 
 /// What a statement needs while it runs.
 pub(super) struct Execution<'a> {

@@ -4,13 +4,13 @@ use std::fs::File;
 use std::io::{self, Cursor, IsTerminal};
 
 use model::{Result, error};
+use syntax::charset::Charset;
 
 use super::args::Source;
 use super::report::{Failure, print_message};
 use super::script::ScriptReader;
 use super::terminal::Terminal;
 use crate::import::file_error;
-use crate::wire::charset::Charset;
 
 /// An open source of statements.
 pub(super) enum Input {

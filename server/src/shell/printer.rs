@@ -3,13 +3,13 @@
 use std::io::{self, Write};
 
 use model::quote::double_quote;
+use syntax::charset::Charset;
 use syntax::pgtype::PgType;
 
 use super::args::OutputOptions;
 use super::table::{AlignedTable, Column};
 use crate::client::message::{FieldReader, Message, reply};
 use crate::import::format_count;
-use crate::wire::charset::Charset;
 
 /// The types that are aligned to the right.
 const NUMERIC_TYPES: [PgType; 7] =

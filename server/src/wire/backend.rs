@@ -16,11 +16,11 @@ use sql::statement::Login;
 use sql::values::{Notice, Outcome, Parameter, Rows, TransactionStatus};
 use sql_context::catalogs::session_objects::CursorInfo;
 use sql_context::notifier::Notifier;
+use syntax::charset::Charset;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::ParsedStatement;
 
-use super::charset::Charset;
 use crate::audit::AuditLog;
 
 /// Looks up users and opens sessions for the protocol layer.

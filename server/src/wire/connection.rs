@@ -14,13 +14,13 @@ use sql::copy::CopyIn;
 use sql::session::Session;
 use sql::values::{Notice, Outcome, TransactionStatus};
 use sql_context::notifier::Notifier;
+use syntax::charset::Charset;
 use syntax::statement::ParsedStatement;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use super::backend::WireSession;
-use super::charset::Charset;
 use super::extended::{Portal, Statement, UnnamedColumns};
 use super::frame::{Disconnected, Input};
 use super::guard::{ServerPhase, StatementGuard, WireError};

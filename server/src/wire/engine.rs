@@ -13,12 +13,12 @@ use sql::statement::{Engine, Login, PreparedStatement};
 use sql::values::{Notice, Outcome, Parameter, Rows, TransactionStatus};
 use sql_context::catalogs::session_objects::CursorInfo;
 use sql_context::notifier::Notifier;
+use syntax::charset::Charset;
 use syntax::pgtype::{OutputColumn, PgType};
 use syntax::pgvalue::ValueSettings;
 use syntax::statement::{ParsedStatement, Statement};
 
 use super::backend::{Backend, StatementDescription, WireSession};
-use super::charset::Charset;
 use crate::audit::AuditLog;
 
 /// The production backend, which opens sessions on one SQL engine.

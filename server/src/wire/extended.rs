@@ -17,11 +17,11 @@ use pgwire::messages::extendedquery::{
 };
 use sql::values::{Outcome, Parameter};
 use sql_context::catalogs::session_objects::CursorInfo;
+use syntax::charset::{Charset, ValueKind, text_arrays_unsupported};
 use syntax::pgtype::OutputColumn;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::backend::{StatementDescription, WireSession};
-use super::charset::{Charset, ValueKind, text_arrays_unsupported};
 use super::connection::{Connection, check_name_limit};
 use super::guard::WireError;
 use super::rows::{FetchOutcome, ResultCursor, check_result_types};

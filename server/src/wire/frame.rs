@@ -13,9 +13,8 @@ use pgwire::messages::extendedquery::{Bind, Close, Describe, Execute, Flush, Par
 use pgwire::messages::simplequery::Query;
 use pgwire::messages::startup::PasswordMessageFamily;
 use pgwire::messages::terminate::Terminate;
+use syntax::charset::{Charset, check_utf8};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use super::charset::Charset;
 
 /// The maximum size of a client message: a statement with its parameters, or one chunk of COPY data.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -214,14 +213,7 @@ impl FieldReader {
             memchr::memchr(0, &self.bytes).ok_or_else(|| error!(ProtocolViolation, "invalid string in message"))?;
         let text = self.bytes.split_to(end);
         self.bytes.advance(1);
-        let text = self.charset.decode(&text)?;
-        match std::str::from_utf8(&text) {
-            Ok(text) => Ok(text.to_owned()),
-            Err(fault) => {
-                let bad = text[fault.valid_up_to()];
-                fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{bad:02x}")
-            }
-        }
+        check_utf8(&self.charset.decode(&text)?).map(str::to_owned)
     }
 
     /// Reads the name of a prepared statement or portal. Returns `None` for the empty name, which denotes the unnamed

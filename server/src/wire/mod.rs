@@ -10,7 +10,6 @@
 
 pub(crate) mod auth;
 pub(crate) mod backend;
-pub(crate) mod charset;
 mod connection;
 pub(crate) mod connection_limits;
 pub(crate) mod encryption;

@@ -13,10 +13,10 @@ use pgwire::messages::response::{
 };
 use pgwire::messages::startup::ParameterStatus;
 use sql::values::{Notice, TransactionStatus};
+use syntax::charset::Charset;
 use syntax::pgtype::OutputColumn;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::charset::Charset;
 use super::frame::Disconnected;
 
 /// The number of buffered bytes at which the output is sent.

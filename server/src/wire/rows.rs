@@ -8,11 +8,11 @@ use futures::StreamExt;
 use model::error::Subject;
 use model::{Error, Result, error};
 use sql::values::Rows;
+use syntax::charset::{Charset, ValueKind};
 use syntax::pgtype::OutputColumn;
 use syntax::pgvalue::{BatchEncoder, CopyEncoder, CopyFormat, RowEncoder, ValueSettings};
 use tokio::io::AsyncWrite;
 
-use super::charset::{Charset, ValueKind};
 use super::guard::WireError;
 use super::output::{FLUSH_BYTES, Output};
 

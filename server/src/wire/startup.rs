@@ -10,6 +10,7 @@ use pgwire::messages::PgWireFrontendMessage as Message;
 use pgwire::messages::startup::{Authentication, BackendKeyData, NegotiateProtocolVersion, SecretKey};
 use sql::statement::Login;
 use sql::values::TransactionStatus;
+use syntax::charset::check_utf8;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::backend::{Backend, WireSession};
@@ -169,10 +170,7 @@ fn parse_startup_packet(version: u32, packet: Bytes) -> Result<StartupPacket> {
     let body = packet.strip_suffix(&[0]).ok_or_else(invalid_layout)?;
     let mut texts = Vec::new();
     for text in body.split(|byte| *byte == 0) {
-        let text = std::str::from_utf8(text).map_err(|_| {
-            error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\" in startup packet")
-        })?;
-        texts.push(text.to_owned());
+        texts.push(check_utf8(text)?.to_owned());
     }
     // Each string ends in a NUL, so the split leaves an empty string at the end.
     if texts.last().is_some_and(String::is_empty) {

@@ -8,6 +8,7 @@ use model::notification::{Channel, Inbox, Notification, QUEUE_BYTES_MAX};
 use model::{DataPlane, DatabaseId, Result, fail};
 use parking_lot::Mutex;
 
+use syntax::charset::reject_nul;
 use syntax::statement::ChannelCommand;
 
 /// The maximum length of a payload in bytes, as in PostgreSQL.
@@ -167,8 +168,6 @@ fn check_notification(channel: &str, payload: &str) -> Result<()> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         fail!(InvalidParameterValue, "payload string too long");
     }
-    if payload.contains('\0') {
-        fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00");
-    }
+    reject_nul(payload)?;
     Ok(())
 }

@@ -331,12 +331,11 @@ impl CopyRows {
     fn check_utf8(&self, bytes: &[u8]) -> Result<()> {
         let Err(fault) = std::str::from_utf8(bytes) else { return Ok(()) };
         let byte = bytes[fault.valid_up_to()];
-        let error = error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{byte:02x}");
         let hint = match byte {
             0xfe | 0xff => "The file seems to be UTF-16: save it as UTF-8.",
             _ => "Specify the encoding of the file: COPY … WITH (ENCODING 'WIN1252').",
         };
-        Err(self.add_line_context(error.with_hint(hint), b""))
+        Err(self.add_line_context(syntax::charset::invalid_byte(byte).with_hint(hint), b""))
     }
 
     /// Like [`Self::put_field`], for a value that is known to be valid UTF-8.

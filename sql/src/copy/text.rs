@@ -174,7 +174,7 @@ fn unescape(field: &[u8], out: &mut Vec<u8>) -> Result<()> {
         };
 
         if byte == 0 {
-            return Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00"));
+            return Err(syntax::charset::invalid_byte(0));
         }
         out.push(byte);
     }

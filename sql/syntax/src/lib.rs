@@ -11,6 +11,7 @@ extern crate self as syntax;
 
 pub mod budget;
 pub mod build;
+pub mod charset;
 pub mod expansion;
 pub mod function_class;
 pub mod functions;

@@ -8,6 +8,7 @@ use sqlparser::ast::Expr;
 
 use super::stage::{RowStage, RowTarget, Slot};
 use super::{CellValue, ConstantReader, Evaluate, InsertBatch, TableResolver, tags};
+use crate::charset::check_utf8;
 use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules};
 use crate::statement::{Insert, InsertRow, InsertSource, InsertTarget, Using};
 
@@ -167,10 +168,7 @@ pub(super) fn with_cell_literal<T>(cell: &CellValue, take: impl FnOnce(Literal<'
     match cell {
         CellValue::Null => take(Literal::Null),
         CellValue::Absent => take(Literal::Absent),
-        CellValue::Text(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => take(Literal::Text(text)),
-            Err(_) => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
-        },
+        CellValue::Text(bytes) => take(Literal::Text(check_utf8(bytes)?)),
         CellValue::Binary(bytes) => take(Literal::Binary(bytes)),
         CellValue::Value(value) => take(Literal::Value(value)),
     }

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use arrow::array::ArrayRef;
 use model::schema::Column;
 use model::schema::Table;
-use model::{Catalog, Result, error};
+use model::{Catalog, Result};
 use sqlparser::ast::{Expr, SelectItem, UnaryOperator, Value as Sql};
 
 use super::TableResolver;
 use super::constants::clock_word;
 use super::stage::{RowStage, RowTarget, Slot};
 use super::{CellValue, InsertBatch, ResolvedTable};
+use crate::charset::check_utf8;
 use crate::literal::{Literal, LiteralContext};
 use crate::statement::{ColumnName, Insert, InsertSource, TableName};
 
@@ -367,8 +368,5 @@ fn put_item<'a>(
 ///
 /// 22021 if it is not valid UTF-8.
 pub fn text_parameter(bytes: &[u8]) -> Result<BoundValue<'_>> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(BoundValue::Literal(Literal::Text(text))),
-        Err(_) => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
-    }
+    Ok(BoundValue::Literal(Literal::Text(check_utf8(bytes)?)))
 }

@@ -469,7 +469,7 @@ fn unescape(body: &str, value: &mut String) -> Result<()> {
         let is_one_byte = letter != 'u' && letter != 'U';
         match char::from_u32(code) {
             Some(c) if c != '\0' && !(is_one_byte && code > 0x7f) => value.push(c),
-            _ => fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""),
+            _ => return Err(crate::charset::invalid_byte(code as u8)),
         }
     }
     value.push_str(rest);

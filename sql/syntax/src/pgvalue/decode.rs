@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, IntervalMonthDayNano, i256};
 use datafusion_common::ScalarValue;
 use model::{Error, Result, error, fail};
+use uuid::Uuid;
 
 use super::decode_time as when;
 use super::encode::scalar_type_name;
@@ -15,6 +16,7 @@ use super::interval::IntervalQualifier;
 use super::numeric::NumericShape;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
+use crate::charset::{check_utf8, reject_nul};
 use crate::pgtype::PgType;
 use crate::scalar::{BinaryNumeric, DecimalText, InputRules, invalid_syntax, out_of_range};
 
@@ -33,14 +35,7 @@ pub fn decode(pg_type: PgType, binary: bool, bytes: &[u8], settings: &ValueSetti
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str> {
-    let text = std::str::from_utf8(bytes).map_err(|fault| {
-        let bad = bytes[fault.valid_up_to()];
-        error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{bad:02x}")
-    })?;
-    if text.contains('\0') {
-        fail!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00");
-    }
-    Ok(text)
+    reject_nul(check_utf8(bytes)?)
 }
 
 /// Returns the error (22P02) for text that is not a valid value of `pg_type`.
@@ -78,7 +73,7 @@ fn from_text(pg_type: PgType, text: &str, settings: &ValueSettings) -> Result<Sc
         PgType::INTERVAL => {
             ScalarValue::IntervalMonthDayNano(Some(IntervalQualifier::NONE.parse(text, settings.interval_style)?))
         }
-        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(parse_uuid(trimmed)?))),
+        PgType::UUID => ScalarValue::Utf8(Some(Uuid::from_bytes(parse_uuid(trimmed)?).to_string())),
         PgType::INET => Inet::parse(trimmed)?.to_string().into(),
         PgType::JSON => from_json(text)?,
         PgType::JSONB => ScalarValue::Utf8(Some(super::json::normalize(text)?)),
@@ -219,12 +214,6 @@ pub(super) fn parse_uuid(text: &str) -> Result<[u8; 16]> {
         digits += 1;
     }
     if digits == 32 { Ok(bytes) } else { Err(bad()) }
-}
-
-/// Returns the canonical text of a UUID, which sorts as its bytes do.
-fn format_uuid(bytes: [u8; 16]) -> String {
-    let digits = format!("{:032x}", u128::from_be_bytes(bytes));
-    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }
 
 /// Checks that `text` is valid JSON.
@@ -438,7 +427,7 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
             ScalarValue::TimestampMicrosecond(Some(decode_micros(pg_type, bytes)?), Some(Arc::from("UTC")))
         }
         PgType::INTERVAL => decode_interval(&fixed_bytes(pg_type, bytes)?)?,
-        PgType::UUID => ScalarValue::Utf8(Some(format_uuid(fixed_bytes(pg_type, bytes)?))),
+        PgType::UUID => ScalarValue::Utf8(Some(Uuid::from_bytes(fixed_bytes(pg_type, bytes)?).to_string())),
         PgType::INET => Inet::decode(bytes).ok_or_else(|| invalid_binary(pg_type))?.to_string().into(),
         // The first byte is the version of the format.
         PgType::JSONB => match bytes.split_first() {

@@ -12,6 +12,7 @@ use arrow::datatypes::{self, DataType, IntervalUnit, TimeUnit};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use bytes::{BufMut, BytesMut};
 use model::{Error, Result, error, fail};
+use uuid::Uuid;
 
 use super::fast::FastEncoder;
 use super::list;
@@ -456,7 +457,8 @@ fn bytes_writer<A: Send + Sync + 'static>(
     let escape = target.settings.bytea_escape;
     match (target.binary && !is_text(target.pg_type), target.pg_type) {
         (false, PgType::UUID) => Box::new(move |row, out| {
-            put_uuid(out, value(&array, row));
+            let uuid = Uuid::from_slice(value(&array, row)).map_err(Error::internal)?;
+            out.put_slice(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).as_bytes());
             Ok(())
         }),
         (true, _) => Box::new(move |row, out| {
@@ -487,15 +489,6 @@ fn put_bytea(out: &mut BytesMut, bytes: &[u8], escape: bool) {
             0x20..=0x7e => out.put_u8(byte),
             _ => out.put_slice(&[b'\\', b'0' + (byte >> 6), b'0' + (byte >> 3 & 7), b'0' + (byte & 7)]),
         }
-    }
-}
-
-fn put_uuid(out: &mut BytesMut, bytes: &[u8]) {
-    for (at, byte) in bytes.iter().enumerate() {
-        if matches!(at, 4 | 6 | 8 | 10) {
-            out.put_u8(b'-');
-        }
-        out.put_slice(&[HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
     }
 }
 

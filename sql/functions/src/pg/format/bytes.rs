@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, FieldRef};
+use base64::engine::general_purpose::{GeneralPurpose, PAD_INDIFFERENT};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
@@ -16,7 +17,6 @@ use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::parse_bytea;
 
-const BASE64_DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 /// The number of bytes encoded by one base64 line of 76 characters.
 const BASE64_LINE_BYTES: usize = 57;
 
@@ -117,22 +117,10 @@ impl Encoding {
 
 /// Decodes base64. White space is ignored, and the final padding is optional.
 pub fn decode_base64(text: &str) -> model::Result<Vec<u8>> {
-    let symbols = text.trim_end_matches(|c: char| c == '=' || c.is_ascii_whitespace());
-    let mut bytes = Vec::new();
-    let mut bits = 0_usize;
-    let mut count = 0;
-    for symbol in symbols.chars().filter(|c| !c.is_ascii_whitespace()) {
-        let invalid =
-            || error!(InvalidParameterValue, "invalid symbol \"{symbol}\" found while decoding base64 sequence");
-        let value = u8::try_from(symbol).ok().and_then(|byte| memchr::memchr(byte, BASE64_DIGITS));
-        (bits, count) = ((bits << 6) | value.ok_or_else(invalid)?, count + 6);
-        if count >= 8 {
-            count -= 8;
-            bytes.push((bits >> count) as u8);
-        }
-    }
-    if count == 6 || text[symbols.len()..].matches('=').count() > count / 2 {
-        return Err(error!(InvalidParameterValue, "invalid base64 end sequence"));
-    }
-    Ok(bytes)
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&base64::alphabet::STANDARD, PAD_INDIFFERENT.with_decode_allow_trailing_bits(true));
+    let symbols: String = text.split_ascii_whitespace().collect();
+    LENIENT
+        .decode(symbols)
+        .map_err(|fault| error!(InvalidParameterValue, "invalid base64 sequence").with_detail(fault.to_string()))
 }

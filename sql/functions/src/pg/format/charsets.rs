@@ -6,11 +6,13 @@ use arrow::array::{Array, AsArray, BinaryArray, Int32Array, StringArray};
 use arrow::compute::cast;
 use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, FieldRef, Int32Type};
+use bytes::BytesMut;
 use datafusion::logical_expr::ScalarUDF;
-use model::{Result, error, fail};
+use model::{Result, error};
 use sql_context::error::to_datafusion;
+use syntax::charset::{Charset, check_utf8, reject_nul};
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{ValueSettings, column_text};
+use syntax::pgvalue::{ValueSettings, canonical_encoding, column_text};
 
 use crate::pg::batch_function::{BatchFunction, is_text, map_parsed, result_field};
 
@@ -27,13 +29,8 @@ fn convert_to() -> ScalarUDF {
         |fields| result_field("convert_to", fields, fields.len() == 2 && fields.iter().all(is_text), PgType::BYTEA),
         |_, args, _, _| {
             let texts = cast(&args[0], &DataType::Utf8)?;
-            let encode = |charset: &Charset, text| charset.encode(text).map(Some).map_err(to_datafusion);
-            Ok(Arc::new(BinaryArray::from_iter(map_parsed(
-                &args[1],
-                Charset::parse,
-                texts.as_string::<i32>(),
-                encode,
-            )?)))
+            let encode = |charset: &Charset, text| encode_text(*charset, text).map(Some).map_err(to_datafusion);
+            Ok(Arc::new(BinaryArray::from_iter(map_parsed(&args[1], parse_charset, texts.as_string::<i32>(), encode)?)))
         },
     )
 }
@@ -47,8 +44,8 @@ fn convert_from() -> ScalarUDF {
         |fields| result_field("convert_from", fields, accepts(fields), PgType::TEXT),
         |_, args, _, _| {
             let data = cast(&args[0], &DataType::Binary)?;
-            let decode = |charset: &Charset, bytes| charset.decode(bytes).map(Some).map_err(to_datafusion);
-            Ok(Arc::new(StringArray::from(map_parsed(&args[1], Charset::parse, data.as_binary::<i32>(), decode)?)))
+            let decode = |charset: &Charset, bytes| decode_text(*charset, bytes).map(Some).map_err(to_datafusion);
+            Ok(Arc::new(StringArray::from(map_parsed(&args[1], parse_charset, data.as_binary::<i32>(), decode)?)))
         },
     )
 }
@@ -77,38 +74,18 @@ fn column_size() -> ScalarUDF {
     )
 }
 
-#[derive(Clone, Copy)]
-enum Charset {
-    Utf8,
-    Latin1,
+fn parse_charset(name: &str) -> Result<Charset> {
+    let unsupported =
+        || error!(FeatureNotSupported, "encoding \"{name}\" is not supported: use UTF8, LATIN1 or WIN1252");
+    canonical_encoding(name).map(Charset::from_name).ok_or_else(unsupported)
 }
 
-impl Charset {
-    fn parse(name: &str) -> Result<Self> {
-        match name.to_ascii_uppercase().replace(['-', '_'], "").as_str() {
-            "UTF8" | "UNICODE" | "SQLASCII" => Ok(Self::Utf8),
-            "LATIN1" | "ISO88591" => Ok(Self::Latin1),
-            _ => fail!(FeatureNotSupported, "encoding \"{name}\" is not supported: use UTF8 or LATIN1"),
-        }
-    }
+fn encode_text(charset: Charset, text: &str) -> Result<BytesMut> {
+    let mut bytes = BytesMut::from(text);
+    charset.convert_text(&mut bytes, 0)?;
+    Ok(bytes)
+}
 
-    fn encode(self, text: &str) -> Result<Vec<u8>> {
-        let to_byte = |letter: char| {
-            u8::try_from(letter)
-                .map_err(|_| error!(UntranslatableCharacter, "character \"{letter}\" has no equivalent in LATIN1"))
-        };
-        match self {
-            Self::Utf8 => Ok(text.into()),
-            Self::Latin1 => text.chars().map(to_byte).collect(),
-        }
-    }
-
-    fn decode(self, bytes: &[u8]) -> Result<String> {
-        let text = match self {
-            Self::Utf8 => String::from_utf8(bytes.to_vec()).ok(),
-            Self::Latin1 => Some(bytes.iter().copied().map(char::from).collect()),
-        };
-        let invalid = || error!(CharacterNotInRepertoire, "invalid byte sequence for the encoding");
-        text.filter(|text| !text.contains('\0')).ok_or_else(invalid)
-    }
+fn decode_text(charset: Charset, bytes: &[u8]) -> Result<String> {
+    reject_nul(check_utf8(&charset.decode(bytes)?)?).map(str::to_owned)
 }

@@ -1,4 +1,4 @@
-//! Converts text between the `client_encoding` and UTF-8, which the server uses internally.
+//! Validates UTF-8, which the server uses internally, and converts text between it and the `client_encoding`.
 //!
 //! All text in the protocol is converted: strings in messages, values in text format, values of text types in binary
 //! format, and COPY data. A character that the target encoding lacks is an error in data. In errors, notices and column
@@ -7,12 +7,14 @@
 use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, BytesMut};
-use model::{Result, error, fail};
-use syntax::pgtype::PgType;
+use encoding_rs::WINDOWS_1252;
+use model::{Error, Result, error, fail};
+
+use crate::pgtype::PgType;
 
 /// The text encoding of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Charset {
+pub enum Charset {
     /// UTF8, and SQL_ASCII, which passes bytes through unchanged.
     #[default]
     Utf8,
@@ -22,15 +24,28 @@ pub(crate) enum Charset {
     Win1252,
 }
 
-/// The characters for the WIN1252 bytes from 0x80 on. NUL marks an undefined byte.
-const WIN1252_CHARS: [char; 32] = [
-    '€', '\0', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\0', 'Ž', '\0', '\0', '‘', '’', '“', '”', '•',
-    '–', '—', '˜', '™', 'š', '›', 'œ', '\0', 'ž', 'Ÿ',
-];
+/// Returns `bytes` as text. Fails with 22021 if they are not UTF-8.
+#[inline]
+pub fn check_utf8(bytes: &[u8]) -> Result<&str> {
+    str::from_utf8(bytes).map_err(|fault| invalid_byte(bytes[fault.valid_up_to()]))
+}
+
+/// Returns `text`. Fails with 22021 if it has a NUL, which no text value may contain.
+#[inline]
+pub fn reject_nul(text: &str) -> Result<&str> {
+    if text.contains('\0') { Err(invalid_byte(0)) } else { Ok(text) }
+}
+
+/// Returns the error for a byte that cannot be part of a text.
+#[cold]
+pub fn invalid_byte(byte: u8) -> Error {
+    error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x{byte:02x}")
+}
 
 /// The kind of content of a value in a row, which determines how its encoding is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ValueKind {
+pub enum ValueKind {
+    /// A value in text format, or a string in binary format.
     Text,
     /// A non-text value in binary format, such as a number.
     Bytes,
@@ -40,7 +55,7 @@ pub(crate) enum ValueKind {
 
 impl ValueKind {
     /// Classifies a value by its type and format.
-    pub(crate) fn classify(pg_type: PgType, binary: bool) -> Self {
+    pub fn classify(pg_type: PgType, binary: bool) -> Self {
         let is_text = |oid: u32| {
             let texts = [PgType::TEXT, PgType::VARCHAR, PgType::BPCHAR, PgType::NAME, PgType::JSON, PgType::JSONB];
             oid == PgType::UNKNOWN.oid || texts.iter().any(|pg_type| pg_type.oid == oid)
@@ -55,7 +70,7 @@ impl ValueKind {
 
 impl Charset {
     /// Returns the encoding for a value of `client_encoding`. Any other name means UTF-8.
-    pub(crate) fn from_name(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         match name {
             "LATIN1" => Self::Latin1,
             "WIN1252" => Self::Win1252,
@@ -71,26 +86,13 @@ impl Charset {
         }
     }
 
-    fn decode_byte(self, byte: u8) -> Option<char> {
-        match byte.checked_sub(0x80).and_then(|at| WIN1252_CHARS.get(usize::from(at))) {
-            Some(character) if self == Self::Win1252 => Some(*character).filter(|character| *character != '\0'),
-            _ => Some(char::from(byte)),
-        }
-    }
-
     fn encode_char(self, character: char) -> Option<u8> {
-        let windows = || {
-            WIN1252_CHARS
-                .iter()
-                .position(|candidate| *candidate == character && *candidate != '\0')
-                .map(|at| 0x80 + at as u8)
-        };
-        match u8::try_from(u32::from(character)) {
-            Ok(0x80..=0x9f) if self == Self::Win1252 => None,
-            Ok(byte) => Some(byte),
-            Err(_) if self == Self::Win1252 => windows(),
-            Err(_) => None,
+        if self != Self::Win1252 || character.is_ascii() {
+            return u8::try_from(character).ok();
         }
+        let mut utf8 = [0; 4];
+        let (bytes, _, is_missing) = WINDOWS_1252.encode(character.encode_utf8(&mut utf8));
+        (!is_missing && !character.is_control()).then(|| bytes[0])
     }
 
     /// Converts client text to UTF-8. Text from a UTF-8 client is returned without validation.
@@ -98,21 +100,21 @@ impl Charset {
     /// # Errors
     ///
     /// 22P05 for a byte that is undefined in the encoding.
-    pub(crate) fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
+    pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
         if self == Self::Utf8 || bytes.is_ascii() {
             return Ok(Cow::Borrowed(bytes));
         }
-        let mut text = String::with_capacity(bytes.len() + bytes.len() / 8);
-        for byte in bytes {
-            match self.decode_byte(*byte) {
-                Some(character) => text.push(character),
-                None => fail!(
-                    UntranslatableCharacter,
-                    "character with byte sequence 0x{byte:02x} in encoding \"{}\" has no equivalent in \
-                     encoding \"UTF8\"",
-                    self.name()
-                ),
-            }
+        if self == Self::Latin1 {
+            return Ok(Cow::Owned(encoding_rs::mem::decode_latin1(bytes).into_owned().into_bytes()));
+        }
+        let text = WINDOWS_1252.decode_without_bom_handling(bytes).0.into_owned();
+        // The library reads each undefined byte as the control character with its number.
+        if let Some(undefined) = text.chars().find(|character| character.is_control() && !character.is_ascii()) {
+            fail!(
+                UntranslatableCharacter,
+                "character with byte sequence {:#04x} in encoding \"WIN1252\" has no equivalent in encoding \"UTF8\"",
+                u32::from(undefined)
+            );
         }
         Ok(Cow::Owned(text.into_bytes()))
     }
@@ -145,7 +147,7 @@ impl Charset {
     /// # Errors
     ///
     /// 22P05 for a character that the encoding lacks. The text is then removed from `out`.
-    pub(crate) fn convert_text(self, out: &mut BytesMut, at: usize) -> Result<()> {
+    pub fn convert_text(self, out: &mut BytesMut, at: usize) -> Result<()> {
         self.rewrite(out, at, |text, out| self.encode(text, None, out))
     }
 
@@ -155,7 +157,7 @@ impl Charset {
     /// # Errors
     ///
     /// The same errors as [`Charset::convert_text`].
-    pub(crate) fn convert_fields(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
+    pub fn convert_fields(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
         self.rewrite(out, at, |row, out| self.put_fields(row, values, out))
     }
 
@@ -164,7 +166,7 @@ impl Charset {
     /// # Errors
     ///
     /// The same errors as [`Charset::convert_text`].
-    pub(crate) fn convert_data_rows(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
+    pub fn convert_data_rows(self, out: &mut BytesMut, at: usize, values: &[ValueKind]) -> Result<()> {
         self.rewrite(out, at, |mut rows, out| {
             while rows.has_remaining() {
                 let kind = rows.get_u8();
@@ -178,7 +180,7 @@ impl Charset {
 
     /// Converts the protocol message at `out[at..]` from UTF-8 to the client's encoding, in place. This affects column
     /// names, errors, notices, command tags and settings.
-    pub(crate) fn convert_message(self, out: &mut BytesMut, at: usize) {
+    pub fn convert_message(self, out: &mut BytesMut, at: usize) {
         let result = self.rewrite(out, at, |message, out| {
             let kind = message[0];
             let body = &message[5..];
@@ -248,7 +250,7 @@ impl Charset {
 }
 
 /// Returns the error for text arrays in binary format, whose encoding cannot be converted.
-pub(crate) fn text_arrays_unsupported() -> model::Error {
+pub fn text_arrays_unsupported() -> Error {
     error!(FeatureNotSupported, "text arrays in binary format require client_encoding UTF8")
         .with_hint("Use text format, or SET client_encoding = 'UTF8'.")
 }
