@@ -5,7 +5,6 @@ use std::process::Command;
 use tests::fixtures::pair::{ClusterPair, converged_rows};
 use tests::fixtures::statements::{query_lines, run};
 use tests::postgres::Postgres;
-use tests::raw::RawClient;
 use tests::{Options, Server, column, root};
 
 const SCHEMA: &str = "CREATE TABLE t (id uuid PRIMARY KEY, n int, a time, i interval, l timestamp, z timestamptz,
@@ -74,23 +73,4 @@ async fn clients_receive_padding_also_in_the_dialect() {
     fixture.query("CREATE TABLE c (a char(3)); INSERT INTO c VALUES ('é')").await;
     assert_eq!(fixture.query("SELECT * FROM c").await, ["é  "]);
     assert_eq!(fixture.query("SET dialect = tdengine; SELECT * FROM c").await, ["é  "]);
-}
-
-#[tokio::test]
-async fn warnings_name_the_columns_that_lose_padding() {
-    let server = Server::start_temporary(&tests::Options::default()).await;
-    let mut client = RawClient::connect(server.port, "postgres");
-    for (statement, warning) in [
-        ("CREATE TABLE a (code bpchar)", Some("is created as text")),
-        ("CREATE TABLE b (code bpchar(2) DEFAULT 'x'::bpchar)", None),
-        ("CREATE TABLE c AS SELECT coalesce(code, 'x') AS code FROM b", Some("without padding")),
-        ("ALTER TABLE b ADD CHECK (code <> '')", None),
-    ] {
-        let responses = client.query(statement).join("\n");
-        assert!(!responses.contains("error"), "{statement}: {responses}");
-        assert!(
-            warning.map_or(!responses.contains("01000"), |text| responses.contains(text)),
-            "{statement}: {responses}"
-        );
-    }
 }

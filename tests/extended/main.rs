@@ -76,6 +76,7 @@ mod snapshots;
 mod soak;
 mod spilling;
 mod stages;
+mod stored_mistakes;
 mod streams;
 mod switchover;
 mod tenants;

@@ -200,7 +200,7 @@ async fn copy_errors_explain_malformed_files() {
         ("s", "tbname,ts,v,g\nc,now,1,1\n\n", "of relation \"s\""),
         ("p", "a,b\n1,x\n\n", "The line is empty"),
         ("p", "a,b\n219.0,x\n", "does not accept a decimal point"),
-        ("p", "\"B\",a\nx,1\n", "COPY p (b, a) FROM"),
+        ("p", "\"B\",a\n1,2\n", "COPY p (b, a) FROM"),
     ] {
         let sink = client.copy_in(&format!("COPY {table} FROM STDIN CSV HEADER")).await.expect("begun");
         let mut sink = std::pin::pin!(sink);
@@ -210,10 +210,12 @@ async fn copy_errors_explain_malformed_files() {
         assert!(said.contains(expected), "{said}");
     }
     let mut raw = RawClient::connect(server.port, "postgres");
-    raw.send(&[query("COPY p FROM STDIN CSV HEADER"), message(b'd', b"b,a\n1,2\n"), message(b'c', b"")].concat());
-    assert_eq!(raw.next_response().as_deref(), Some("copy in"));
-    let answers = raw.read_until_ready();
-    assert!(answers[0].starts_with("warning 01000 values may be in the wrong columns"), "{answers:?}");
+    for header in ["b,note", "\"b,a\",text"] {
+        let data = message(b'd', format!("{header}\n1,2\n").as_bytes());
+        raw.send(&[query("COPY p FROM STDIN CSV HEADER"), data, message(b'c', b"")].concat());
+        assert_eq!(raw.next_response().as_deref(), Some("copy in"));
+        assert_eq!(raw.read_until_ready()[0], "complete COPY 1", "{header}");
+    }
 }
 
 #[tokio::test]

@@ -122,7 +122,7 @@ async fn verify_reports_and_repairs_changes_at_sink() {
     let both = link_one_way(&two, &format!("{METERS}; {others}; {}", insert_sql(3, 90_000))).await;
     assert_eq!(verify(&two, ""), (0, Vec::new()));
     let changes = "DROP TABLE n; DROP TABLE c0; CREATE TABLE extra USING m TAGS (1); ALTER TABLE c1 SET TAG x = 2;
-        DELETE FROM c2 WHERE ts = 2; INSERT INTO c2 VALUES (5::timestamp, NULL) (6::timestamp, 6)";
+        DELETE FROM c2 WHERE ts = 2::timestamptz; INSERT INTO c2 VALUES (5::timestamp, NULL) (6::timestamp, 6)";
     run(&both[1], changes).await;
     let (code, mut findings) = verify(&two, "a d");
     findings.sort();
@@ -158,7 +158,8 @@ async fn verify_ignores_lag_and_retention() {
         loop {
             run(
                 &writer,
-                "INSERT INTO c0 VALUES (now, 1) c1 VALUES (1::timestamp, 1); UPDATE c1 SET v = v + 1 WHERE ts = 3",
+                "INSERT INTO c0 VALUES (now, 1) c1 VALUES (1::timestamp, 1); \
+                 UPDATE c1 SET v = v + 1 WHERE ts = 3::timestamptz",
             )
             .await;
         }
@@ -176,7 +177,7 @@ async fn verify_ignores_lag_and_retention() {
     let (code, findings) = verify(&two, "");
     assert!(code == 1 && findings.iter().all(|finding| finding.ends_with(": 5 only here")), "{findings:?}");
     assert_eq!(verify(&two, "--repair").0, 0);
-    assert_eq!(converged_rows(&both, "SELECT count(*) FROM m WHERE ts < 100").await, ["10"]);
+    assert_eq!(converged_rows(&both, "SELECT count(*) FROM m WHERE ts < 100::timestamptz").await, ["10"]);
 
     let ann = format!("host=127.0.0.1 port={} user=ann password=Secret-123 dbname=d", two.servers[0].port);
     let (ann, connection) = tokio_postgres::connect(&ann, tokio_postgres::NoTls).await.expect("she logs in");

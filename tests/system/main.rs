@@ -34,6 +34,7 @@ mod panics;
 mod partial_writes;
 mod prepared_inserts;
 mod process;
+mod refusals;
 mod removed_settings;
 mod restore;
 mod reused_writes;

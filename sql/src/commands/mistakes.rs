@@ -24,14 +24,8 @@ pub(crate) fn check_duration_units(context: &mut StatementContext, mut text: &st
     fail!(InvalidParameterValue, "{message}")
 }
 
-/// Warns if a CREATE TABLE or ALTER TABLE declares a column as `bpchar` without a length.
-pub(crate) fn check_unsized_char(context: &mut StatementContext, mut text: &str) {
-    let options = context.parser_options();
-    let fragments = std::iter::from_fn(|| take_fragment(&mut text, options, false));
-    let words = fragments.filter(|(kind, _)| !matches!(kind, Fragment::Space | Fragment::Comment));
-    let words: Vec<&str> = words.map(|(_, word)| word.trim_start_matches("pg_catalog.")).chain([";"]).collect();
-    let is_cast = |before: &str| before == ":" || before.eq_ignore_ascii_case("as");
-    if words.windows(3).any(|near| near[1].eq_ignore_ascii_case("bpchar") && !is_cast(near[0]) && near[2] != "(") {
-        context.warn("01000", "a column of type bpchar is created as text, whose trailing spaces count; use char(n)");
-    }
+/// Returns the error for an integer that is assigned to a date, such as `2026-01-15` without quotes.
+pub(crate) fn number_as_date_error(column: &model::schema::Column) -> model::Error {
+    model::error!(DatatypeMismatch, "column \"{}\" is of type date but expression is of type integer", column.name)
+        .with_hint("Write the date in quotes.")
 }

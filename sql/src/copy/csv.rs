@@ -5,6 +5,9 @@ use model::{Result, error};
 
 use super::{CopyRows, Framing, LineEnd};
 
+/// More fields than any table has columns.
+const HEADER_FIELDS_MAX: usize = 1 << 16;
+
 /// The options of the CSV format.
 pub(super) struct CsvOptions<'a> {
     pub(super) delimiter: u8,
@@ -63,7 +66,8 @@ pub(super) fn parse_rows(
         at = next;
 
         if options.header && !framing.started {
-            rows.read_header(record)?;
+            rows.check_utf8(record)?;
+            rows.check_header(split_fields(options, record).iter().map(Vec::as_slice))?;
             framing.started = true;
             continue;
         }
@@ -156,6 +160,18 @@ fn parse_row(rows: &mut CopyRows, options: &CsvOptions<'_>, record: &[u8], scrat
             None => return rows.end_row(count, record),
         }
     }
+}
+
+/// Returns the fields of a record, without their quotes and escapes.
+fn split_fields(options: &CsvOptions<'_>, record: &[u8]) -> Vec<Vec<u8>> {
+    let mut fields = Vec::new();
+    let mut start = Some(0);
+    while let Some(at) = start.filter(|_| fields.len() < HEADER_FIELDS_MAX) {
+        let mut field = Vec::new();
+        start = read_quoted_field(options, record, at, &mut field).map(|end| end + 1);
+        fields.push(field);
+    }
+    fields
 }
 
 /// Appends the field at offset `at` to `out`, without its quotes and escapes. Returns the offset of the delimiter after

@@ -2,52 +2,45 @@
 
 use std::collections::HashMap;
 
-use model::{DataType, Error, Result, SqlState};
+use model::{DataType, Error, Result, SqlState, error};
 
 use super::CopyRows;
 use sql_context::catalogs::names::quote_ident;
 use syntax::insert::stage::Slot;
 
 impl CopyRows {
-    /// Records whether the header line lists the table's columns in a different order. As in PostgreSQL, the header
-    /// does not affect which column a value goes to.
-    pub(super) fn read_header(&mut self, line: &[u8]) -> Result<()> {
-        self.check_utf8(line)?;
+    /// Refuses a header whose `fields` name the table's columns in another order. As in PostgreSQL, the header does not
+    /// affect which column a value goes to. A single name may be in another place by chance.
+    pub(super) fn check_header<'a>(&self, fields: impl Iterator<Item = &'a [u8]>) -> Result<()> {
         let relation = self.stage.relation(&self.target);
         let known = relation.columns.iter().chain(&relation.tags).map(|column| column.name.as_str()).chain(["tbname"]);
         let known: HashMap<String, &str> = known.map(|name| (name.to_lowercase(), name)).collect();
-        let line = String::from_utf8_lossy(line);
-        let fields = line.split(char::from(self.delimiter)).take(known.len());
-        let names: Vec<Option<&str>> = fields
-            .map(|field| known.get(&field.trim_matches(['\u{feff}', '"', ' ']).to_lowercase()).copied())
-            .collect();
-        let mut places = names.iter().take(self.target.slots.len()).enumerate();
-        if places.any(|(at, name)| name.is_some_and(|name| !name.eq_ignore_ascii_case(&self.column_name(at)))) {
-            let list: Vec<_> = names.iter().map(|name| name.map_or_else(|| "…".to_owned(), quote_ident)).collect();
-            self.reordered_header = Some(list.join(", "));
+        let find =
+            |field| known.get(&String::from_utf8_lossy(field).trim_matches(['\u{feff}', '"', ' ']).to_lowercase());
+        let names: Vec<Option<&&str>> = fields.take(known.len()).map(find).collect();
+        let places = names.iter().take(self.target.slots.len()).enumerate();
+        if places
+            .filter(|(at, name)| name.is_some_and(|name| !name.eq_ignore_ascii_case(&self.column_name(*at))))
+            .count()
+            < 2
+        {
+            return Ok(());
         }
-        Ok(())
+        let list: Vec<_> =
+            names.iter().map(|name| name.map_or_else(|| "…".to_owned(), |name| quote_ident(name))).collect();
+        Err(error!(BadCopyFileFormat, "the header lists the columns in a different order").with_hint(format!(
+            "HEADER only skips that line. List the columns explicitly: COPY {} ({}) FROM …",
+            quote_ident(&self.name),
+            list.join(", ")
+        )))
     }
 
-    /// Returns advice to list the columns explicitly, if the header has them in a different order.
-    pub(super) fn header_hint(&self) -> Option<String> {
-        let table = quote_ident(&self.name);
-        let columns = self.reordered_header.as_ref()?;
-        Some(format!(
-            "The header lists the columns in a different order, and HEADER only skips that line. List them \
-                 explicitly: COPY {table} ({columns}) FROM …"
-        ))
-    }
-
-    /// Adds a hint if the line is empty, or if the header lists the columns in a different order.
+    /// Adds a hint if the line is empty.
     pub(super) fn add_line_hint(&self, error: Error, line: &[u8]) -> Error {
         if line.iter().all(|byte| *byte == self.delimiter || *byte == b' ') {
             return error.with_hint("The line is empty: remove it.");
         }
-        match self.header_hint() {
-            Some(advice) => error.with_hint(advice),
-            None => error,
-        }
+        error
     }
 
     /// Adds a hint if an integer is written with a decimal point or an exponent, as spreadsheets do.

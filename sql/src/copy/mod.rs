@@ -61,9 +61,6 @@ struct CopyRows {
     line: u64,
     /// The byte that separates the values of a line.
     delimiter: u8,
-    /// The column names in the file's header line, separated by commas, for use in a hint. Set only if their order
-    /// differs from the order that COPY expects.
-    reordered_header: Option<String>,
     conversions: Option<Conversions>,
     /// The invalid rows so far, or `None` if such a row fails the COPY.
     skipped: Option<SkippedRows>,
@@ -97,16 +94,7 @@ impl TableCopy {
         };
         let conversions = Conversions::new(options)?;
         let skipped = SkippedRows::new(options);
-        let mut rows = CopyRows {
-            name: name.to_owned(),
-            stage,
-            target,
-            line: 0,
-            delimiter,
-            reordered_header: None,
-            conversions,
-            skipped,
-        };
+        let mut rows = CopyRows { name: name.to_owned(), stage, target, line: 0, delimiter, conversions, skipped };
         if options.names_from_tags {
             rows.remove_name_slot()?;
         }
@@ -124,11 +112,6 @@ impl TableCopy {
         let lacks = |at: usize| !self.rows.target.slots.contains(&Slot::Column(at));
         relation.generated_columns().count() > 0
             || relation.columns.iter().enumerate().any(|(at, column)| column.default.is_some() && lacks(at))
-    }
-
-    /// Returns a warning if the header line suggests that values have gone into the wrong columns.
-    pub(crate) fn header_warning(&self) -> Option<String> {
-        self.rows.header_hint().map(|advice| format!("values may be in the wrong columns. {advice}"))
     }
 
     /// Returns whether the data is in binary format.

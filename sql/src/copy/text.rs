@@ -43,7 +43,8 @@ pub(super) fn parse_rows(
         }
 
         if options.header && !framing.started {
-            rows.read_header(line)?;
+            rows.check_utf8(line)?;
+            rows.check_header(line.split(|byte| *byte == options.delimiter))?;
             framing.started = true;
             continue;
         }

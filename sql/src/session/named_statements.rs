@@ -132,20 +132,12 @@ impl Session {
         }
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
         let command = Arc::clone(&self.context.text);
-        let mut parameters: Vec<_> =
-            types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect();
-        // An error in the statement is only a warning, because its tables need not exist until EXECUTE.
-        let prepared = match self.context.parse_one(&text) {
-            Ok(parsed) => self.prepare(parsed, &types).await,
-            Err(error) => Err(error),
+        let parsed = self.context.parse_one(&text)?;
+        let prepared = self.prepare(parsed, &types).await?;
+        let parameters = match text.contains('$') {
+            true => prepared.parameters,
+            false => types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect(),
         };
-        match prepared {
-            Ok(prepared) if text.contains('$') => parameters = prepared.parameters,
-            Ok(_) => {}
-            Err(error) => {
-                self.context.warn("01000", &format!("the statement cannot run yet: {}", error.fields().message))
-            }
-        }
         self.statements.insert(&name, &text, &types, &parameters, Some(command))?;
         Ok("PREPARE".to_owned())
     }

@@ -231,9 +231,6 @@ impl Session {
     /// Warns of the likely mistakes in the text of a statement and its declared types, or refuses them.
     fn check_text(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<()> {
         crate::commands::mistakes::check_duration_units(&mut self.context, &parsed.text)?;
-        if matches!(parsed.statement, Statement::CreateTable(_) | Statement::AlterTable { .. }) {
-            crate::commands::mistakes::check_unsized_char(&mut self.context, &parsed.text);
-        }
         if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
             let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
             self.context.warn("01000", &message);

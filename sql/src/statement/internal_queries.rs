@@ -75,7 +75,9 @@ impl StatementContext {
 
 /// Returns the context for a query that the user did not write. Its times are numbers, which is no mistake.
 pub(crate) fn without_warnings(mut planning: Arc<PlanContext>) -> Arc<PlanContext> {
-    Arc::make_mut(&mut planning).warnings = None;
+    let context = Arc::make_mut(&mut planning);
+    context.warnings = None;
+    context.refuses_mistakes = false;
     planning
 }
 

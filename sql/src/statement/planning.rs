@@ -28,6 +28,7 @@ impl StatementContext {
         if let Some(RefreshedView { owner: user, database, settings, origin }) = self.steps.refreshed_view.clone() {
             let dialect = settings.snapshot();
             context.origin = origin;
+            context.refuses_mistakes = false;
             context.timezone = dialect.zone();
             context.double_division = dialect.double_division();
             context.tdengine_functions = dialect.tdengine_functions();
@@ -58,6 +59,7 @@ impl StatementContext {
         context.tdengine_functions = settings.tdengine_functions();
         context.tdengine_results = settings.tdengine_results();
         context.origin = self.origin;
+        context.refuses_mistakes = self.origin == sql_query::tables::SqlOrigin::Client;
         context.warnings = Some(self.warnings.clone());
         context.expects_ticks = settings.is_tdengine_dialect();
         context.pushdown = settings.pushdown();

@@ -38,7 +38,7 @@ async fn re_added_database_converges() {
     let many = "CREATE TABLE many (v INT); INSERT INTO many SELECT g FROM generate_series(1, 20000) g";
     let both = two.link_both_ways(&format!("{METERS}; {rows}; {DEVICES}; {many}")).await;
     run(&both[1], "ALTER REPLICA a DROP DATABASE d").await;
-    let changes = "DELETE FROM c WHERE ts < 2; DROP TABLE gone; DELETE FROM devices WHERE id = 2; \
+    let changes = "DELETE FROM c WHERE ts < 2::timestamptz; DROP TABLE gone; DELETE FROM devices WHERE id = 2; \
         DELETE FROM many WHERE v > 19000";
     run(&both[0], changes).await;
     assert!(two.run_cli(1, "start -i a d").contains("rows that only one cluster has deleted since then will reappear"));
@@ -228,7 +228,7 @@ async fn new_database_replicates_in_both_directions() {
     run(&first, &format!("CREATE DATABASE d VGROUPS 1 KEEP 36500; USE d; {METERS}; {rows}")).await;
     wait_for(&second, "SELECT count(*) FROM information_schema.ins_stables WHERE db_name = 'd'", 1).await;
     wait_for(&second, "SELECT count(*) FROM d.m", 3).await;
-    run(&second, "USE d; DELETE FROM c WHERE ts < 2; DROP TABLE e").await;
+    run(&second, "USE d; DELETE FROM c WHERE ts < 2::timestamptz; DROP TABLE e").await;
     wait_for(&first, "SELECT count(*) FROM m", 1).await;
 }
 
@@ -268,7 +268,7 @@ async fn renames_merge_independently_and_columns_keep_creation_order() {
     )
     .await;
     assert_eq!(
-        converged_rows(&both, "SELECT DISTINCT amps, volts, watts FROM archive WHERE ts > 1").await,
+        converged_rows(&both, "SELECT DISTINCT amps, volts, watts FROM archive WHERE ts > 1::timestamptz").await,
         ["5|230|1150"]
     );
 }

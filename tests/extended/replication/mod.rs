@@ -112,7 +112,7 @@ async fn last_writer_wins_after_disconnection() {
          CREATE TABLE twice USING m TAGS (2, NULL)",
         "INSERT INTO one (ts, b) VALUES (1::timestamp, 20) (2::timestamp, 20); DROP TABLE gone; DROP TABLE n; \
          ALTER STABLE m DROP COLUMN old",
-        "DELETE FROM m WHERE ts >= 2; INSERT INTO gone (ts, a) VALUES (5::timestamp, 5); \
+        "DELETE FROM m WHERE ts >= 2::timestamptz; INSERT INTO gone (ts, a) VALUES (5::timestamp, 5); \
          INSERT INTO n VALUES (1::timestamp, 1); \
          ALTER STABLE m ADD COLUMN q INT",
         "INSERT INTO one (ts, b) VALUES (3::timestamp, 30); ALTER STABLE m ADD COLUMN p INT; \
@@ -159,7 +159,7 @@ async fn last_writer_wins_after_disconnection() {
     run(&both[1], "DROP TABLE brief").await;
     wait_for_columns(&both, "brief", "NULL").await;
     wait_for_columns(&both, "m", "a b p q t9 ts x3 y").await;
-    assert_eq!(converged_rows(&both, "SELECT a, x3 FROM one WHERE ts = 9").await, ["9|10"]);
+    assert_eq!(converged_rows(&both, "SELECT a, x3 FROM one WHERE ts = 9::timestamptz").await, ["9|10"]);
     assert_eq!(column(&both[0], taken).await, before);
 }
 
@@ -212,7 +212,7 @@ async fn pair_tolerates_splits_and_different_options_users_and_vgroups() {
         run(client, &format!("{rows}; SPLIT VGROUP {vgroup}; {rows}")).await;
         wait_for(client, "SELECT count(*) FROM information_schema.ins_transactions", 0).await;
     }
-    run(&both[0], "DELETE FROM m WHERE ts < 101").await;
+    run(&both[0], "DELETE FROM m WHERE ts < 101::timestamptz").await;
     assert_eq!(converged_rows(&both, COUNT).await, ["900"]);
 }
 

@@ -27,7 +27,7 @@ async fn source_deletes_while_unlinked_are_reported() {
     assert_eq!(column(sink, STATUS).await, ["running"], "nothing has changed in between");
 
     run(sink, REMOVE).await;
-    run(source, "DELETE FROM c WHERE ts < 2; DROP TABLE gone").await;
+    run(source, "DELETE FROM c WHERE ts < 2::timestamptz; DROP TABLE gone").await;
     run(sink, ADD).await;
     wait_for_note(sink, "interrupted", "has differed from the source%gone").await;
     run(source, "INSERT INTO c VALUES (3::timestamp, 3)").await;

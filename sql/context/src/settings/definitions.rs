@@ -33,6 +33,8 @@ const ISOLATION: &[&str] = &["serializable", "repeatable read", "read committed"
 /// The message levels, from the most verbose to the least.
 pub(super) const MESSAGE_LEVELS: &[&str] =
     &["debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error"];
+/// The locales whose formats of numbers and times are the only ones that `to_char` has.
+const LOCALES: &[&str] = &["C", "POSIX", "C.UTF-8"];
 const COMMIT: &[&str] = &["local", "remote_write", "remote_apply", "on", "off"];
 
 /// `server_version`: the release of PostgreSQL whose catalogs and functions are offered.
@@ -82,9 +84,9 @@ settings! {
     "lc_collate" = "C", Check::ReadOnly, false, "Always C.";
     "lc_ctype" = "C", Check::ReadOnly, false, "Always C.";
     "lc_messages" = "C", Check::Text, false, "Accepted, without effect.";
-    "lc_monetary" = "C", Check::Text, false, "Accepted, without effect.";
-    "lc_numeric" = "C", Check::Text, false, "Accepted, without effect.";
-    "lc_time" = "C", Check::Text, false, "Accepted, without effect.";
+    "lc_monetary" = "C", Check::OneOf(LOCALES), false, "Accepted, without effect.";
+    "lc_numeric" = "C", Check::OneOf(LOCALES), false, "Accepted, without effect.";
+    "lc_time" = "C", Check::OneOf(LOCALES), false, "Accepted, without effect.";
     "lock_timeout" = "0", Check::Millis, false, "Longest wait for a lock, or 0 for no limit.";
     "log_destination" = "stderr", Check::ReadOnly, false, "The log goes to standard error.";
     "max_identifier_length" = "63", Check::ReadOnly, false, "Same as in PostgreSQL.";
@@ -122,7 +124,7 @@ settings! {
     "xmloption" = "content", Check::OneOf(&["content", "document"]), false, "Accepted, without effect.";
     "escape_string_warning" = "on", Check::Bool, false, "Accepted, without effect.";
     "backslash_quote" = "safe_encoding", Check::OneOf(&["safe_encoding", "on", "off"]), false, "Accepted, without effect.";
-    "timezone_abbreviations" = "Default", Check::Text, false, "Accepted, without effect.";
+    "timezone_abbreviations" = "Default", Check::OneOf(&["Default"]), false, "Accepted, without effect.";
     "data_directory_mode" = "0700", Check::ReadOnly, false, "The mode of the data directory.";
     "max_connections" = "1000", Check::ReadOnly, false, "Maximum number of connections.";
     "default_tablespace" = "", Check::Text, false, "Accepted, without effect.";

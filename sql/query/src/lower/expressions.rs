@@ -42,23 +42,26 @@ impl Lowering<'_> {
 }
 
 impl<'w> ExprLowerer<'w, '_> {
-    /// Returns the column that a double-quoted word in VALUES names, or else the word as a string.
-    fn resolve_quoted_word(&self, word: Ident) -> Expr {
+    /// Returns the column that a double-quoted word in VALUES names. In TDengine's dialects and in stored SQL, any other
+    /// word is a string.
+    fn resolve_quoted_word(&self, word: Ident) -> Result<Expr> {
         // Only the VALUES of MERGE have tables of their own. The last stored one is the target, which an INSERT
         // cannot read.
         let target = self.scope.items.iter().rposition(|item| item.relation.is_some());
         let sources = &self.scope.items[..target.unwrap_or(0)];
-        match sources.iter().find(|item| item.column(&word.value).is_some()) {
+        Ok(match sources.iter().find(|item| item.column(&word.value).is_some()) {
             Some(source) => build::qualified(&source.qualifier, &word.value),
             None if self.env.outer_tables.iter().any(|table| table.column(&word.value).is_some()) => {
                 Expr::Identifier(word)
             }
             None => {
-                let message = format!("{word} is read as a string, because no column has this name");
-                self.lowering.context.warn_of_mistake(message);
+                if !self.lowering.context.expects_ticks {
+                    let error = error!(UndefinedColumn, "column \"{}\" does not exist", word.value);
+                    self.lowering.refuse_mistake(error.with_hint("Write a string in single quotes."))?;
+                }
                 Expr::Value(Value::SingleQuotedString(word.value).with_span(word.span))
             }
-        }
+        })
     }
 
     /// Returns the record for `t.*`, or for the name of a table of an enclosing query.
@@ -175,7 +178,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
             return ControlFlow::Continue(());
         }
         if let Some(word) = build::as_quoted_word(expr) {
-            *expr = self.resolve_quoted_word(word);
+            *expr = self.resolve_quoted_word(word).map_or_else(ControlFlow::Break, ControlFlow::Continue)?;
         }
         if matches!(expr, Expr::Identifier(name) if name.quote_style.is_none() && fold_ident(name) == "today")
             && !self.lowering.column_names.contains("today")

@@ -17,6 +17,7 @@ mod group;
 pub(crate) mod ignored_clauses;
 mod join;
 mod json;
+mod mistakes;
 mod naming;
 mod order;
 mod results;
@@ -29,7 +30,7 @@ pub mod user_objects;
 pub mod view_text;
 mod window;
 
-pub use {group::is_aggregate, naming::default_column_name};
+pub use {group::is_aggregate, mistakes::mark_as_stored, naming::default_column_name};
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -69,6 +70,23 @@ pub struct LoweredQuery {
     pub tables: HashMap<String, Arc<dyn TableProvider>>,
     /// The FILL clauses, by the name of the derived table to which each applies.
     pub fills: HashMap<String, FillSpec>,
+    /// For each output, the column of a table or view that it returns unchanged.
+    pub sources: Vec<Option<SourceColumn>>,
+}
+
+/// A column of a table or view, as a RowDescription names it. Clients look up the keys of a result by it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SourceColumn {
+    /// The OID of the table or view.
+    pub table_oid: u32,
+    /// The number of the column, from 1.
+    pub attnum: i16,
+}
+
+impl SourceColumn {
+    fn new(table: model::Suid, index: usize) -> Option<Self> {
+        Some(Self { table_oid: crate::tables::system::table_oid(table), attnum: i16::try_from(index + 1).ok()? })
+    }
 }
 
 /// Lowers `query` to plain SQL.
@@ -84,13 +102,18 @@ pub fn lower(
     catalogs: &Arc<CatalogContext>,
 ) -> Result<LoweredQuery> {
     let mut lowering = Lowering::new(names, context, catalogs);
-    let mut query = lowering.lower_statement(query)?;
+    let (mut query, outputs) = lowering.lower_statement(query)?;
     lowering.aliases.rename_in(&mut query);
     let mut tables = lowering.tables;
     for (name, table) in lowering.stored_tables {
         tables.insert(name, Arc::new(table));
     }
-    Ok(LoweredQuery { query, tables, fills: lowering.fills })
+    Ok(LoweredQuery {
+        query,
+        tables,
+        fills: lowering.fills,
+        sources: outputs.iter().map(|output| output.source).collect(),
+    })
 }
 
 /// Names every output column as PostgreSQL does, and then rewrites syntax that DataFusion does not support.
@@ -140,6 +163,7 @@ struct QueryColumn {
     /// The column's index and direction in the subquery's ORDER BY, or `None` if it is not a sort key.
     sort_key: Option<SortKey>,
     time_origin: TimeOrigin,
+    source: Option<SourceColumn>,
 }
 
 /// The context in which a query resolves table names.
@@ -245,13 +269,14 @@ impl<'a> Lowering<'a> {
         }
     }
 
-    /// Returns the lowered form of a statement's outermost query.
-    fn lower_statement(&mut self, query: &Query) -> Result<Query> {
+    /// Returns the lowered form of a statement's outermost query, and its output columns.
+    fn lower_statement(&mut self, query: &Query) -> Result<(Query, Vec<QueryColumn>)> {
         let mut query = query.clone();
+        mistakes::check_statement(&mut query, self.context)?;
         schemas::shorten_references(&mut query, SESSION_SCOPE, self.names, self.context)?;
         prepare_query(&mut query, SESSION_SCOPE, self.context, &mut self.counter)?;
-        self.lower_query(&mut query, &Env::new(SESSION_SCOPE))?;
-        Ok(query)
+        let outputs = self.lower_query(&mut query, &Env::new(SESSION_SCOPE))?;
+        Ok((query, outputs))
     }
 
     fn unique_name(&mut self, stem: &str) -> String {
@@ -315,6 +340,7 @@ impl<'a> Lowering<'a> {
                         is_nchar: false,
                         sort_key: None,
                         time_origin: TimeOrigin::Unrelated,
+                        source: None,
                     })
                     .collect())
             }
@@ -342,7 +368,7 @@ impl<'a> Lowering<'a> {
             sets::check_width(chain.op, &outs, &other, side)?;
         }
         *body = chain.combine(&outs);
-        Ok(outs)
+        Ok(outs.into_iter().map(|output| QueryColumn { source: None, ..output }).collect())
     }
 
     fn lower_cte(&mut self, cte: &mut Cte, recursive: bool, env: &Env) -> Result<CteBinding> {
@@ -486,6 +512,7 @@ fn derived_item(qualifier: String, outs: &[QueryColumn]) -> FromItem {
         in_star: out.sort_key.is_none_or(|sorted| !sorted.hidden),
         sort_key: out.sort_key,
         time_origin: out.time_origin.clone(),
+        source: out.source,
     });
     FromItem { qualifier, columns: columns.collect(), relation: None, view: None, oid: None, nullable: false }
 }

@@ -36,6 +36,7 @@ pub(super) struct SelectColumn {
     /// Whether the column has type NCHAR.
     pub(super) is_nchar: bool,
     time_origin: TimeOrigin,
+    source: Option<super::SourceColumn>,
 }
 
 /// The clauses of a SELECT that lowering rewrites, apart from its select list.
@@ -481,6 +482,7 @@ pub(super) fn select_column(expr: Expr, alias: Option<String>, scope: &Scope) ->
     SelectColumn {
         is_nchar: super::results::is_nchar(&expr, scope),
         time_origin: TimeOrigin::trace(&expr, scope),
+        source: scope.resolve(&expr).and_then(|(_, column)| column.source),
         expr,
         name,
         is_key: key,
@@ -557,18 +559,10 @@ fn expand_wildcard(
 pub(super) fn finish_select_list(list: Vec<SelectColumn>, select: &mut Select) -> Vec<QueryColumn> {
     let mut unique = UniqueNames::default();
     let mut outs = Vec::new();
-    for SelectColumn { expr, name, is_key: key, is_second_key, is_time: time, is_nchar: nchar, time_origin } in list {
+    for SelectColumn { expr, name, is_key, is_second_key, is_time, is_nchar, time_origin, source } in list {
         let name = unique.allocate(&name);
         select.projection.push(SelectItem::ExprWithAlias { expr, alias: syntax::build::ident(&name) });
-        outs.push(QueryColumn {
-            name,
-            is_key: key,
-            is_second_key,
-            is_time: time,
-            is_nchar: nchar,
-            time_origin,
-            sort_key: None,
-        });
+        outs.push(QueryColumn { name, is_key, is_second_key, is_time, is_nchar, time_origin, source, sort_key: None });
     }
     outs
 }

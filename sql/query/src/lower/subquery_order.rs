@@ -108,6 +108,7 @@ impl Lowering<'_> {
             is_nchar: false,
             sort_key,
             time_origin: TimeOrigin::Unrelated,
+            source: None,
         });
         Some(outs.len() - 1)
     }

@@ -49,6 +49,7 @@ pub fn expand(query: &mut impl VisitMut, database: &Database, path: &SearchPath,
         double_division,
         catalog: None,
         checks_integers: false,
+        hides_bodies: false,
         depth: 0,
         nodes: 0,
         counter: None,
@@ -68,8 +69,18 @@ pub(super) fn expand_query(
     let double_division = context.double_division;
     let checks_integers = is_new_text && !context.double_division;
     let catalog = Some(&*context.catalog);
-    Expander { database, path, double_division, catalog, checks_integers, depth: 0, nodes: 0, counter: Some(counter) }
-        .run(query)
+    Expander {
+        database,
+        path,
+        double_division,
+        catalog,
+        checks_integers,
+        hides_bodies: context.opaque_views.is_some(),
+        depth: 0,
+        nodes: 0,
+        counter: Some(counter),
+    }
+    .run(query)
 }
 
 fn try_visit(tree: &mut impl VisitMut, mut visit: impl FnMut(&mut Expr) -> Result<()>) -> Result<()> {
@@ -114,6 +125,8 @@ struct Expander<'a> {
     catalog: Option<&'a model::Catalog>,
     /// Whether a float or numeric is refused for an integer parameter, in the calls outside functions' bodies.
     checks_integers: bool,
+    /// Whether a call only evaluates its arguments, because the plan must leave out stored SQL.
+    hides_bodies: bool,
     depth: usize,
     nodes: usize,
     /// Numbers the names of the statement, if the result will be planned.
@@ -226,6 +239,14 @@ impl Expander<'_> {
             _ => fail!(AmbiguousFunction, "function {name} is not unique with these {} arguments", given.len()),
         };
 
+        if self.hides_bodies {
+            let tests = given.iter().map(|(_, argument)| build::not_null(argument.clone()));
+            let uses = tests.fold(build::null(), |all, test| build::binary(all, ast::BinaryOperator::And, test));
+            let opaque =
+                SqlFunction { body: "CASE WHEN $1 THEN NULL END".to_owned(), is_strict: false, ..function.clone() };
+            let mut call = inline_function(name, &opaque, &[uses], &|_| Ok(()))?;
+            return self.expand_tree(&mut call).map(|()| Some(call));
+        }
         if self.depth == DEPTH_MAX || self.nodes > QUERY_NODES_MAX {
             fail!(StatementTooComplex, "function {name} is recursive, or the query calls too many functions");
         }

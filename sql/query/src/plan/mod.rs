@@ -35,6 +35,7 @@ mod series_parameters;
 mod shared_states;
 mod sharing;
 mod snapshots;
+mod stored_mistakes;
 pub mod template;
 #[cfg(test)]
 mod tests;
@@ -133,7 +134,11 @@ impl Draft<'_> {
     /// Returns the query with its plan. The caller adds the types of the parameters.
     fn finish(self, plan: LogicalPlan) -> PlannedQuery {
         PlannedQuery {
-            columns: output::describe_plan(&plan, self.names.names_old_char_table(&self.context)),
+            columns: output::describe_plan(
+                &plan,
+                &self.lowered.sources,
+                self.names.names_old_char_table(&self.context),
+            ),
             plan,
             parameters: Vec::new(),
             definitions: Arc::clone(self.names.used_definitions(&self.context)),
@@ -304,8 +309,8 @@ impl Planner {
         self.pool.run(Budget::new(u64::MAX, usize::MAX), work).await
     }
 
-    /// Plans a query whose names are resolved, on the current thread.
-    fn plan_inline(
+    /// Plans a query whose names are resolved, and treats the stored SQL in it like the rest.
+    fn plan_once(
         &self,
         query: &ast::Query,
         names: &names::ResolvedNames,
@@ -367,7 +372,7 @@ impl Planner {
     ) -> Result<ScalarValue> {
         let query =
             build::query(ast::Select { projection: vec![build::aliased_item(expr, "value")], ..build::empty_select() });
-        let lowered = LoweredQuery { query, tables: HashMap::new(), fills: HashMap::new() };
+        let lowered = LoweredQuery { query, tables: HashMap::new(), fills: HashMap::new(), sources: Vec::new() };
         let plan = self.build_logical(state, &lowered, context, parameter_fields(types), &lowered.query)?;
         let plan = parameters::replace_with_values(plan, values).and_then(|plan| coerce::coerce(plan, context));
         match plan

@@ -13,18 +13,25 @@ use datafusion::logical_expr::{self, LogicalPlan};
 use model::{Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
-use crate::tables::layout::{ATTNUM, TABLE_OID};
+use crate::lower::SourceColumn;
 use crate::tree::Tree as _;
 use sql_context::error::strip_name_suffix;
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
 use syntax::visit::find_expr;
 
 /// Returns the descriptions of a plan's result columns.
-pub(super) fn describe_plan(plan: &LogicalPlan, is_unpadded: bool) -> Arc<[OutputColumn]> {
+pub(super) fn describe_plan(
+    plan: &LogicalPlan,
+    sources: &[Option<SourceColumn>],
+    is_unpadded: bool,
+) -> Arc<[OutputColumn]> {
     let describe = |(at, field): (usize, &Arc<Field>)| {
         let column = describe_column(field);
         let is_names = column.pg_type.element == PgType::TEXT.oid && collected_type(plan, at) == Some(PgType::NAME);
+        let SourceColumn { table_oid, attnum } = sources.get(at).copied().flatten().unwrap_or_default();
         OutputColumn {
+            table_oid,
+            attnum,
             pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type),
             has_literal_scale: has_literal_scale(plan, at),
             is_unpadded,
@@ -113,11 +120,8 @@ fn describe_column(field: &Field) -> OutputColumn {
         // A cast keeps the metadata of its operand, which no longer applies.
         return OutputColumn::new(strip_name_suffix(field.name()), PgType::from_arrow(field.data_type()));
     }
-    let number = |key: &str| field.metadata().get(key).and_then(|text| text.parse::<i64>().ok());
     OutputColumn {
-        typmod: number(PG_TYPMOD).and_then(|n| i32::try_from(n).ok()).unwrap_or(-1),
-        table_oid: number(TABLE_OID).and_then(|n| u32::try_from(n).ok()).unwrap_or(0),
-        attnum: number(ATTNUM).and_then(|n| i16::try_from(n).ok()).unwrap_or(0),
+        typmod: field.metadata().get(PG_TYPMOD).and_then(|text| text.parse().ok()).unwrap_or(-1),
         ..OutputColumn::new(strip_name_suffix(field.name()), declared)
     }
 }

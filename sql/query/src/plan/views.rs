@@ -82,7 +82,7 @@ impl Planner {
         for (view, resolved) in views.values().zip(resolved_views) {
             let Some(Ok((query, names))) = resolved else { continue };
             let origin = SqlOrigin::of_view(catalog, database_id, view);
-            let planning = Arc::new(PlanContext { origin, ..view_context.as_ref().clone() });
+            let planning = Arc::new(PlanContext { origin, refuses_mistakes: false, ..view_context.as_ref().clone() });
             if let Ok(planned) = self.plan_resolved(&query, names, planning, &[], &[]).await {
                 columns.insert(view.suid, planned.columns);
             }

@@ -186,6 +186,13 @@ pub struct PlanContext {
     pub(crate) findings: Option<Arc<Mutex<Findings>>>,
     /// Receives the warnings about likely mistakes.
     pub warnings: Option<Warnings>,
+    /// Whether the mistakes that PostgreSQL refuses are errors. Earlier releases have run them, so stored SQL may have
+    /// them.
+    pub refuses_mistakes: bool,
+    /// Whether planning has refused a mistake.
+    pub(crate) has_refused: Arc<AtomicBool>,
+    /// If present, the plan leaves out all stored SQL, and each view is an empty table with these columns.
+    pub(crate) opaque_views: Option<Arc<HashMap<Suid, datafusion::arrow::datatypes::SchemaRef>>>,
     /// Whether a number that stands for ticks is never a mistake, as in TDengine's dialects.
     pub expects_ticks: bool,
     /// Whether planning has warned. Such a plan is not reused, so that every run warns.
@@ -253,6 +260,9 @@ impl PlanContext {
             embeds_now: Arc::default(),
             findings: None,
             warnings: None,
+            refuses_mistakes: false,
+            has_refused: Arc::default(),
+            opaque_views: None,
             expects_ticks: false,
             has_warned: Arc::default(),
             user: "root".into(),
@@ -348,7 +358,22 @@ impl PlanContext {
         }
     }
 
-    /// Warns about SQL that PostgreSQL would refuse, and whose meaning here is probably not the intended one.
+    /// Fails with `error`, which is PostgreSQL's for a mistake, if mistakes are refused.
+    pub(crate) fn refuse_mistake(&self, error: model::Error) -> model::Result<()> {
+        if !self.refuses_mistakes {
+            return Ok(());
+        }
+        self.has_refused.store(true, Ordering::Relaxed);
+        Err(error)
+    }
+
+    /// Returns whether planning in this context has refused a mistake.
+    #[must_use]
+    pub fn has_refused_mistake(&self) -> bool {
+        self.has_refused.load(Ordering::Relaxed)
+    }
+
+    /// Warns about SQL whose meaning is probably not the intended one.
     pub(crate) fn warn_of_mistake(&self, message: String) {
         if let Some(warnings) = &self.warnings {
             self.has_warned.store(true, Ordering::Relaxed);
@@ -441,6 +466,7 @@ impl PlanContext {
         (self.double_division, self.tdengine_functions, self.tdengine_results) = (false, false, false);
         self.postgres_chars = table.has_postgres_chars();
         self.origin = super::SqlOrigin::Old;
+        self.refuses_mistakes = false;
     }
 
     /// Returns the settings for parsing literals.
@@ -482,6 +508,9 @@ impl PlanContext {
             embeds_now: _,
             findings: _,
             warnings: _,
+            refuses_mistakes,
+            has_refused: _,
+            opaque_views: _,
             expects_ticks,
             has_warned: _,
             user,
@@ -517,6 +546,7 @@ impl PlanContext {
             && *read_access == other.read_access
             && *double_division == other.double_division
             && *origin == other.origin
+            && *refuses_mistakes == other.refuses_mistakes
             && *expects_ticks == other.expects_ticks
             && *postgres_chars == other.postgres_chars
             && *tdengine_functions == other.tdengine_functions

@@ -152,6 +152,14 @@ impl ResolvedNames {
         })
     }
 
+    /// Returns the views that the statement itself names, each with that name.
+    pub(crate) fn list_named_views(&self) -> impl Iterator<Item = (&[String], model::Suid)> {
+        self.tables.iter().filter_map(|((scope, name), found)| match found {
+            ResolvedTable::View(_, view, _) if scope == SESSION_SCOPE => Some((&name[..], view.suid)),
+            _ => None,
+        })
+    }
+
     /// Returns whether the statement itself names the relation `suid` or one of its child tables.
     pub(crate) fn names_relation(&self, suid: model::Suid) -> bool {
         self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {

@@ -46,6 +46,12 @@ pub(crate) async fn alter_table(
         return Err(resolve::undefined_table(table));
     };
 
+    for change in &changes {
+        if let AlterTable::Expiry(expiry) = change {
+            super::lifetime::check_expiry(&found.database, found.is_super_table(), *expiry)?;
+        }
+    }
+
     // Only a table editor can store chunk options.
     if stable
         || found.plain_table().is_none_or(|table| check_editable(context, &table.database, &table.relation).is_err())

@@ -1,8 +1,8 @@
 //! Decides whether the key of a new table is the composite key of a time series.
 
 use model::second_key::SERIAL_DEFAULT;
-use model::{ColumnId, DataType, Result, fail};
-use syntax::statement::{ColumnSequence, CreateTable};
+use model::{ColumnId, DataType, Result, error, fail};
+use syntax::statement::{ColumnSequence, Constraint, CreateTable};
 
 use crate::statement::StatementContext;
 
@@ -10,7 +10,6 @@ use crate::statement::StatementContext;
 pub(super) fn resolve(context: &StatementContext, create: &mut CreateTable) -> Result<()> {
     let [constraint] = &create.constraints[..] else { return Ok(()) };
     let is_series = create.tags.is_some() || create.kind.as_deref() == Some("series");
-    // Earlier releases made a plain table of these statements. They still do if they need one.
     let can_be_series = create.starts_with_timestamp
         && create.kind.is_none()
         && create
@@ -42,5 +41,17 @@ pub(super) fn resolve(context: &StatementContext, create: &mut CreateTable) -> R
     create.kind = Some("series".to_owned());
     create.primary_key.clear();
     create.constraints.clear();
+    Ok(())
+}
+
+/// Refuses a COMPOSITE KEY that [`resolve`] has not accepted. As a primary key, it would lack the timestamp.
+pub(super) fn reject_unresolved(constraints: &[Constraint]) -> Result<()> {
+    if constraints.iter().any(|constraint| constraint.is_composite) {
+        return Err(error!(InvalidTableDefinition, "COMPOSITE KEY must be on the second column of a time series")
+            .with_hint(
+                "A time series starts with a TIMESTAMP, and has no DEFAULT and no constraint but NOT NULL. \
+             For a plain table, write PRIMARY KEY (ts, id).",
+            ));
+    }
     Ok(())
 }

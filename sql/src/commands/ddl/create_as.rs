@@ -56,7 +56,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     create.columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name.name);
     let is_plain = relation_kind(context, &create)? == RelationKind::Plain;
     if is_plain {
-        keep_text_types(context, &mut create.columns, &planned.columns);
+        keep_text_types(&mut create.columns, &planned.columns)?;
     }
 
     let properties = list_column_properties(&planned, is_plain).into_iter();
@@ -100,19 +100,23 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
 
 /// Gives each column the type CHAR(n) or VARCHAR of its output, because those compare differently from TEXT. A VARCHAR
 /// does not keep its length, so it accepts all that TEXT would.
-fn keep_text_types(context: &mut StatementContext, columns: &mut [Column], outputs: &[OutputColumn]) {
+fn keep_text_types(columns: &mut [Column], outputs: &[OutputColumn]) -> Result<()> {
     for (column, output) in columns.iter_mut().zip(outputs) {
         // A type modifier exceeds the length by four.
         match (output.pg_type, u32::try_from(output.typmod - 4)) {
             (PgType::BPCHAR, Ok(length @ 1..)) => column.data_type = DataType::Char(length),
             (PgType::VARCHAR, _) => column.data_type = DataType::CharacterVarying(DataType::UNLIMITED),
             (pg_type, _) if [pg_type.oid, pg_type.element].contains(&PgType::BPCHAR.oid) => {
-                let message = format!("column \"{}\" stores its char(n) values as text, without padding", column.name);
-                context.warn("01000", &message);
+                return Err(error!(
+                    FeatureNotSupported,
+                    "column \"{}\" would have type bpchar without a length", column.name
+                )
+                .with_hint("Cast it to char(n) or text."));
             }
             _ => {}
         }
     }
+    Ok(())
 }
 
 /// Returns what the types of a query's columns do not show: which of them are enums or totals.

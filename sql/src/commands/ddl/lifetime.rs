@@ -3,7 +3,7 @@
 use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::catalog::{CatalogChange, Database};
 use model::schema::{Relation, RelationKind};
-use model::{ColumnId, Result, Suid, Value};
+use model::{ColumnId, Result, Suid, Value, error};
 use std::sync::Arc;
 
 use crate::statement::internal_queries::{internal_select, quote_table_name};
@@ -21,18 +21,13 @@ pub(super) async fn set_lifetime(
     kind: RelationKind,
     expiry: Expiry,
 ) -> Result<()> {
-    if !expiry_applies(context, expiry, kind == RelationKind::Super) {
+    // `TTL 0` must not turn off a KEEP, nor `KEEP 0` a TTL.
+    if matches!(expiry, Expiry::KeepMinutes(_)) != (kind == RelationKind::Super) {
         return Ok(());
     }
     let lifetime = match expiry {
         Expiry::TtlDays(days) => resolve_ttl(context, days).map(Lifetime::Ttl),
         Expiry::KeepMinutes(minutes) => {
-            if minutes > database.options.keep_minutes[2] {
-                context.notice(
-                    "00000",
-                    format!("database \"{}\" has a shorter KEEP, which overrides the table's KEEP", database.name),
-                );
-            }
             if let Some(table) = database.relations.get_by_suid(suid).filter(|_| minutes > 0) {
                 Box::pin(warn_of_expired_rows(context, database, vec![Arc::clone(table)], minutes)).await;
             }
@@ -43,12 +38,10 @@ pub(super) async fn set_lifetime(
 }
 
 /// Converts a child table's TTL option into the id and value of the internal tag that stores it. Returns `None` for
-/// KEEP, or if not all dnodes support TTL yet.
+/// KEEP.
 pub(super) fn lifetime_tag(context: &mut StatementContext, expiry: Expiry) -> Option<(ColumnId, Value)> {
-    match (expiry_applies(context, expiry, false), expiry) {
-        (true, Expiry::TtlDays(days)) => Some((Ttl::TAG, resolve_ttl(context, days).map_or(Value::Null, Ttl::value))),
-        _ => None,
-    }
+    let Expiry::TtlDays(days) = expiry else { return None };
+    Some((Ttl::TAG, resolve_ttl(context, days).map_or(Value::Null, Ttl::value)))
 }
 
 fn resolve_ttl(context: &mut StatementContext, days: u32) -> Option<Ttl> {
@@ -91,19 +84,21 @@ pub(super) async fn warn_of_expired_rows(
     }
 }
 
-/// Returns whether a TTL or KEEP option takes effect on a table. `stable` is true for a super table. KEEP applies
-/// only to super tables, and TTL only to other tables.
-///
-/// An option without effect causes a NOTICE. It is not an error, because older releases accept both on any table.
-fn expiry_applies(context: &mut StatementContext, expiry: Expiry, stable: bool) -> bool {
-    let why = match expiry {
-        Expiry::TtlDays(_) if stable => "TTL is accepted but has no effect on a super table: use KEEP",
-        Expiry::KeepMinutes(_) if !stable => {
-            "KEEP is accepted but has no effect: it applies only to super tables and databases; for a hypertable, use \
-             add_retention_policy()"
+/// Refuses a TTL or KEEP that a table could not obey. KEEP applies only to super tables, and TTL only to other tables.
+pub(super) fn check_expiry(database: &Database, is_super: bool, expiry: Expiry) -> Result<()> {
+    match expiry {
+        Expiry::TtlDays(1..) if is_super => {
+            Err(error!(WrongObjectType, "a super table cannot have a TTL")
+                .with_hint("Use KEEP to expire its old rows."))
         }
-        _ => return true,
-    };
-    context.notice("00000", why.to_owned());
-    false
+        Expiry::KeepMinutes(1..) if !is_super => {
+            Err(error!(WrongObjectType, "only super tables and databases have a KEEP")
+                .with_hint("For a hypertable, use add_retention_policy()."))
+        }
+        Expiry::KeepMinutes(minutes) if minutes > database.options.keep_minutes[2] => {
+            Err(error!(InvalidParameterValue, "KEEP is longer than that of database \"{}\"", database.name)
+                .with_hint("Raise that one first, with ALTER DATABASE … KEEP."))
+        }
+        _ => Ok(()),
+    }
 }

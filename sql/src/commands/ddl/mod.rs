@@ -211,13 +211,8 @@ pub(super) async fn drop_database(context: &mut StatementContext, name: &str, if
 pub(super) async fn create_table(context: &mut StatementContext, mut create: CreateTable) -> Result<String> {
     objects::place_table(context, &mut create).await?;
     composite_key::resolve(context, &mut create)?;
-    let has_composite_key = create.constraints.iter().any(|constraint| constraint.is_composite);
-    let tag = create_table_in(context, create, None).await?;
-    if has_composite_key {
-        context
-            .warn("01000", "COMPOSITE KEY is read as PRIMARY KEY: the key is that column alone, without the timestamp");
-    }
-    Ok(tag)
+    composite_key::reject_unresolved(&create.constraints)?;
+    create_table_in(context, create, None).await
 }
 
 /// Creates a table. `series` is the series name of a plain table whose rows are already staged.
@@ -248,6 +243,10 @@ async fn create_table_in(
     }
 
     check_enum_columns(context, &database, kind, &create.constraints)?;
+    create
+        .expiries
+        .iter()
+        .try_for_each(|expiry| lifetime::check_expiry(&database, kind == RelationKind::Super, *expiry))?;
     if create.placement == model::shard::Placement::Sharded && (!create.is_hypertable || kind != RelationKind::Plain) {
         return Err(error!(InvalidTableDefinition, "only a hypertable can be sharded")
             .with_hint("Add the options tsdb.hypertable and tsdb.segmentby."));
@@ -436,11 +435,8 @@ pub(super) async fn drop_tables(
             Some(ResolvedObject { object: TableOrView::View(_), .. }) => {
                 return Err(error!(WrongObjectType, "\"{}\" is a view", name.name).with_hint("Use DROP VIEW."));
             }
-            Some(found) if stable && found.relation()?.kind != RelationKind::Super => {
+            Some(found) if stable && !found.is_super_table() => {
                 return Err(error!(WrongObjectType, "\"{}\" is not a super table", name.name).at(name.position));
-            }
-            Some(ResolvedObject { object: TableOrView::Table(Table::Child(_)), .. }) if stable => {
-                context.warn("01000", &format!("\"{}\" is a child table: only it is dropped", name.name));
             }
             _ => {}
         }

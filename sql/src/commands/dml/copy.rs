@@ -87,12 +87,7 @@ pub(crate) async fn finish_copy(context: &mut StatementContext, copy: CopyIn) ->
 
 async fn write_copied_rows(context: &mut StatementContext, copy: TableCopy) -> Result<u64> {
     let needs_defaults = copy.needs_defaults();
-    let warning = copy.header_warning();
     let (mut staged, notices) = copy.finish().await?;
-
-    if let Some(warning) = warning {
-        context.warn("01000", &warning);
-    }
     notices.into_iter().for_each(|notice| context.notice("00000", notice));
 
     if needs_defaults {

@@ -186,7 +186,7 @@ pub(crate) async fn evaluate_default(
     }
 
     // One row can often do without a query. Otherwise a query evaluates the expression once for each row.
-    let projection = vec![ast::SelectItem::UnnamedExpr(expr)];
+    let projection = vec![ast::SelectItem::UnnamedExpr(sql_query::lower::mark_as_stored(expr))];
     let settings = Arc::new(context.value_settings());
     if rows == 1
         && let Some(values) = evaluate_list(context, &projection, &BoundParameters { values: &[], types: &[] }).await

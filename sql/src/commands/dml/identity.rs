@@ -81,7 +81,9 @@ pub(crate) fn accepts_value(table: &Relation, column: &Column, overriding: Optio
 /// 428C9 for any other value of a GENERATED ALWAYS column.
 pub(crate) fn resolve_assignment(database: &Database, table: &Relation, column: &Column, value: &Expr) -> Result<Expr> {
     match table.identity(column.id) {
-        _ if is_default_keyword(value) => crate::commands::objects::default_expression(database, table, column),
+        _ if is_default_keyword(value) => {
+            crate::commands::objects::default_expression(database, table, column).map(sql_query::lower::mark_as_stored)
+        }
         identity if identity == Some(Identity::Always) || syntax::insert::is_generated(table, column.id) => {
             Err(error!(GeneratedAlways, "column \"{}\" can only be updated to DEFAULT", column.name))
         }

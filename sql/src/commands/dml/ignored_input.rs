@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use model::access::{Object, Permission, Privileges};
 use model::schema::{ChildTable, Table};
 use model::write::{Change, NewTable, WriteBatch};
 use model::{ColumnId, Result, Value};
@@ -42,13 +41,6 @@ pub(super) async fn check_tags(context: &mut StatementContext, batches: &[Insert
     let mut different = BTreeSet::new();
     let mut missing = Vec::new();
     for batch in batches.iter().filter(|batch| has_tags(batch)) {
-        // The error would let a user without the right to read tags test guesses.
-        let catalog = context.plane().catalog();
-        let user = context.current_user();
-        let object = Object::Relation(batch.rows.suid);
-        if catalog.principal(&user).permission(Privileges::SELECT, batch.database, &object) != Permission::Full {
-            continue;
-        }
         missing.push((batch, compare_tags(context, batch, &mut different).await?));
     }
 

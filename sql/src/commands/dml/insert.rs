@@ -157,14 +157,13 @@ pub(crate) async fn run_insert(
     // The rest is INSERT … VALUES. Queries evaluate its expressions first, because `from_ast` cannot wait for them.
     let evaluated = evaluate_cells(context, &insert, bound).await?;
     let settings = Arc::new(context.value_settings());
-    let warnings = context.warnings.clone();
 
     let mut evaluate = |expr: &Expr, column: &model::schema::Column| match parameter_number(expr) {
         Some(number) => bound.cell(number, column, &settings),
         None => match evaluated.get(&(std::ptr::from_ref(expr) as usize)) {
             Some(value) => {
                 if column.data_type == model::DataType::Date && value.data_type().is_integer() && !value.is_null() {
-                    warnings.add(format!("{expr} is stored as {value} days since 1970; write the date in quotes"));
+                    return Err(crate::commands::mistakes::number_as_date_error(column));
                 }
                 scalar_to_cell(value, column, &settings)
             }

@@ -10,7 +10,7 @@ use model::schema::{Relation, RelationKind, Table};
 use model::write::TableRef;
 use model::{ColumnId, DataType, Error, Result, SqlState, Suid, Value, error, fail};
 
-use super::stage::{Refusals, Round, foreign_child_error};
+use super::stage::{Refusals, Round, foreign_child_error, has_other_tags};
 use super::table::TableStage;
 use crate::commands::ddl::series_columns::{store_widened, widen_column};
 use crate::commands::objects;
@@ -102,13 +102,15 @@ impl Refusals {
         Ok(has_changed)
     }
 
-    /// Records the children that belong to other tables, or are outside the user's conditions on tags. Returns whether
-    /// there is none.
+    /// Records the children that belong to other tables, have other tags, or are outside the user's conditions on tags.
+    /// Returns whether there is none.
     pub(super) async fn check_children(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
         let checks_all = self.checks_children;
-        let known = self.children.len();
+        let known = self.children.len() + self.stored_tags.len();
         // After an ALTER, an existing child may lack the tags that its name was derived from.
-        let is_doubtful = |table: &TableStage| checks_all || (table.draft.version > 1 && !table.new_series.is_empty());
+        let is_doubtful = |table: &TableStage| {
+            checks_all || !table.named_children.is_empty() || (table.draft.version > 1 && !table.new_series.is_empty())
+        };
         for table in round.tables.iter().filter(|table| table.draft.kind == RelationKind::Super && is_doubtful(table)) {
             let catalog = context.plane().catalog();
             let user = context.current_user();
@@ -120,6 +122,19 @@ impl Refusals {
                 let names: Vec<String> = children.iter().map(|child| child.name.to_string()).collect();
                 for (found, child) in context.plane().lookup(round.database.id, &names).await?.into_iter().zip(children)
                 {
+                    // A user with a condition must not learn whether it has guessed the tags of another user's table.
+                    if let Some(Table::Child(stored)) = &found
+                        && stored.parent.suid == stable.suid
+                        && table.named_children.contains(&child.name)
+                        && !matches!(&permission, Permission::Conditional(condition) if !tags::matches(condition, stable, &stored.tags))
+                    {
+                        let tags: Vec<_> =
+                            stored.parent.tags.iter().map(|tag| tag.id).zip(stored.tags.iter().cloned()).collect();
+                        if has_other_tags(child.create.as_deref().unwrap_or_default(), &tags) {
+                            self.stored_tags.insert(child.name.clone(), tags);
+                            continue;
+                        }
+                    }
                     let checked = match (&self.table_limit, &found) {
                         (Some((state, reason)), None) => {
                             Err(model::cardinality::refuse_table(*state, &child.name, reason))
@@ -132,7 +147,7 @@ impl Refusals {
                 }
             }
         }
-        Ok(self.children.len() == known)
+        Ok(self.children.len() + self.stored_tags.len() == known)
     }
 }
 

@@ -7,7 +7,7 @@ use model::catalog::Database;
 use model::fast_hash::FastMap;
 use model::schema::{Relation, RelationKind, TABLE_NAME_BYTES, estimate_tag_bytes};
 use model::write::TableRef;
-use model::{Catalog, ColumnId, Error, Name, Result, Suid, TimeRange, error, fail};
+use model::{Catalog, ColumnId, Error, Name, Result, Suid, TimeRange, Value, error, fail};
 use siphasher::sip128::SipHasher13;
 
 use super::convert::Converter;
@@ -15,6 +15,7 @@ use super::table::TableStage;
 use super::table_names::{MEASUREMENT_SUFFIX, MeasurementTable};
 use super::{IngestOptions, IngestReport};
 use crate::statement::Engine;
+use syntax::insert::{differs_from_tag, ignored_tags_error};
 use syntax::points::names::{describe_original, shorten};
 use syntax::points::{Point, PointSource, Position, Series, child_table_name, quote_input};
 
@@ -34,6 +35,8 @@ pub(super) struct Refusals {
     pub(super) fixed_columns: BTreeSet<(Suid, ColumnId)>,
     /// The child tables that cannot be written, by their super table and name.
     pub(super) children: FastMap<(Suid, Name), Error>,
+    /// The stored tags of the named child tables to which a point has given others.
+    pub(super) stored_tags: FastMap<Name, Vec<(ColumnId, Value)>>,
     /// Whether a write has failed because of a child table, so that the series cache cannot be trusted.
     pub(super) checks_children: bool,
     /// The code and the reason with which a limit has refused a new table. No further tables are then created.
@@ -297,6 +300,12 @@ impl PointStage {
 
         tags.retain(|(name, _)| *name != "tbname");
         let values = table.bind_tags(&tags, &self.context.converter)?;
+        if !is_derived {
+            if self.context.refusals.stored_tags.get(&key.1).is_some_and(|stored| has_other_tags(&values, stored)) {
+                return Err(ignored_tags_error(&key.1));
+            }
+            table.named_children.insert(key.1.clone());
+        }
         let refused = &self.context.refusals.children;
         // The usual name is taken if the super table was renamed, or if a tag was dropped and has come back.
         if is_derived && refused.get(&key).is_some_and(|error| error.state() == model::SqlState::DuplicateTable) {
@@ -315,8 +324,18 @@ impl PointStage {
             return Err(foreign_child_error(&child.name));
         }
         self.bytes += CHILD_BYTES + 2 * child.create.as_deref().map_or(0, estimate_tag_bytes);
-        if index as usize == children.len() {
-            children.push(child);
+        match (children.get_mut(index as usize), child.create) {
+            (None, create) => children.push(TableRef { name: child.name, create }),
+            (Some(earlier), Some(tags)) => {
+                let known = earlier.create.get_or_insert_default();
+                if has_other_tags(&tags, known) {
+                    return Err(ignored_tags_error(&child.name));
+                }
+                known.extend(tags);
+                known.sort_by_key(|(id, _)| *id);
+                known.dedup_by_key(|(id, _)| *id);
+            }
+            (Some(_), None) => {}
         }
         self.series.insert(hash, (table, index));
         Ok(index)
@@ -346,4 +365,9 @@ impl PointStage {
 /// Returns the error for a child table whose name another table or super table uses.
 pub(super) fn foreign_child_error(name: &str) -> Error {
     error!(DuplicateTable, "table \"{name}\" exists and does not belong to this measurement")
+}
+
+/// Returns whether `given` has another value for one of the `known` tags.
+pub(super) fn has_other_tags(given: &[(ColumnId, Value)], known: &[(ColumnId, Value)]) -> bool {
+    given.iter().any(|(id, value)| known.iter().any(|(tag, known)| tag == id && differs_from_tag(value, known)))
 }

@@ -40,6 +40,8 @@ pub(super) struct TableStage {
     /// The integer columns for whose floats a point was rejected.
     pub(super) narrow_columns: BTreeSet<ColumnId>,
     pub(super) children: Vec<TableRef>,
+    /// The children whose names a tag has given. Unlike a derived name, such a name does not imply the tags.
+    pub(super) named_children: BTreeSet<model::Name>,
     /// The series that were not cached, with the indexes of their children.
     pub(super) new_series: Vec<(u128, u32)>,
     ordinals: Vec<u32>,
@@ -74,6 +76,7 @@ impl TableStage {
             keep,
             children: Vec::new(),
             narrow_columns: BTreeSet::new(),
+            named_children: BTreeSet::new(),
             new_series: Vec::new(),
             ordinals: Vec::new(),
             keys: Vec::new(),

@@ -126,10 +126,8 @@ pub(crate) async fn bind_times<'a>(
             return bind_found_times(context, text, &padded, &planned.context.take_findings().times);
         }
     }
-    let message =
-        "a time without a cast will be read in the zone of each session that uses it; add an offset or a cast";
-    context.warnings.add(message.to_owned());
-    bind_found_times(context, text, &HashMap::new(), &HashMap::new())
+    Err(model::error!(FeatureNotSupported, "cannot tell which strings are times in the session's zone")
+        .with_hint("Give each time an offset or a cast."))
 }
 
 /// Returns the padded form of each string that may be a time and has no cast, by position.

@@ -12,7 +12,6 @@ use super::sequences::{alter_options, resolve_options, restart};
 use super::{check_name_free, qualify_new_name};
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
-use sqlparser::ast::Expr;
 use syntax::parser::map_sequence_names;
 use syntax::pgtype::PgType;
 use syntax::statement::{ColumnSequence, SequenceClauses};
@@ -56,28 +55,11 @@ impl SequenceBinder<'_> {
         let (pg_type, _) = PgType::from_column_type(self.column().data_type);
         let column_type = super::binding::find_time_type(pg_type);
         let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
-        default.iter().for_each(|text| self.warn_of_column_reference(text));
         self.table.columns[self.at].default.clone_from(&default);
         let Some(default) = default else { return Ok(()) };
         let bound = bind_sequences(self.context, self.database, self.table.schema_name(), &default)?;
         self.table.columns[self.at].default = Some(bound);
         Ok(())
-    }
-
-    /// Warns about a default that reads a column, which PostgreSQL refuses.
-    fn warn_of_column_reference(&self, default: &str) {
-        let find_column = |part: &Expr| match part {
-            Expr::Identifier(name) => self.table.column(&syntax::build::fold_ident(name)),
-            _ => None,
-        };
-        let Ok(default) = syntax::parser::parse_expression(default) else { return };
-        if let Some(read) = syntax::visit::find_expr(&default, find_column) {
-            self.context.warnings.add(format!(
-                "the default of {} reads column \"{}\", so every INSERT that needs it will fail",
-                self.describe_column(),
-                read.name
-            ));
-        }
     }
 
     /// Gives a column that LIKE has copied from `source` the same identity, or else the use of the same sequence.

@@ -124,6 +124,10 @@ impl ViewUpdates {
             let Ok(Some(rewritten)) = adapted else { continue };
             if let Some(column) = rewritten.lost_columns.first() {
                 let source = format!("column {column} of view {}", replaced.name);
+                if owner.id == database.id {
+                    check_cascade(&source, &format!("view {}", view.name), false)
+                        .map_err(|error| error.with_hint("Change or drop that view first."))?;
+                }
                 view_updates
                     .warnings
                     .push(format!("view {} depends on {source}, and changes or fails without it", view.name));
@@ -277,6 +281,7 @@ fn view_context(context: &StatementContext, database: &Database, view: &View) ->
     let schema = split_name(&view.name).0;
     context.read_access = ReadAccess::Unchecked;
     context.origin = SqlOrigin::of_view(&context.catalog, database.id, view);
+    context.refuses_mistakes = false;
     context.database.clone_from(&database.name);
     context.search_path = context.search_path.for_views();
     context.search_path.temporary = is_temporary_schema(schema).then(|| schema.into());

@@ -42,6 +42,7 @@ use crate::stack;
 use crate::statement::{Insert, ParserOptions, Statement};
 use cursor::Cursor;
 use dialect::MarigraphDialect;
+pub use grammar::types::check_collation;
 pub use list_lengths::LIST_ITEMS_MAX;
 pub use object_names::{
     LiteralPlace, map_sequence_names, map_string_literals, nextval_argument, qualify_tables, rename_tables,

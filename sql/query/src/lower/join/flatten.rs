@@ -37,6 +37,7 @@ impl Lowering<'_> {
                 in_star: false,
                 sort_key: None,
                 time_origin: TimeOrigin::Unrelated,
+                source: None,
             });
         }
 

@@ -78,10 +78,10 @@ impl Lowering<'_> {
                 };
             }
             JoinConstraint::None if matches!(kind, JoinOperator::CrossJoin(_)) => {}
-            JoinConstraint::None => self.context.warn_of_mistake(
-                "a JOIN without ON or USING pairs all rows of both sides; if that is meant, write CROSS JOIN"
-                    .to_owned(),
-            ),
+            JoinConstraint::None => self.refuse_mistake(
+                model::error!(SyntaxError, "syntax error: JOIN needs ON or USING")
+                    .with_hint("To pair all rows of both sides, write CROSS JOIN."),
+            )?,
         }
 
         // The side that a SEMI or ANTI join only tests is not visible to the rest of the query.

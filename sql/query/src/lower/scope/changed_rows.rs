@@ -53,6 +53,10 @@ impl Lowering<'_> {
                 in_star: index < rows.star_columns,
                 sort_key: None,
                 time_origin: TimeOrigin::Unrelated,
+                source: relation.and_then(|table| {
+                    let at = table.columns.iter().chain(&table.tags).position(|column| column.name == *name)?;
+                    crate::lower::SourceColumn::new(table.suid, at)
+                }),
             }
         };
         let columns = rows.schema.fields().iter().enumerate().map(column).collect();

@@ -14,7 +14,9 @@ use super::matched_rows::add_match_column;
 use super::sample;
 use super::{ColumnRole, FromItem, LeftSide, Scope, ScopeColumn, StarEntry, StoredRelation};
 use crate::lower::window::time_origin::TimeOrigin;
-use crate::lower::{CteBinding, Env, Lowering, Recursion, apply_column_aliases, derived_item, expressions};
+use crate::lower::{
+    CteBinding, Env, Lowering, Recursion, SourceColumn, apply_column_aliases, derived_item, expressions,
+};
 use crate::tables::names::ResolvedTable;
 use sql_context::catalogs::relations;
 use syntax::build::{self, ROWS_ALIAS, fold_ident, fold_name_parts};
@@ -167,8 +169,10 @@ impl Lowering<'_> {
                 let owner = self.names.catalog.access.owner(database.id, &Object::Relation(view.suid));
                 let tenant = self.find_tenant(&database, &view);
                 let origin = crate::tables::SqlOrigin::of_view(&self.names.catalog, database.id, &view);
-                let (query, outs) =
+                let (query, mut outs) =
                     self.lower_view(&database.name, tenant.as_deref().unwrap_or(owner), origin, &query)?;
+                let query = self.hide_view(view.suid, &outs).unwrap_or(query);
+                outs.iter_mut().enumerate().for_each(|(at, output)| output.source = SourceColumn::new(view.suid, at));
                 let outs = apply_column_aliases(outs, &mut alias)?;
 
                 let factor = TableFactor::Derived {
@@ -206,6 +210,7 @@ impl Lowering<'_> {
             in_star: true,
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
+            source: None,
         });
         let oid = relations::find(schema_name, table).map(|relation| relation.oid);
         let mut item =
@@ -257,6 +262,7 @@ impl Lowering<'_> {
             in_star: true,
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
+            source: None,
         };
         let mut columns: Vec<ScopeColumn> = relation.columns.iter().enumerate().map(data_column).collect();
         let tag_column = |tag: &model::schema::Column| ScopeColumn {
@@ -267,8 +273,10 @@ impl Lowering<'_> {
             in_star: child.is_none(),
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
+            source: None,
         };
         columns.extend(relation.tags.iter().map(tag_column));
+        columns.iter_mut().enumerate().for_each(|(at, column)| column.source = SourceColumn::new(relation.suid, at));
         let hidden_name = if is_time_series { "tbname" } else { "_rowid" };
         columns.push(ScopeColumn {
             name: hidden_name.to_owned(),
@@ -278,6 +286,7 @@ impl Lowering<'_> {
             in_star: false,
             sort_key: None,
             time_origin: TimeOrigin::Unrelated,
+            source: None,
         });
 
         let mut item = FromItem { qualifier, columns, relation: None, view: None, oid: Some(oid), nullable: false };
@@ -369,6 +378,7 @@ fn table_function_item(function: &str, alias: &mut Option<TableAlias>) -> FromIt
         in_star: true,
         sort_key: None,
         time_origin: TimeOrigin::Unrelated,
+        source: None,
     };
     FromItem {
         qualifier: fold_ident(&alias.name),

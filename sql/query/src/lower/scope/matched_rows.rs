@@ -81,5 +81,6 @@ pub(super) fn add_match_column(factor: &mut TableFactor, scope: &mut Scope) {
         in_star: false,
         sort_key: None,
         time_origin: TimeOrigin::Unrelated,
+        source: None,
     });
 }

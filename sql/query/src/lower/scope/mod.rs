@@ -55,6 +55,7 @@ pub(super) struct ScopeColumn {
     /// The column's index and direction in the ORDER BY of the subquery that returns it, if it is a sort key.
     pub(super) sort_key: Option<SortKey>,
     pub(super) time_origin: TimeOrigin,
+    pub(super) source: Option<super::SourceColumn>,
 }
 
 /// One table, subquery or function in FROM, with its columns.

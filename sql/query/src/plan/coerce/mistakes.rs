@@ -1,54 +1,80 @@
-//! Warns about numbers that were probably not meant as ticks or as conditions, which PostgreSQL refuses, and about
-//! casts of text that lose nanoseconds.
+//! Refuses numbers that were probably not meant as ticks or as conditions, as PostgreSQL does, and warns about casts of
+//! text that lose nanoseconds.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::Expr;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use model::Precision;
+use model::{Precision, error};
+use sql_context::error::{from_datafusion, to_datafusion};
 use syntax::literal::is_in_1970;
 use syntax::pgvalue::unit_nanos;
 
 use super::lists::varies_by_row;
+use super::operators::undefined_operator;
 use super::{Coercer, as_integer_literal};
+use crate::plan::types::ExprType;
 use crate::tree::Tree;
 
 /// A larger shift is too long for days, and for the seconds of a day.
 const SUSPECT_TICKS_MAX: u64 = 100_000;
 
-/// Warns about `now() - 90`, which means days in other databases.
-pub(super) fn check_shift(coercer: &Coercer<'_>, time: &Expr, ticks: &Expr, tick_nanos: i64) {
+/// Builds the error for a time and a number that have no operator.
+type Mismatch<'a> = &'a dyn Fn(&ExprType, &ExprType) -> DataFusionError;
+
+/// Refuses `now() - 90`, which means days in other databases.
+pub(super) fn check_shift(
+    coercer: &Coercer<'_>,
+    time: &Expr,
+    op: Operator,
+    ticks: &Expr,
+    tick_nanos: i64,
+) -> Result<()> {
     // On the columns of a time series, ticks are TDengine's usual arithmetic.
     let is_usual =
         coercer.context.expects_ticks || varies_by_row(time) && !coercer.context.table_precision.has_finer_columns;
     let is_suspect = |ticks: i64| (1..=SUSPECT_TICKS_MAX).contains(&ticks.unsigned_abs());
-    if !is_usual && as_integer_literal(ticks).is_none_or(is_suspect) {
-        let unit = find_precision(tick_nanos).name();
-        coercer.context.warn_of_mistake(format!(
-            "a number that is added to or subtracted from a time counts {unit}; \
-             for other units, write an interval such as interval '90 days'"
-        ));
+    if is_usual || !as_integer_literal(ticks).is_none_or(is_suspect) {
+        return Ok(());
+    }
+    let unit = find_precision(tick_nanos).name();
+    let hint = format!("The number would count {unit}. Write an interval, such as interval '90 days'.");
+    refuse_operands(coercer, [time, ticks], &|time, ticks| undefined_operator(time, &op.to_string(), ticks), hint)
+}
+
+/// Refuses `day < 20260101`, and `at > 2030-01-01` without quotes.
+pub(super) fn check_compared_number(
+    coercer: &Coercer<'_>,
+    time: &Expr,
+    number: &Expr,
+    mismatch: Mismatch<'_>,
+) -> Result<()> {
+    let hint = match coercer.arrow_type(time).filter(|_| coercer.context.refuses_mistakes) {
+        Some(DataType::Date32) if coercer.arrow_type(number).is_some_and(|given| given.is_numeric()) => {
+            Some("Write the date in quotes.".to_owned())
+        }
+        Some(DataType::Timestamp(unit, _)) => explain_compared_ticks(coercer, number, coercer.tick_unit(time, unit)),
+        _ => None,
+    };
+    hint.map_or(Ok(()), |hint| refuse_operands(coercer, [time, number], mismatch, hint))
+}
+
+/// Refuses `count(*) FILTER (WHERE errors)`.
+pub(super) fn check_filter(coercer: &Coercer<'_>, condition: Option<&Expr>) -> Result<()> {
+    match condition.and_then(|condition| coercer.expr_type(condition)) {
+        Some(given) if given.arrow.is_numeric() => {
+            let error = error!(DatatypeMismatch, "argument of FILTER must be type boolean, not type {}", given.name());
+            coercer.context.refuse_mistake(error).map_err(to_datafusion)
+        }
+        _ => Ok(()),
     }
 }
 
-/// Warns about `day < 20260101`, and about `at > 2030-01-01` without quotes.
-pub(super) fn check_compared_number(coercer: &Coercer<'_>, time: &Expr, number: &Expr) {
-    match coercer.arrow_type(time) {
-        Some(DataType::Date32) => coercer.context.warn_of_mistake(
-            "a number that is compared with a date counts days since 1970; write the date in quotes".to_owned(),
-        ),
-        Some(DataType::Timestamp(unit, _)) => check_compared_ticks(coercer, number, coercer.tick_unit(time, unit)),
-        _ => {}
-    }
-}
-
-/// Warns about `count(*) FILTER (WHERE errors)`.
-pub(super) fn check_filter(coercer: &Coercer<'_>, condition: Option<&Expr>) {
-    if condition.and_then(|condition| coercer.arrow_type(condition)).is_some_and(|given| given.is_numeric()) {
-        let message = "a number in FILTER counts as true unless it is 0; write a comparison";
-        coercer.context.warn_of_mistake(message.to_owned());
-    }
+fn refuse_operands(coercer: &Coercer<'_>, operands: [&Expr; 2], mismatch: Mismatch<'_>, hint: String) -> Result<()> {
+    let [time, number] = operands.map(|operand| coercer.expr_type(operand).unwrap_or_else(ExprType::unknown));
+    coercer.context.refuse_mistake(from_datafusion(mismatch(&time, &number)).with_hint(hint)).map_err(to_datafusion)
 }
 
 /// Warns about each `label::timestamptz` in an expression that has yet to be coerced, if the database has nanoseconds.
@@ -78,20 +104,18 @@ pub(super) fn check_text_casts(coercer: &Coercer<'_>, expr: &Expr) {
     });
 }
 
-fn check_compared_ticks(coercer: &Coercer<'_>, number: &Expr, unit: TimeUnit) {
-    let precision = find_precision(unit_nanos(unit));
-    if coercer.context.warnings.is_some()
-        && !coercer.context.expects_ticks
-        && let Some(ticks) = evaluate_integer(coercer, number)
-        && ticks != 0
-        && is_in_1970(ticks, precision)
-    {
-        let unit = precision.name();
-        coercer.context.warn_of_mistake(format!(
-            "{ticks} is compared as a time in 1970, because a number counts {unit}; \
-             write the time in quotes, or convert seconds with to_timestamp()"
-        ));
+/// Returns a hint if `number` stands for a time in 1970.
+fn explain_compared_ticks(coercer: &Coercer<'_>, number: &Expr, unit: TimeUnit) -> Option<String> {
+    if coercer.context.expects_ticks {
+        return None;
     }
+    let precision = find_precision(unit_nanos(unit));
+    let ticks = evaluate_integer(coercer, number).filter(|ticks| *ticks != 0 && is_in_1970(*ticks, precision))?;
+    Some(format!(
+        "{ticks} would be a time in 1970, because a number counts {}. \
+         Write the time in quotes, or convert seconds with to_timestamp().",
+        precision.name()
+    ))
 }
 
 fn evaluate_integer(coercer: &Coercer<'_>, number: &Expr) -> Option<i64> {

@@ -344,7 +344,7 @@ impl Coercer<'_> {
                 }
                 Expr::AggregateFunction(mut call) => {
                     let name = call.func.name().to_owned();
-                    mistakes::check_filter(self, call.params.filter.as_deref());
+                    mistakes::check_filter(self, call.params.filter.as_deref())?;
                     call.params.args = self.decimals_to_doubles(&name, std::mem::take(&mut call.params.args));
                     provisional_times::sum_as_intervals(self, &name, &mut call.params.args);
                     limit_centroids(&name, &mut call.params.args);
@@ -422,7 +422,7 @@ impl Coercer<'_> {
     }
 
     fn coerce_window_call(&self, call: &mut WindowFunction) -> Result<()> {
-        mistakes::check_filter(self, call.params.filter.as_deref());
+        mistakes::check_filter(self, call.params.filter.as_deref())?;
         self.cast_to_tick_unit(call.fun.name(), &mut call.params.args);
         provisional_times::sum_as_intervals(self, call.fun.name(), &mut call.params.args);
         limit_centroids(call.fun.name(), &mut call.params.args);

@@ -121,10 +121,12 @@ impl TableEditor<'_> {
         constraints: Vec<Constraint>,
         sequence: Option<ColumnSequence>,
     ) -> Result<()> {
+        crate::commands::ddl::composite_key::reject_unresolved(&constraints)?;
         resolve_column_types(self.context, RelationKind::Plain, [&mut column])?;
         self.push_column(column.clone())?;
         self.sequence_binder(&column.name)?.define(sequence.as_ref())?;
         let column = self.column(&column.name)?.clone();
+        Box::pin(self.check_new_default(&column)).await?;
         self.check_default(&column)?;
         self.add_constraints(constraints).await?;
         self.unchecked_columns.insert(column.id);
@@ -225,6 +227,7 @@ impl TableEditor<'_> {
             AlterColumn::Sequence(change) => self.sequence_binder(name)?.change(&change)?,
             AlterColumn::Default(default) => {
                 self.sequence_binder(name)?.set_default(default)?;
+                Box::pin(self.check_new_default(self.column(name)?)).await?;
                 self.check_default(self.column(name)?)?;
             }
             AlterColumn::Nullable(true) if self.table.primary_key.contains(&id) => {
@@ -315,7 +318,7 @@ impl TableEditor<'_> {
             let is_index = matches!(property, Property::Index(_));
             for text in property.expressions_mut() {
                 let stays_immutable = is_index && !mutable_keys.contains(text);
-                let role = if stays_immutable { ExpressionRole::IndexKey } else { ExpressionRole::Stored };
+                let role = if stays_immutable { ExpressionRole::StoredIndexKey } else { ExpressionRole::Stored };
                 self.check_expression(text, role).await?;
             }
             let connected: Vec<_> = match &property {

@@ -75,6 +75,7 @@ pub(in crate::commands::ddl) async fn create_table(
     for column in with_defaults {
         let declared = sequences.iter().find(|(name, _)| *name == column).map(|(_, sequence)| sequence);
         editor.sequence_binder(&column)?.define(declared)?;
+        Box::pin(editor.check_new_default(editor.column(&column)?)).await?;
     }
 
     if super::naming::find_indexed_table(database, &editor.table.name).is_some() {
@@ -126,7 +127,7 @@ impl TableEditor<'_> {
                 self.table.replace_property(Property::PostgresChars);
             }
             let expressions = source.properties.iter_mut().flat_map(Property::expressions_mut);
-            expressions.for_each(|text| self.adopt_postgres_chars(text));
+            expressions.for_each(|text| _ = self.adopt_postgres_chars(text));
         }
 
         for property in source.properties {

@@ -1,6 +1,7 @@
 //! Checks the expressions in a table's definition, before they are stored.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use datafusion::arrow::datatypes::DataType as Arrow;
 use futures::FutureExt;
@@ -31,6 +32,8 @@ pub(super) enum ExpressionRole {
     Conversion,
     /// An expression that the table has already, and that only has to stay valid.
     Stored,
+    /// Such an expression of an index, which also has to stay immutable.
+    StoredIndexKey,
 }
 
 /// Rejects the parts of an expression that do not depend on the row alone.
@@ -72,15 +75,20 @@ impl TableEditor<'_> {
     pub(super) async fn check_expression(&mut self, text: &str, role: ExpressionRole) -> Result<String> {
         let (place, immutable) = match role {
             ExpressionRole::Check => ("check constraint", false),
-            ExpressionRole::IndexKey => ("index expression", true),
+            ExpressionRole::IndexKey | ExpressionRole::StoredIndexKey => ("index expression", true),
             ExpressionRole::IndexPredicate => ("index predicate", true),
             ExpressionRole::Generated(_) => ("generation expression", true),
             ExpressionRole::Conversion => ("USING", false),
             ExpressionRole::Stored => ("table definition", false),
         };
         check_syntax(text, place)?;
-        if role != ExpressionRole::Conversion {
-            self.adopt_postgres_chars(text);
+        let is_new = !matches!(role, ExpressionRole::Stored | ExpressionRole::StoredIndexKey);
+        if role != ExpressionRole::Conversion && !self.adopt_postgres_chars(text) && is_new {
+            return Err(error!(
+                FeatureNotSupported,
+                "{place} cannot read char(n) beside older expressions that ignore its padding"
+            )
+            .with_hint("Drop the table's checks, indexes and generated columns on char(n), and add them again."));
         }
         // The value of a generated column is converted to its type.
         let stored = match role {
@@ -97,8 +105,9 @@ impl TableEditor<'_> {
         }
         // The WHERE clause rejects aggregate and window functions.
         let query = format!("SELECT ({text}) FROM {} WHERE ({text}) IS NULL", self.table_source());
-        let planning =
+        let mut planning =
             if role == ExpressionRole::Conversion { self.context.plan_context() } else { self.definition_context() };
+        Arc::make_mut(&mut planning).refuses_mistakes = is_new;
         let planned = self.plan_in(planning, &query, &[&self.table]).await?;
         let is_boolean = matches!(planned.plan.schema().field(0).data_type(), Arrow::Boolean | Arrow::Null);
         if matches!(role, ExpressionRole::Check | ExpressionRole::IndexPredicate) && !is_boolean {
@@ -129,19 +138,18 @@ impl TableEditor<'_> {
     }
 
     /// Makes the table keep PostgreSQL's rules for `char(n)`, if the new expression `text` is the first that depends
-    /// on them. The stored results of an earlier one must not change.
-    pub(super) fn adopt_postgres_chars(&mut self, text: &str) {
+    /// on them. The stored results of an earlier one must not change, so this returns false if there is one.
+    pub(super) fn adopt_postgres_chars(&mut self, text: &str) -> bool {
         if !may_use_char(&self.table, text) || self.table.has_postgres_chars() {
-            return;
+            return true;
         }
         let mut stored = self.before.properties.clone();
         let has_earlier =
             stored.iter_mut().flat_map(Property::expressions_mut).any(|old| may_use_char(&self.before, old));
         if !has_earlier {
-            return self.table.properties.push(Property::PostgresChars);
+            self.table.properties.push(Property::PostgresChars);
         }
-        let reason = "the table has older expressions that read it so";
-        self.context.warn("01000", &format!("{text} reads char(n) without PostgreSQL's padding, because {reason}"));
+        !has_earlier
     }
 
     async fn bind_times(&self, text: &str) -> Result<String> {
@@ -162,13 +170,33 @@ impl TableEditor<'_> {
         Ok(expanded)
     }
 
-    /// Checks that the default of `column` reads no rows and, if it is a constant, fits the column.
-    pub(super) fn check_default(&self, column: &Column) -> Result<()> {
+    /// Refuses the mistakes in a default that the statement has written.
+    pub(super) async fn check_new_default(&self, column: &Column) -> Result<()> {
         let Some(text) = &column.default else { return Ok(()) };
         check_syntax(text, "DEFAULT expression")?;
         if referenced_columns(text)?.iter().any(|name| self.table.column(name).is_some()) {
             fail!(FeatureNotSupported, "cannot use column reference in DEFAULT expression");
         }
+        if !any_expr(&parse_expression(text)?, |part| matches!(part, Expr::BinaryOp { .. } | Expr::Collate { .. })) {
+            return Ok(());
+        }
+        // Other errors do not count, because the default may call a sequence that this statement creates.
+        let planning = self.context.plan_context();
+        match self.plan_in(Arc::clone(&planning), &format!("SELECT ({text})"), &[]).await {
+            Err(error) if planning.has_refused_mistake() => Err(error),
+            Ok(planned)
+                if column.data_type == model::DataType::Date
+                    && planned.plan.schema().field(0).data_type().is_integer() =>
+            {
+                Err(crate::commands::mistakes::number_as_date_error(column))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the default of `column`, if it is a constant, fits the column.
+    pub(super) fn check_default(&self, column: &Column) -> Result<()> {
+        let Some(text) = &column.default else { return Ok(()) };
         let precision = self.database.options.precision;
         let context = self.context.literal_context();
         syntax::insert::constant_array(&parse_expression(text)?, column, precision, &context).map(drop)

@@ -133,10 +133,15 @@ fn storage_option(cursor: &mut Cursor<'_>) -> Result<Option<AlterTable>> {
         if options.iter().any(|(option, _)| matches!(option.name.as_str(), "kind" | "placement")) {
             return Err(cursor.unsupported("changing the kind or placement of a table"));
         }
-        let options: Vec<_> =
-            options.into_iter().filter_map(|(option, value)| ChunkOption::new(&option.name, value)).collect();
-        if !options.is_empty() {
-            return Ok(Some(AlterTable::ChunkOptions(options)));
+        let mut chunk_options = Vec::new();
+        for (name, value) in options {
+            match ChunkOption::new(&name.name, value) {
+                Some(option) => chunk_options.push(option),
+                None => super::table::check_tuning_option(&name)?,
+            }
+        }
+        if !chunk_options.is_empty() {
+            return Ok(Some(AlterTable::ChunkOptions(chunk_options)));
         }
     } else if cursor.eat_all(&["SET", "STATISTICS"]) {
         cursor.integer()?;
@@ -154,11 +159,12 @@ fn alter_column(cursor: &mut Cursor<'_>) -> Result<AlterTable> {
     let name = cursor.identifier()?;
     let change = if cursor.eat("TYPE") || cursor.eat_all(&["SET", "DATA", "TYPE"]) {
         let position = cursor.position();
+        super::types::reject_unsized_char(cursor)?;
         let (data_type, false, enum_name) = super::type_names::column_type(cursor)? else {
             return Err(error!(UndefinedObject, "SERIAL is allowed only for a new column").at(position));
         };
         if cursor.eat("COLLATE") {
-            cursor.table()?;
+            super::types::check_collation(&cursor.table()?.name)?;
         }
         let using = cursor.eat("USING").then(|| expression(cursor)).transpose()?;
         match enum_name {

@@ -2,7 +2,7 @@
 //!
 //! Three tables classify the database options. [`NUMBER_OPTIONS`] lists integer options with their ranges,
 //! [`IGNORED_OPTIONS`] lists options that have no effect, and [`UNSUPPORTED_OPTIONS`] lists unsupported ones.
-//! PostgreSQL's options for CREATE DATABASE are ignored, except that an encoding other than UTF-8 is rejected.
+//! PostgreSQL's options for CREATE DATABASE are ignored, but an encoding must be UTF-8, and a template must be empty.
 
 use std::ops::RangeInclusive;
 
@@ -59,7 +59,6 @@ const NUMBER_OPTIONS: &[NumberOption] = &[
     number("BLOCKS", 0..=I32_MAX, true, |_| DatabaseOption::Ignored("BLOCKS".into())),
     number("CACHE", 0..=I32_MAX, true, |_| DatabaseOption::Ignored("CACHE".into())),
     number("QUORUM", 0..=I32_MAX, true, |_| DatabaseOption::Ignored("QUORUM".into())),
-    number("UPDATE", 0..=2, false, |_| DatabaseOption::Ignored("UPDATE".into())),
     number("SCHEMALESS", 0..=1, false, |_| DatabaseOption::Ignored("SCHEMALESS".into())),
     // An even REPLICA count always has a witness, and an odd one does not need one.
     number("WITH_ARBITRATOR", 0..=1, false, |_| DatabaseOption::Ignored("WITH_ARBITRATOR".into())),
@@ -85,12 +84,12 @@ const OTHER_OPTIONS: &[&str] = &[
     "MAX_TABLES",
     "DROP_EMPTY_TABLES",
     "ENCODING",
+    "TEMPLATE",
     "CONNECTION",
 ];
 
 /// PostgreSQL's options and some of TDengine's, which accept any value and have no effect.
 const IGNORED_OPTIONS: &[&str] = &[
-    "TEMPLATE",
     "LOCALE",
     "LC_COLLATE",
     "LC_CTYPE",
@@ -114,6 +113,8 @@ const IGNORED_OPTIONS: &[&str] = &[
 const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     ("DNODES", &[""]),
     ("RETENTIONS", &[]),
+    // 0 would keep the first of two rows with the same time.
+    ("UPDATE", &["1", "2"]),
     ("ENCRYPT_ALGORITHM", &["", "none"]),
     ("COMPACT_INTERVAL", &["0"]),
     ("COMPACT_TIME_RANGE", &["0"]),
@@ -315,6 +316,7 @@ pub(super) fn option(cursor: &mut Cursor<'_>, alter: bool) -> Result<DatabaseOpt
             minutes(cursor, &name).map(|minutes| DatabaseOption::KeepLocalMinutes(name, minutes))
         }
         "ENCODING" => encoding(cursor),
+        "TEMPLATE" => template(cursor),
         "CONNECTION" | "ALLOW_CONNECTIONS" | "MAX_TABLES" | "DROP_EMPTY_TABLES" => attribute(cursor, &name),
         // The option is one of `IGNORED_OPTIONS`. Its value is a number, a string or a name.
         _ => {
@@ -415,6 +417,15 @@ fn encoding(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
     let parse = |text: &str| matches!(text, "utf8" | "utf-8" | "default" | "unicode").then_some(());
     one_of(cursor, "ENCODING", parse, "'UTF8'")?;
     Ok(DatabaseOption::Ignored("ENCODING".into()))
+}
+
+/// Parses the name of a template. PostgreSQL's own ones have no tables, like a new database.
+fn template(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
+    let refusal = cursor.unsupported("a TEMPLATE other than template0 or template1");
+    match cursor.option_value()?.to_ascii_lowercase().as_str() {
+        "template0" | "template1" | "default" => Ok(DatabaseOption::Ignored("TEMPLATE".into())),
+        _ => Err(refusal.with_hint("To copy a database, use BACKUP DATABASE and RESTORE DATABASE … AS, or pg_dump.")),
+    }
 }
 
 /// Parses `KEEP k0[, k1[, k2]]`, the retention periods of TDengine's three storage tiers. An omitted value defaults to

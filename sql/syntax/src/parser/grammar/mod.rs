@@ -28,7 +28,7 @@ mod stream_definition;
 mod table;
 mod topic;
 mod type_names;
-mod types;
+pub(super) mod types;
 mod user;
 
 use model::Result;

@@ -275,13 +275,35 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
             }
             ("tsdb.partition_column" | "timescaledb.partition_column", _) => create.partition_column = value,
             _ if let Some(option) = ChunkOption::new(&name.name, value.clone()) => create.chunk_options.push(option),
-            _ => create.ignored.push(name.name.to_ascii_uppercase()),
+            _ => {
+                check_tuning_option(&name)?;
+                create.ignored.push(name.name.to_ascii_uppercase());
+            }
         }
     }
     if create.is_hypertable {
         create.kind.get_or_insert_with(|| "plain".to_owned());
     }
     Ok(())
+}
+
+/// Checks that an option of a table or column is one of PostgreSQL's or TimescaleDB's that change no result.
+pub(super) fn check_tuning_option(option: &crate::statement::ColumnName) -> Result<()> {
+    const POSTGRES: &str = "fillfactor log_autovacuum_min_duration n_distinct n_distinct_inherited oids parallel_workers \
+        toast_tuple_target user_catalog_table";
+    const TIMESCALE: &str = "associated_schema associated_table_prefix columnstore compress compress_chunk_interval \
+        compress_chunk_time_interval compress_index compress_orderby create_default_indexes enable_columnstore index \
+        order_by orderby sparse_index";
+    let is_among = |names: &str, name: &str| names.split(' ').any(|known| known == name);
+    let is_known = match option.name.split_once('.').unwrap_or(("toast", &option.name)) {
+        ("tsdb" | "timescaledb", name) => is_among(TIMESCALE, name),
+        ("toast", name) => is_among(POSTGRES, name) || name.starts_with("autovacuum_") || name.starts_with("vacuum_"),
+        _ => false,
+    };
+    if is_known {
+        return Ok(());
+    }
+    Err(error!(InvalidParameterValue, "unrecognized parameter \"{}\"", option.name).at(option.position))
 }
 
 /// Parses one or more child tables: `t USING st [(tags)] TAGS (values) [[IF NOT EXISTS] t2 USING …] …`.

@@ -28,6 +28,7 @@ pub(super) fn table_column(cursor: &mut Cursor<'_>, table: &str) -> Result<Colum
 
 fn parse_column(cursor: &mut Cursor<'_>, table: &str, allows_enum: bool) -> Result<ColumnDefinition> {
     let name = cursor.identifier()?;
+    reject_unsized_char(cursor)?;
     let (data_type, serial, enum_name) = match allows_enum {
         true => super::type_names::column_type(cursor)?,
         false => data_type(cursor).map(|(data_type, serial)| (data_type, serial, None))?,
@@ -46,6 +47,28 @@ fn parse_column(cursor: &mut Cursor<'_>, table: &str, allows_enum: bool) -> Resu
         column.default = Some(model::schema::sequence::serial_default(&format!("{table}_{}_seq", column.name)));
     }
     Ok(definition)
+}
+
+/// Refuses the type `bpchar` without a length, if it comes next. No column type compares as it does.
+pub(super) fn reject_unsized_char(cursor: &Cursor<'_>) -> Result<()> {
+    let at = if cursor.is(0, "PG_CATALOG") { 2 } else { 0 };
+    if cursor.is(at, "BPCHAR") && cursor.peek(at + 1).token != Token::LParen {
+        return Err(cursor.unsupported("a column of type bpchar without a length").with_hint("Use char(n) or text."));
+    }
+    Ok(())
+}
+
+/// Checks that a collation compares strings byte by byte, which is the only order that they have.
+///
+/// # Errors
+///
+/// 42704 for any other collation.
+pub fn check_collation(name: &str) -> Result<()> {
+    if matches!(name, "C" | "POSIX" | "ucs_basic" | "default") {
+        return Ok(());
+    }
+    Err(error!(UndefinedObject, "collation \"{name}\" for encoding \"UTF8\" does not exist")
+        .with_hint("Strings are compared byte by byte, as with COLLATE \"C\". To ignore case, compare lower(…)."))
 }
 
 fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Result<bool> {
@@ -72,10 +95,9 @@ fn modifier(cursor: &mut Cursor<'_>, definition: &mut ColumnDefinition) -> Resul
         "GENERATED" if cursor.peek(3).token == Token::LParen && cursor.eat_all(&["GENERATED", "ALWAYS", "AS"]) => {
             definition.constraints.push(constraint::generated(cursor, &column.name)?);
         }
-        // The collation is ignored.
         "COLLATE" => {
             cursor.skip();
-            cursor.table()?;
+            check_collation(&cursor.table()?.name)?;
         }
         "COMMENT" => {
             cursor.skip();

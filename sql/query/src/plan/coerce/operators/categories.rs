@@ -20,9 +20,10 @@ pub(super) fn compare_by_category(
 
     // The categories are those of `pg_type.typcategory`: `D` for dates and times, `N` for numbers, and `U` for other
     // types.
+    let mismatch = |_: &ExprType, _: &ExprType| undefined_operator(&left_type, operator_symbol(op), &right_type);
     match categories {
-        ('D', 'N') => mistakes::check_compared_number(coercer, &left, &right),
-        ('N', 'D') => mistakes::check_compared_number(coercer, &right, &left),
+        ('D', 'N') => mistakes::check_compared_number(coercer, &left, &right, &mismatch)?,
+        ('N', 'D') => mistakes::check_compared_number(coercer, &right, &left, &mismatch)?,
         _ => {}
     }
 

@@ -373,6 +373,7 @@ impl Coercer<'_> {
             && right_arrow.is_integer()
             && matches!(op, Operator::Plus | Operator::Minus)
         {
+            super::mistakes::check_shift(self, &left, op, &right, self.shift_nanos(&left, *unit))?;
             return Ok(self.tick_arithmetic(left, op, right, *unit));
         }
         if let Some(function) = datetime_ops::operator(&left_arrow, op, &right_arrow) {
@@ -468,7 +469,6 @@ impl Coercer<'_> {
     /// Builds an expression such as `ts + 1000`, which shifts a timestamp by a number of ticks.
     fn tick_arithmetic(&self, left: Expr, op: Operator, ticks: Expr, unit: TimeUnit) -> Expr {
         let tick = self.shift_nanos(&left, unit);
-        super::mistakes::check_shift(self, &left, &ticks, tick);
         let length = match as_integer_literal(&ticks).and_then(|ticks| ticks.checked_mul(tick)) {
             Some(nanos) => Expr::Literal(ScalarValue::new_interval_mdn(0, 0, nanos), None),
             None => call(&TICK_INTERVAL, vec![ticks, Expr::Literal(tick.into(), None)]),

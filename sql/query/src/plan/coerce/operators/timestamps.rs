@@ -37,10 +37,10 @@ impl Coercer<'_> {
         &self,
         anchor: &Expr,
         expr: Expr,
-        mismatch: impl FnOnce(&ExprType, &ExprType) -> datafusion::common::DataFusionError,
+        mismatch: impl Fn(&ExprType, &ExprType) -> datafusion::common::DataFusionError,
     ) -> Result<Expr> {
+        mistakes::check_compared_number(self, anchor, &expr, &mismatch)?;
         let Some(DataType::Timestamp(unit, Some(zone))) = self.arrow_type(anchor) else { return Ok(expr) };
-        mistakes::check_compared_number(self, anchor, &expr);
 
         // Literals are converted at once. An integer counts ticks, and so does a text that is not a valid timestamp.
         let tick_unit = self.tick_unit(anchor, unit);
