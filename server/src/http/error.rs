@@ -24,7 +24,7 @@ impl HttpError {
 }
 
 impl From<Error> for HttpError {
-    /// Chooses 503 for everything that a retry may cure. Collectors discard their data after a 4xx, even after 429.
+    /// Chooses 503 for everything that a retry may cure. Most collectors discard their data after a 4xx, even 429.
     fn from(error: Error) -> Self {
         let status = match (error.state(), &error.state().code()[..2]) {
             (SqlState::InsufficientPrivilege, _) => StatusCode::FORBIDDEN,

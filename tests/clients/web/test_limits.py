@@ -44,9 +44,11 @@ class LimitsTest(ServerTest):
             self.check(self.server.post(path, bomb, headers=GZIP), 413, "200 times")
 
     def test_declared_sizes_and_formats(self):
-        for path, limit in [("/write?db=d", 2**30), ("/rest/sql", 2**24), ("/api/v1/write", 2**25)]:
+        for path, limit in [("/write?db=d", 2**30), ("/rest/sql", 2**24)]:
             self.assertIn(b" 413 ", self.begin_request("", limit + 1, path).recv(9999))
-        self.check(self.server.post("/api/v1/write?db=d", b"\xff\xff\xff\xff\x07"), 413)
+        # vmagent would repeat a request for ever after 413.
+        self.assertRegex(self.begin_request("", 2**25 + 1, "/api/v1/write").recv(9999).decode(), "(?s) 400 .*54000")
+        self.check(self.server.post("/api/v1/write?db=d", b"\xff\xff\xff\xff\x07"), 400, "54000")
         self.check(self.server.get("/ping", headers={"X": "x" * 17000}), 431)
         self.check(self.server.post("/write?db=d", "", headers={"Content-Encoding": "br"}), 415)
         self.check(self.server.post("/v1/metrics", "{}", headers={"Content-Type": "text/plain"}), 415)

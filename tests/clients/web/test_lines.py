@@ -106,6 +106,13 @@ class LinesTest(ServerTest):
         self.check_rows("SELECT site FROM d.mine WHERE v = 2", ("a",))
         self.check(self.server.post("/write?db=none", "m v=1", ("device", PASSWORD)), 403, "database not found")
 
+    def test_telegraf_is_not_told_to_discard_what_a_retry_may_write(self):
+        self.server.sql(f"CREATE USER paused PASSWORD '{PASSWORD}' CREATEDB")
+        self.server.sql("ALTER USER paused SET default_transaction_read_only = on")
+        response = self.server.post("/write?db=later", "m v=1", ("paused", PASSWORD))
+        self.check(response, 503)
+        self.assertNotIn("database not found", response.text)
+
     def test_concurrent_writers_add_columns_durably(self):
         with ThreadPoolExecutor(12) as pool:
             for response in pool.map(lambda n: self.write(f"race c{n}={n} {NOW}"), range(24)):

@@ -61,7 +61,7 @@ class MetricsTest(ServerTest):
     def test_prometheus_loses_nothing_over_restarts(self):
         query = self.start_prometheus()
         for stop in ["kill", "terminate"]:
-            since = int(time.time() * 1000)
+            since = f"to_timestamp({time.time()})"
             wait_until(lambda since=since: self.server.sql(f"SELECT 1 FROM metrics.up WHERE _ts > {since}"))
             getattr(self.server.process, stop)()
             self.server.process.wait()
@@ -91,6 +91,12 @@ class MetricsTest(ServerTest):
         self.check(response, 400, "sample 3: the series has no label __name__")
         self.assertEqual(response.headers["X-Prometheus-Remote-Write-Samples-Written"], "2")
         self.check_rows("SELECT site, _value FROM v2.depth ORDER BY _ts", ("a", 2.5), ("a", None))
+
+        # vmagent drops forbidden samples only after 400. It keeps them while their database cannot be created.
+        self.server.sql(f"CREATE USER agent PASSWORD '{PASSWORD}'; GRANT INSERT ON v2.depth WITH site = 'b' TO agent")
+        for database, status in [("v2", 400), ("missing", 403)]:
+            response = self.server.post(f"/api/v1/write?db={database}", packed, ("agent", PASSWORD), headers=headers)
+            self.check(response, status, "42501")
 
     def test_opentelemetry_sdk(self):
         headers = {"Authorization": "Token " + ":".join(WRITER), "x-marigraph-db": "otel"}

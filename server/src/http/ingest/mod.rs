@@ -76,14 +76,14 @@ impl Format {
         match session.run(format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}'")).await {
             Ok(_) => Ok(session),
             Err(HttpError { status, error }) => {
-                // Telegraf looks for the first three words. The name is taken while a restore of it is running.
-                let message = format!("database not found: {}: {error}", quote_input(database));
+                // The name is taken while a restore of it is running.
                 let is_restoring = error.state() == SqlState::DuplicateDatabase
                     && !cluster::catalog::SYSTEM_DATABASES.contains(&database);
-                Err(HttpError::new(
-                    if is_restoring { StatusCode::SERVICE_UNAVAILABLE } else { status },
-                    Error::new(error.state(), message),
-                ))
+                let status = if is_restoring { StatusCode::SERVICE_UNAVAILABLE } else { status };
+                // Telegraf discards its batch after the words "database not found", whatever the status is.
+                let problem = if status.is_server_error() { "database unavailable" } else { "database not found" };
+                let message = format!("{problem}: {}: {error}", quote_input(database));
+                Err(HttpError::new(status, Error::new(error.state(), message)))
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use axum::extract::Path;
+use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use model::{Precision, Result, error};
 use sql::commands::ingest::PointWriter;
@@ -13,7 +14,7 @@ use super::protobuf::{Field, Message, malformed_message};
 use super::samples::{MESSAGE_BYTES_MAX, PROTOBUF, SampleSink, check_label_count, choose_batch_bytes};
 use super::{Format, METRICS_DATABASE, count_skipped};
 use crate::http::body::{BodyReader, check_size, unsupported_format};
-use crate::http::error::HttpResult;
+use crate::http::error::{HttpError, HttpResult};
 use crate::http::login::Client;
 
 const REMOTE_WRITE: Format =
@@ -49,12 +50,14 @@ pub(super) async fn write(client: Client, database: Option<Path<String>>, body: 
         return Err(unsupported_format("Content-Encoding", other, "snappy"));
     }
     let database = database.as_ref().map(|name| name.as_str()).or(client.parameter("db")).unwrap_or(METRICS_DATABASE);
-    let body = BodyReader::without_decoding(&client, body, MESSAGE_BYTES_MAX)?.read_to_end().await?;
+    let body = BodyReader::without_decoding(&client, body, MESSAGE_BYTES_MAX).map_err(refuse_samples)?;
+    let body = body.read_to_end().await.map_err(refuse_samples)?;
     let (mut session, mut writer) = REMOTE_WRITE.begin_write(&client, database).await?;
     let mut converted = ConvertedHistograms::default();
     let result =
         session.guard.run(write_request(&session.sql.context, &mut writer, &body.data, version, &mut converted)).await;
-    let result = REMOTE_WRITE.end_write(session, &writer.report, result.map_err(Into::into)).await;
+    let result =
+        REMOTE_WRITE.end_write(session, &writer.report, result.map_err(Into::into)).await.map_err(refuse_samples);
     let counts = [
         ("x-prometheus-remote-write-samples-written", writer.report.written.saturating_sub(converted.samples)),
         (
@@ -64,6 +67,15 @@ pub(super) async fn write(client: Client, database: Option<Path<String>>, body: 
         ("x-prometheus-remote-write-exemplars-written", 0),
     ];
     Ok((counts, result.and_then(|()| REMOTE_WRITE.choose_status(&writer.report))).into_response())
+}
+
+/// Reports with 400 that a request's samples are forbidden or too many. After 403 or 413, vmagent would repeat the
+/// request for ever, and send nothing else.
+fn refuse_samples(failure: HttpError) -> HttpError {
+    match failure.status {
+        StatusCode::FORBIDDEN | StatusCode::PAYLOAD_TOO_LARGE => HttpError::new(StatusCode::BAD_REQUEST, failure.error),
+        _ => failure,
+    }
 }
 
 async fn write_request(
