@@ -49,7 +49,18 @@ async fn a_dump_keeps_conditional_grants() {
     assert_refused(&postgres, "tenant", "SELECT * FROM meters", "permission denied");
     assert_eq!(query_as(&copy, "tenant", "SELECT site FROM meters"), "north\n");
     assert_eq!(copy.query("SELECT * FROM pg_policies"), source.query("SELECT * FROM pg_policies"));
-    let tenant_dump = source.run("pg_dump", &["-U", "tenant", "-t", "meters"]);
+    let refused = source.try_run("pg_dump", &["-U", "tenant", "-t", "meters"]);
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("row-level security"));
+    let query = "SELECT v FROM meters";
+    for script in [
+        format!("{query}; {query}; SET row_security = off; {query}"),
+        format!("PREPARE q AS {query}; EXECUTE q; EXECUTE q; SET row_security = off; EXECUTE q"),
+        "SET row_security = off; COPY meters TO STDOUT".to_owned(),
+    ] {
+        assert_refused(&source, "tenant", &script, "row-level security");
+    }
+    assert_eq!(query_as(&source, "tenant", "SET row_security = off; SELECT v FROM n1"), "1\n");
+    let tenant_dump = source.run("pg_dump", &["-U", "tenant", "-t", "meters", "--enable-row-security"]);
     assert!(tenant_dump.contains("north") && !tenant_dump.contains("south"), "{tenant_dump}");
 }
 

@@ -252,7 +252,7 @@ async fn a_condition_neither_erases_results_nor_hides_rows_silently() {
     .await;
     let dump =
         format!("PGPASSWORD=Secret-123 pg_dump -h 127.0.0.1 -p {} -U etl -t m -f dump.sql d", fixture.server.port);
-    fixture.assert_prints(&dump, "a dump of it is incomplete");
+    fixture.assert_prints(&format!("! {dump}"), "row-level security");
     check(
         &fixture,
         &["REASSIGN OWNED BY etl TO root => WARNING: days

@@ -2,13 +2,14 @@
 
 use model::access::Privileges;
 use model::lock::LockMode;
+use model::schema::Table;
 use model::{Result, error, fail};
 
-use crate::commands::admin::grants::effects;
 use crate::statement::constraints::keys::KeyConstraint;
 use crate::statement::internal_queries::table_query;
+use crate::statement::resolve::TableOrView;
 use crate::statement::{StatementContext, resolve};
-use sql_context::access::Need;
+use sql_context::access::{Need, check_row_security};
 use sql_context::plain_table::PlainTable;
 use syntax::statement::LockTables;
 
@@ -25,9 +26,9 @@ pub(crate) async fn lock_tables(context: &mut StatementContext, statement: &Lock
     };
     for name in &statement.tables {
         let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Any(privileges)).await?;
-        // pg_dump sets this, and locks each table that it dumps.
-        if !found.conditions.is_empty() && context.settings().get("row_security") == Some("off") {
-            effects::report_partial_dump(context, &name.name);
+        // pg_dump sets this, and locks each table that it dumps. A child table is visible whole or not at all.
+        if !found.conditions.is_empty() && !matches!(found.object, TableOrView::Table(Table::Child(_))) {
+            check_row_security(&context.settings(), &name.name)?;
         }
         if let Some(mode) = statement.mode {
             let query = table_query(context, name, None).await?;

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use model::Result;
 
-use crate::commands::admin::grants::effects;
 use crate::commands::dml::copy::finish_copy;
 use crate::copy::CopyIn;
 use crate::statement::{Engine, Login, StatementContext};
@@ -55,8 +54,7 @@ impl Session {
     /// If the database or a startup parameter is invalid, or if the cluster cannot accept the user now.
     pub fn open(engine: &Arc<Engine>, login: Login) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
-            let mut context = StatementContext::open(engine, login).await?;
-            effects::report_to_pg_dump(&mut context);
+            let context = StatementContext::open(engine, login).await?;
             Ok(Self {
                 cursors: Cursors::new(&context),
                 statements: NamedStatements::new(&context),

@@ -147,3 +147,17 @@ pub async fn retry_refusal<T>(plane: &dyn DataPlane, check: impl Fn() -> Result<
         outcome => outcome,
     }
 }
+
+/// Checks that the session accepts a part of `table`, of which a condition on tags hides rows.
+///
+/// # Errors
+///
+/// 42501 if `row_security` is off, as it is in pg_dump.
+pub fn check_row_security(settings: &crate::settings::Settings, table: &str) -> Result<()> {
+    if settings.get("row_security") != Some("off") {
+        return Ok(());
+    }
+    let error =
+        error!(InsufficientPrivilege, "query would be affected by row-level security policy for table \"{table}\"");
+    Err(error.with_hint("A condition on tags hides rows. To dump the others, pass --enable-row-security to pg_dump."))
+}

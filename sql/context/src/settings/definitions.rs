@@ -102,7 +102,7 @@ settings! {
     "results" = "postgresql", Check::OneOf(&["postgresql", "tdengine"]), false, "Whether queries return PostgreSQL's or TDengine's results where they differ: the order of NULL, LIMIT \
          with PARTITION BY, aggregates of no rows, and DIFF's first row.";
     "role" = "none", Check::Role, false, "The role that SET ROLE has selected, or none.";
-    "row_security" = "on", Check::Bool, false, "If off, as in pg_dump, LOCK TABLE warns when a condition on tags hides rows. Queries still return the other rows.";
+    "row_security" = "on", Check::Bool, false, "If off, as in pg_dump, a query or LOCK TABLE fails when a condition on tags hides rows.";
     "search_path" = "\"$user\", public", Check::Names, false, "The schemas that are searched for unqualified names.";
     "server_encoding" = "UTF8", Check::ReadOnly, true, "Always UTF8.";
     "server_version" = SERVER_VERSION, Check::ReadOnly, true, "Version of PostgreSQL that clients should expect.";

@@ -63,7 +63,8 @@ impl DerivedSettings {
             double_division: is("division", "double"),
             tdengine_functions: is("functions", "tdengine"),
             tdengine_results: is("results", "tdengine"),
-            caches_plans: optimizer && is("plan_cache", "on"),
+            // A cached plan may apply a condition on tags, which is an error without `row_security`.
+            caches_plans: optimizer && is("plan_cache", "on") && is("row_security", "on"),
             distributed_rows_min: settings.value("distributed_rows_min").parse().unwrap_or(usize::MAX),
             statement_timeout: duration("statement_timeout"),
             max_staleness: duration("max_staleness"),

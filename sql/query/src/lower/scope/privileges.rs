@@ -8,7 +8,7 @@ use sqlparser::ast::ObjectName;
 use crate::lower::Lowering;
 use crate::tables::context::{ReadAccess, is_write_target};
 use crate::tables::names::ResolvedTable;
-use sql_context::access::{AccessCheck, Need, check_child};
+use sql_context::access::{AccessCheck, Need, check_child, check_row_security};
 
 impl Lowering<'_> {
     fn access_check(&self) -> AccessCheck<'_> {
@@ -52,6 +52,14 @@ impl Lowering<'_> {
 
         let mut condition =
             self.access_check().require(Need::Any(Privileges::SELECT), database, &Object::Relation(suid), name)?;
+        // A child table is visible whole or not at all, and the condition of a view's owner is part of that view.
+        if condition.is_some()
+            && self.view_owners.is_empty()
+            && !matches!(table, ResolvedTable::Child(..))
+            && let Some(session) = &self.context.catalogs
+        {
+            check_row_security(&session.settings.snapshot(), name)?;
+        }
         if let ReadAccess::Narrowed(further) = &self.context.read_access {
             condition = Some(TagCondition::All(condition.into_iter().chain([further.clone()]).collect()));
         }

@@ -85,29 +85,3 @@ fn report_grantee(context: &mut StatementContext, before: &Catalog, name: &str) 
         );
     }
 }
-
-/// Tells a new session of pg_dump which tables it sees only in part. Later, it prints warnings only with `--verbose`.
-pub(crate) fn report_to_pg_dump(context: &mut StatementContext) {
-    if context.settings().get("application_name") != Some("pg_dump") {
-        return;
-    }
-    let catalog = context.plane().catalog();
-    let user = context.current_user();
-    let Some(database) = catalog.database(context.database()) else { return };
-    for object in catalog.access.databases.get(&database.id).into_iter().flat_map(|access| access.acls.keys()) {
-        if let Object::Relation(suid) = object
-            && let Permission::Conditional(_) =
-                catalog.principal(&user).permission(Privileges::SELECT, database.id, object)
-            && let Some((_, table)) = catalog.relation(*suid)
-        {
-            report_partial_dump(context, &table.name);
-        }
-    }
-}
-
-pub(crate) fn report_partial_dump(context: &mut StatementContext, table: &str) {
-    context.warn(
-        "01000",
-        &format!("a condition on tags hides rows of \"{table}\" from this user, so a dump of it is incomplete"),
-    );
-}
