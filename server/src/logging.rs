@@ -1,10 +1,12 @@
 //! Sets up the server's log on standard error.
 
-use std::fmt::{Debug, Write as _};
-use std::io::IsTerminal;
+use std::fmt::{self, Debug, Write as _};
+use std::io::{IsTerminal, Write as _};
 
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
@@ -24,14 +26,38 @@ pub(crate) fn start(filter: &str, format: &str) {
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let lines = match format {
         "json" => lines.json().with_current_span(false).boxed(),
-        _ => lines.with_ansi(std::io::stderr().is_terminal()).boxed(),
+        _ => lines.fmt_fields(EscapedFields).with_ansi(std::io::stderr().is_terminal()).boxed(),
     };
     tracing_subscriber::registry().with(lines).with(filter).with(HideStoppedGroups).init();
     supervisor::abort_on_critical_panics();
-    std::panic::set_hook(Box::new(|panic| {
+    let is_json = format == "json";
+    std::panic::set_hook(Box::new(move |panic| {
         let trace = std::backtrace::Backtrace::force_capture();
-        tracing::error!("{panic}\n{trace}");
+        if is_json {
+            tracing::error!("{panic}\n{trace}");
+        } else {
+            // The trace has no text of users, so it keeps its lines.
+            tracing::error!("{panic}");
+            let _ = std::io::stderr().write_all(trace.to_string().as_bytes());
+        }
     }));
+}
+
+/// Formats the fields of events and spans with control characters escaped, so that no user's text can forge a line or
+/// command a terminal.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        text.chars().try_for_each(|character| match character {
+            _ if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') => {
+                write!(writer, "{}", character.escape_default())
+            }
+            _ => writer.write_char(character),
+        })
+    }
 }
 
 /// A logging layer that hides the errors about calls to a stopped Raft group.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::peers::wire::WireNetwork;
-use cluster::tls::{PeerTls, ServerTls};
+use cluster::tls::{CERTIFICATE, KEY, PeerTls, ServerTls, authority};
 use cluster::{Node, World};
 use futures::future::LocalBoxFuture;
 use sql::statement::{Engine, EngineSettings};
@@ -244,13 +244,21 @@ pub(crate) fn load_peer_tls(config: &Config, endpoint: &str) -> Result<Option<Ar
     opened.map(Some).map_err(|fault| StartError::Other(format!("rpc_tls_dir: {fault}")))
 }
 
-/// Loads the TLS configuration for PostgreSQL clients, if `pg_tls_cert` is set.
+/// Loads the TLS configuration for PostgreSQL clients. A server that other machines can reach always has one: without
+/// `pg_tls_cert`, it signs a certificate itself.
 pub(crate) fn load_client_tls(config: &Config) -> Result<Option<Encryption>, StartError> {
-    if config.pg_tls_cert.is_empty() {
+    let opened = if !config.pg_tls_cert.is_empty() {
+        ServerTls::open(config.pg_tls_cert.clone().into(), config.pg_tls_key.clone().into(), "postgresql")
+            .map_err(|fault| format!("pg_tls_cert, pg_tls_key: {fault}"))
+    } else if config.pg_listen.ip().to_canonical().is_loopback() {
         return Ok(None);
-    }
-    let opened = ServerTls::open(config.pg_tls_cert.clone().into(), config.pg_tls_key.clone().into(), "postgresql");
-    let tls = opened.map_err(|fault| StartError::Other(format!("pg_tls_cert, pg_tls_key: {fault}")))?;
+    } else {
+        let folder = config.data_dir.join("tls");
+        authority::ensure_self_signed(&folder)
+            .and_then(|()| ServerTls::open(folder.join(CERTIFICATE), folder.join(KEY), "postgresql"))
+            .map_err(|fault| format!("the self-signed certificate in {}: {fault}", folder.display()))
+    };
+    let tls = opened.map_err(StartError::Other)?;
     Ok(Some(Encryption { tls, required: config.pg_tls == "required" }))
 }
 
@@ -456,5 +464,25 @@ fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Durat
     // systemd waits for this notification if it started the process.
     if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%fault, "could not notify the service manager that the server is ready");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_reachable_server_signs_a_certificate_and_keeps_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let read_certificate = |address: &str| {
+            let config =
+                Config { data_dir: folder.path().into(), pg_listen: address.parse().unwrap(), ..Config::default() };
+            let encryption = load_client_tls(&config).unwrap()?;
+            assert!(!encryption.required);
+            Some(std::fs::read(folder.path().join("tls").join(CERTIFICATE)).unwrap())
+        };
+        assert_eq!(read_certificate("127.0.0.1:5433"), None);
+        let first = read_certificate("0.0.0.0:5433").expect("other machines get TLS");
+        assert_eq!(read_certificate("[::]:5433"), Some(first));
     }
 }

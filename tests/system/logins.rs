@@ -71,6 +71,18 @@ async fn wrong_passwords_are_delayed_and_logged() {
 }
 
 #[tokio::test]
+async fn a_name_cannot_forge_lines_in_the_log() {
+    let server = Server::start_temporary(&Options::default().set("log=info")).await;
+    let proxy = Server::start_proxy(&["--primary", &format!("127.0.0.1:{}", server.port)]).await;
+    for process in [&server, &proxy] {
+        assert!(log_in(process, "'x\r\nFORGED\x1b[2J'", "a guess").await.is_err());
+        process.wait_for_log(r"x\r\nFORGED").await;
+        let log = process.log();
+        assert!(!log.contains("\nFORGED") && !log.contains('\x1b'), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_superuser_logs_in_while_another_user_holds_every_session() {
     let server = Server::start_temporary(&Options::default().set("pg_connections_max=4")).await;
     let root = server.connect("postgres").await;

@@ -20,6 +20,8 @@ pub const CA_KEY: &str = "ca.key";
 /// A certificate is backdated by this much, to tolerate clock skew.
 const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The lifetime of a self-signed certificate, which nobody renews.
+const SELF_SIGNED_DAYS: u32 = 36_500;
 /// The file mode for private keys: only the file's owner may read and write them.
 const KEY_FILE_MODE: u32 = 0o600;
 /// The file mode for certificates: everyone may read them.
@@ -84,6 +86,24 @@ pub fn issue_certificate(authority: &Path, hosts: &[String], days: u32, folder: 
     }
     write_atomically(&secret, &key, KEY_FILE_MODE)?;
     write_atomically(&public, &certificate, CERTIFICATE_FILE_MODE)
+}
+
+/// Writes a key and a self-signed certificate to `folder`, unless it has them already.
+///
+/// # Errors
+///
+/// Any I/O error.
+pub fn ensure_self_signed(folder: &Path) -> io::Result<()> {
+    let (secret, public) = (folder.join(KEY), folder.join(CERTIFICATE));
+    if secret.exists() && public.exists() {
+        return Ok(());
+    }
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+    let params = certificate_params("Marigraph", validity_for_days(SELF_SIGNED_DAYS));
+    let certificate = params.self_signed(&key).map_err(io::Error::other)?;
+    fs::create_dir_all(folder)?;
+    write_atomically(&secret, &key.serialize_pem(), KEY_FILE_MODE)?;
+    write_atomically(&public, &certificate.pem(), CERTIFICATE_FILE_MODE)
 }
 
 /// Generates a key and a certificate that is signed by `authority`. Returns both in PEM format.

@@ -60,14 +60,31 @@ export function formatCsv(rows, separator = ",") {
   return rows.map((row) => `${row.map(formatField).join(separator)}\n`).join("");
 }
 
+/** Puts an apostrophe before a text that a spreadsheet would evaluate. */
+const disarm = (/** @type {string} */ text) => (/^ *[=+\-@\t\r\n]/.test(text) ? `'${text}` : text);
+
+/**
+ * Writes rows with tabs, to be pasted into a spreadsheet, in which no text becomes a formula.
+ * @param {Column[]} columns
+ * @param {Row[]} rows
+ */
+export function formatForClipboard(columns, rows, hasHeader = false) {
+  const lines = rows.map((row) =>
+    row.map((value, index) => (value === null || isNumeric(columns[index]) ? value : disarm(value))),
+  );
+  if (hasHeader) return formatCsv([columns.map(({ name }) => disarm(name)), ...lines], "\t");
+  // One cell needs no quotes, unless a spreadsheet would split or unquote it, and then find a formula.
+  const cell = lines[0][0] ?? "";
+  return lines.flat().length === 1 && !/(^"|[\t\r\n]"?) *[=+\-@]/.test(cell) ? cell : formatCsv(lines, "\t");
+}
+
 /**
  * Like `formatCsv`, but quotes text, and puts an apostrophe before any that a spreadsheet would evaluate.
  * @param {Column[]} columns
  * @param {Row[]} rows
  */
 export function formatForSpreadsheet(columns, rows) {
-  const protect = (/** @type {string} */ text) =>
-    `"${/^ *[=+\-@\t\r\n]/.test(text) ? "'" : ""}${text.replaceAll('"', '""')}"`;
+  const protect = (/** @type {string} */ text) => `"${disarm(text).replaceAll('"', '""')}"`;
   const lines = rows.map((row) =>
     row.map((value, index) => (value === null || isNumeric(columns[index]) ? value : protect(value))),
   );

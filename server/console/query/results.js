@@ -6,6 +6,7 @@ import { copyText, downloadText } from "../lib/browser.js";
 import {
   formatCount,
   formatCsv,
+  formatForClipboard,
   formatForSpreadsheet,
   formatMillis,
   isNumeric,
@@ -210,7 +211,7 @@ export function Results(props) {
           icon="copy"
           label="Copy all rows"
           disabled=${!result?.columns}
-          onClick=${() => copyText(formatCsv(listRows(), "\t"))}
+          onClick=${() => result?.columns && copyText(formatForClipboard(result.columns, result.rows, true))}
         />
         <${Button}
           icon="download"

@@ -2,7 +2,7 @@
 
 import { html, useMemo, useState } from "../vendor/bundle.js";
 import { copyText } from "../lib/browser.js";
-import { formatCsv, isNumeric, isTime, shorten } from "../lib/format.js";
+import { formatForClipboard, isNumeric, isTime, shorten } from "../lib/format.js";
 import { useSize } from "../lib/hooks.js";
 import { Button, Dialog } from "./controls.js";
 
@@ -83,7 +83,7 @@ function useSelection(columns, rows, onOpen) {
     row >= top && row <= bottom && column >= first && column <= last;
   const copy = () => {
     const cells = rows.slice(top, bottom + 1).map((row) => row.slice(first, last + 1));
-    copyText(top === bottom && first === last ? (cells[0][0] ?? "") : formatCsv(cells, "\t"));
+    copyText(formatForClipboard(columns.slice(first, last + 1), cells));
   };
   const handleKey = (/** @type {KeyboardEvent & { currentTarget: HTMLElement }} */ event) => {
     if (rows.length === 0 || columns.length === 0) return;

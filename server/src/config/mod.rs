@@ -153,7 +153,8 @@ settings! {
     /// peer without a certificate from a CA in ca.crt is refused. Set it on all dnodes of a cluster or on none.
     /// Replaced files are reloaded without a restart.
     rpc_tls_dir: String = String::new();
-    /// The TLS certificate file for PostgreSQL clients (PEM, including intermediate certificates). Empty disables TLS.
+    /// The TLS certificate file for PostgreSQL clients (PEM, including intermediate certificates). If it is empty, a
+    /// server whose pg_listen is not a loopback address uses a self-signed certificate.
     pg_tls_cert: String = String::new();
     /// The private key file for pg_tls_cert.
     pg_tls_key: String = String::new();
@@ -176,7 +177,8 @@ settings! {
     http_plain_logins: u32 = 0;
     /// The maximum number of HTTP requests with a login that are in progress. Further ones get the status 503.
     http_requests_max: usize = 256;
-    /// With 1, /metrics requires the login of a member of pg_monitor.
+    /// With 1, /metrics requires the login of a member of pg_monitor. With 0, other machines need it only to see the
+    /// names of databases.
     metrics_login: u32 = 0;
     /// With 1, http_listen serves the web console. With 0, it does not.
     console: u32 = 1;

@@ -203,7 +203,7 @@ impl LoginAttempt<'_> {
     /// Admits a user without a password only if the request cannot come from another machine or web site.
     async fn check_passwordless(&self, name: &str) -> Result<()> {
         let headers = &self.parts.headers;
-        let reason = if !self.peer.address.ip().to_canonical().is_loopback() || !is_direct_local_request(headers) {
+        let reason = if !is_local_request(self.parts) {
             "from other machines, proxies and web sites"
         } else if read_header(headers, "authorization").is_none_or(|value| !value.contains(' ')) {
             // Any web page can make a browser request a URL, but it cannot add this header.
@@ -222,6 +222,12 @@ fn check_transport(address: IpAddr, is_trusted: bool) -> Result<()> {
     }
     Err(error!(InvalidAuthorizationSpecification, "logins from other machines require HTTPS")
         .with_hint("Set http_tls_cert and http_tls_key, or http_plain_logins = 1 on a trusted network."))
+}
+
+/// Returns whether a request cannot come from another machine or web site.
+pub(super) fn is_local_request(parts: &Parts) -> bool {
+    parts.extensions.get::<Peer>().is_some_and(|peer| peer.address.ip().to_canonical().is_loopback())
+        && is_direct_local_request(&parts.headers)
 }
 
 /// Returns whether the headers rule out a proxy, DNS rebinding and a page of another origin.

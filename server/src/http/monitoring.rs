@@ -1,5 +1,6 @@
 //! Serves `/health`, `/live` and `/metrics`.
 
+use std::collections::HashMap;
 use std::fmt::{Display, Write as _};
 
 use axum::Router;
@@ -10,11 +11,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use cluster::{Gauges, VnodeGauges};
 use model::access::MONITOR;
-use model::error;
+use model::{Catalog, error};
 use serde_json::json;
+use sql_context::catalogs::names::database_oid;
 
 use super::error::HttpResult;
-use super::login::Client;
+use super::login::{Client, is_local_request};
 use super::{HttpState, ServerComponents, VERSION};
 use crate::prometheus;
 use crate::wire::ServerPhase;
@@ -34,16 +36,37 @@ async fn check_liveness(State(site): State<HttpState>) -> (StatusCode, String) {
     }
 }
 
+/// Shows the names of databases only to this machine and to members of `pg_monitor`.
 async fn authorize_metrics(State(site): State<HttpState>, mut parts: Parts) -> HttpResult {
-    if site.config.metrics_login == 1 {
-        let client = Client::from_request_parts(&mut parts, &site).await?;
-        if !client.server.engine.plane().catalog().principal(&client.user.name).is_member_of(MONITOR) {
-            return Err(
-                error!(InsufficientPrivilege, "permission denied: the metrics require the role {MONITOR}").into()
-            );
-        }
+    let shows_names = if site.config.metrics_login == 1 {
+        require_monitor(&site, &mut parts).await.map(|()| true)?
+    } else {
+        is_local_request(&parts) || require_monitor(&site, &mut parts).await.is_ok()
+    };
+    Ok(metrics_page(&site, shows_names).await)
+}
+
+async fn require_monitor(site: &HttpState, parts: &mut Parts) -> HttpResult<()> {
+    let client = Client::from_request_parts(parts, site).await?;
+    if client.server.engine.plane().catalog().principal(&client.user.name).is_member_of(MONITOR) {
+        return Ok(());
     }
-    Ok(metrics_page(&site).await)
+    Err(error!(InsufficientPrivilege, "permission denied: the metrics require the role {MONITOR}").into())
+}
+
+/// Replaces the name of each database with its OID. Those that the catalog lacks are numbered, to stay distinct.
+fn hide_database_names(gauges: &mut Gauges, catalog: &Catalog) {
+    let ages = [&mut gauges.backup_ages, &mut gauges.archive_lags, &mut gauges.standby_lags, &mut gauges.replica_lags];
+    let names = ages.into_iter().flatten().map(|(name, _)| name);
+    let names = names.chain(gauges.failing_archives.iter_mut().map(|(name, _)| name));
+    let mut unknown = HashMap::new();
+    for name in names.chain(gauges.vnodes.iter_mut().map(|vnode| &mut vnode.database)) {
+        let next = unknown.len() + 1;
+        *name = match catalog.database(name) {
+            Some(database) => database_oid(database.id).to_string(),
+            None => format!("unknown-{}", unknown.entry(name.clone()).or_insert(next)),
+        };
+    }
 }
 
 /// Handles `/health`, which returns 200 if this dnode can serve clients, and otherwise 503. Lost redundancy is only an
@@ -91,7 +114,7 @@ fn health_status(pages: &ServerComponents, gauges: &Gauges) -> (StatusCode, serd
 }
 
 /// Handles `/metrics`, in the Prometheus text format.
-async fn metrics_page(site: &HttpState) -> Response {
+async fn metrics_page(site: &HttpState, shows_names: bool) -> Response {
     let Some(pages) = site.components.get() else {
         return (StatusCode::SERVICE_UNAVAILABLE, "the server is starting").into_response();
     };
@@ -102,7 +125,10 @@ async fn metrics_page(site: &HttpState) -> Response {
     // These measure the time from the arrival of a statement until its plan starts to run.
     metrics::counter!("marigraph_plan_cache_hits_microseconds_total").absolute(plans.hit_micros);
     metrics::counter!("marigraph_plan_cache_misses_microseconds_total").absolute(plans.miss_micros);
-    let gauges = pages.node.gauges();
+    let mut gauges = pages.node.gauges();
+    if !shows_names {
+        hide_database_names(&mut gauges, &pages.engine.plane().catalog());
+    }
     metrics::counter!("marigraph_near_scans_total").absolute(gauges.follower_scans);
     pages.budget.update_metrics(&pages.node.memory(), &pages.engine.memory().usage());
     let metrics = pages.metrics.clone();

@@ -127,7 +127,7 @@ async fn authenticate_client(
     let is_local = caller.address.ip().to_canonical().is_loopback();
     let has_password = account.password.is_some();
     if is_local {
-        parameters.extend(LocalAccount::find(caller.address, caller.server_address).await.to_parameter());
+        parameters.push(LocalAccount::find(caller.address, caller.server_address).await.to_parameter());
     }
     Ok(Some(Login { user, database, parameters, is_local, has_password, passfile: proxy.passfile.clone() }))
 }

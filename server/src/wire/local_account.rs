@@ -2,7 +2,6 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::Once;
 
 use model::{Result, error};
 
@@ -25,28 +24,21 @@ pub(crate) enum LocalAccount {
 impl LocalAccount {
     /// Finds the owner of a loopback connection.
     pub(crate) async fn find(client: SocketAddr, server: Option<SocketAddr>) -> Self {
-        static WARNING: Once = Once::new();
         let Some(server) = server else { return Self::Unknown };
         match tokio::task::spawn_blocking(move || cluster::peers::wire::local_user::find_owner(client, server)).await {
             Ok(Ok(uid)) => Self::Uid(uid),
-            Ok(Err(fault)) if fault.kind() == ErrorKind::Unsupported => {
-                WARNING.call_once(|| {
-                    tracing::warn!("{fault}, so any local account can log in as a user without a password")
-                });
-                Self::Hidden
-            }
+            Ok(Err(fault)) if fault.kind() == ErrorKind::Unsupported => Self::Hidden,
             _ => Self::Unknown,
         }
     }
 
     /// Returns the startup parameter for this account.
-    pub(crate) fn to_parameter(self) -> Option<(String, String)> {
+    pub(crate) fn to_parameter(self) -> (String, String) {
         let value = match self {
             Self::Uid(uid) => uid.to_string(),
-            Self::Unknown => "unknown".to_owned(),
-            Self::Hidden => return None,
+            Self::Unknown | Self::Hidden => "unknown".to_owned(),
         };
-        Some((PROXIED_ACCOUNT.to_owned(), value))
+        (PROXIED_ACCOUNT.to_owned(), value)
     }
 
     /// Removes the accounts that proxies have named from startup parameters.
@@ -58,7 +50,12 @@ impl LocalAccount {
     /// Checks that this account may log in as `user`, who has no password.
     pub(crate) fn check_login(self, user: &str) -> Result<()> {
         match self {
-            Self::Hidden | Self::Uid(0) => Ok(()),
+            Self::Uid(0) => Ok(()),
+            Self::Hidden => Err(error!(
+                InvalidAuthorizationSpecification,
+                "user \"{user}\" has no password, and the server cannot identify the client's account without /proc"
+            )
+            .with_hint("Mount /proc, or set a password with `marigraph password`.")),
             // Linux shows this id for every account that the server's user namespace does not map.
             Self::Uid(UNMAPPED_UID) => Err(error!(
                 InvalidAuthorizationSpecification,
@@ -83,5 +80,13 @@ mod tests {
     fn id_of_unmapped_accounts_is_refused_by_name() {
         let refusal = LocalAccount::Uid(UNMAPPED_UID).check_login("root").unwrap_err();
         assert!(refusal.to_string().contains("does not identify an account"), "{refusal}");
+    }
+
+    #[test]
+    fn account_that_the_system_hides_is_refused_also_through_the_proxy() {
+        let refusal = LocalAccount::Hidden.check_login("root").unwrap_err();
+        assert!(refusal.fields().hint.as_ref().is_some_and(|hint| hint.contains("marigraph password")), "{refusal}");
+        let proxied = LocalAccount::take_proxied(&mut vec![LocalAccount::Hidden.to_parameter()]);
+        assert!(proxied[0].check_login("root").is_err());
     }
 }

@@ -42,6 +42,16 @@ class QueryTest(ConsoleTest):
         self.results.get_by_label("Statement").select_option(index=0)
         expect(self.cells).to_have_text(["1"])
 
+    def test_copied_text_is_no_formula(self):
+        self.run_sql("SELECT '=HYPERLINK(A1)' AS \"@a\", -2 AS n, E'x\\t=1' AS t")
+        expect(self.cells).to_have_count(3)
+        self.click("Copy all rows")
+        self.assertEqual(self.read_clipboard(), "'@a\tn\tt\n'=HYPERLINK(A1)\t-2\t\"x\t=1\"\n")
+        for cell, copied in enumerate(["'=HYPERLINK(A1)", "-2", '"x\t=1"\n']):
+            self.cells.nth(cell).click()
+            self.press("Control+c")
+            self.assertEqual(self.read_clipboard(), copied)
+
     def test_statement_at_cursor_runs_and_its_error_is_underlined(self):
         self.write_sql("SELECT 1;\nSELECT '🌊🌊' FROM tides ORDER BY ts oops;")
         for button in ["Run", "Explain"]:

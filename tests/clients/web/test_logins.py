@@ -3,7 +3,7 @@
 import subprocess
 
 import requests
-from harness import BINARY, PASSWORD, ROOT, WRITER, Server, ServerTest, make_folder
+from harness import BINARY, PASSWORD, ROOT, WRITER, Server, ServerTest, make_folder, wait_until
 
 
 class LoginTest(ServerTest):
@@ -53,6 +53,18 @@ class LoginTest(ServerTest):
             forwarded = {"X-Forwarded-For": "192.0.2.1"}
             self.check(server.post("/rest/sql", "SELECT 1", ("root", ""), headers=forwarded), 401, "has no password")
             server.kill()
+
+    def test_metrics_name_databases_only_for_this_machine_and_monitors(self):
+        self.server.sql("CREATE DATABASE merger VGROUPS 1")
+        self.server.sql(f"CREATE USER watcher PASSWORD '{PASSWORD}'; GRANT pg_monitor TO watcher")
+        [(oid,)] = self.server.sql("SELECT oid FROM pg_database WHERE datname = 'merger'")
+        proxied = {"X-Forwarded-For": "192.0.2.1"}
+        wait_until(lambda: 'database="merger"' in self.server.get("/metrics").text)
+        self.check(self.server.get("/metrics", headers=proxied, auth=("watcher", PASSWORD)), 200, 'database="merger"')
+        for auth in [None, WRITER]:
+            response = self.server.get("/metrics", headers=proxied, auth=auth)
+            self.check(response, 200, f'database="{oid}"')
+            self.assertNotIn("merger", response.text)
 
     def test_tls_and_settings(self):
         folder = make_folder()
