@@ -19,7 +19,7 @@ const STRATEGIES: [(&str, &str); 5] = [
 const JOIN_STRATEGIES: [(&str, &str); 2] =
     [("all rows", "SET push_joins = off"), ("rows with a partner", "SET push_joins = on")];
 
-const QUERIES: [&str; 49] = [
+const QUERIES: [&str; 50] = [
     "SELECT tbname, cols(first(i), ts), cols(last(t), ts) FROM m GROUP BY tbname ORDER BY tbname",
     "SELECT count(*), count(i), count(f), count(t), sum(i), sum(b), avg(i), avg(f), min(i), max(i), min(f), max(f), \
      min(ts), max(ts) FROM m",
@@ -45,6 +45,8 @@ const QUERIES: [&str; 49] = [
     "SELECT date_trunc('day', ts), count(t) FROM m GROUP BY 1 ORDER BY 1",
     "SELECT last_row(*), tbname FROM m GROUP BY tbname ORDER BY tbname",
     "SELECT first(ts), last(ts), last_row(ts) FROM m",
+    "SELECT _wstart, tbname, first(i, ts), first(t, ts), last(f, ts) FROM m PARTITION BY tbname INTERVAL(7m) \
+     ORDER BY 2, 1",
     "SELECT spread(i), spread(f), spread(ts) FROM m",
     "SELECT count(*) FILTER (WHERE i > 50), count(*) FROM m",
     "SELECT count(DISTINCT i), count(*) FROM m",

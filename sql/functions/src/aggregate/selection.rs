@@ -4,8 +4,8 @@
 //! | function | arguments | chosen row |
 //! |---|---|---|
 //! | `first`, `last` | value, key | the first or last row whose value is not NULL |
-//! | `last_row` | value, key | the last row |
-//! | `__at_first`, `__at_last`, `__at_last_row` | companion, value, key | as above, but the companion is returned |
+//! | `__first_row`, `last_row` | value, key | the first or last row |
+//! | `__at_first`, `__at_last`, `__at_first_row`, `__at_last_row` | companion, value, key | as above |
 //! | `__at_max`, `__at_min` | companion, value, key | the row with the greatest or least value; the earliest on a tie |
 
 use std::cmp::Ordering;
@@ -32,21 +32,25 @@ use syntax::pgtype::{PG_OID, PG_TYPMOD};
 enum SelectionKind {
     First,
     Last,
+    FirstRow,
     LastRow,
     AtFirst,
     AtLast,
+    AtFirstRow,
     AtLastRow,
     AtMax,
     AtMin,
 }
 
 impl SelectionKind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::First,
         Self::Last,
+        Self::FirstRow,
         Self::LastRow,
         Self::AtFirst,
         Self::AtLast,
+        Self::AtFirstRow,
         Self::AtLastRow,
         Self::AtMax,
         Self::AtMin,
@@ -69,12 +73,17 @@ impl SelectionKind {
     }
 
     const fn argument_count(self) -> usize {
-        if matches!(self, Self::First | Self::Last | Self::LastRow) { 2 } else { 3 }
+        if matches!(self, Self::First | Self::Last | Self::FirstRow | Self::LastRow) { 2 } else { 3 }
     }
 
     /// Returns whether rows with a NULL value are ignored.
     const fn skips_null(self) -> bool {
-        !matches!(self, Self::LastRow | Self::AtLastRow)
+        !matches!(self, Self::FirstRow | Self::LastRow | Self::AtFirstRow | Self::AtLastRow)
+    }
+
+    /// Returns whether the function chooses the oldest row.
+    const fn is_first(self) -> bool {
+        matches!(self, Self::First | Self::FirstRow | Self::AtFirst | Self::AtFirstRow)
     }
 }
 
@@ -100,6 +109,8 @@ impl AggregateUDFImpl for SelectionFunction {
         match self.kind {
             SelectionKind::First => "first",
             SelectionKind::Last => "last",
+            SelectionKind::FirstRow => "__first_row",
+            SelectionKind::AtFirstRow => "__at_first_row",
             SelectionKind::LastRow => "last_row",
             SelectionKind::AtFirst => "__at_first",
             SelectionKind::AtLast => "__at_last",
@@ -120,8 +131,7 @@ impl AggregateUDFImpl for SelectionFunction {
     fn return_field(&self, args: &[FieldRef]) -> Result<FieldRef> {
         let key = args[args.len() - 1].data_type();
         if !key.is_signed_integer() && !matches!(key, DataType::Timestamp(..) | DataType::Date32 | DataType::Binary) {
-            let error =
-                error!(UndefinedFunction, "{} requires a TIMESTAMP column to order rows by, not {key}", self.name());
+            let error = error!(UndefinedFunction, "first and last order rows by a time or an integer, not by {key}");
             return Err(to_datafusion(error));
         }
         // Keep the PostgreSQL type but drop the column's origin, because the result is not a table column.
@@ -236,7 +246,7 @@ impl SelectionAccumulator {
         let used = if self.compared.is_some() {
             self.select_by_value(values, keys, groups, rows)?
         } else {
-            let oldest = matches!(self.kind, SelectionKind::First | SelectionKind::AtFirst);
+            let oldest = self.kind.is_first();
             let array = self.arrays.len() as u32;
             let mut used = false;
             for row in rows {
@@ -272,7 +282,7 @@ impl SelectionAccumulator {
         groups: &[usize],
         rows: impl Iterator<Item = usize>,
     ) -> Result<bool> {
-        let greatest = !matches!(self.kind, SelectionKind::AtMin | SelectionKind::First | SelectionKind::AtFirst);
+        let greatest = self.kind != SelectionKind::AtMin && !self.kind.is_first();
         let better = |key: i64, known: i64, order: Ordering| {
             order == (if greatest { Ordering::Greater } else { Ordering::Less }) || (order.is_eq() && key < known)
         };
@@ -480,7 +490,7 @@ mod tests {
                 let mut best: Option<&(usize, String, Option<i64>, i64)> = None;
                 for row in rows.iter().filter(|row| row.0 == group && (!kind.skips_null() || row.2.is_some())) {
                     let better = best.is_none_or(|known| match kind {
-                        SelectionKind::First | SelectionKind::AtFirst => row.3 < known.3,
+                        _ if kind.is_first() => row.3 < known.3,
                         SelectionKind::AtMax => (row.2, -row.3) > (known.2, -known.3),
                         SelectionKind::AtMin => (row.2, row.3) < (known.2, known.3),
                         _ => row.3 > known.3,

@@ -26,7 +26,7 @@ mod subqueries;
 pub(crate) mod subtotals;
 pub(crate) mod tables;
 mod ties;
-mod timescale;
+pub(crate) mod timescale;
 pub(crate) mod windows;
 
 use std::ops::ControlFlow;

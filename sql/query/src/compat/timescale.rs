@@ -1,8 +1,8 @@
-//! Rewrites TimescaleDB's `histogram`, and its reports of sizes.
+//! Rewrites TimescaleDB's `first`, `last` and `histogram`, and its reports of sizes.
 
 use model::{Result, fail};
 use sql_functions::aggregate::bucket_counts::BUCKET_COUNTS;
-use sqlparser::ast::{DataType, Expr, Function, ObjectName, Query};
+use sqlparser::ast::{DataType, Expr, Function, FunctionArguments, Ident, ObjectName, Query};
 use syntax::build::{self, call, cast};
 use syntax::visit::for_each_expr_mut;
 
@@ -19,6 +19,24 @@ pub(super) fn unqualify_function(name: &mut ObjectName) {
     {
         name.0.remove(0);
     }
+}
+
+/// Makes `first(v, t)` and `last(v, t)` return the value of their row even if it is NULL, unlike TDengine's forms.
+pub(crate) fn rewrite_first_and_last(query: &mut Query) {
+    for_each_expr_mut(query, |expr| {
+        if let Expr::Function(function) = expr
+            && let FunctionArguments::List(list) = &function.args
+            && let [value, time] = &list.args[..]
+            && value != time
+        {
+            let name = match build::fold_name_parts(&function.name).last().map(String::as_str) {
+                Some("first") => "__first_row",
+                Some("last") => "last_row",
+                _ => return,
+            };
+            function.name = Ident::new(name).into();
+        }
+    });
 }
 
 /// Rewrites `histogram(x, min, max, n)`. TDengine's function of that name has a word as its second argument.

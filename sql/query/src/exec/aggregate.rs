@@ -8,7 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, Float64Array, RecordBatch};
-use datafusion::arrow::compute::cast;
+use datafusion::arrow::compute::kernels::cmp::distinct;
+use datafusion::arrow::compute::{cast, nullif};
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Float64Type, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, Statistics};
@@ -51,6 +52,8 @@ pub enum StateColumn {
     OrZero(usize),
     /// The derived key with this index.
     Derived(usize),
+    /// A column, with NULL where the two other columns differ.
+    IfEqual(usize, [usize; 2]),
 }
 
 /// Reads partial aggregates of one relation from the vgroups that store its rows.
@@ -352,6 +355,9 @@ impl StateColumn {
         let array = match self {
             Self::Column(at) => Arc::clone(batch.column(at)),
             Self::Derived(at) => Arc::clone(&keys[at]),
+            Self::IfEqual(at, [left, right]) => {
+                nullif(batch.column(at), &distinct(batch.column(left), batch.column(right))?)?
+            }
             Self::FloatSum(at) => {
                 let sums = batch.column(at).as_primitive::<Decimal128Type>();
                 Arc::new(sums.iter().map(|sum| Some(sum.unwrap_or(0) as f64)).collect::<Float64Array>())

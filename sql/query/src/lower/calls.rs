@@ -38,10 +38,12 @@ pub(super) fn lower_tdengine_call(function: &Function, name: &str, expr: &Expr, 
         }
         ("__length", &[text], _) => return Ok(Some(super::results::stored_byte_length(text, scope))),
         // These calls already have their time argument.
-        ("first" | "last" | "last_row" | "twa", &[value, time], _) if scope.second_key(time).is_some() => {
+        ("first" | "last" | "__first_row" | "last_row" | "twa", &[value, time], _)
+            if scope.second_key(time).is_some() =>
+        {
             return Ok(Some(with_args(function, name, vec![value.clone(), scope.row_key(time)])));
         }
-        ("first" | "last" | "last_row" | "twa", [_, _], _) => return Ok(None),
+        ("first" | "last" | "__first_row" | "last_row" | "twa", [_, _], _) => return Ok(None),
         _ => {}
     }
 

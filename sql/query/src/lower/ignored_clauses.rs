@@ -23,7 +23,7 @@ const WINDOW_FUNCTIONS: &str =
 /// The functions that obey IGNORE NULLS.
 const NULL_SKIPPING_FUNCTIONS: &str = "lag lead first_value last_value nth_value array_agg";
 /// The aggregates that order their rows by time, whatever ORDER BY says.
-const TIME_ORDERED_AGGREGATES: &str = "first last last_row twa irate leastsquares rate increase";
+const TIME_ORDERED_AGGREGATES: &str = "first last __first_row last_row twa irate leastsquares rate increase";
 /// The functions without a value of their own, which only tell gap filling what to do.
 const GAPFILL_FUNCTIONS: &str = "locf interpolate time_bucket_gapfill";
 

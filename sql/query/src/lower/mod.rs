@@ -142,7 +142,11 @@ fn prepare_query(query: &mut Query, scope: &str, context: &PlanContext, counter:
         user_objects::expand_query(query, database, path, context, is_new_text, counter)?;
     }
     calls::lower_unit_arguments(query)?;
-    crate::compat::rewrite(query, context.postgres_chars, counter)
+    crate::compat::rewrite(query, context.postgres_chars, counter)?;
+    if !context.tdengine_functions {
+        crate::compat::timescale::rewrite_first_and_last(query);
+    }
+    Ok(())
 }
 
 /// One output column of a query.

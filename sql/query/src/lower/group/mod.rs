@@ -200,6 +200,7 @@ fn companion_function(call: &Expr) -> Option<&'static str> {
         ("min", 1) => Some("__at_min"),
         ("first", 2) => Some("__at_first"),
         ("last", 2) => Some("__at_last"),
+        ("__first_row", 2) => Some("__at_first_row"),
         ("last_row", 2) => Some("__at_last_row"),
         _ => None,
     }

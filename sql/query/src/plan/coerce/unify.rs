@@ -48,6 +48,7 @@ const NUMERIC_FUNCTIONS: &[&str] = &[
     "lead",
     "first",
     "last",
+    "__first_row",
     "last_row",
     "spread",
     "round",

@@ -285,6 +285,7 @@ const CLASS_PRESERVING_FUNCTIONS: &[&str] = &[
     "max",
     "first",
     "last",
+    "__first_row",
     "last_row",
     "lag",
     "lead",

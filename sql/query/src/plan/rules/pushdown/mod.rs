@@ -262,6 +262,8 @@ enum StateSource {
     FloatSum(usize),
     RoundingError(usize),
     OrZero(usize, usize),
+    /// The first value, if its row is that of the second aggregate. The third number selects the rows' keys.
+    IfSameRow(usize, usize, usize),
 }
 
 /// Builds the aggregate request for the vgroups.
@@ -422,6 +424,15 @@ impl RequestBuilder<'_> {
                 let at = self.add_aggregate(function, id);
                 (0..states).map(|state| StateSource::Unchanged(at, state)).collect()
             }
+            // The first row has the first value, or else NULL.
+            "__first_row" if args.len() == 2 && supports(Function::First) => {
+                let states = self.count_selection_states(&args[1])?;
+                let row = self.add_aggregate(Function::First, self.time?);
+                let value = self.add_aggregate(Function::First, id);
+                let mut sources: Vec<_> = (0..states).map(|state| StateSource::Unchanged(row, state)).collect();
+                sources[1] = StateSource::IfSameRow(value, row, if states > 2 { 2 } else { 0 });
+                sources
+            }
             // The time of the first or last value.
             "__at_first" | "__at_last"
                 if id == ColumnId::KEY && self.scan_output(args.get(2)?) == self.scan_output(&args[0]) =>
@@ -445,6 +456,9 @@ impl StateSource {
             Self::FloatSum(aggregate) => StateColumn::FloatSum(offsets[aggregate]),
             Self::RoundingError(aggregate) => StateColumn::RoundingError(offsets[aggregate]),
             Self::OrZero(aggregate, at) => StateColumn::OrZero(offsets[aggregate] + at),
+            Self::IfSameRow(value, row, key) => {
+                StateColumn::IfEqual(offsets[value] + 1, [offsets[value] + key, offsets[row] + key])
+            }
         }
     }
 }
