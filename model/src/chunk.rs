@@ -29,6 +29,8 @@ pub const LAST_CHUNK: u32 = (1 << 22) - 1;
 pub const DAY_US: i64 = 86_400_000_000;
 /// The default of `chunk_time_interval`.
 pub const DEFAULT_INTERVAL_US: i64 = 7 * DAY_US;
+/// The number of its source's chunk intervals that make one of a continuous aggregate.
+pub const AGGREGATE_INTERVAL_FACTOR: i64 = 10;
 /// The number of rows with which a time window gets a chunk.
 const CHUNK_ROWS_MIN: u32 = 4096;
 
@@ -66,6 +68,22 @@ pub struct HypertableOptions {
     pub is_only_declared: bool,
     /// The options of the jobs, by [`crate::policy::JobKind`].
     pub jobs: Box<[crate::policy::JobOptions; 2]>,
+}
+
+impl Relation {
+    /// Returns the length of the intervals that retention deletes, in microseconds or in the unit of an integer time
+    /// column. They count from 1970 in UTC, or from 0. An integer column has none unless one was stated.
+    #[must_use]
+    pub fn chunk_interval(&self) -> Option<i64> {
+        let stated = self.hypertable_options().interval;
+        let factor = if self.is_continuous_aggregate() { AGGREGATE_INTERVAL_FACTOR } else { 1 };
+        let interval = stated.unwrap_or(factor * DEFAULT_INTERVAL_US);
+        match self.time_column()?.data_type {
+            integer if integer.is_integer() => stated,
+            DataType::Date => Some(micros_to_units(interval, DataType::Date, Precision::Micro).saturating_mul(DAY_US)),
+            _ => Some(interval),
+        }
+    }
 }
 
 /// The rules by which the new rows of one log entry get their ids. It is part of the log's format.

@@ -103,3 +103,21 @@ async fn composite_keys_and_hypertables_are_restored() {
     restored.query("SELECT remove_retention_policy('h'); CALL refresh_continuous_aggregate('d', NULL, NULL)");
     assert_eq!(restored.query("SELECT count(*) FROM d"), "0\n");
 }
+
+#[tokio::test]
+async fn an_aggregate_is_restored_with_its_border_and_its_zone() {
+    let database = ClientDatabase::marigraph("").await;
+    for sql in [
+        "CREATE TABLE h (t timestamptz) WITH (tsdb.hypertable, tsdb.chunk_interval = '1 day')",
+        "INSERT INTO h VALUES ('2026-03-01 20:00Z'), ('2026-03-01 21:00Z'), ('2026-03-04 20:00Z')",
+        "SET timezone = 'Asia/Tokyo'; CREATE MATERIALIZED VIEW d WITH (timescaledb.continuous) AS \
+         SELECT time_bucket('1 day', t::date) AS day, count(*) FROM h GROUP BY 1",
+        "SELECT drop_chunks('h', date '2026-03-03'); INSERT INTO h VALUES ('2026-03-01 22:00Z')",
+    ] {
+        database.query(sql);
+    }
+    // These options make pg_restore send DROP TABLE and TRUNCATE ONLY.
+    database.run("pg_restore", &["--clean", "--jobs=2", "-d", "app", &database.dump(&["-Fc"])]);
+    database.query("CALL refresh_continuous_aggregate('d', NULL, NULL)");
+    assert_eq!(database.query("SELECT * FROM d ORDER BY 1"), "2026-03-02|2\n2026-03-05|1\n");
+}

@@ -116,7 +116,7 @@ async fn a_restored_table_loses_its_retention_policy_and_missing_enums() {
         &client,
         "CREATE DATABASE d; CREATE DATABASE other; USE d; CREATE EXTENSION timescaledb;
         CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t (m mood, ts timestamptz NOT NULL);
-        SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now()), ('ok', now() - interval '10 days')",
+        SELECT create_hypertable('t', 'ts'); INSERT INTO t VALUES ('ok', now()), ('ok', now() - interval '20 days')",
     )
     .await;
     run_each(&client, "SELECT add_retention_policy('t', INTERVAL '9 days')").await;

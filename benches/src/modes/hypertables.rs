@@ -87,7 +87,6 @@ async fn measure_storage(subject: &BenchSubject, arguments: &Arguments) -> Vec<V
         format_row("bytes per row: super table, hypertable", series.1, chunks.1),
         format_row("COPY: super table, hypertable", series.0, chunks.0),
         format_row("three chunks: COPY, drop_chunks", chunks.0 * 3.0 / 7.0, drop_before("2026-03-29").await),
-        format_row("half a chunk: COPY, drop_chunks", chunks.0 / 14.0, drop_before("2026-03-29 12:00").await),
     ]
 }
 

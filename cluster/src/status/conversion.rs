@@ -1,17 +1,21 @@
 //! The alert that lists what the conversion to 2.0 has changed, with the statements that undo it.
 
 use model::catalog::attributes::Attribute;
+use model::chunk::DAY_US;
 use model::options::DatabaseOptions;
-use model::quote::double_quote;
+use model::quote::{double_quote, quote_standard_literal};
+use model::schema::Relation;
 use model::time::DAY_MS;
 use model::{AlertKind, Catalog};
 
 use crate::context::{AlertCondition, DnodeContext};
 
-/// Returns the alert for a day after a database was converted, if its options or any user's privileges have changed.
+/// Returns the alert for a day after a database was converted, if its options, its retention policies or any user's
+/// privileges have changed.
 pub(super) fn conversion_alert(context: &DnodeContext, catalog: &Catalog) -> Option<AlertCondition> {
     let since_ms = context.world.clock.now_ms() - DAY_MS;
     let mut changes = Vec::new();
+    let mut policies = Vec::new();
     let mut is_recent = false;
     for database in catalog.databases.values() {
         let Some(presets) = catalog.presets.databases.get(&database.id) else { continue };
@@ -20,6 +24,8 @@ pub(super) fn conversion_alert(context: &DnodeContext, catalog: &Catalog) -> Opt
         }
         is_recent = true;
         let name = double_quote(&database.name);
+        let tables = database.tables().filter(|table| Some(table.created_ms) <= presets.converted_ms());
+        policies.extend(tables.filter_map(|table| describe_retention(&name, table)));
         // An option that has been set since needs no undoing.
         let recommended = DatabaseOptions::recommended();
         let is_unchanged = |option: &&[&str]| match option[0] {
@@ -44,5 +50,24 @@ pub(super) fn conversion_alert(context: &DnodeContext, catalog: &Catalog) -> Opt
          access have ALL ON *.*. These statements undo that: {}",
         changes.join("; ")
     );
-    (!changes.is_empty()).then(|| (context.dnode(), AlertKind::Converted, message))
+    let parts: Vec<_> = (!changes.is_empty()).then_some(message).into_iter().chain(policies).collect();
+    (!parts.is_empty()).then(|| (context.dnode(), AlertKind::Converted, parts.join(". ")))
+}
+
+/// Tells how much longer a table's retention policy keeps rows, now that it deletes whole chunk intervals.
+fn describe_retention(database: &str, table: &Relation) -> Option<String> {
+    const HOUR_US: i64 = DAY_US / 24;
+    table.hypertable()?.retention.as_ref()?;
+    let interval = table.chunk_interval()?;
+    let units = [(DAY_US, "day"), (HOUR_US, "hour"), (60_000_000, "minute"), (1_000_000, "second"), (1, "microsecond")];
+    let (unit, word) = units.into_iter().find(|(unit, _)| interval % unit == 0)?;
+    let (_, shorter) = units.into_iter().find(|(unit, _)| *unit < interval)?;
+    let name = format!("{database}.{}.{}", double_quote(table.schema_name()), double_quote(table.local_name()));
+    Some(format!(
+        "The retention policy of {name} now keeps rows up to {} {word}{} longer. This shortens that: \
+         SELECT set_chunk_time_interval({}, interval '1 {shorter}')",
+        interval / unit,
+        if interval == unit { "" } else { "s" },
+        quote_standard_literal(&name)
+    ))
 }

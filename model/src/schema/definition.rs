@@ -244,6 +244,12 @@ impl Relation {
         self.materialized_query().is_some() && self.hypertable().is_none()
     }
 
+    /// Returns whether this table holds the results of a continuous aggregate.
+    #[must_use]
+    pub fn is_continuous_aggregate(&self) -> bool {
+        self.materialized_query().is_some() && self.hypertable().is_some()
+    }
+
     /// Returns the time column and the policies.
     #[must_use]
     pub fn hypertable(&self) -> Option<&Hypertable> {

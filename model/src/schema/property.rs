@@ -46,7 +46,7 @@ pub enum Property {
     /// The relation is the record of a topic, and has no rows.
     Topic(Arc<crate::stream::SourceQuery>),
     /// The table was the target of a stream whose windows before this tick were final. A stream that adopts it keeps
-    /// them.
+    /// them. In a continuous aggregate, the buckets before this time in microseconds, or this integer, are final.
     FinalBefore(i64),
     /// A consumer group of this topic.
     Group(crate::stream::ConsumerGroup),
@@ -63,6 +63,7 @@ pub enum Property {
     /// The dialect of the session that defined this function or materialized view.
     Dialect(Dialect),
     /// For each bucket of this continuous aggregate that has lost some of its rows, a time within it, in microseconds.
+    /// Only releases before 2.0 record these. They count as a lower limit of [`Self::FinalBefore`].
     Cuts(Vec<i64>),
     /// The chunks and further options of a hypertable or continuous aggregate.
     HypertableOptions(crate::chunk::HypertableOptions),

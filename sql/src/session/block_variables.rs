@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use datafusion::execution::memory_pool::MemoryReservation;
 use model::{Error, Result, error, fail};
-use sql_context::catalogs::hypertables::parse_chunk_name;
+use sql_context::catalogs::chunks::parse_chunk_name;
 use sql_context::error::from_datafusion;
 use sql_query::lower::default_column_name;
 use sqlparser::ast::{DataType, Expr, Query, Select, SelectItem, TableAlias, TableFactor};

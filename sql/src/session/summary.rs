@@ -326,8 +326,8 @@ impl ObjectNames {
                 self.add_tables([&index.table]);
                 self.add(&index.name);
             }
+            Statement::Truncate { tables, .. } => self.add_tables(tables.iter().map(|table| &table.name)),
             Statement::DropTable { tables, .. }
-            | Statement::Truncate { tables, .. }
             | Statement::BackUpTables(tables, ..)
             | Statement::Index(IndexStatement::Drop(tables, _)) => self.add_tables(tables),
             Statement::CreateView { view: name, .. }

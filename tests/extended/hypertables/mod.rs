@@ -1,6 +1,7 @@
 //! Tests hypertables with concurrent sessions, crashes, cold storage and dumps.
 
 mod shards;
+mod upgrade;
 
 use std::cell::Cell;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Tests that a continuous aggregate keeps exactly the buckets that `drop_chunks` has cut, in any time zone.
+//! Tests that a continuous aggregate keeps exactly the buckets from which retention has deleted rows, in any time zone.
 
 use std::collections::BTreeMap;
 
@@ -28,13 +28,15 @@ async fn check_seed(client: &Client, seed: u64) {
     let time = pick(&["ts", "ts", "ts::date"]);
     let [creator_zone, drop_zone, refresh_zone] = [(); 3].map(|()| pick(&ZONES));
     let side = pick(&["older_than", "newer_than"]);
+    let interval = pick(&["1 day", "2 days", "7 days"]);
     let day = pick(&["11", "13", "14"]);
     let hour = if time_type == "date" { "" } else { pick(&[" 00:00", " 09:00", " 18:00"]) };
 
     let rollup = format!("SELECT time_bucket('{width}', {time}) AS bucket, count(*) FROM h GROUP BY 1");
     let creation = format!(
         "SET timezone = '{creator_zone}'; DROP TABLE IF EXISTS h CASCADE;
-         CREATE TABLE h (ts {time_type} NOT NULL) WITH (tsdb.hypertable, tsdb.partition_column = 'ts');
+         CREATE TABLE h (ts {time_type} NOT NULL)
+             WITH (tsdb.hypertable, tsdb.partition_column = 'ts', tsdb.chunk_interval = '{interval}');
          INSERT INTO h SELECT generate_series(timestamp '2026-05-01', '2026-05-28', '1 hour');
          CREATE MATERIALIZED VIEW rollup WITH (timescaledb.continuous) AS {rollup}"
     );
@@ -49,11 +51,8 @@ async fn check_seed(client: &Client, seed: u64) {
     run_each(client, &change).await;
     let after = read_counts(client, creator_zone, &rollup).await;
     let mut protected = after.clone();
-    for (bucket, count) in &mut protected {
-        if *count != 2 * before[bucket] {
-            *count = before[bucket];
-        }
-    }
+    let has_lost_rows = |(bucket, count): &(String, u64)| after.get(bucket) != Some(&(2 * count));
+    protected.extend(before.into_iter().filter(|_| side == "older_than").filter(has_lost_rows));
 
     for (force, expected) in [(false, protected), (true, after)] {
         let refresh = format!(

@@ -37,10 +37,11 @@ async fn check_writes(table_options: &str, chunk_bits: u8) {
     let setup = format!(
         "CREATE DATABASE d VGROUPS 2; USE d; ALTER DATABASE d COLD_STORAGE '{}';
          {TABLE} WITH (tsdb.hypertable, tsdb.chunk_interval = '1 day' {table_options});
-         SELECT add_tiering_policy('h', interval '1 day')",
+         ALTER TABLE h ALTER ts DROP NOT NULL; SELECT add_tiering_policy('h', interval '1 day')",
         site.url()
     );
-    tokio::join!(run_each(&ours, &setup), run_each(&theirs, TABLE));
+    let their_setup = format!("{TABLE}; CREATE TABLE chunks AS SELECT interval '1 day' AS width");
+    tokio::join!(run_each(&ours, &setup), run_each(&theirs, &their_setup));
     for seed in super::read_seeds(300) {
         let [step, equivalent, query] = tests::grammar::hypertables::generate(seed);
         if step != equivalent {

@@ -23,7 +23,8 @@ const SCHEMA: &str = "CREATE MATERIALIZED VIEW totals WITH (continuous) AS
     CREATE TABLE samples (ts timestamptz, device int, step int, PRIMARY KEY (device, ts))
         WITH (tsdb.hypertable, tsdb.segmentby = 'device', tsdb.chunk_interval = '1 day', placement = 'sharded');
     SELECT add_tiering_policy('samples', INTERVAL '1 day');
-    CREATE TABLE events (step bigint, ts timestamptz NOT NULL); SELECT create_hypertable('events', 'ts');
+    CREATE TABLE events (step bigint, ts timestamptz NOT NULL);
+    SELECT create_hypertable('events', by_range('ts', INTERVAL '1 minute'));
     SELECT add_retention_policy('events', INTERVAL '1 hour', schedule_interval => INTERVAL '1 second')";
 
 pub(super) struct Workload<'a> {

@@ -6,9 +6,9 @@ use super::Grammar;
 #[must_use]
 pub fn generate(seed: u64) -> [String; 3] {
     let mut grammar = Grammar::new(seed);
-    let [step, early, late, query] =
-        ["step", "early", "late", "query"].map(|rule| grammar.expand_rule(include_str!("hypertables.txt"), rule));
-    let step = step.replace("$early", &early).replace("$late", &late);
+    let [step, early, late, width, query] = ["step", "early", "late", "width", "query"]
+        .map(|rule| grammar.expand_rule(include_str!("hypertables.txt"), rule));
+    let step = step.replace("$early", &early).replace("$late", &late).replace("$width", &width);
     let (ours, theirs) = step.rsplit_once(" => ").unwrap_or((&step, &step));
     [ours.to_owned(), theirs.to_owned(), query]
 }

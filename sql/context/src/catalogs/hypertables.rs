@@ -1,17 +1,15 @@
-//! Lists the chunks of hypertables, and generates the views of `timescaledb_information`.
+//! Generates the views of `timescaledb_information`.
 
 use std::ops::ControlFlow;
 
-use futures::TryStreamExt;
 use model::access::Object;
 use model::catalog::{Database, View};
-use model::chunk::{ChunkSummary, unit_nanos};
-use model::scan::ScanRequest;
 use model::schema::namespace::stored_name;
 use model::schema::{Column, Relation};
-use model::{ColumnId, DataPlane, Result, VgroupId};
+use model::{Result, TimeRange};
 use syntax::statement::Statement;
 
+use crate::catalogs::chunks::{CHUNK_SCHEMA, Chunk, ChunkLister};
 use crate::catalogs::provider::EqualityFilters;
 use crate::catalogs::rows::{Cell, RowsBuilder};
 use crate::catalogs::{CatalogContext, visibility};
@@ -19,38 +17,6 @@ use crate::plain_table::PlainTable;
 
 /// The schema of the views. A user's schema of this name takes precedence.
 pub const SCHEMA: &str = "timescaledb_information";
-/// The schema in the names of chunks.
-pub const CHUNK_SCHEMA: &str = "_timescaledb_internal";
-
-/// Lists the chunks of a table in each vgroup, with the bounds of the column `time`.
-pub async fn fetch_chunks(
-    plane: &dyn DataPlane,
-    table: &PlainTable,
-    time: ColumnId,
-) -> Result<Vec<(VgroupId, ChunkSummary)>> {
-    let mut chunks = Vec::new();
-    for vgroup in table.list_vgroups(plane) {
-        let batches: Vec<_> =
-            plane.scan(vgroup, ScanRequest::Chunks(table.relation.suid, time)).await?.try_collect().await?;
-        chunks.extend(ChunkSummary::decode(&batches).into_iter().map(|chunk| (vgroup, chunk)));
-    }
-    Ok(chunks)
-}
-
-/// Returns the name of a chunk. Each vgroup of a sharded table numbers its own.
-#[must_use]
-pub fn name_chunk(table: &Relation, vgroup: VgroupId, number: u32) -> String {
-    let vgroup = if table.is_sharded() { format!("_{vgroup}") } else { String::new() };
-    format!("_hyper_{}{vgroup}_{number}_chunk", table.suid.0)
-}
-
-/// Returns the table of a chunk, given its name with or without the schema.
-#[must_use]
-pub fn parse_chunk_name(text: &str) -> Option<(model::Suid, String)> {
-    let mut parts = super::names::parse_ident(text)?;
-    let name = parts.pop().filter(|_| parts.is_empty() || parts == [CHUNK_SCHEMA])?;
-    Some((model::Suid(name.strip_prefix("_hyper_")?.split('_').next()?.parse().ok()?), name))
-}
 
 /// Returns the value of the option `segmentby`.
 pub(super) fn format_segments(table: &Relation) -> Option<String> {
@@ -97,13 +63,17 @@ async fn add_hypertable(
 ) -> Result<()> {
     let PlainTable { database, relation } = table;
     let object = Object::Relation(table.relation.suid);
-    // The bounds are values of rows.
-    let chunks = match visibility::read_permission(context, database, relation) {
-        model::access::Permission::Full => Some(fetch_chunks(context.plane.as_ref(), table, time.id).await?),
+    let lists_chunks = rows.relation().name == "chunks";
+    // The intervals tell about the values of rows.
+    let may_read = matches!(visibility::read_permission(context, database, relation), model::access::Permission::Full);
+    let chunks = match ChunkLister::new(context.plane.as_ref(), table, Vec::new()) {
+        Some(lister) if may_read && (lists_chunks || context.fetched.counts_chunks) => {
+            Some(lister.list(TimeRange::ALL).await?)
+        }
         _ => None,
     };
-    if rows.relation().name == "chunks" {
-        chunks.into_iter().flatten().for_each(|(vgroup, chunk)| add_chunk(table, time, vgroup, chunk, rows));
+    if lists_chunks {
+        chunks.into_iter().flatten().for_each(|chunk| add_chunk(relation, time, chunk, rows));
         return Ok(());
     }
     rows.add([
@@ -177,7 +147,7 @@ fn add_aggregate(
     view: &View,
     rows: &mut RowsBuilder,
 ) {
-    let source = find_source(database, view);
+    let source = find_source(database, &view.query);
     rows.add([
         ("hypertable_schema", source.map(Relation::schema_name).into()),
         ("hypertable_name", source.map(Relation::local_name).into()),
@@ -193,9 +163,10 @@ fn add_aggregate(
     ]);
 }
 
-/// Returns the first hypertable or continuous aggregate that a view reads.
-fn find_source<'a>(database: &'a Database, view: &View) -> Option<&'a Relation> {
-    let Statement::Query(query) = syntax::parser::parse_statement(&view.query, &Default::default()).ok()? else {
+/// Returns the first hypertable or continuous aggregate that the stored query of a view reads.
+#[must_use]
+pub fn find_source<'a>(database: &'a Database, query: &str) -> Option<&'a Relation> {
+    let Statement::Query(query) = syntax::parser::parse_statement(query, &Default::default()).ok()? else {
         return None;
     };
     let found = syntax::visit::visit_relations(&query, |name| {
@@ -210,35 +181,25 @@ fn find_source<'a>(database: &'a Database, view: &View) -> Option<&'a Relation> 
     found.break_value()
 }
 
-fn add_chunk(table: &PlainTable, time: &Column, vgroup: VgroupId, chunk: ChunkSummary, rows: &mut RowsBuilder) {
+fn add_chunk(table: &Relation, time: &Column, chunk: Chunk, rows: &mut RowsBuilder) {
+    // The interval of an infinite time has no bounds.
+    let bounds = table.chunk_interval().and_then(|interval| {
+        let start = chunk.number.checked_mul(interval)?;
+        Some((start, start.checked_add(interval)?))
+    });
+    let (start, end) = bounds.unzip();
     let is_integer = time.data_type.is_integer();
-    let to_micros = |value: i64| {
-        i64::try_from((i128::from(value) * i128::from(unit_nanos(time.data_type, table.precision()))).div_euclid(1000))
-            .ok()
-    };
-    let convert = |value: i64| {
-        if chunk.values.is_empty() || value == i64::MIN {
-            None
-        } else if is_integer {
-            Some(value)
-        } else {
-            to_micros(value)
-        }
-    };
     rows.add([
-        ("hypertable_schema", table.relation.schema_name().into()),
-        ("hypertable_name", table.relation.local_name().into()),
+        ("hypertable_schema", table.schema_name().into()),
+        ("hypertable_name", table.local_name().into()),
         ("chunk_schema", CHUNK_SCHEMA.into()),
-        ("chunk_name", name_chunk(&table.relation, vgroup, chunk.number).into()),
+        ("chunk_name", chunk.name.into()),
         ("primary_dimension", time.name.as_str().into()),
         ("primary_dimension_type", name_type(time)),
-        (if is_integer { "range_start_integer" } else { "range_start" }, convert(chunk.values.min).into()),
-        (
-            if is_integer { "range_end_integer" } else { "range_end" },
-            chunk.values.max.checked_add(1).and_then(convert).into(),
-        ),
+        (if is_integer { "range_start_integer" } else { "range_start" }, start.into()),
+        (if is_integer { "range_end_integer" } else { "range_end" }, end.into()),
         ("is_compressed", chunk.is_flushed.into()),
-        ("vgroup_id", vgroup.0.into()),
+        ("vgroup_id", chunk.vgroup.0.into()),
         ("stored_rows", (chunk.rows as i64).into()),
         ("total_bytes", (chunk.bytes as i64).into()),
         ("is_cold", chunk.is_cold.into()),

@@ -7,6 +7,7 @@
 //! Start reading at [`table_provider`]. [`relations`] defines the columns, [`pg`] and its sibling modules generate the
 //! rows, and [`names`] and [`objects`] assign the oids.
 
+pub mod chunks;
 pub mod hypertables;
 pub mod jobs;
 pub mod names;
@@ -101,6 +102,8 @@ pub struct FetchedFacts {
     pub tables: sizes::TableSizes,
     /// The bytes of each database.
     pub databases: HashMap<model::DatabaseId, i64>,
+    /// Whether the query reads `num_chunks`, for which rows may have to be read.
+    pub(crate) counts_chunks: bool,
     /// The result of [`dump::fetch_conditions`].
     pub dump_conditions: HashMap<Suid, model::Result<String>>,
 }

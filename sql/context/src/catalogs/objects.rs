@@ -260,6 +260,16 @@ impl DatabaseObjects {
         self.member_oids.get(&(table.suid, member)).copied().unwrap_or(0)
     }
 
+    /// Returns the query of a class that clients see as a view. For pg_dump a continuous aggregate is a table, so that
+    /// its rows are dumped.
+    pub(crate) fn find_view(&self, class: &Class) -> Option<Arc<View>> {
+        match &class.kind {
+            ClassKind::View(view) => Some(Arc::clone(view)),
+            ClassKind::Table(table) if table.is_continuous_aggregate() && !self.is_dump => table.as_view(),
+            _ => None,
+        }
+    }
+
     /// Finds a class by its oid.
     pub fn class(&self, oid: u32) -> Option<&Class> {
         self.class_positions.get(&oid).map(|at| &self.classes[*at])

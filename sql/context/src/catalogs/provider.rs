@@ -86,6 +86,9 @@ impl SystemTable {
             .iter()
             .enumerate()
             .filter(|(at, _)| projection.is_none_or(|indexes| indexes.contains(at)));
+        if read.clone().any(|(_, column)| column.name == "num_chunks") {
+            Arc::make_mut(&mut context).fetched.counts_chunks = true;
+        }
         let reads_sizes = read.any(|(_, column)| matches!(column.name, "reltuples" | "relpages" | "n_live_tup"));
         if reads_sizes {
             Arc::make_mut(&mut context).fetched.tables = super::sizes::fetch_table_sizes(&self.context, |_| true).await;

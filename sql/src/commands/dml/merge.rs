@@ -77,6 +77,7 @@ pub(crate) fn run<'a>(
     Box::pin(async move {
         let mut found =
             context.lock_by_name(&statement.table.name, LockMode::Intent, true, Need::Any(Privileges::SELECT)).await?;
+        crate::commands::timescale::declarations::check_not_only(context, &statement.table, &found)?;
         context.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         let mut locker = RowLocker::new(context, merge.table.clone()).await?;

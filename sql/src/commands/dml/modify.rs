@@ -55,6 +55,7 @@ pub(crate) async fn run_modification(
         is_simple_delete(context, statement) && statement.condition.is_none() && context.planner.snapshot.is_none();
     let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
+    crate::commands::timescale::declarations::check_not_only(context, &statement.table, &table)?;
     context.authorizer().check_modification(statement, &mut table).await?;
     let target = TargetQuery::build(context, statement, table)?;
     let command = statement.command();

@@ -201,7 +201,7 @@ fn key_names(relation: &Relation) -> Vec<&str> {
 
 /// Builds `SELECT 1` from the statement's table and its FROM or USING tables.
 fn select_from_tables(statement: &Modification) -> ast::Select {
-    let TargetTable { name, alias } = &statement.table;
+    let TargetTable { name, alias, .. } = &statement.table;
     let parts: Vec<_> = name.qualifier.iter().chain([&name.name]).map(|part| build::ident(part)).collect();
     let from = build::from(build::table(parts.into(), alias.as_deref().map(build::alias)));
     let mut select =

@@ -9,32 +9,33 @@ use model::{Result, TimeRange, error};
 
 use super::modify::run_modification;
 use crate::commands::objects;
+use crate::commands::timescale::declarations::check_not_only;
 use crate::statement::StatementContext;
 use crate::statement::plan_cache::reuse::PlanCell;
 use crate::values::BoundParameters;
 use sql_context::access::Need;
 use sql_context::plain_table::PlainTable;
-use syntax::statement::{Modification, TableName};
+use syntax::statement::{Modification, TableName, TargetTable};
 
 /// Runs TRUNCATE. With `cascade`, it also empties the tables that reference these.
 pub(crate) async fn truncate_tables(
     context: &mut StatementContext,
-    mut names: Vec<TableName>,
+    tables: Vec<TargetTable>,
     restart_identity: bool,
     cascade: bool,
 ) -> Result<String> {
     let mut plain_tables = Vec::new();
     let mut time_series = Vec::new();
-    for name in &names {
-        match context
-            .lock_by_name(name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE))
-            .await?
-            .plain_table()
-        {
+    for target in &tables {
+        let found =
+            context.lock_by_name(&target.name, LockMode::Exclusive, true, Need::Any(Privileges::TRUNCATE)).await?;
+        check_not_only(context, target, &found)?;
+        match found.plain_table() {
             Some(table) => plain_tables.push(table),
-            None => time_series.push(name.clone()),
+            None => time_series.push(target.name.clone()),
         }
     }
+    let mut names: Vec<_> = tables.into_iter().map(|table| table.name).collect();
 
     // The tables that CASCADE adds follow the listed ones.
     let listed_count = plain_tables.len();

@@ -12,13 +12,17 @@ use model::{DataType, Result, TimeRange, error, fail};
 use sql_context::plain_table::PlainTable;
 use sql_query::tables::SqlOrigin;
 use syntax::statement::streams::{CreateStream, StreamAction};
-use syntax::statement::{ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName};
+use syntax::statement::{
+    ChunkOption, ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName,
+};
 
 use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, edited};
 use crate::commands::completion::finish_statement;
 use crate::commands::ddl::create_as::{create_table_as, output_column_type};
 use crate::commands::dml::run_internal_write;
+use crate::commands::timescale::buckets::Buckets;
+use crate::commands::timescale::{declarations, widths};
 use crate::statement::internal_queries::{parse_internal_query, quote_table_name};
 use crate::statement::steps::RefreshedView;
 use crate::statement::{StatementContext, resolve};
@@ -41,10 +45,13 @@ pub(crate) async fn create(
     let query = parse_internal_query(&text)?;
     context.planner.check_clauses(&mut syntax::statement::Statement::Query(query.clone()))?;
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &text)).await? } else { None };
+    let mut options = HypertableOptions::default();
+    if let Some(buckets) = &buckets {
+        options.is_real_time = view.is_real_time;
+        options.interval = Box::pin(widths::check_source(context, &database, &text, buckets)).await?;
+    }
+    let options = (options != HypertableOptions::default()).then_some(Property::HypertableOptions(options));
     let definition = Property::Materialized(MaterializedQuery { query: text, is_populated: buckets.is_some() });
-    let is_real_time = view.is_real_time && buckets.is_some();
-    let options =
-        is_real_time.then(|| Property::HypertableOptions(HypertableOptions { is_real_time, ..Default::default() }));
     let properties = [definition]
         .into_iter()
         .chain(options)
@@ -65,7 +72,7 @@ pub(crate) async fn create(
     };
 
     // If the first refresh fails, the table is dropped again, unless a rollback will remove it.
-    let outcome = refresh(context, &table, None).await;
+    let outcome = Box::pin(refresh_all(context, &table)).await;
     if outcome.is_err() && !context.has_created(table.relation.suid) {
         context
             .engine
@@ -75,6 +82,13 @@ pub(crate) async fn create(
         start.record_undo();
     }
     outcome
+}
+
+async fn refresh_all(context: &mut StatementContext, view: &PlainTable) -> Result<()> {
+    match view.relation.is_continuous_aggregate() {
+        true => Buckets::lock(context, &view.relation).await?.refresh(context, [None, None], false).await,
+        false => refresh(context, view, None).await,
+    }
 }
 
 /// Returns the table of a materialized view, unless a stream writes it.
@@ -104,14 +118,19 @@ pub(crate) async fn control(context: &mut StatementContext, views: &[PlainTable]
                 delete_all_rows(context, view).await?;
                 context.steps.is_refreshing = false;
             }
-            StreamAction::SetRealTime(is_on) if view.relation.hypertable().is_some() => {
+            StreamAction::SetOptions(is_real_time, interval)
+                if view.relation.hypertable().is_some() && (is_real_time.is_some() || interval.is_some()) =>
+            {
                 let mut edit = RelationEdit::default();
-                edited(&mut edit, &view.relation).edit_hypertable_options(|options| options.is_real_time = *is_on);
+                let table = edited(&mut edit, &view.relation);
+                table.edit_hypertable_options(|options| {
+                    options.is_real_time = is_real_time.unwrap_or(options.is_real_time)
+                });
+                let interval = interval.clone().map(|text| ChunkOption::Interval(Some(text)));
+                declarations::set_chunk_options(context, table, interval.as_slice()).await?;
                 apply_edit(context, &view.database, edit).await?;
             }
-            StreamAction::IgnoreOptions | StreamAction::SetRealTime(_) => {
-                context.notice("00000", "these options have no effect".to_owned())
-            }
+            StreamAction::SetOptions(..) => context.notice("00000", "these options have no effect".to_owned()),
             _ => fail!(WrongObjectType, "no stream writes materialized view \"{}\"", view.relation.name),
         }
     }

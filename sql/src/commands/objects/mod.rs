@@ -178,6 +178,9 @@ async fn drop_objects(
                 )
                 .with_hint("Use ALTER TABLE … ALTER COLUMN … DROP IDENTITY."));
             }
+            if let SchemaObject::Table(table) = &object {
+                super::timescale::declarations::check_not_aggregate(context, table)?;
+            }
             dropped.add(&database, &object);
         }
     }

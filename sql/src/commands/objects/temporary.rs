@@ -64,7 +64,8 @@ pub(crate) async fn run_commit_actions(context: &mut StatementContext) -> Result
         }
     }
     dropped.execute(context, Some(DropBehavior::Cascade)).await?;
-    truncate_tables(context, emptied, false, false).await?;
+    let emptied = emptied.into_iter().map(|name| syntax::statement::TargetTable { name, alias: None, is_only: false });
+    truncate_tables(context, emptied.collect(), false, false).await?;
 
     finish_statement(context).await
 }

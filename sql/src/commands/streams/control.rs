@@ -124,7 +124,7 @@ async fn apply(context: &mut StatementContext, stream: &Stream, action: &StreamA
     match action {
         StreamAction::Drop(behavior) => return drop(context, stream, *behavior).await,
         StreamAction::Empty => fail!(FeatureNotSupported, "REFRESH … WITH NO DATA is not supported for a stream"),
-        StreamAction::IgnoreOptions | StreamAction::SetRealTime(_) => {
+        StreamAction::SetOptions(..) => {
             context.notice("00000", "these options have no effect".to_owned());
             return Ok(());
         }

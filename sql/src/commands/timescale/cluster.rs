@@ -12,7 +12,7 @@ use model::scan::{Order, RowStream, RowsRequest, ScanRequest, cell_bytes};
 use model::write::{Change, Tables, WriteBatch};
 use model::{ColumnId, Error, Result, TimeRange, error, fail};
 use sql_context::access::Need;
-use sql_context::catalogs::hypertables::fetch_chunks;
+use sql_context::catalogs::chunks::fetch_stored_chunks;
 use sql_context::plain_table::{PlainTable, row_ids};
 use syntax::statement::TableName;
 
@@ -64,7 +64,7 @@ fn check_not_replicated(context: &StatementContext, table: &PlainTable) -> Resul
 /// Returns the present ids in chunk 0, and in the chunks from before the table had segment columns.
 async fn list_unordered_rows(plane: &dyn DataPlane, table: &PlainTable) -> Result<Vec<TimeRange>> {
     let mut ranges = Vec::new();
-    for (_, chunk) in fetch_chunks(plane, table, ColumnId::KEY).await? {
+    for (_, chunk) in fetch_stored_chunks(plane, table, ColumnId::KEY).await? {
         if chunk.number > 0 && (chunk.is_cold || table.relation.segments().is_empty()) {
             continue;
         }

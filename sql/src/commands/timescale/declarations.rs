@@ -1,4 +1,4 @@
-//! Applies the options of hypertables, and enforces the rules that follow from shards and cold storage.
+//! Applies the options of hypertables, and enforces the rules that follow from chunks, shards and cold storage.
 
 use datafusion::scalar::ScalarValue;
 use model::catalog::Database;
@@ -8,12 +8,13 @@ use model::schema::{Column, Relation};
 use model::{ColumnId, DataType, Result, Suid, error, fail};
 use sql_context::catalogs::names::parse_ident;
 use syntax::build;
-use syntax::statement::ChunkOption;
+use syntax::statement::{ChunkOption, TargetTable};
 
 use super::arguments::INTERVAL;
 use super::is_time;
 use crate::commands::streams::evaluate;
 use crate::statement::StatementContext;
+use crate::statement::resolve::ResolvedObject;
 
 const SHARD_RULES: &str = "commits are atomic only within each vgroup, unique keys must contain the segment columns, \
     these cannot change, and foreign keys and SKIP LOCKED are not supported";
@@ -35,6 +36,32 @@ pub(crate) fn declare_hypertable(table: &mut Relation, time: Option<&str>) -> Re
     }?;
     table.replace_property(Property::Hypertable(Hypertable { time, ..Hypertable::default() }));
     table.edit_hypertable_options(|options| options.is_only_declared = true);
+    table.columns.iter_mut().filter(|column| column.id == time).for_each(|column| column.nullable = false);
+    Ok(())
+}
+
+/// Returns whether the session has the settings with which every dump starts.
+fn is_loading_dump(context: &StatementContext) -> bool {
+    let settings = context.settings();
+    settings.get("check_function_bodies") == Some("off")
+        && settings.get("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
+}
+
+/// Fails if ONLY names a hypertable, which in TimescaleDB spares all its rows. pg_restore empties new tables so.
+pub(crate) fn check_not_only(context: &StatementContext, target: &TargetTable, found: &ResolvedObject) -> Result<()> {
+    if target.is_only && found.relation().is_ok_and(|table| table.hypertable().is_some()) && !is_loading_dump(context) {
+        return Err(error!(FeatureNotSupported, "cannot use ONLY with hypertable \"{}\"", target.name.name)
+            .with_hint("Leave out ONLY to change the rows in its chunks."));
+    }
+    Ok(())
+}
+
+/// Fails if DROP TABLE or DROP VIEW names a continuous aggregate. Only a dump knows it as a table.
+pub(crate) fn check_not_aggregate(context: &StatementContext, table: &Relation) -> Result<()> {
+    if table.is_continuous_aggregate() && !is_loading_dump(context) {
+        return Err(error!(WrongObjectType, "\"{}\" is a continuous aggregate", table.local_name())
+            .with_hint("Use DROP MATERIALIZED VIEW."));
+    }
     Ok(())
 }
 

@@ -7,9 +7,11 @@ use model::policy::{JobKind, PolicyJob};
 use model::quote::{double_quote, quote_standard_literal};
 use model::schema::Relation;
 use model::{ColumnId, Result, error, fail};
+use syntax::parser::parse_expression;
 
-use super::buckets::{self, Buckets};
-use super::retention::{self, Deleted};
+use super::buckets::Buckets;
+use super::positions::{evaluate_position, format_position};
+use super::{border, retention};
 use crate::commands::completion::finish_statement;
 use crate::commands::dml::run_internal_write;
 use crate::statement::StatementContext;
@@ -17,12 +19,6 @@ use crate::statement::internal_queries::quote_table_name;
 
 /// The most rows of a plain table that one DELETE locks.
 const DELETED_ROWS_MAX: u64 = 100_000;
-
-fn quote_column(table: &Relation, id: ColumnId) -> Result<String> {
-    let column =
-        table.column_by_id(id).ok_or_else(|| error!(UndefinedColumn, "\"{}\" has no time column", table.name))?;
-    Ok(double_quote(&column.name))
-}
 
 fn join_conditions(bounds: [Option<String>; 2]) -> Option<String> {
     bounds.into_iter().flatten().reduce(|first, second| format!("{first} AND {second}"))
@@ -42,33 +38,61 @@ pub(crate) async fn run_policy(
         .map(|offset| Some(format!("now() - {}::interval", quote_standard_literal(offset.as_ref()?))));
     match (job.kind, table.hypertable()) {
         (JobKind::Retention, Some(hypertable)) => {
-            delete_rows(context, database, table, hypertable.time, range).await.map(drop)
+            let range = round_to_chunks(context, table, range).await?;
+            delete_rows(context, database, table, hypertable.time, range).await
         }
-        _ => Buckets::new(database, table)?.refresh(context, range, false).await,
+        _ => {
+            let buckets = Buckets::lock(context, table).await?;
+            let window = buckets.evaluate_window(context, range).await?;
+            buckets.refresh(context, window, false).await
+        }
     }
 }
 
-/// Deletes the rows from `start` until before `end`.
-pub(crate) async fn delete_rows(
+/// Narrows a range to the whole chunk intervals in it. For a table without an interval, it stays as it is.
+pub(super) async fn round_to_chunks(
+    context: &StatementContext,
+    table: &Relation,
+    mut range: [Option<String>; 2],
+) -> Result<[Option<String>; 2]> {
+    let (Some(time), Some(interval)) = (table.time_column(), table.chunk_interval()) else { return Ok(range) };
+    for (bound, is_start) in range.iter_mut().zip([true, false]) {
+        let Some(text) = bound.as_deref() else { continue };
+        let position = evaluate_position(context, time, parse_expression(text)?).await?;
+        let Some(position) = position.filter(|position| ![i64::MIN, i64::MAX].contains(position)) else { continue };
+        let rounded = match is_start {
+            true => position.saturating_add((-position).rem_euclid(interval)),
+            false => position.saturating_sub(position.rem_euclid(interval)),
+        };
+        *bound = Some(format_position(time, rounded)?);
+    }
+    Ok(range)
+}
+
+/// Deletes the rows from `start` until before `end`. Without a start, continuous aggregates keep their results.
+pub(super) async fn delete_rows(
     context: &mut StatementContext,
     database: &Database,
     table: &Relation,
     time_id: ColumnId,
     [start, end]: [Option<String>; 2],
-) -> Result<Deleted> {
+) -> Result<()> {
     let name = quote_table_name(&database.name, &table.name);
-    let time = quote_column(table, time_id)?;
+    let column =
+        table.column_by_id(time_id).ok_or_else(|| error!(UndefinedColumn, "\"{}\" has no time column", table.name))?;
+    let time = double_quote(&column.name);
     let bounds = [start.clone(), end.clone()];
     let Some(condition) =
         join_conditions([start.map(|start| format!("{time} >= {start}")), end.map(|end| format!("{time} < {end}"))])
     else {
         fail!(InvalidParameterValue, "older_than or newer_than must be given");
     };
-    Box::pin(buckets::record_cuts(context, database, table, time_id, &bounds, &condition)).await?;
+    if bounds[0].is_none() {
+        Box::pin(border::raise_borders(context, database, table, column, &condition)).await?;
+    }
 
-    let mut deleted = Deleted::default();
-    if Box::pin(retention::drop_rows(context, table, time_id, &bounds, &mut deleted)).await? {
-        return Ok(deleted);
+    if Box::pin(retention::drop_rows(context, table, time_id, &bounds)).await? {
+        return Ok(());
     }
     let mut delete = format!("DELETE FROM {name} WHERE {condition}");
     if !table.is_time_series() {
@@ -78,9 +102,8 @@ pub(crate) async fn delete_rows(
     loop {
         let rows = run_internal_write(context, &delete).await?;
         finish_statement(context).await?;
-        deleted.rows += rows;
         if rows < DELETED_ROWS_MAX {
-            return Ok(deleted);
+            return Ok(());
         }
     }
 }

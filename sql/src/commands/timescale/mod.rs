@@ -1,14 +1,17 @@
 //! TimescaleDB's procedures. A hypertable is a plain table with a time column and policies.
 
 mod arguments;
+mod border;
 pub(crate) mod buckets;
 pub(crate) mod cluster;
 pub(crate) mod declarations;
 pub(crate) mod jobs;
 mod policies;
+mod positions;
 pub(crate) mod query;
 mod retention;
 mod select_list;
+pub(crate) mod widths;
 
 use std::sync::Arc;
 
@@ -23,14 +26,13 @@ use model::schema::property::Property;
 use model::schema::{Column, Relation, RelationKind};
 use model::shard::Placement;
 use model::{ColumnId, DataType, Result, error, fail};
-use sql_context::catalogs::hypertables::{CHUNK_SCHEMA, fetch_chunks, name_chunk, parse_chunk_name};
+use sql_context::catalogs::chunks::{CHUNK_SCHEMA, ChunkLister, parse_chunk_name};
 use sql_context::plain_table::PlainTable;
 use syntax::pgtype::PgType;
 use syntax::statement::ChunkOption;
 use syntax::statement::procedures::{PolicyKind, Procedure, ProcedureKind};
 
 use self::buckets::Buckets;
-use self::retention::Deleted;
 use super::objects::{self, SchemaObject};
 use crate::statement::internal_queries::{internal_select, quote_table_name};
 use crate::statement::literal_rows::{LiteralColumn, TextRow};
@@ -200,10 +202,12 @@ impl ProcedureCall<'_> {
             ProcedureKind::CompressChunk => self.convert_chunk(true).await?,
             ProcedureKind::DecompressChunk => self.convert_chunk(false).await?,
             ProcedureKind::DropChunks => self.drop_chunks().await?,
-            ProcedureKind::ShowChunks => self.show_chunks().await?,
-            ProcedureKind::SetChunkInterval | ProcedureKind::AddDimension if !is_hypertable => {
-                self.report_no_effect(name, &format!("\"{}\" is not a hypertable", self.table.name))
+            ProcedureKind::ShowChunks | ProcedureKind::SetChunkInterval | ProcedureKind::AddDimension
+                if !is_hypertable =>
+            {
+                return Err(not_a_hypertable(&self.table.name));
             }
+            ProcedureKind::ShowChunks => drop(self.select_chunks().await?),
             ProcedureKind::SetChunkInterval => {
                 let interval = ChunkOption::Interval(self.arguments.text(self.context, "chunk_time_interval").await?);
                 self.store(self.edit(), &[interval]).await?;
@@ -242,38 +246,41 @@ impl ProcedureCall<'_> {
         }
         let range = self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
         let is_forced = self.arguments.flag(self.context, "force").await?;
-        Buckets::new(&self.database, &self.table)?.refresh(self.context, range, is_forced).await
+        let buckets = Buckets::lock(self.context, &self.table).await?;
+        let window = buckets.evaluate_window(self.context, range).await?;
+        buckets.check_window(self.context, window).await?;
+        buckets.refresh(self.context, window, is_forced).await
     }
 
     async fn drop_chunks(&mut self) -> Result<()> {
-        let range = self.arguments.time_range(self.context, &self.table, ["newer_than", "older_than"]).await?;
         let time = self.table.hypertable().cloned().map_or_else(|| self.find_hypertable(), Ok)?.time;
+        if let Some(stream) = self.context.plane().catalog().readers(self.table.suid).0.first() {
+            return Err(error!(FeatureNotSupported, "drop_chunks would delete results of {}", stream.describe())
+                .with_hint("Use KEEP, which spares the results of streams, or DELETE, which does not."));
+        }
+        let range = self.select_chunks().await?;
         if range.iter().any(Option::is_some) {
             let statement = format!("SELECT drop_chunks({})", quote_literal(&self.table.name));
             self.context.plane().admin(Command::RecordDeletion(self.database.id, statement)).await?;
         }
-
-        let Deleted { chunks, rows } =
-            jobs::delete_rows(self.context, &self.database, &self.table, time, range).await?;
-        self.context.notice("00000", format!("dropped {} chunks, and deleted {rows} rows from others", chunks.len()));
-        for stream in self.context.plane().catalog().readers(self.table.suid).0 {
-            self.context.warn("01000", &format!("{} forgets these rows, except before its `since`", stream.describe()));
-        }
-        self.chunks = chunks;
-        Ok(())
+        jobs::delete_rows(self.context, &self.database, &self.table, time, range).await
     }
 
-    async fn show_chunks(&mut self) -> Result<()> {
-        let (Some(table), Some(time)) = (PlainTable::new(&self.database, &self.table), self.table.time_column()) else {
-            return Err(not_a_hypertable(&self.table.name));
-        };
+    /// Makes the chunks between `newer_than` and `older_than` the result, and returns the bounds of their intervals.
+    async fn select_chunks(&mut self) -> Result<[Option<String>; 2]> {
         let bounds = self.arguments.time_range(self.context, &self.table, ["newer_than", "older_than"]).await?;
+        let bounds = jobs::round_to_chunks(self.context, &self.table, bounds).await?;
+        if let (Some(table), Some(time)) = (PlainTable::new(&self.database, &self.table), self.table.time_column()) {
+            let times = retention::evaluate_range(self.context, &table, time, &bounds).await?;
+            let chunks = self.open_lister(&table)?.list(times).await?;
+            self.chunks = chunks.into_iter().map(|chunk| chunk.name).collect();
+        }
+        Ok(bounds)
+    }
 
-        let range = retention::evaluate_range(self.context, &table, time, &bounds).await?;
-        let mut chunks = fetch_chunks(self.context.plane(), &table, time.id).await?;
-        chunks.retain(|(_, chunk)| range.intersect(chunk.values) == chunk.values);
-        self.chunks = chunks.iter().map(|(vgroup, chunk)| name_chunk(&self.table, *vgroup, chunk.number)).collect();
-        Ok(())
+    fn open_lister<'a>(&'a self, table: &'a PlainTable) -> Result<ChunkLister<'a>> {
+        ChunkLister::new(self.context.plane(), table, self.context.transaction.overlay(self.table.suid))
+            .ok_or_else(|| not_a_hypertable(&self.table.name))
     }
 
     async fn convert_chunk(&mut self, compresses: bool) -> Result<()> {
@@ -281,9 +288,7 @@ impl ProcedureCall<'_> {
         let (table, (_, name)) = PlainTable::new(&self.database, &self.table)
             .zip(parse_chunk_name(&text))
             .ok_or_else(|| undefined_chunk(&text))?;
-        let chunks = fetch_chunks(self.context.plane(), &table, ColumnId::KEY).await?;
-        let found = chunks.iter().find(|(vgroup, chunk)| name_chunk(&self.table, *vgroup, chunk.number) == name);
-        let (_, chunk) = found.ok_or_else(|| undefined_chunk(&text))?;
+        let chunk = self.open_lister(&table)?.find(&name).await?.ok_or_else(|| undefined_chunk(&text))?;
         if !compresses {
             self.context.notice("00000", format!("chunk \"{name}\" stays compressed, and its rows can be changed"));
         } else if !chunk.is_flushed {
@@ -328,6 +333,11 @@ impl ProcedureCall<'_> {
 
     async fn store(&mut self, mut table: Relation, options: &[ChunkOption]) -> Result<()> {
         declarations::set_chunk_options(self.context, &mut table, options).await?;
+        if let Some(time) =
+            table.time_column().filter(|time| time.nullable && self.table.time_column() != Some(*time)).cloned()
+        {
+            return Box::pin(super::ddl::plain::store_hypertable(self.context, &self.database, table, &time)).await;
+        }
         declarations::check_rules(self.context, &self.table, &table)?;
         objects::apply_edit(
             self.context,
@@ -396,7 +406,8 @@ impl ProcedureCall<'_> {
         for column in &old.columns {
             let data_type =
                 if column.data_type == DataType::Timestamp { DataType::TimestampTz(None) } else { column.data_type };
-            table.columns.push(Column { id: table.next_column, data_type, ..column.clone() });
+            let nullable = column.nullable && column.name != time;
+            table.columns.push(Column { id: table.next_column, data_type, nullable, ..column.clone() });
             table.next_column = table.next_column.next();
         }
         if let Some(column) = old.columns.iter().find(|column| column.data_type == DataType::Float) {

@@ -8,9 +8,8 @@ use syntax::pgtype::PgType;
 use syntax::statement::procedures::ProcedureKind;
 
 use super::arguments::Arguments;
-use super::{ProcedureCall, jobs};
+use super::{ProcedureCall, jobs, widths};
 use crate::commands::streams::now_ms;
-use crate::statement::StatementContext;
 use crate::statement::internal_queries::parse_internal_query;
 use crate::statement::literal_rows::{LiteralRows, TextRow};
 
@@ -82,8 +81,7 @@ impl ProcedureCall<'_> {
             }
             (false, true) => None,
             (true, false) => {
-                let policy =
-                    Policy { offsets: read_offsets(self.context, &self.arguments, kind).await?, schedule_ms: DAY_MS };
+                let policy = Policy { offsets: self.read_offsets(&self.arguments, kind).await?, schedule_ms: DAY_MS };
                 Some(
                     self.read_options(PolicyJob {
                         id: kind.job_id(self.table.suid),
@@ -115,8 +113,7 @@ impl ProcedureCall<'_> {
                     if let Some(missing) = keys.clone().find(|key| !config.contains(&format!("\"{key}\""))) {
                         fail!(InvalidParameterValue, "config needs the key {missing}");
                     }
-                    job.policy.offsets =
-                        read_offsets(self.context, &self.arguments.unpack_config(keys), job.kind).await?;
+                    job.policy.offsets = self.read_offsets(&self.arguments.unpack_config(keys), job.kind).await?;
                 }
                 let job = self.read_options(job).await?;
                 self.store_job(job.kind, Some(job)).await
@@ -177,13 +174,13 @@ impl ProcedureCall<'_> {
         ))?;
         Ok(LiteralRows::read(self.context, self.context.run_query(&query, Vec::new()).await?).await?.rows)
     }
-}
 
-async fn read_offsets(context: &StatementContext, arguments: &Arguments, kind: JobKind) -> Result<[Option<String>; 2]> {
-    let [start, end] = kind.offset_names().map(Option::unwrap_or_default);
-    let offsets = [arguments.interval(context, start).await?, arguments.interval(context, end).await?];
-    if kind == JobKind::Retention && offsets[1].is_none() {
-        fail!(InvalidParameterValue, "a retention policy needs drop_after");
+    async fn read_offsets(&self, arguments: &Arguments, kind: JobKind) -> Result<[Option<String>; 2]> {
+        let [start, end] = kind.offset_names().map(Option::unwrap_or_default);
+        let offsets = [arguments.interval(self.context, start).await?, arguments.interval(self.context, end).await?];
+        if kind == JobKind::Retention && offsets[1].is_none() {
+            fail!(InvalidParameterValue, "a retention policy needs drop_after");
+        }
+        widths::check_policy_window(self.context, &self.table, &offsets).await.map(|()| offsets)
     }
-    Ok(offsets)
 }

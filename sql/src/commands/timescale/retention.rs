@@ -13,7 +13,7 @@ use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest};
 use model::schema::{Column, Relation};
 use model::write::{Change, Tables, WriteBatch};
 use model::{ColumnId, DataType, Precision, Result, SqlState, TimeRange, VgroupId, fail};
-use sql_context::catalogs::hypertables::{fetch_chunks, name_chunk};
+use sql_context::catalogs::chunks::fetch_stored_chunks;
 use sql_context::plain_table::{PlainTable, row_ids};
 use syntax::parser::parse_expression;
 
@@ -28,15 +28,6 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 const BATCH_ROWS: usize = 1 << 18;
 /// Fewer adjacent rows are deleted one by one.
 const STRETCH_ROWS_MIN: usize = 32;
-
-/// The result of deleting a range of times.
-#[derive(Default)]
-pub(crate) struct Deleted {
-    /// The names of the chunks that are gone.
-    pub(super) chunks: Vec<String>,
-    /// The number of rows deleted from other chunks.
-    pub(super) rows: u64,
-}
 
 /// Converts an inclusive start and an exclusive end, given as SQL, to values of the column `time`.
 pub(super) async fn evaluate_range(
@@ -76,7 +67,6 @@ pub(super) async fn drop_rows(
     table: &Relation,
     time: ColumnId,
     bounds: &[Option<String>; 2],
-    deleted: &mut Deleted,
 ) -> Result<bool> {
     let catalog = context.plane().catalog();
     let time = table
@@ -94,7 +84,7 @@ pub(super) async fn drop_rows(
         return Ok(false);
     }
     let times = evaluate_range(context, &table, time, bounds).await?;
-    match (RangeDeleter { context, table, time: time.id, times, deleted }).run().await {
+    match (RangeDeleter { context, table, time: time.id, times }).run().await {
         Err(error) if error.state() == SqlState::LockNotAvailable => Ok(false),
         outcome => outcome.map(|()| true),
     }
@@ -105,16 +95,15 @@ struct RangeDeleter<'a> {
     table: PlainTable,
     time: ColumnId,
     times: TimeRange,
-    deleted: &'a mut Deleted,
 }
 
 impl RangeDeleter<'_> {
     async fn run(&mut self) -> Result<()> {
         let times = self.times;
-        let mut chunks = fetch_chunks(self.context.plane(), &self.table, self.time).await?;
+        let mut chunks = fetch_stored_chunks(self.context.plane(), &self.table, self.time).await?;
         if chunks.iter().any(|(_, chunk)| chunk.lies_within(times)) {
             self.lock_table().await?;
-            chunks = fetch_chunks(self.context.plane(), &self.table, self.time).await?;
+            chunks = fetch_stored_chunks(self.context.plane(), &self.table, self.time).await?;
             let whole = chunks.extract_if(.., |(_, chunk)| chunk.lies_within(times));
             let changes = whole.map(|(vgroup, chunk)| self.drop_chunk(vgroup, chunk.number)).collect::<Result<_>>()?;
             self.write(changes).await?;
@@ -129,7 +118,6 @@ impl RangeDeleter<'_> {
     /// Deletes the matching rows of a chunk, and then the chunk itself if nothing is left.
     async fn cut_chunk(&mut self, vgroup: VgroupId, number: u32) -> Result<()> {
         let chunk_range = chunk_ids(number);
-        let rows_before = self.deleted.rows;
         let matching = ColumnFilter::within(self.time, self.times);
         let mut unread = chunk_range;
         while let Some(min) = self.find_first(vgroup, unread, Some(&matching)).await? {
@@ -143,7 +131,6 @@ impl RangeDeleter<'_> {
             self.lock_table().await?;
             let mut changes = Vec::new();
             if self.find_first(vgroup, chunk_range, None).await?.is_none() {
-                self.deleted.rows = rows_before;
                 changes.push(self.drop_chunk(vgroup, number)?);
             }
             self.write(changes).await?;
@@ -151,7 +138,7 @@ impl RangeDeleter<'_> {
         Ok(())
     }
 
-    fn delete_matches(&mut self, vgroup: VgroupId, batches: &[RecordBatch]) -> Result<Vec<Change>> {
+    fn delete_matches(&self, vgroup: VgroupId, batches: &[RecordBatch]) -> Result<Vec<Change>> {
         let mut rows = Vec::new();
         let mut changes = Vec::new();
         let mut keys = Vec::new();
@@ -167,7 +154,6 @@ impl RangeDeleter<'_> {
         let suid = self.table.relation.suid;
         let tables = self.list_series(vgroup)?;
         for stretch in rows.split(|(is_match, _)| !is_match) {
-            self.deleted.rows += stretch.len() as u64;
             match *stretch {
                 [(_, min), .., (_, max)] if stretch.len() >= STRETCH_ROWS_MIN => {
                     changes.push(Change::DeleteRange { suid, tables: tables.clone(), range: TimeRange { min, max } })
@@ -188,8 +174,7 @@ impl RangeDeleter<'_> {
         Ok(changes)
     }
 
-    fn drop_chunk(&mut self, vgroup: VgroupId, number: u32) -> Result<Change> {
-        self.deleted.chunks.push(name_chunk(&self.table.relation, vgroup, number));
+    fn drop_chunk(&self, vgroup: VgroupId, number: u32) -> Result<Change> {
         Ok(Change::DeleteRange {
             suid: self.table.relation.suid,
             tables: self.list_series(vgroup)?,

@@ -10,7 +10,7 @@ use super::select_clauses::match_parentheses;
 pub const WITH_TIES: &str = "__with_ties";
 
 /// Turns `FETCH FIRST n ROWS ONLY` into `LIMIT n`, and its form WITH TIES into `LIMIT __with_ties(n)`. Removes ONLY
-/// before a table, because no table inherits from another.
+/// before a table that is read, because no table inherits from another.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     if !tokens.iter().any(|token| is_word(token, "ONLY") || is_word(token, "TIES")) {
         return tokens;
@@ -18,13 +18,18 @@ pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let closes = match_parentheses(&tokens);
     let mut rewritten = Vec::with_capacity(tokens.len());
     let mut at = 0;
+    let mut is_truncate = false;
     while at < tokens.len() {
+        if at == 0 || tokens[at - 1].token == Token::SemiColon {
+            is_truncate = is_word(&tokens[at], "TRUNCATE");
+        }
         if let Some((limit, end)) = convert_fetch(&tokens, &closes, at) {
             rewritten.extend(limit);
             at = end;
             continue;
         }
-        if !is_only_before_table(&tokens, at) {
+        let is_target = is_truncate || at >= 2 && is_word(&tokens[at - 2], "DELETE");
+        if is_target || !is_only_before_table(&tokens, at) {
             rewritten.push(tokens[at].clone());
         }
         at += 1;

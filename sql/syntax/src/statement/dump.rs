@@ -45,32 +45,37 @@ pub fn encode_hypertable(table: &Relation) -> Option<String> {
     });
     let hypertable = table.hypertable()?;
     let query = table.materialized_query();
-    let json = match (HypertableOptions { is_only_declared: false, ..table.hypertable_options() }) {
-        options if options == HypertableOptions::default() => serde_json::to_string(&(hypertable, query)),
-        options => serde_json::to_string(&(hypertable, query, options, table.is_sharded())),
-    }
-    .ok()?;
+    let options = HypertableOptions { is_only_declared: false, ..table.hypertable_options() };
+    let aggregate = (table.final_before(), table.cuts(), table.time_zone());
+    let json = serde_json::to_string(&(hypertable, query, options, table.is_sharded(), aggregate)).ok()?;
     Some(format!("{}::text IS NOT NULL", quote_standard_literal(&json)))
 }
 
-/// The contents of that constraint. Version 1.0.0 wrote only the first two.
+/// The contents of that constraint. Version 1.0.0 wrote only the first two, and 1.2.0 at most four.
 #[derive(serde::Deserialize)]
 struct DumpedHypertable(
     Hypertable,
     Option<MaterializedQuery>,
     #[serde(default)] Option<HypertableOptions>,
     #[serde(default)] bool,
+    /// The border, the cuts and the time zone of a continuous aggregate.
+    #[serde(default)]
+    (Option<i64>, Vec<i64>, Option<String>),
 );
 
 /// Returns the properties in the condition of that constraint, and whether the table is sharded.
 #[must_use]
 pub fn decode_hypertable(condition: &str) -> Option<(Vec<Property>, bool)> {
     let json = condition.split_once('\'')?.1.rsplit_once('\'')?.0.replace("''", "'");
-    let DumpedHypertable(hypertable, query, options, is_sharded) = serde_json::from_str(&json).ok()?;
+    let DumpedHypertable(hypertable, query, options, is_sharded, (border, cuts, zone)) =
+        serde_json::from_str(&json).ok()?;
     let properties = [
         Some(Property::Hypertable(hypertable)),
         query.map(Property::Materialized),
-        options.map(Property::HypertableOptions),
+        options.filter(|options| *options != HypertableOptions::default()).map(Property::HypertableOptions),
+        border.map(Property::FinalBefore),
+        (!cuts.is_empty()).then_some(Property::Cuts(cuts)),
+        zone.map(Property::TimeZone),
     ];
     Some((properties.into_iter().flatten().collect(), is_sharded))
 }

@@ -174,7 +174,7 @@ pub enum Statement {
     /// TRUNCATE.
     Truncate {
         /// The tables to empty.
-        tables: Vec<TableName>,
+        tables: Vec<TargetTable>,
         /// RESTART IDENTITY: the sequences that their columns own start over.
         restart_identity: bool,
         /// Whether tables with foreign keys to these tables are emptied too.

@@ -35,13 +35,15 @@ pub struct TargetTable {
     pub name: TableName,
     /// The alias by which the rest of the statement refers to the table.
     pub alias: Option<String>,
+    /// Whether ONLY precedes the name.
+    pub is_only: bool,
 }
 
 impl Modification {
     /// Returns a DELETE of all rows of a table.
     #[must_use]
     pub fn delete_all(name: TableName) -> Self {
-        let table = TargetTable { name, alias: None };
+        let table = TargetTable { name, alias: None, is_only: false };
         Self { table, action: RowAction::Delete, sources: Vec::new(), condition: None, returning: Vec::new() }
     }
 

@@ -73,10 +73,8 @@ pub enum StreamAction {
     Refresh,
     /// REFRESH … WITH NO DATA.
     Empty,
-    /// SET with options that have no effect.
-    IgnoreOptions,
-    /// `SET (timescaledb.materialized_only = …)`, with the opposite of its value.
-    SetRealTime(bool),
+    /// SET with TimescaleDB's options: the opposite of `materialized_only`, and `chunk_interval`. Others are ignored.
+    SetOptions(Option<bool>, Option<String>),
     /// Computes the windows between two optional times again.
     Recalculate(Box<[Option<Expr>; 2]>),
     /// ALTER … SET (since = …), and whether it has FORCE.
@@ -139,7 +137,7 @@ impl StreamStatement {
                 (StreamAction::Pause, _) => "PAUSE STREAM",
                 (StreamAction::Resume, _) => "RESUME STREAM",
                 (StreamAction::Recalculate(_), _) => "RECALCULATE STREAM",
-                (StreamAction::IgnoreOptions | StreamAction::SetRealTime(_), _) => "ALTER MATERIALIZED VIEW",
+                (StreamAction::SetOptions(..), _) => "ALTER MATERIALIZED VIEW",
                 (StreamAction::Empty, _) | (StreamAction::Refresh, StreamKind::View) => "REFRESH MATERIALIZED VIEW",
                 (StreamAction::Refresh, _) => "REFRESH STREAM",
                 (

@@ -52,8 +52,10 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                     + i64::from(objects.is_dump && (table.is_time_series() || table.hypertable().is_some()));
                 let policies = Some(crate::catalogs::jobs::describe_policies(table))
                     .filter(|list| !list.is_empty() && !objects.is_dump);
+                let is_view = objects.find_view(class).is_some();
                 let cells = vec![
-                    ("relreplident", "d".into()),
+                    ("relhasrules", is_view.into()),
+                    ("relreplident", if is_view { "n" } else { "d" }.into()),
                     ("reloptions", policies.map_or(Cell::Null, Cell::Texts)),
                     ("relhasindex", (!listed_indexes(table).is_empty()).into()),
                     ("relchecks", checks.into()),
@@ -62,7 +64,8 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
                     // psql and pg_dump look for foreign keys only in tables that have triggers.
                     ("relhastriggers", (is_referenced || table.foreign_keys().next().is_some()).into()),
                 ];
-                (if table.is_materialized_view() { "m" } else { "r" }, cells)
+                let table_kind = if table.is_materialized_view() { "m" } else { "r" };
+                (if is_view { "v" } else { table_kind }, cells)
             }
             ClassKind::View(_) => ("v", vec![("relhasrules", true.into())]),
             ClassKind::Sequence(_) => ("S", Vec::new()),
@@ -145,9 +148,11 @@ pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
     system_relations()
         .filter(|(relation, _)| relation.kind == "r")
         .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, false, false));
-    for class in &context.database_objects().classes {
+    let objects = context.database_objects();
+    for class in &objects.classes {
         if let ClassKind::Table(table) = &class.kind
             && !table.is_materialized_view()
+            && objects.find_view(class).is_none()
         {
             let owner = ListedAcl::of_class(context, class).owner;
             add(
@@ -174,8 +179,9 @@ pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
     system_relations()
         .filter(|(relation, _)| relation.kind == "v")
         .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, Cell::Null));
-    for class in &context.database_objects().classes {
-        if let ClassKind::View(view) = &class.kind {
+    let objects = context.database_objects();
+    for class in &objects.classes {
+        if let Some(view) = &objects.find_view(class) {
             add(
                 &class.schema,
                 &class.name,

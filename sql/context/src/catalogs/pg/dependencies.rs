@@ -18,13 +18,8 @@ use crate::catalogs::{CatalogContext, namespaces};
 
 /// Generates `pg_rewrite`, with the `_RETURN` rule through which a view depends on its tables.
 pub(crate) fn add_rules(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for view in
-        context.current_database().into_iter().flat_map(|database| {
-            database.views.values().cloned().chain(
-                database.tables().filter(|table| table.is_materialized_view()).filter_map(|table| table.as_view()),
-            )
-        })
-    {
+    let objects = context.database_objects();
+    for view in objects.classes.iter().filter_map(|class| find_rule(&objects, class)) {
         rows.add([
             ("oid", names::index_oid(view.suid).into()),
             ("rulename", "_RETURN".into()),
@@ -35,6 +30,14 @@ pub(crate) fn add_rules(context: &CatalogContext, rows: &mut RowsBuilder) {
             ("ev_qual", "<>".into()),
             ("ev_action", "<>".into()),
         ]);
+    }
+}
+
+/// Returns the query of a view or a materialized view.
+fn find_rule(objects: &DatabaseObjects, class: &Class) -> Option<std::sync::Arc<View>> {
+    match &class.kind {
+        ClassKind::Table(table) if table.is_materialized_view() => table.as_view(),
+        _ => objects.find_view(class),
     }
 }
 
@@ -106,8 +109,13 @@ fn add_class_dependencies(context: &CatalogContext, objects: &DatabaseObjects, c
             return depend_on_table(rows, object, table, &index.columns().unwrap_or_default(), "a");
         }
         ClassKind::Table(table) => {
-            if let Some(view) = table.as_view().filter(|_| table.is_materialized_view()) {
+            if let Some(view) = find_rule(objects, class) {
                 add_rule_dependencies(context, objects, &view, rows);
+            } else if let Some(view) = table.as_view() {
+                // A dump must drop a continuous aggregate before its sources.
+                for source in find_view_sources(context, objects, &view) {
+                    add_dependency(rows, object, [PG_CLASS, source], 0, "n");
+                }
             }
             for column in
                 table.columns.iter().filter(|column| column.default.is_some() && table.identity(column.id).is_none())
@@ -170,7 +178,7 @@ pub(crate) fn add_view_table_usage(context: &CatalogContext, rows: &mut RowsBuil
     let objects = context.database_objects();
     let is_listed = |class: &&Class| crate::catalogs::visibility::is_listed(context, &class.object());
     for class in objects.classes.iter().filter(is_listed) {
-        let ClassKind::View(view) = &class.kind else { continue };
+        let Some(view) = &objects.find_view(class) else { continue };
         let name = name_cells(context, ["view_catalog", "view_schema", "view_name"], &class.schema, &class.name);
         for source in find_view_sources(context, &objects, view)
             .into_iter()

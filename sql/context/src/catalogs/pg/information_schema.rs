@@ -91,8 +91,8 @@ fn table_type(context: &CatalogContext, class: &Class) -> Option<&'static str> {
         _ if context.search_path.is_foreign_temporary(&class.schema) => None,
         _ if !visibility::is_listed(context, &class.object()) => None,
         _ if is_temporary_schema(&class.schema) => Some("LOCAL TEMPORARY"),
-        ClassKind::Table(_) => Some("BASE TABLE"),
-        ClassKind::View(_) => Some("VIEW"),
+        _ if context.database_objects().find_view(class).is_some() => Some("VIEW"),
+        _ => Some("BASE TABLE"),
     }
 }
 
@@ -209,7 +209,7 @@ fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
     for class in context.database_objects().classes.iter().filter(|class| table_type(context, class).is_some()) {
-        let ClassKind::View(view) = &class.kind else { continue };
+        let Some(view) = &context.database_objects().find_view(class) else { continue };
         rows.add([
             ("table_catalog", (&context.database).into()),
             ("table_schema", (&class.schema).into()),

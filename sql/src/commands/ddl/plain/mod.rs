@@ -112,7 +112,7 @@ impl<'a> TableEditor<'a> {
 
     /// Runs the actions of ALTER TABLE, which take effect together or not at all.
     pub(super) async fn alter(mut self, actions: Vec<AlterTable>) -> Result<()> {
-        if self.table.is_materialized_view() && actions.iter().any(changes_columns) {
+        if self.table.materialized_query().is_some() && actions.iter().any(changes_columns) {
             fail!(WrongObjectType, "cannot change the columns of materialized view \"{}\"", self.table.name);
         }
         // The transaction's rows are written before its definitions, and may hold NULLs that only those allow.
@@ -248,6 +248,19 @@ fn changes_columns(action: &AlterTable) -> bool {
             | AlterTable::ModifyColumn(_)
             | AlterTable::AlterColumn(_, AlterColumn::Type(..) | AlterColumn::EnumType(..))
     )
+}
+
+/// Stores the definition of a table that becomes a hypertable, and makes its column `time` NOT NULL.
+pub(crate) async fn store_hypertable(
+    context: &mut StatementContext,
+    database: &Database,
+    table: Relation,
+    time: &Column,
+) -> Result<()> {
+    let mut editor = TableEditor::open(context, database, &table).await?;
+    editor.table = table;
+    editor.alter_column(&time.name, AlterColumn::Nullable(false)).await?;
+    editor.finish().await.map(drop)
 }
 
 /// Gives a column the values of an expression, without changing its type.

@@ -359,8 +359,10 @@ pub(super) fn drop(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn truncate(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("TRUNCATE")?;
     cursor.eat("TABLE");
-    cursor.eat("ONLY");
-    let tables = cursor.list(Cursor::table)?;
+    let tables = cursor.list(|cursor| {
+        let is_only = cursor.eat("ONLY");
+        Ok(crate::statement::TargetTable { name: cursor.table()?, alias: None, is_only })
+    })?;
     let restart_identity = cursor.eat_all(&["RESTART", "IDENTITY"]);
     cursor.eat_all(&["CONTINUE", "IDENTITY"]);
     let cascade = cursor.eat_any(&["CASCADE", "RESTRICT"]) == Some("CASCADE");

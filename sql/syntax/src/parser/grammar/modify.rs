@@ -11,7 +11,6 @@ use crate::statement::{Merge, MergeAction, MergeClause, Modification, RowAction,
 pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("DELETE")?;
     cursor.expect("FROM")?;
-    cursor.eat("ONLY");
     let table = target_table(cursor, &["USING", "WHERE", "RETURNING"])?;
     final_clauses(cursor, table, RowAction::Delete, "USING")
 }
@@ -19,7 +18,6 @@ pub(super) fn delete(cursor: &mut Cursor<'_>) -> Result<Statement> {
 /// Parses `UPDATE t [[AS] alias] SET a = e, … [FROM …] [WHERE …] [RETURNING …]`.
 pub(super) fn update(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("UPDATE")?;
-    cursor.eat("ONLY");
     let table = target_table(cursor, &["SET"])?;
     let assignments = set_clause(cursor)?;
     final_clauses(cursor, table, RowAction::Update(assignments), "FROM")
@@ -29,7 +27,6 @@ pub(super) fn update(cursor: &mut Cursor<'_>) -> Result<Statement> {
 pub(super) fn merge(cursor: &mut Cursor<'_>) -> Result<Statement> {
     cursor.expect("MERGE")?;
     cursor.expect("INTO")?;
-    cursor.eat("ONLY");
     let table = target_table(cursor, &["USING"])?;
     cursor.expect("USING")?;
     let source = cursor.table_with_joins()?;
@@ -94,11 +91,12 @@ pub(super) fn returning(cursor: &mut Cursor<'_>) -> Result<Vec<SelectItem>> {
     if cursor.eat("RETURNING") { cursor.list(Cursor::select_item) } else { Ok(Vec::new()) }
 }
 
-/// Parses the target table `t [[AS] alias]`. A word in `ends` is not taken as an alias.
+/// Parses the target table `[ONLY] t [[AS] alias]`. A word in `ends` is not taken as an alias.
 fn target_table(cursor: &mut Cursor<'_>, ends: &[&str]) -> Result<TargetTable> {
+    let is_only = cursor.eat("ONLY");
     let name = cursor.table()?;
     let named = cursor.eat("AS") || (matches!(cursor.peek(0).token, Token::Word(_)) && !cursor.is_any(ends));
-    Ok(TargetTable { name, alias: if named { Some(cursor.identifier()?) } else { None } })
+    Ok(TargetTable { name, alias: if named { Some(cursor.identifier()?) } else { None }, is_only })
 }
 
 /// Parses `column = value` or `(column, …) = [ROW] (value, …)`.

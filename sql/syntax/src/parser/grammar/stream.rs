@@ -88,12 +88,13 @@ fn control(cursor: &mut Cursor<'_>, verb: &str) -> Result<Statement> {
         _ if cursor.eat_all(&["RENAME", "TO"]) => StreamAction::Rename(cursor.identifier()?),
         _ if cursor.eat_all(&["SET", "SOURCE"]) => StreamAction::SetSource(cursor.table()?),
         _ if kind == StreamKind::View && (cursor.is(2, "TIMESCALEDB") || cursor.is(2, "TSDB")) && cursor.eat("SET") => {
-            // Of TimescaleDB's options, only `materialized_only` has an effect.
             let options = super::constraint::storage_parameters(cursor).unwrap_or_default();
             super::skip_rest(cursor);
             let option = options.iter().rfind(|(option, _)| option.name.ends_with(".materialized_only"));
             let flag = option.and_then(|(_, value)| super::query::boolean(value.as_deref().unwrap_or("true")));
-            flag.map_or(StreamAction::IgnoreOptions, |flag| StreamAction::SetRealTime(!flag))
+            let names = [".chunk_interval", ".chunk_time_interval"];
+            let interval = options.iter().rfind(|(option, _)| names.iter().any(|name| option.name.ends_with(name)));
+            StreamAction::SetOptions(flag.map(|flag| !flag), interval.and_then(|(_, value)| value.clone()))
         }
         _ if cursor.is(2, "SINCE") && cursor.eat("SET") => {
             let time = in_parentheses(cursor, |cursor| {

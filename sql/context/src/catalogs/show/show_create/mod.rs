@@ -41,7 +41,9 @@ impl DefinitionWriter {
             Table::Child(child) => {
                 let tags: Vec<_> = child.parent.tags.iter().map(|tag| self.quote_name(&tag.name)).collect();
                 let pairs = child.parent.tags.iter().zip(&child.tags);
-                let values: Vec<_> = pairs.map(|(tag, value)| self.format_tag(tag.data_type, value)).collect();
+                let precision = database.options.precision;
+                let values: Vec<_> =
+                    pairs.map(|(tag, value)| self.format_tag(tag.data_type, value, precision)).collect();
                 let mut text = format!(
                     "CREATE TABLE {} USING {} ({}) TAGS ({})",
                     self.quote_name(&child.name),
@@ -58,7 +60,11 @@ impl DefinitionWriter {
         let lifetime = if let Table::Child(child) = table { child.ttl.map(Lifetime::Ttl) } else { lifetime };
         let text = append_lifetime(text, lifetime);
         let text = match table {
-            Table::Relation(relation) => text + &self.format_indexes(relation)? + &self.format_own_comment(relation),
+            Table::Relation(relation) => {
+                text + &self.format_indexes(relation)?
+                    + &self.format_own_comment(relation)
+                    + &self.format_nullable_time(relation)
+            }
             Table::Child(_) => text,
         };
         definition_batch("Table", "Create Table", name, text)
@@ -193,6 +199,14 @@ impl DefinitionWriter {
         Ok(text)
     }
 
+    /// Returns a further statement if a hypertable allows rows without a time, which a new one does not.
+    fn format_nullable_time(self, relation: &Relation) -> String {
+        let time = relation.time_column().filter(|time| time.nullable && !relation.is_continuous_aggregate());
+        let Some(time) = time else { return String::new() };
+        let table = self.quote_stored_name(&relation.name);
+        format!("; ALTER TABLE {table} ALTER COLUMN {} DROP NOT NULL", self.quote_name(&time.name))
+    }
+
     /// Returns a further statement for the comment of a table whose COMMENT clause is taken by its sent name.
     fn format_own_comment(self, relation: &Relation) -> String {
         let has_sent_name = relation.stored_sent_names().is_some_and(|names| names.table.is_some());
@@ -280,8 +294,17 @@ impl DefinitionWriter {
         }
     }
 
-    fn format_tag(self, data_type: DataType, value: &Value) -> String {
+    fn format_tag(self, data_type: DataType, value: &Value, precision: model::Precision) -> String {
         match value {
+            Value::Int(ticks) if data_type == DataType::Timestamp => {
+                // Only microseconds can be finer than a number.
+                let finer = chrono::DateTime::from_timestamp_micros(*ticks)
+                    .filter(|_| ticks % precision.ticks_per_number() != 0);
+                finer.map_or_else(
+                    || (ticks / precision.ticks_per_number()).to_string(),
+                    |time| format!("'{}+00'", time.naive_utc()),
+                )
+            }
             Value::Text(text) if self.tdengine_results && !text.contains(['"', '\\']) => double_quote(text),
             _ => format_literal(data_type, value),
         }
