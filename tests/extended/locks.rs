@@ -4,7 +4,6 @@ use futures::future::join_all;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::statements::run;
 use tests::postgres::find_program;
-use tests::raw::RawClient;
 use tests::{Options, Server, column, sqlstate, wait_for};
 use tokio_postgres::Client;
 
@@ -177,20 +176,6 @@ async fn pgbench_balances_agree_after_the_leader_is_killed() {
         UNION SELECT sum(bbalance) FROM pgbench_branches UNION SELECT sum(delta) FROM pgbench_history";
     assert_eq!(column(&client, sums).await.len(), 1);
     assert_eq!(column(&client, "SELECT count(*) >= 120 FROM pgbench_history").await, ["t"]);
-}
-
-#[tokio::test]
-async fn a_stricter_isolation_level_raises_a_warning() {
-    let server = Server::start_temporary(&Options::default()).await;
-    for (sql, warns) in [
-        ("BEGIN ISOLATION LEVEL SERIALIZABLE", true),
-        ("SET default_transaction_isolation = 'repeatable read'", false),
-        ("SET dialect = tdengine; SET default_transaction_isolation = 'repeatable read'", false),
-        ("BEGIN ISOLATION LEVEL READ COMMITTED", false),
-    ] {
-        let responses = RawClient::connect(server.port, "postgres").query(sql);
-        assert_eq!(responses.concat().contains("warning 01000 isolation level"), warns, "{responses:?}");
-    }
 }
 
 #[tokio::test]

@@ -46,10 +46,8 @@ async fn compare_with_postgres(scripts: Vec<Script>) {
                 assert!(made.iter().all(|answer| !answer.starts_with("error")), "{made:?}");
             }
             for (at, message) in messages.iter().enumerate() {
-                let mut ours = ours.exchange(message);
+                let ours = ours.exchange(message);
                 let theirs = theirs.exchange(message);
-                // PostgreSQL has all isolation levels. `locks` tests this warning.
-                ours.retain(|response| !response.starts_with("warning 01000 isolation level"));
                 if ours != theirs {
                     let sent = String::from_utf8_lossy(message).replace(|c: char| c.is_control(), " ");
                     wrong.push(format!(

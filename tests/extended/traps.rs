@@ -28,7 +28,7 @@ const TRAPS: [(&str, &str); 9] = [
     ("INSERT INTO r (ts) VALUES ('2026-01-01 0:00:00.0001'), ('2026-01-01 0:00:00.0002'); SELECT count(*) FROM r", "2"),
     ("BEGIN; DROP TABLE p; ROLLBACK; SELECT id FROM p", "1"),
     (
-        "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT * FROM p; other: UPDATE p SET code = 'x';
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM p; other: UPDATE p SET code = 'x';
          UPDATE p SET code = 'y' RETURNING id",
         "40001",
     ),

@@ -164,12 +164,17 @@ impl LockGranter<'_> {
             WaitPolicy::Wait(limit) => Some(limit.map_or(POLL_TIMEOUT, |limit| limit.min(POLL_TIMEOUT))),
             WaitPolicy::NoWait => None,
         };
-        if self.table.acquire(self.owner, number, lock, limit).await {
-            let is_stale = !self.find_changed_rows(lock).await?.is_empty();
-            return Ok(LockOutcome::Granted { chosen: None, is_stale });
+        // A cycle can only begin with a wait, so the request is checked as soon as it has joined the queue.
+        if !self.table.acquire(self.owner, number, lock, limit.and(Some(Duration::ZERO))).await {
+            if limit.is_some() && self.table.break_deadlock(self.owner) {
+                return Ok(LockOutcome::Deadlock);
+            }
+            if !self.table.acquire(self.owner, number, lock, limit).await {
+                return Ok(LockOutcome::Busy);
+            }
         }
-        let is_deadlocked = limit == Some(POLL_TIMEOUT) && self.table.break_deadlock(self.owner);
-        Ok(if is_deadlocked { LockOutcome::Deadlock } else { LockOutcome::Busy })
+        let is_stale = !self.find_changed_rows(lock).await?.is_empty();
+        Ok(LockOutcome::Granted { chosen: None, is_stale })
     }
 
     /// Locks the first `count` rows of `lock` that are neither locked nor changed.

@@ -41,7 +41,7 @@ impl SnapshotGate {
         match action {
             SnapshotAction::Open { relations, has_plain_tables } => {
                 let _between_commits = if has_plain_tables { Some(self.lock.write().await) } else { None };
-                return Ok(shard.vnode()?.open_snapshot(id, &relations, Instant::now().into_std()));
+                return shard.vnode()?.open_snapshot(id, &relations, Instant::now().into_std());
             }
             SnapshotAction::Renew => drop(shard.vnode()?.snapshots().find(id, Instant::now().into_std())),
             SnapshotAction::Close => shard.vnode()?.snapshots().close(id),

@@ -8,11 +8,23 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
 use model::lock::{Grant, Lock, LockAddress, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy, WriteGuard};
-use model::{DataPlane, DatabaseId, Error, Result, Suid, error};
+use model::{DataPlane, DatabaseId, Error, Result, SqlState, Suid, VgroupId, error};
 use parking_lot::Mutex;
 
 use crate::plain_table::PlainTable;
 use crate::settings::SharedSettings;
+
+/// The longest wait of a SERIALIZABLE transaction that may be part of a cycle across vgroups, which no leader sees.
+const UNORDERED_WAIT_MAX: Duration = Duration::from_millis(400);
+/// The longest time for which a snapshot that waits for one commit holds back the others.
+const PAUSE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The locks that order the commits of a database. No stored table has this id.
+const COMMIT_LOCKS: LockTarget = LockTarget::Keys(Suid::NEW, 1);
+/// The one that commits share, and that a snapshot of several vgroups takes to find a moment between them.
+const COMMIT_GATE: i64 = 0;
+/// The one that puts the SERIALIZABLE commits to time series into the same order in all vgroups.
+const SERIES_TURN: i64 = 1;
 
 /// A release of locks. It proceeds whether or not it is awaited.
 pub type Release = OptionFuture<BoxFuture<'static, ()>>;
@@ -58,6 +70,11 @@ struct TransactionLocks {
     tables: BTreeMap<(Suid, LockMode), u64>,
     /// Whether the transaction has taken any lock other than an intent lock.
     excludes_writers: bool,
+    is_serializable: bool,
+    /// The highest vgroup in which a SERIALIZABLE transaction has asked for a lock.
+    highest_vgroup: Option<VgroupId>,
+    /// The numbers of the [`COMMIT_LOCKS`].
+    commit_locks: BTreeMap<(DatabaseId, i64), u64>,
 }
 
 #[derive(Default)]
@@ -142,11 +159,74 @@ impl SessionLocks {
         }
         let part = if matches!(lock.target, LockTarget::Rows(_)) { "row in " } else { "" };
         self.transaction.lock().excludes_writers |= lock.mode != LockMode::Intent;
-        let grant = self.holder(LockScope::Transaction)?.acquire(table.address(), lock, policy).await?;
-        grant.ok_or_else(|| match policy {
-            WaitPolicy::Wait(_) => lock_timeout(),
-            _ => error!(LockNotAvailable, "could not obtain lock on {part}relation \"{}\"", table.relation.name),
-        })
+        let is_serializable = self.transaction.lock().is_serializable;
+        let limited = if is_serializable { self.limit_wait(table, lock.target, policy) } else { policy };
+        match self.holder(LockScope::Transaction)?.acquire(table.address(), lock, limited).await {
+            Ok(Some(grant)) => Ok(grant),
+            Ok(None) if limited != policy => Err(serialization_conflict(table)),
+            Ok(None) if matches!(policy, WaitPolicy::Wait(_)) => Err(lock_timeout()),
+            Ok(None) => {
+                Err(error!(LockNotAvailable, "could not obtain lock on {part}relation \"{}\"", table.relation.name))
+            }
+            Err(error) if is_serializable && error.state() == SqlState::DeadlockDetected => {
+                Err(serialization_conflict(table))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Shortens the wait of a transaction with locks in a higher vgroup. Every cycle across vgroups has such a wait.
+    fn limit_wait(&self, table: &PlainTable, target: LockTarget, policy: WaitPolicy) -> WaitPolicy {
+        let mut vgroups = table.list_vgroups(&*self.plane);
+        // The locks on a whole sharded table already meet in its first vgroup.
+        if matches!(target, LockTarget::Table(_)) {
+            vgroups.truncate(1);
+        }
+        let mut transaction = self.transaction.lock();
+        let is_ordered = transaction.highest_vgroup <= vgroups.iter().copied().min();
+        transaction.highest_vgroup = transaction.highest_vgroup.max(vgroups.into_iter().max());
+        match policy {
+            WaitPolicy::Wait(limit) if !is_ordered && limit.is_none_or(|limit| limit > UNORDERED_WAIT_MAX) => {
+                WaitPolicy::Wait(Some(UNORDERED_WAIT_MAX))
+            }
+            other => other,
+        }
+    }
+
+    /// Sets whether the transaction is SERIALIZABLE. It then reports deadlocks as 40001, and keeps all its locks to its
+    /// end, because its client has seen what it read under them.
+    pub fn set_serializable(&self, is_serializable: bool) {
+        self.transaction.lock().is_serializable = is_serializable;
+    }
+
+    /// Keeps [`Self::pause_commits`] waiting until the transaction ends. Call it after all other locks, and before the
+    /// first write.
+    pub async fn begin_commit(&self, database: DatabaseId, writes_time_series: bool) -> Result<()> {
+        let takes_turn = writes_time_series && self.transaction.lock().is_serializable;
+        let turn = takes_turn.then_some((SERIES_TURN, LockMode::Exclusive));
+        for (id, mode) in turn.into_iter().chain([(COMMIT_GATE, LockMode::Intent)]) {
+            if self.transaction.lock().commit_locks.contains_key(&(database, id)) {
+                continue;
+            }
+            let (address, lock) = (LockAddress { database, hash: 0 }, Lock::single(COMMIT_LOCKS, mode, id));
+            let grant = self.holder(LockScope::Transaction)?.acquire(address, lock, WaitPolicy::Wait(None)).await?;
+            self.transaction.lock().commit_locks.insert((database, id), grant.ok_or_else(lock_timeout)?.number);
+        }
+        Ok(())
+    }
+
+    /// Runs `work` while no session is between [`Self::begin_commit`] and the end of its transaction.
+    pub async fn pause_commits<T>(&self, database: DatabaseId, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let holder = self.plane.lock_holder(self.backend, LockScope::Transaction).ok_or_else(missing_locks)?;
+        let address = LockAddress { database, hash: 0 };
+        let lock = Lock::single(COMMIT_LOCKS, LockMode::Shared, COMMIT_GATE);
+        while holder.acquire(address, lock.clone(), WaitPolicy::Wait(Some(PAUSE_WAIT_MAX))).await?.is_none() {}
+        let output = work.await?;
+        holder.verify().await?;
+        if holder.was_interrupted() {
+            model::fail!(SerializationFailure, "a failover interrupted the snapshot of the transaction");
+        }
+        Ok(output)
     }
 
     /// Returns the value for [`Lock::read_at`] of rows that are about to be read, for each shard.
@@ -214,9 +294,13 @@ impl SessionLocks {
         self.transaction.lock().holder.as_ref().map_or(0, |holder| holder.next_number())
     }
 
-    /// Releases the transaction's locks with these numbers.
+    /// Releases the transaction's locks with these numbers, unless it is SERIALIZABLE.
     pub fn release(&self, numbers: Range<u64>) -> Release {
         let mut transaction = self.transaction.lock();
+        if transaction.is_serializable {
+            return Release::default();
+        }
+        transaction.commit_locks.retain(|_, number| !numbers.contains(number));
         transaction.tables.retain(|_, number| !numbers.contains(number));
         transaction.holder.as_ref().map(|holder| holder.release(numbers)).into()
     }
@@ -273,7 +357,7 @@ impl SessionLocks {
     fn holder(&self, scope: LockScope) -> Result<Arc<dyn LockHolder>> {
         let get_or_create = |slot: &mut Option<Arc<dyn LockHolder>>| {
             *slot = slot.take().or_else(|| self.plane.lock_holder(self.backend, scope));
-            slot.clone().ok_or_else(|| Error::internal("this data plane has no locks"))
+            slot.clone().ok_or_else(missing_locks)
         };
         match scope {
             LockScope::Transaction => get_or_create(&mut self.transaction.lock().holder),
@@ -284,4 +368,14 @@ impl SessionLocks {
 
 fn lock_timeout() -> Error {
     error!(LockNotAvailable, "canceling statement due to lock timeout")
+}
+
+fn missing_locks() -> Error {
+    Error::internal("this data plane has no locks")
+}
+
+fn serialization_conflict(table: &PlainTable) -> Error {
+    error!(SerializationFailure, "could not serialize access due to read/write dependencies among transactions")
+        .with_detail(format!("Another transaction has read or changed table \"{}\".", table.relation.name))
+        .with_hint("Run the transaction again.")
 }

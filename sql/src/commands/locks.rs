@@ -13,10 +13,10 @@ use sql_context::access::{Need, check_row_security};
 use sql_context::plain_table::PlainTable;
 use syntax::statement::LockTables;
 
-/// Runs LOCK TABLE. A view stands for its tables, and time series are not locked.
+/// Runs LOCK TABLE. A view stands for its tables.
 pub(crate) async fn lock_tables(context: &mut StatementContext, statement: &LockTables) -> Result<String> {
     if !context.transaction.is_open() {
-        context.warn("25P01", "LOCK TABLE can only be used in transaction blocks");
+        fail!(NoActiveSqlTransaction, "LOCK TABLE can only be used in transaction blocks");
     }
     let changing = Privileges::UPDATE.with(Privileges::DELETE).with(Privileges::TRUNCATE);
     let privileges = match statement.mode {

@@ -22,6 +22,7 @@ use model::plane::Command;
 use model::recovery::backup::BackupCommand;
 use model::{Result, fail};
 
+use crate::statement::txn::series_drops::record_final_change;
 use crate::statement::{StatementContext, resolve};
 use admin::backup::{archive_cluster, back_up, define_schedule, restore_databases, send_backup_command};
 use admin::cluster::change_cluster;
@@ -35,7 +36,7 @@ use ddl::rename::rename_database;
 use ddl::{alter_database, create_children, create_database, create_table, drop_database, drop_tables};
 use dml::truncate::truncate_tables;
 use settings::use_database;
-use syntax::statement::Statement;
+use syntax::statement::{AlterTable, DatabaseOption, Statement};
 
 /// The number of vnodes that a new dnode may host until it has joined and reported its own limit.
 const SUPPORT_VNODES: u32 = 1024;
@@ -124,15 +125,41 @@ async fn run_database_command(
 
 /// Runs DDL in a transaction block, and sends a NOTICE if ROLLBACK will not undo it.
 pub(crate) async fn run_ddl_in_block(context: &mut StatementContext, statement: Statement) -> Result<String> {
-    let steps = |context: &StatementContext| context.pending_ddl.as_ref().map(|pending| pending.0.step_count());
+    if matches!(statement, Statement::DropDatabase { .. }) {
+        fail!(ActiveSqlTransaction, "DROP DATABASE cannot run inside a transaction block");
+    }
+    let steps = |context: &StatementContext| context.pending_ddl.as_ref().map_or(0, |pending| pending.0.step_count());
     let before = steps(context);
+    let loss = describe_loss(&statement);
     context.notices_at_skip = None;
     let tag = run_ddl(context, statement).await?;
-    if steps(context) == before && context.notices_at_skip != Some(context.notices.len()) {
+    if context.notices_at_skip == Some(context.notices.len()) {
+        return Ok(tag);
+    }
+    if let Some(description) = loss {
+        record_final_change(context, description).await?;
+    }
+    if steps(context) == before {
         context.notice(
             "00000",
             "this DDL inside a transaction takes effect at once and is not undone by ROLLBACK".to_owned(),
         );
     }
     Ok(tag)
+}
+
+/// Describes a statement that takes effect at once, if it overwrites tags or can make rows expire.
+fn describe_loss(statement: &Statement) -> Option<String> {
+    match statement {
+        Statement::AlterDatabase { name, options } => {
+            let sets_keep = options.iter().any(|option| matches!(option, DatabaseOption::KeepMinutes(_)));
+            sets_keep.then(|| format!("the new KEEP of database \"{name}\""))
+        }
+        Statement::AlterTable { table, changes, .. } => changes.iter().find_map(|change| match change {
+            AlterTable::SetTags(_) => Some(format!("the new tags of \"{}\"", table.name)),
+            AlterTable::Expiry(_) => Some(format!("the new KEEP or TTL of \"{}\"", table.name)),
+            _ => None,
+        }),
+        _ => None,
+    }
 }

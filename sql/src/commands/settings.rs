@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use model::Result;
 
-use crate::statement::txn::isolation::warn_about_isolation;
 use crate::statement::{StatementContext, resolve};
 use crate::values::{Rows, text_columns, text_rows};
 use sql_context::catalogs;
@@ -38,7 +37,6 @@ pub(crate) async fn set_setting(
         return Ok("SET".to_owned());
     }
     context.settings.update(|settings| settings.set_list(name, values, local))?;
-    values.into_iter().flatten().for_each(|value| warn_about_isolation(context, name, value));
     if name == "session_replication_role" && values.is_some_and(|values| values == ["replica"]) {
         context.warn("01000", "session_replication_role has no effect: foreign keys are still checked");
     }

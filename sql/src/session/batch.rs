@@ -13,7 +13,7 @@ use crate::commands::dml::batch::run_batch;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
 use crate::commands::rights::authorize;
 use crate::statement::plan_cache::reuse::PreparedStatement;
-use crate::statement::txn::isolation::choose_snapshot;
+use crate::statement::txn::isolation::isolate_statement;
 use crate::values::{BoundParameters, Outcome, Parameter};
 
 /// A name that no client can write.
@@ -70,7 +70,7 @@ async fn admit_batch(session: &mut Session, prepared: &PreparedStatement) -> Res
     let context = &mut session.context;
     context.begin_data_access(statement)?;
     context.locks.take_last_release().await;
-    choose_snapshot(context, statement).await?;
+    isolate_statement(context, statement).await?;
     authorize(context, statement).await?;
     flush_pending_rows(context).await
 }

@@ -11,7 +11,7 @@ use model::{Result, fail};
 use super::Session;
 use crate::commands::completion::after_commit;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
-use crate::statement::txn::isolation::warn_about_isolation;
+use crate::statement::txn::series_drops::check_undoable;
 use crate::statement::wall_clock_us;
 use crate::values::TransactionStatus;
 use sql_context::locks::Release;
@@ -30,6 +30,10 @@ impl Session {
             return;
         }
 
+        if !self.context.transaction.has_savepoint() {
+            // The transaction can no longer commit, so others need not wait for its ROLLBACK.
+            self.context.locks.set_serializable(false);
+        }
         drop(self.roll_back_locks());
         // Settings changed since the last savepoint are reverted immediately.
         match self.context.transaction.last_savepoint() {
@@ -166,7 +170,6 @@ impl Session {
                     self.context.warn("25001", "there is already a transaction in progress");
                 }
                 self.set_characteristics(&modes)?;
-                modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
                 Ok(if start { "START TRANSACTION" } else { "BEGIN" }.to_owned())
             }
             Statement::Commit { chain } => self.commit(chain).await,
@@ -205,6 +208,8 @@ impl Session {
                 let (settings, first_cursor) = self.context.transaction.rollback_to(&name)?;
                 let savepoints = self.context.transaction.savepoint_count();
 
+                let undone = check_undoable(&self.context, savepoints);
+
                 // Everything else that a transaction can change returns to the savepoint too.
                 self.context.sequences.roll_back_to(savepoints);
                 self.context.pending_ddl.iter().for_each(|pending| pending.0.roll_back_to(savepoints));
@@ -213,7 +218,7 @@ impl Session {
                 self.cursors.roll_back_to(first_cursor);
                 self.context.notifier().roll_back_to(&name);
                 self.roll_back_locks().await;
-                Ok("ROLLBACK".to_owned())
+                undone.map(|()| "ROLLBACK".to_owned())
             }
             other => fail!(InternalError, "{other:?} is not a transaction control statement"),
         }
@@ -237,8 +242,10 @@ impl Session {
 
     fn roll_back(&mut self, chain: bool) -> Result<String> {
         let modes = self.characteristics();
+        let undone = check_undoable(&self.context, 0);
         self.context.transaction.clear();
         self.end_transaction(false);
+        undone?;
         self.chain_transaction(chain, modes)?;
         Ok("ROLLBACK".to_owned())
     }
@@ -299,7 +306,6 @@ impl Session {
         } else {
             self.context.warn("25P01", "SET TRANSACTION can only be used in transaction blocks");
         }
-        modes.iter().for_each(|(name, value)| warn_about_isolation(&mut self.context, name, value));
         Ok("SET".to_owned())
     }
 

@@ -25,7 +25,7 @@ use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::plan_cache::reuse::PreparedStatement;
 use crate::statement::scan_retry::{PlanRetries, ScanRetries, await_first_rows};
-use crate::statement::txn::isolation::choose_snapshot;
+use crate::statement::txn::isolation::isolate_statement;
 use crate::statement::txn::read_only::await_definitions;
 use crate::statement::txn::writes::WRITE_ATTEMPTS_MAX;
 use crate::values::Rows;
@@ -273,7 +273,7 @@ impl Session {
 
         self.context.locks.take_last_release().await;
         let had_snapshot = self.context.snapshot.is_some();
-        choose_snapshot(&mut self.context, &prepared.parsed.statement).await?;
+        isolate_statement(&mut self.context, &prepared.parsed.statement).await?;
         // A plan must not be older than the snapshot that it reads.
         is_fresh &= had_snapshot || self.context.snapshot.is_none();
 
@@ -305,6 +305,7 @@ impl Session {
             retries -= 1;
             self.abort_transaction();
             self.begin_statement(&prepared.parsed);
+            isolate_statement(&mut self.context, &prepared.parsed.statement).await?;
         }
     }
 
@@ -396,6 +397,7 @@ async fn run_with_current_definitions(
         if is_alone {
             session.abort_transaction();
             session.begin_statement(&prepared.parsed);
+            isolate_statement(&mut session.context, &prepared.parsed.statement).await?;
         }
         is_fresh = false;
     }

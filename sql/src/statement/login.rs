@@ -100,6 +100,7 @@ impl StatementContext {
             plans: super::plan_cache::PlanCache::new(&engine.plans),
             pending_ddl: None,
             snapshot: None,
+            serializable: None,
             sequences: sequences::SessionSequences::new(&engine.sequences),
             temporary: Default::default(),
             objects: Arc::default(),

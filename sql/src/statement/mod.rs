@@ -67,6 +67,8 @@ pub struct StatementContext {
     pub locks: Arc<SessionLocks>,
     /// The snapshot of a REPEATABLE READ transaction, from its first statement on.
     pub(crate) snapshot: Option<Arc<sql_query::plan::TransactionSnapshot>>,
+    /// The state of a SERIALIZABLE transaction, from its first statement on.
+    pub(crate) serializable: Option<Arc<sql_query::plan::SerializableAccess>>,
     /// The transaction's changes to unique and foreign keys.
     pub(crate) keys: tokio::sync::Mutex<constraints::KeyTracker>,
     /// The guards under which a large statement has stored its first rows. Its keys cannot be checked again after that,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::StatementContext;
 use super::steps::RefreshedView;
+use super::txn::isolation::has_level;
 use crate::values::Rows;
 use sql_context::catalogs::CatalogContext;
 use sql_query::plan::PlannedQuery;
@@ -24,6 +25,9 @@ impl StatementContext {
     pub(crate) fn plan_context(&self) -> Arc<PlanContext> {
         let mut context = self.committed_context();
         context.overlay = self.transaction.overlays(self.steps.visible_changes);
+        if let Some(pending) = &self.pending_ddl {
+            pending.0.with_drops(|drops| drops.hide_rows(&mut context.overlay));
+        }
         context.changed_rows.clone_from(&self.steps.results);
         if let Some(RefreshedView { owner: user, database, settings, origin }) = self.steps.refreshed_view.clone() {
             let dialect = settings.snapshot();
@@ -96,7 +100,10 @@ impl StatementContext {
             || self.locks.is_in_use()
             || self.steps.is_running()
             || self.pending_ddl.is_some();
-        if let Some(staleness) = self.settings.snapshot().max_staleness().filter(|_| !needs_newest_rows) {
+        if let Some(staleness) = self.settings.snapshot().max_staleness()
+            && !needs_newest_rows
+            && !has_level(self, "serializable")
+        {
             Arc::make_mut(&mut context).follower_read =
                 self.engine.plane.with_follower_reads(staleness).map(|plane| FollowerRead { staleness, plane });
         }

@@ -246,6 +246,13 @@ impl LockTable {
         let is_deadlocked = state.waits_for(owner, owner, false);
         if is_deadlocked {
             state.queue.retain(|waiter| waiter.owner != owner);
+        } else if state
+            .queue
+            .iter()
+            .any(|waiter| waiter.owner == owner && matches!(waiter.lock.target, LockTarget::Table(_)))
+        {
+            // This wait may let another request overtake the queue.
+            self.released.notify_waiters();
         }
         is_deadlocked
     }

@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use futures::future::{BoxFuture, join_all};
 use model::scan::{RowStream, ScanRequest};
 use model::snapshot::{SnapshotAction, SnapshotId, snapshot_lost};
-use model::{DataPlane, Result, VgroupId};
+use model::{DataPlane, Result, Suid, VgroupId};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -44,6 +44,22 @@ impl SnapshotPlane {
         let Some(opener) = &self.opener else { return Ok(0) };
         let open = || async { self.send(vgroup, opener(vgroup).ok_or_else(|| snapshot_lost(vgroup))?).await };
         clock.get_or_try_init(open).await.copied()
+    }
+
+    /// Adds `relation` to the snapshot of a vgroup if it is new, and the child tables that were created since.
+    pub(crate) async fn extend(&self, vgroup: VgroupId, relation: Suid) -> Result<()> {
+        let clock = self.open(vgroup).await?;
+        let action = self.opener.as_ref().and_then(|opener| opener(vgroup));
+        let Some(SnapshotAction::Open { mut relations, has_plain_tables }) = action else {
+            return Err(snapshot_lost(vgroup));
+        };
+        relations.push(relation);
+        if self.send(vgroup, SnapshotAction::Open { relations, has_plain_tables }).await? != clock {
+            // The replica had lost the snapshot, and has now taken another.
+            self.send(vgroup, SnapshotAction::Close).await?;
+            return Err(snapshot_lost(vgroup));
+        }
+        Ok(())
     }
 
     /// Renews or closes the snapshot wherever it is open. Errors are left to the next scan, or to the lease.

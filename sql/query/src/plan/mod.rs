@@ -31,6 +31,7 @@ pub mod rules;
 mod runtime;
 mod scans;
 pub(crate) mod semantics;
+mod serializable;
 mod series_parameters;
 mod shared_states;
 mod sharing;
@@ -65,6 +66,7 @@ use tokio::time::Instant;
 
 pub use explain::ExplainOptions;
 pub use planned_query::PlannedQuery;
+pub use serializable::SerializableAccess;
 pub use snapshots::TransactionSnapshot;
 
 use crate::lower::ignored_clauses::reject_ignored_clauses;
@@ -116,6 +118,8 @@ pub struct Planner {
     worker: Option<Arc<Worker>>,
     /// The snapshot of the session's transaction, while a statement that reads it is running.
     pub snapshot: Option<Arc<TransactionSnapshot>>,
+    /// The session's transaction if it is SERIALIZABLE, while a statement whose reads count is running.
+    pub serializable: Option<Arc<SerializableAccess>>,
     /// The lock that hides the session's COMMIT from other queries, while that runs.
     pub commit_lock: Option<Arc<dyn model::lock::LockHolder>>,
     ended_commits: Arc<commit_barrier::EndedCommits>,
@@ -187,6 +191,7 @@ impl Planner {
             views: Arc::default(),
             worker: None,
             snapshot: None,
+            serializable: None,
             commit_lock: None,
             ended_commits: Arc::default(),
         })
@@ -451,8 +456,12 @@ impl Planner {
     ///
     /// Returns the errors that occur before the first row. Later errors are reported in the stream.
     pub async fn execute(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
+        let mut planner = Cow::Borrowed(self);
+        if let Some(serializable) = &self.serializable {
+            planner.to_mut().snapshot = Box::pin(serializable.begin_read(self, planned)).await?;
+        }
         for _ in 0..SPLIT_RETRIES_MAX {
-            match self.start_query(planned, values.clone()).await {
+            match planner.start_query(planned, values.clone()).await {
                 // Only the caller can plan the query again.
                 Err(error) if error.changed_definition().is_some() => return Err(error),
                 // A vgroup has been split or has lost the snapshot. Refresh the catalog and retry.
@@ -460,7 +469,7 @@ impl Planner {
                 outcome => return outcome,
             };
         }
-        self.start_query(planned, values).await
+        planner.start_query(planned, values).await
     }
 
     /// Starts a query.
@@ -469,7 +478,7 @@ impl Planner {
     /// can then be retried after a failure, because the client has not seen any rows yet.
     async fn start_query(&self, planned: &PlannedQuery, values: Vec<ScalarValue>) -> Result<(SchemaRef, RowStream)> {
         let mut planned = self.bind_frames(planned, &values).await?.map_or(Cow::Borrowed(planned), Cow::Owned);
-        let snapshots = QuerySnapshots::choose(self, &planned.plan)?;
+        let snapshots = QuerySnapshots::choose(self, &planned.plan, &planned.context).await?;
         if !snapshots.is_empty() {
             planned.to_mut().plan = snapshots.bind_plan(planned.plan.clone()).map_err(from_datafusion)?;
         }

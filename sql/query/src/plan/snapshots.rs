@@ -1,7 +1,6 @@
-//! Chooses the snapshots that a query reads: its transaction's for plain tables, and otherwise its own if it scans more
-//! than once.
+//! Chooses the snapshots that a query reads: its transaction's, and otherwise its own if it scans more than once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,9 +9,9 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use model::scan::RowStream;
-use model::schema::Relation;
+use model::schema::{Relation, RelationKind};
 use model::snapshot::{SNAPSHOT_LEASE, SnapshotAction, SnapshotId};
-use model::{Catalog, DataPlane, Result, VgroupId, fail};
+use model::{Catalog, DataPlane, Result, Suid, VgroupId, fail, feature_level};
 use sql_context::error::from_datafusion;
 use sql_context::plain_table::PlainTable;
 use tokio::sync::oneshot;
@@ -20,6 +19,7 @@ use tokio::sync::oneshot;
 use super::Planner;
 use super::scans::{map_tables, table_of};
 use crate::exec::snapshot_plane::{Opener, SnapshotPlane};
+use crate::tables::PlanContext;
 use crate::tables::table::RelationTable;
 use crate::tables::used_definitions::UsedDefinitions;
 use crate::tree::PlanTree;
@@ -48,45 +48,58 @@ impl SnapshotLease {
     }
 }
 
-/// The plain tables as they were at the first statement of a REPEATABLE READ transaction.
+/// The tables as they were when a transaction took its snapshot.
 pub struct TransactionSnapshot {
-    lease: SnapshotLease,
+    plain_tables: SnapshotLease,
+    /// Time series have a lease of their own, because their writes may make it exceed its memory.
+    time_series: SnapshotLease,
     catalog: Arc<Catalog>,
     has_own_ddl: AtomicBool,
 }
 
 impl TransactionSnapshot {
-    /// Takes the snapshot of `database`. Other databases get theirs when they are first read.
+    /// Takes the snapshot of `database`. Other databases get theirs when they are first read. Returns `None` if the
+    /// data plane has no snapshots.
     ///
     /// # Errors
     ///
-    /// If a vgroup with plain tables has no leader, or if one of them has changed since `catalog`.
-    pub async fn open(
-        planner: &Planner,
-        backend: i32,
-        id: SnapshotId,
-        catalog: Arc<Catalog>,
-        database: &str,
-    ) -> Result<Self> {
+    /// If a vgroup with tables has no leader, or if a plain table is altered meanwhile.
+    pub async fn open(planner: &Planner, backend: i32, database: &str) -> Result<Option<Arc<Self>>> {
         let plane = &planner.plane;
-        let known = Arc::clone(&catalog);
-        let opener = Box::new(move |vgroup| {
-            let tables = known.database_by_id(known.vgroups.get(&vgroup)?.database)?.relations.values();
-            let relations = tables.filter(|table| !table.is_time_series()).map(|table| table.suid).collect();
-            Some(SnapshotAction::Open { relations, has_plain_tables: true })
-        });
-        let lease = SnapshotLease::start(plane, id, Some(opener));
-        let mut vgroups = BTreeSet::new();
+        let Some((plain_id, series_id)) = plane.new_snapshot_id().zip(plane.new_snapshot_id()) else { return Ok(None) };
+        let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
+        let start_lease = |id, has_plain_tables: bool| {
+            let known = Arc::clone(&catalog);
+            let opener = Box::new(move |vgroup| {
+                let tables = known.database_by_id(known.vgroups.get(&vgroup)?.database)?.relations.values();
+                let tables = tables.filter(|table| table.is_time_series() != has_plain_tables);
+                Some(SnapshotAction::Open { relations: tables.map(|table| table.suid).collect(), has_plain_tables })
+            });
+            SnapshotLease::start(plane, id, Some(opener))
+        };
+        let (plain_tables, time_series) = (start_lease(plain_id, true), start_lease(series_id, false));
+
         if let Some(database) = catalog.database(database) {
-            let tables: Vec<_> = database.tables().filter_map(|table| PlainTable::new(database, table)).collect();
-            vgroups.extend(tables.iter().flat_map(|table| catalog.list_vgroups(database, &table.relation)));
+            let tables = database.tables().filter_map(|table| PlainTable::new(database, table)).collect();
             planner.await_commits(backend, tables).await?;
-        }
-        try_join_all(vgroups.into_iter().map(|vgroup| lease.plane.open(vgroup))).await?;
-        if let Some(database) = catalog.database(database) {
+            let mut places = BTreeSet::new();
+            for table in database.tables() {
+                let vgroups = catalog.list_vgroups(database, table);
+                places.extend(vgroups.into_iter().map(|vgroup| (table.is_time_series(), vgroup)));
+            }
+            let mut openings = Vec::new();
+            for (is_time_series, vgroup) in places {
+                openings.push(if is_time_series { &time_series } else { &plain_tables }.plane.open(vgroup));
+            }
+            try_join_all(openings).await?;
             UsedDefinitions::from_plain_tables(database).check(&**plane).await?;
         }
-        Ok(Self { lease, catalog, has_own_ddl: AtomicBool::new(false) })
+        Ok(Some(Arc::new(Self { plain_tables, time_series, catalog, has_own_ddl: AtomicBool::new(false) })))
+    }
+
+    /// Returns whether a relation existed when the snapshot was taken.
+    pub(super) fn knows(&self, relation: Suid) -> bool {
+        self.catalog.relation(relation).is_some()
     }
 
     /// Records that the transaction may have altered a table, whose newest rows it must then read.
@@ -102,7 +115,10 @@ impl TransactionSnapshot {
     pub async fn read_clocks(&self, table: &Relation) -> Result<Option<Vec<u64>>> {
         match self.catalog.relation(table.suid) {
             Some((database, _)) if self.has_table(table)? => try_join_all(
-                self.catalog.locate_shards(database, table).into_iter().map(|vgroup| self.lease.plane.open(vgroup)),
+                self.catalog
+                    .locate_shards(database, table)
+                    .into_iter()
+                    .map(|vgroup| self.plain_tables.plane.open(vgroup)),
             )
             .await
             .map(Some),
@@ -110,13 +126,16 @@ impl TransactionSnapshot {
         }
     }
 
+    /// Returns whether `table` is read from the snapshot. A newer time series joins it at its first read.
     fn has_table(&self, table: &Relation) -> Result<bool> {
-        let Some((_, then)) =
-            self.catalog.relation(table.suid).filter(|(_, then)| !then.is_time_series() && !then.is_hidden())
-        else {
+        if table.is_time_series() {
+            return Ok(true);
+        }
+        let Some((_, then)) = self.catalog.relation(table.suid).filter(|(_, then)| !then.is_hidden()) else {
             // The transaction's own new tables are still hidden.
-            let is_committed = self.lease.plane.catalog().relation(table.suid).is_some_and(|(_, now)| !now.is_hidden());
-            if is_committed && !table.is_time_series() {
+            let is_committed =
+                self.plain_tables.plane.catalog().relation(table.suid).is_some_and(|(_, now)| !now.is_hidden());
+            if is_committed {
                 fail!(
                     SerializationFailure,
                     "table \"{}\" was created after the transaction took its snapshot",
@@ -135,6 +154,31 @@ impl TransactionSnapshot {
         }
         Ok(is_readable)
     }
+
+    /// Returns the vgroups in which the snapshot may lack a time series, or a child table that the transaction has
+    /// written to.
+    fn list_gaps(&self, table: &RelationTable, context: &PlanContext) -> Vec<VgroupId> {
+        let relation = table.relation();
+        let has_own_children = relation.kind == RelationKind::Super && context.overlay.contains_key(&relation.suid);
+        match relation.is_time_series() && (has_own_children || !self.knows(relation.suid)) {
+            true => context.catalog.list_vgroups(table.database(), relation),
+            false => Vec::new(),
+        }
+    }
+
+    async fn fill_gaps(&self, gaps: BTreeMap<Suid, Vec<VgroupId>>) -> Result<()> {
+        let plane = &self.time_series.plane;
+        let mut extensions = Vec::new();
+        for (relation, vgroups) in gaps {
+            for vgroup in vgroups {
+                extensions.push(plane.extend(vgroup, relation));
+            }
+        }
+        if !extensions.is_empty() && plane.catalog().level < feature_level::RELEASE_2_0 {
+            return Err(feature_level::upgrade_required("cannot add a new time series to a snapshot"));
+        }
+        try_join_all(extensions).await.map(drop)
+    }
 }
 
 /// The snapshots of one execution.
@@ -145,8 +189,9 @@ pub(super) struct QuerySnapshots {
 }
 
 impl QuerySnapshots {
-    pub(super) fn choose(planner: &Planner, plan: &LogicalPlan) -> Result<Self> {
+    pub(super) async fn choose(planner: &Planner, plan: &LogicalPlan, context: &PlanContext) -> Result<Self> {
         let mut chosen = Self::default();
+        let mut gaps = BTreeMap::new();
         let mut relations = Vec::new();
         let mut source = None;
         let mut may_repeat = false;
@@ -158,7 +203,8 @@ impl QuerySnapshots {
                 (Some(table), Some(kept))
                     if kept.has_table(table.relation()).map_err(sql_context::error::to_datafusion)? =>
                 {
-                    chosen.transaction = Some(Arc::clone(kept))
+                    chosen.transaction = Some(Arc::clone(kept));
+                    gaps.insert(table.suid(), kept.list_gaps(table, context));
                 }
                 (Some(table), _) => {
                     relations.push(table.suid());
@@ -170,6 +216,9 @@ impl QuerySnapshots {
             Ok(TreeNodeRecursion::Continue)
         })
         .map_err(from_datafusion)?;
+        if let Some(kept) = &chosen.transaction {
+            Box::pin(kept.fill_gaps(gaps)).await?;
+        }
         if let Some(source) = source.filter(|_| may_repeat || relations.len() > 1)
             && let Some(id) = source.new_snapshot_id()
         {
@@ -191,7 +240,9 @@ impl QuerySnapshots {
     /// Returns a copy of a table that reads its snapshot, or `None` if it needs none.
     pub(super) fn bind_table(&self, table: &RelationTable) -> Option<RelationTable> {
         let kept = self.transaction.as_ref().filter(|kept| matches!(kept.has_table(table.relation()), Ok(true)));
-        let lease = kept.map(|kept| &kept.lease).or(self.statement.as_ref())?;
+        let kept =
+            kept.map(|kept| if table.relation().is_time_series() { &kept.time_series } else { &kept.plain_tables });
+        let lease = kept.or(self.statement.as_ref())?;
         Some(table.with_plane(lease.plane.clone()))
     }
 
@@ -207,7 +258,9 @@ impl QuerySnapshots {
         let mut openings = Vec::new();
         for vgroup in vgroups {
             openings.extend(self.statement.as_ref().map(|lease| lease.plane.open(vgroup)));
-            openings.extend(self.transaction.as_ref().map(|kept| kept.lease.plane.open(vgroup)));
+            if let Some(kept) = &self.transaction {
+                openings.extend([kept.plain_tables.plane.open(vgroup), kept.time_series.plane.open(vgroup)]);
+            }
         }
         try_join_all(openings).await.map(drop)
     }

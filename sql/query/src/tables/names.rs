@@ -160,6 +160,16 @@ impl ResolvedNames {
         })
     }
 
+    /// Returns the name of a time series that the statement reads, also through a view.
+    #[must_use]
+    pub fn find_time_series(&self) -> Option<&str> {
+        self.tables.values().find_map(|found| match found {
+            ResolvedTable::Relation(_, relation) if relation.is_time_series() => Some(relation.name.as_str()),
+            ResolvedTable::Child(_, child) => Some(child.name.as_str()),
+            _ => None,
+        })
+    }
+
     /// Returns whether the statement itself names the relation `suid` or one of its child tables.
     pub(crate) fn names_relation(&self, suid: model::Suid) -> bool {
         self.tables.iter().filter(|((scope, _), _)| scope == SESSION_SCOPE).any(|(_, found)| match found {

@@ -17,6 +17,7 @@ use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
 use crate::commands::streams::tag_changes::plan_tag_change;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
+use crate::statement::txn::series_drops::{defer_column_drop, free_column_name, free_names, with_dropped_columns};
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::access::Need;
 use syntax::statement::{AlterColumn, AlterTable, TableName, Using};
@@ -86,6 +87,7 @@ pub(crate) async fn alter_table(
 
     // Otherwise each action is a catalog change of its own.
     for change in changes {
+        Box::pin(free_new_name(context, &found, &change)).await?;
         loop {
             // Resolve the table again, so that each change sees the result of the previous one.
             let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter)
@@ -103,6 +105,21 @@ pub(crate) async fn alter_table(
         }
     }
     Ok(tag.to_owned())
+}
+
+/// Makes the transaction's drop final if an action needs the dropped name.
+async fn free_new_name(context: &mut StatementContext, found: &ResolvedObject, action: &AlterTable) -> Result<()> {
+    let TableOrView::Table(Table::Relation(table)) = &found.object else { return Ok(()) };
+    match action {
+        AlterTable::AddColumn { column, .. } | AlterTable::AddTag(column) => {
+            free_column_name(context, table.suid, &column.name).await
+        }
+        AlterTable::RenameColumn(_, name) | AlterTable::RenameTag(_, name) => {
+            free_column_name(context, table.suid, name).await
+        }
+        AlterTable::Rename(name) => free_names(context, found.database.id, vec![name.clone()]).await,
+        _ => Ok(()),
+    }
 }
 
 /// Runs one action of ALTER TABLE without a table editor.
@@ -135,9 +152,10 @@ async fn alter_one(
         && relation.is_time_series()
         && old.data_type.widens_to(new.data_type)
     {
-        let mut after = Relation::clone(&relation);
+        let stored = with_dropped_columns(context, &relation);
+        let mut after = Relation::clone(&stored);
         widen_column(&mut after, &Column { compression: new.compression.clone(), ..old.clone() }, new.data_type)?;
-        return Box::pin(store_widened(context, &found.database, &relation, after)).await;
+        return Box::pin(store_widened(context, &found.database, &stored, after)).await;
     }
 
     if matches!(&change, RelationChange::RenameColumn(_, name) | RelationChange::RenameTag(_, name) if name == "tbname")
@@ -148,11 +166,18 @@ async fn alter_one(
 
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
     let change = match change {
+        RelationChange::DropColumn(id) | RelationChange::DropTag(id)
+            if relation.is_time_series() && context.defers_ddl() =>
+        {
+            defer_column_drop(context, &relation, id).await?;
+            return Box::pin(views.finish(context, &found.database, true)).await;
+        }
         RelationChange::RenameColumn(id, name)
             if relation.is_time_series()
                 && let Some(column) = relation.column_by_id(id) =>
         {
-            Box::pin(plan_rename(context, &found.database, &relation, column, &name)).await?
+            let stored = with_dropped_columns(context, &relation);
+            Box::pin(plan_rename(context, &found.database, &stored, column, &name)).await?
         }
         change => CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change },
     };

@@ -53,12 +53,16 @@ pub(crate) async fn run_modification(
 ) -> Result<Outcome> {
     let empties_table =
         is_simple_delete(context, statement) && statement.condition.is_none() && context.planner.snapshot.is_none();
-    let mode = if empties_table { LockMode::Exclusive } else { LockMode::Intent };
+    // Two SERIALIZABLE transactions with weaker locks would both wait to read the table.
+    let mode = if empties_table || context.serializable.is_some() { LockMode::Exclusive } else { LockMode::Intent };
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
     crate::commands::timescale::declarations::check_not_only(context, &statement.table, &table)?;
     context.authorizer().check_modification(statement, &mut table).await?;
     let target = TargetQuery::build(context, statement, table)?;
     let command = statement.command();
+    if target.relation.is_time_series() && matches!(statement.action, RowAction::Update(_)) {
+        crate::statement::txn::isolation::check_series_update(context)?;
+    }
 
     if let Some(rows) = try_range_delete(context, &target, cell, bound).await? {
         return Ok(Outcome::Command(format!("{command} {rows}")));

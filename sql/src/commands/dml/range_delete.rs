@@ -32,8 +32,9 @@ pub(super) async fn try_range_delete(
 ) -> Result<Option<u64>> {
     let Modification { table, condition, .. } = target.statement;
     let is_referenced = || !target.table.database.references_to(&target.relation).is_empty();
-    let needs_rows = !target.relation.is_time_series()
-        && (condition.is_some() || context.planner.snapshot.is_some() || is_referenced());
+    // A range would include the rows that a snapshot lacks.
+    let needs_rows = context.planner.snapshot.is_some()
+        || !target.relation.is_time_series() && (condition.is_some() || is_referenced());
     // Only the rows of a target tell whether their windows are final.
     if needs_rows || target.relation.stream().is_some() || !is_simple_delete(context, target.statement) {
         return Ok(None);

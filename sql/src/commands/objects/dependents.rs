@@ -33,8 +33,6 @@ struct DatabaseDrop {
     tables: Vec<Arc<Relation>>,
     /// The kind of each dropped object, by its stored name.
     names: BTreeMap<String, &'static str>,
-    /// Whether the drop bypasses an open transaction, as all DDL of time series does.
-    is_immediate: bool,
 }
 
 impl DropSet {
@@ -44,7 +42,6 @@ impl DropSet {
             edit: RelationEdit::default(),
             tables: Vec::new(),
             names: BTreeMap::new(),
-            is_immediate: false,
         };
         self.0.entry(database.id).or_insert_with(new)
     }
@@ -81,9 +78,7 @@ impl DropSet {
     /// Adds the table of a materialized view or TSMA.
     pub(crate) fn add_time_series(&mut self, database: &Arc<Database>, table: &Relation) {
         self.add_name(database, &table.name);
-        let entry = self.entry(database);
-        entry.edit.dropped.push(table.suid);
-        entry.is_immediate = true;
+        self.entry(database).edit.dropped.push(table.suid);
     }
 
     /// Drops the objects, after dealing with their dependents as `behavior` says.
@@ -106,19 +101,19 @@ impl DropSet {
             dependents.add(context, &entry.database, &entry.names, &mut entry.edit, behavior)?;
         }
         Box::pin(dependents.drop_all(context)).await?;
-        for DatabaseDrop { database, edit, is_immediate, .. } in self.0.into_values() {
-            if is_immediate {
-                context
-                    .engine
-                    .plane
-                    .change_catalog(CatalogChange::PutRelations { database: database.id, edit })
-                    .await?;
-            } else {
-                store_drops(context, &database, edit).await?;
-            }
+        for DatabaseDrop { database, edit, .. } in self.0.into_values() {
+            store_drops(context, &database, edit).await?;
         }
         Ok(())
     }
+}
+
+/// Drops a time series or a topic, either now or at COMMIT.
+pub(crate) async fn drop_relation(context: &mut StatementContext, database: DatabaseId, suid: Suid) -> Result<()> {
+    if !context.defers_ddl() {
+        return context.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(drop);
+    }
+    put_relations(context, database, RelationEdit { dropped: vec![suid], ..RelationEdit::default() }).await.map(drop)
 }
 
 /// Applies an edit that drops objects.

@@ -455,6 +455,9 @@ pub(super) async fn put_relations(
     if !context.defers_ddl() {
         return context.create_objects(CatalogChange::PutRelations { database, edit }).await;
     }
+    let names = edit.relations.iter().map(|table| &table.name).chain(edit.views.iter().map(|view| &view.name));
+    let names = names.cloned().collect();
+    Box::pin(crate::statement::txn::series_drops::free_child_names(context, database, names)).await?;
     context
         .open_overlay()
         .await?

@@ -14,6 +14,7 @@ use model::{DataPlane, Error, Result, TimeRange, error, fail};
 use super::{alter, choose_by_database, evaluate_time, now_ms, whole_rows};
 use crate::commands::objects::dependents::DropSet;
 use crate::commands::objects::{self, SchemaObject};
+use crate::statement::txn::series_drops::record_final_change;
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::access::Need;
 use syntax::statement::streams::StreamAction;
@@ -94,7 +95,7 @@ pub(super) fn skip_or_fail(context: &mut StatementContext, may_skip: bool, error
 
 /// Finds a stream. The word STREAM also stands for the other kinds.
 pub(super) async fn find(context: &StatementContext, kind: StreamKind, name: &TableName) -> Result<Option<Stream>> {
-    let catalog = context.engine.plane.catalog();
+    let catalog = context.plane().catalog();
     let object = objects::find(context, name).await?;
     let view =
         object.as_ref().and_then(|(database, object)| catalog.stream(database.materialized_table(object.name())?.suid));
@@ -202,6 +203,7 @@ pub(super) async fn drop(
     let database = &stream.database;
     if stream.definition.kind == StreamKind::Stream {
         store(&*plane, stream, None).await?;
+        record_final_change(context, format!("the drop of {}", stream.describe())).await?;
         // This fences the runner. Elsewhere, leaders remove the watcher when they see the catalog.
         return stream.target_client(&plane).send(&[HashRange::ALL], WatchAction::End(stream.definition.epoch)).await;
     }

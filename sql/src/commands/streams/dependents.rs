@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::catalog::Database;
 use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, Database};
 use model::stream::Stream;
 use model::{Result, Suid};
 
 use super::control;
 use crate::commands::ddl::plain::drop::check_cascade;
+use crate::commands::objects::dependents::drop_relation;
 use crate::statement::StatementContext;
 use syntax::statement::DropBehavior;
 
@@ -32,7 +33,7 @@ impl Dependents {
         edit: &mut RelationEdit,
         behavior: Option<DropBehavior>,
     ) -> Result<()> {
-        let catalog = context.engine.plane.catalog();
+        let catalog = context.plane().catalog();
         let cascade = behavior == Some(DropBehavior::Cascade);
 
         // Streams and topics that read a single child table depend on its name.
@@ -82,15 +83,18 @@ impl Dependents {
     /// Drops them. This must come before the tables are dropped.
     pub(crate) async fn drop_all(self, context: &mut StatementContext) -> Result<()> {
         for suid in &self.dropped {
-            if let Some(stream) = context.engine.plane.catalog().stream(*suid) {
+            if let Some(stream) = context.plane().catalog().stream(*suid) {
                 super::alter::warn_about_drop(context, &stream).await;
             }
         }
         for suid in self.topics {
-            context.engine.plane.change_catalog(CatalogChange::DropRelation { suid }).await?;
+            let catalog = context.plane().catalog();
+            if let Some((database, _)) = catalog.relation(suid) {
+                drop_relation(context, database.id, suid).await?;
+            }
         }
         for target in &self.targets - &self.dropped {
-            if let Some(stream) = context.engine.plane.catalog().stream(target) {
+            if let Some(stream) = context.plane().catalog().stream(target) {
                 control::drop(context, &stream, Some(DropBehavior::Cascade)).await?;
             }
         }

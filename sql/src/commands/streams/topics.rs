@@ -17,6 +17,7 @@ use super::control::skip_or_fail;
 use super::source::{BoundSource, parse_select};
 use super::{choose_by_database, groups};
 use crate::commands::objects;
+use crate::statement::txn::series_drops::free_names;
 use crate::statement::{StatementContext, resolve};
 use sql_context::access::Need;
 use syntax::parser::markers::Markers;
@@ -53,6 +54,7 @@ pub(super) async fn create(
         return skip_or_fail(context, if_not_exists, error!(DuplicateObject, "topic \"{name}\" already exists"));
     }
     objects::check_name_free(database, &name)?;
+    free_names(context, database.id, vec![name.clone()]).await?;
     let mut record = objects::new_record(name, "topic");
     record.properties.push(Property::Topic(Arc::new(source.query)));
     let edit = RelationEdit { relations: vec![record], ..RelationEdit::default() };
@@ -60,7 +62,7 @@ pub(super) async fn create(
 }
 
 pub(crate) async fn find(context: &StatementContext, name: &TableName) -> Result<Option<Topic>> {
-    let topics = context.engine.plane.catalog().topics().into_iter().filter(|topic| topic.record.name == name.name);
+    let topics = context.plane().catalog().topics().into_iter().filter(|topic| topic.record.name == name.name);
     let found = topics.map(|topic| (topic.clone(), [Some(topic.database.id), None])).collect();
     choose_by_database(context, name, found).await
 }
@@ -88,7 +90,7 @@ pub(super) async fn drop(
         context.authorizer().require(Need::Drop, &topic.database, Object::Relation(suid), &name.name).await?;
     }
     let Some(group) = group else {
-        return plane.change_catalog(CatalogChange::DropRelation { suid }).await.map(|_| ());
+        return objects::dependents::drop_relation(context, topic.database.id, suid).await;
     };
     let client = topic.group_client(&plane, &group)?;
     if known.is_none()

@@ -1,61 +1,76 @@
-//! Gives REPEATABLE READ transactions their snapshot.
+//! Gives each statement the isolation level of its transaction.
 
 use std::sync::Arc;
 
-use model::Result;
-use sql_query::plan::TransactionSnapshot;
-use syntax::statement::Statement;
+use model::{Result, error};
+use sql_query::plan::{SerializableAccess, TransactionSnapshot};
+use syntax::statement::{AlterTable, Statement};
 
 use super::read_only::accesses_data;
 use crate::statement::StatementContext;
 use crate::statement::scan_retry::PlanRetries;
 
-/// Takes the transaction's snapshot at its first statement, and decides whether `statement` reads it.
-pub(crate) async fn choose_snapshot(context: &mut StatementContext, statement: &Statement) -> Result<()> {
-    context.planner.snapshot = None;
-    if !context.transaction.is_open() || !accesses_data(statement) {
+/// Starts a transaction's isolation at its first statement, and decides whether that covers the reads of `statement`.
+pub(crate) async fn isolate_statement(context: &mut StatementContext, statement: &Statement) -> Result<()> {
+    (context.planner.snapshot, context.planner.serializable) = (None, None);
+    if !accesses_data(statement) {
         return Ok(());
     }
-    let settings = context.settings.snapshot();
-    if context.snapshot.is_none()
+    if context.serializable.is_none() && has_level(context, "serializable") {
+        // ROLLBACK TO could make the transaction writable again.
+        let is_read_only = context.settings().is_read_only() && !context.transaction.has_savepoint();
+        context.serializable = Some(SerializableAccess::begin(&context.locks, is_read_only));
+    } else if context.snapshot.is_none()
+        && context.transaction.is_open()
         && !context.transaction.is_dirty()
-        && is_repeatable(settings.get("transaction_isolation").unwrap_or_default())
+        && has_level(context, "repeatable read")
     {
-        context.snapshot = Box::pin(take_snapshot(context)).await?.map(Arc::new);
+        context.snapshot = Box::pin(take_snapshot(context)).await?;
     }
+
     match statement {
         // These must see every row.
-        Statement::AlterTable { .. } => context.snapshot.iter().for_each(|snapshot| snapshot.note_own_ddl()),
-        Statement::Index(_) | Statement::Truncate { .. } | Statement::Object(_) | Statement::Stream(_) => {}
+        Statement::AlterTable { changes, .. } => {
+            if changes.iter().any(|change| matches!(change, AlterTable::SetTags(_))) {
+                check_series_update(context)?;
+            }
+            context.snapshot.iter().for_each(|snapshot| snapshot.note_own_ddl());
+        }
+        Statement::Index(_)
+        | Statement::Truncate { .. }
+        | Statement::Object(_)
+        | Statement::Stream(_)
+        | Statement::Consume(_) => {}
         Statement::Procedure(call) if call.write_command().is_some() => {}
-        _ => context.planner.snapshot.clone_from(&context.snapshot),
+        _ => {
+            context.planner.snapshot.clone_from(&context.snapshot);
+            context.planner.serializable.clone_from(&context.serializable);
+        }
     }
     Ok(())
 }
 
-/// Returns `None` if the data plane has no snapshots.
-async fn take_snapshot(context: &StatementContext) -> Result<Option<TransactionSnapshot>> {
-    let plane = &context.engine.plane;
-    let mut retries = PlanRetries::default();
-    while let Some(id) = plane.new_snapshot_id() {
-        let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
-        match TransactionSnapshot::open(&context.planner, context.login.backend, id, catalog, &context.database).await {
-            Err(error) if retries.should_retry(context, &error).await? => {}
-            opened => return opened.map(Some),
-        }
+/// Returns whether the transaction has this isolation level.
+pub(crate) fn has_level(context: &StatementContext, level: &str) -> bool {
+    context.settings().get("transaction_isolation").is_some_and(|current| current.eq_ignore_ascii_case(level))
+}
+
+/// Refuses to update a time series in a REPEATABLE READ block, which could overwrite a change that it has not seen.
+pub(crate) fn check_series_update(context: &StatementContext) -> Result<()> {
+    if context.snapshot.is_none() || !context.transaction.is_block() {
+        return Ok(());
     }
-    Ok(None)
+    Err(error!(FeatureNotSupported, "a REPEATABLE READ transaction cannot update a time series")
+        .with_detail("Time series have no locks, so a concurrent update would be lost.")
+        .with_hint("Use a plain table or a hypertable, or READ COMMITTED."))
 }
 
-fn is_repeatable(level: &str) -> bool {
-    ["repeatable read", "serializable"].iter().any(|name| level.eq_ignore_ascii_case(name))
-}
-
-/// Warns if a setting has just requested a stronger isolation level than transactions get.
-pub(crate) fn warn_about_isolation(context: &mut StatementContext, setting: &str, value: &str) {
-    if matches!(setting, "transaction_isolation" | "default_transaction_isolation")
-        && value.eq_ignore_ascii_case("serializable")
-    {
-        context.warn("01000", "isolation level SERIALIZABLE is not supported, so transactions run as REPEATABLE READ");
+async fn take_snapshot(context: &StatementContext) -> Result<Option<Arc<TransactionSnapshot>>> {
+    let mut retries = PlanRetries::default();
+    loop {
+        match TransactionSnapshot::open(&context.planner, context.login.backend, &context.database).await {
+            Err(error) if retries.should_retry(context, &error).await? => {}
+            opened => return opened,
+        }
     }
 }

@@ -3,7 +3,7 @@
 use model::access::Privileges;
 use model::lock::LockMode;
 use model::schema::Relation;
-use model::{Result, Suid};
+use model::{Result, Suid, error};
 use sqlparser::ast::Query;
 
 use crate::statement::StatementContext;
@@ -54,7 +54,8 @@ impl StatementContext {
         Ok(())
     }
 
-    /// Locks all plain tables that a query reads. The user needs one of the `privileges` on each.
+    /// Locks all tables that a query reads. The user needs one of the `privileges` on each. Fails with 0A000 if the
+    /// lock should keep writers out of a time series.
     pub(crate) async fn lock_tables_of(
         &self,
         query: &Query,
@@ -65,8 +66,12 @@ impl StatementContext {
         let mut has_new_locks = true;
         // A name may stand for another table after a wait.
         while std::mem::take(&mut has_new_locks) {
-            let mut tables: Vec<_> =
-                names::resolve(self.plane(), query, &self.plan_context()).await?.plain_tables().collect();
+            let names = names::resolve(self.plane(), query, &self.plan_context()).await?;
+            if let Some(name) = names.find_time_series().filter(|_| mode != LockMode::Intent) {
+                return Err(error!(FeatureNotSupported, "cannot lock time series \"{name}\" or its rows")
+                    .with_hint("Use a plain table or a hypertable, or an advisory lock."));
+            }
+            let mut tables: Vec<_> = names.plain_tables().collect();
             tables.sort_by_key(|table| table.relation.suid);
             for table in tables {
                 self.authorizer().require_on_table(privileges, &table).await?;
@@ -84,7 +89,7 @@ impl StatementContext {
     /// Releases the locks and forgets the keys of a transaction that has ended.
     pub(crate) fn release_transaction_locks(&mut self) {
         (*self.keys.get_mut(), self.partial_write_guards) = Default::default();
-        self.planner.commit_lock = None;
+        (self.planner.commit_lock, self.planner.serializable, self.serializable) = (None, None, None);
         self.locks.end_transaction();
     }
 }

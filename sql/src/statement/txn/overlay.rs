@@ -16,6 +16,7 @@ use model::{Catalog, DataPlane, DatabaseId, Error, Result, Suid, error, fail};
 use parking_lot::Mutex;
 
 use super::pending_access::PendingAccess;
+use super::pending_drops::PendingDrops;
 use crate::statement::wall_clock_us;
 
 /// The distance between the next id of the catalog and the provisional ids of uncommitted views.
@@ -41,6 +42,7 @@ struct DdlStep {
 struct OverlayState {
     steps: Vec<DdlStep>,
     access: PendingAccess,
+    drops: PendingDrops,
     /// The hidden tables that the transaction has created, including those undone by ROLLBACK TO.
     hidden: BTreeMap<Suid, DatabaseId>,
     /// The provisional ids of the views that the transaction has created.
@@ -79,6 +81,7 @@ impl OverlayState {
     fn apply_definitions(&self, stored: &Catalog) -> Catalog {
         let mut overlaid = stored.clone();
         overlaid.databases.values_mut().for_each(|database| drop(self.apply(database)));
+        self.drops.hide_columns(&mut overlaid);
         overlaid
     }
 
@@ -107,7 +110,24 @@ impl SchemaOverlay {
     /// Returns the number of uncommitted changes.
     pub(crate) fn step_count(&self) -> usize {
         let state = self.state.lock();
-        state.steps.len() + state.access.step_count()
+        state.steps.len() + state.access.step_count() + state.drops.step_count
+    }
+
+    /// Calls `access` with the drops of child tables, columns and tags.
+    pub(crate) fn with_drops<T>(&self, access: impl FnOnce(&mut PendingDrops) -> T) -> T {
+        access(&mut self.state.lock().drops)
+    }
+
+    /// Makes [`DataPlane::catalog`] apply the changes again.
+    pub(super) fn forget_catalog(&self) {
+        self.state.lock().cached = None;
+    }
+
+    /// Returns the dropped relations and views, each with the number of savepoints that can undo its drop.
+    pub(super) fn list_dropped(&self) -> BTreeMap<Suid, usize> {
+        let state = self.state.lock();
+        let drops = state.steps.iter().filter(|step| matches!(step.definition, Definition::Dropped));
+        drops.map(|step| (step.suid, step.savepoints)).collect()
     }
 
     /// Returns whether the transaction has created this table, so that no other session can use it.
@@ -189,6 +209,7 @@ impl SchemaOverlay {
         let mut state = self.state.lock();
         state.steps.retain(|step| step.savepoints < savepoints);
         state.access.roll_back_to(savepoints);
+        state.drops.roll_back_to(savepoints);
         state.cached = None;
     }
 
@@ -196,6 +217,7 @@ impl SchemaOverlay {
     pub(crate) fn release_to(&self, savepoints: usize) {
         let mut state = self.state.lock();
         state.access.release_to(savepoints);
+        state.drops.release_to(savepoints);
         state.steps.iter_mut().for_each(|step| step.savepoints = step.savepoints.min(savepoints));
     }
 
@@ -308,7 +330,13 @@ impl DataPlane for SchemaOverlay {
             let catalog = self.catalog();
             let relation =
                 |name| catalog.database_by_id(database)?.relations.get::<String>(name).cloned().map(Table::Relation);
-            let children = stored.into_iter().map(|table| table.filter(|table| matches!(table, Table::Child(_))));
+            let dropped = self.list_dropped();
+            let children = stored.into_iter().map(|table| match table {
+                Some(Table::Child(child)) if !dropped.contains_key(&child.parent.suid) => {
+                    self.with_drops(|drops| drops.reduce_child(database, child)).map(Table::Child)
+                }
+                _ => None,
+            });
             Ok(names
                 .iter()
                 .zip(children)

@@ -1,4 +1,4 @@
-//! DDL in transactions. Changes to plain tables, views and schemas take effect at COMMIT.
+//! DDL in transactions. Changes to plain tables, views and schemas, and all drops, take effect at COMMIT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use model::write::{Change, WriteBatch};
 use model::{Result, Suid, fail};
 
 use super::overlay::SchemaOverlay;
+use super::series_drops::commit_drops;
 use crate::statement::StatementContext;
 use sql_context::plain_table::PlainTable;
 
@@ -61,6 +62,7 @@ impl PendingDdl {
         for (database, edit) in edits {
             self.0.commit(database, edit).await?;
         }
+        commit_drops(context, &self.0, batches).await?;
         self.0.commit_access().await
     }
 }

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use model::write::{Change, Effect, NewTable, RowBatch, TableRef, WriteBatch};
 use model::{Catalog, Result, SqlState, fail};
 
+use super::series_drops::free_names;
 use crate::statement::StatementContext;
 use crate::statement::constraints::CheckTime;
 use crate::statement::duplicate_results::check_unique_results;
@@ -28,12 +29,19 @@ impl StatementContext {
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let (mut batches, _reserved) = self.transaction.finish()?;
 
+        if let Some(pending) = &self.pending_ddl {
+            let dropped = pending.0.list_dropped();
+            batches.iter_mut().for_each(|batch| batch.changes.retain(|change| !dropped.contains_key(&change.suid())));
+            batches.retain(|batch| !batch.changes.is_empty());
+        }
+
         // An UPDATE may have enlarged a row that the transaction has inserted.
         batches.iter().flat_map(WriteBatch::row_batches).try_for_each(RowBatch::check_row_sizes)?;
         if batches.len() > 1 || self.pending_ddl.is_some() {
             check_writes(self, &batches).await?;
         }
 
+        begin_commit(self, &batches).await?;
         if let Some(pending) = self.pending_ddl.take() {
             Box::pin(pending.commit(self, &mut batches)).await?;
         } else if batches.is_empty() && self.locks.excludes_writers() {
@@ -49,6 +57,7 @@ impl StatementContext {
     /// Writes a batch and returns the counts of what it changed. In a transaction, only buffers the batch and returns
     /// zero counts.
     pub(crate) async fn write(&mut self, batch: WriteBatch) -> Result<Effect> {
+        self.serializable.iter().try_for_each(|serializable| serializable.begin_write())?;
         batch.row_batches().try_for_each(RowBatch::check_row_sizes)?;
         let catalog = self.plane().catalog();
         for change in &batch.changes {
@@ -100,7 +109,7 @@ impl StatementContext {
         if may_be_divided(&self.plane().catalog(), &batch) {
             self.plane().check_write(&batch).await?;
         }
-        if !self.locks.is_in_use() {
+        if !self.locks.is_in_use() && self.serializable.is_none() {
             return self.plane().write(batch).await?.total();
         }
 
@@ -110,6 +119,7 @@ impl StatementContext {
         }
 
         self.check_keys(CheckTime::Commit).await?;
+        begin_commit(self, std::slice::from_ref(&batch)).await?;
         let (effect, guards) = self.write_under_locks(batch, true).await?;
         if self.keys.lock().await.forget_database(self, database) && !guards.is_empty() {
             self.partial_write_guards = Some(guards);
@@ -138,7 +148,7 @@ impl StatementContext {
             let mut tables: Vec<NewTable> = rows.tables.iter_mut().filter_map(create).collect();
             if (1..=LOOKUP_TABLES_MAX).contains(&tables.len()) {
                 let names: Vec<_> = tables.iter().map(|table| table.name.clone()).collect();
-                let mut found = self.engine.plane.lookup(batch.database, &names).await?.into_iter();
+                let mut found = self.plane().lookup(batch.database, &names).await?.into_iter();
                 tables.retain(|_| {
                     !matches!(found.next(), Some(Some(model::schema::Table::Child(child)))
                     if child.parent.suid == rows.suid)
@@ -153,6 +163,25 @@ impl StatementContext {
         }
         create_children(self, WriteBatch { database: batch.database, changes }).await.map(drop)
     }
+}
+
+/// Keeps the snapshots of SERIALIZABLE transactions from seeing only a part of `batches`, if those come from such a
+/// transaction or have locks in several vgroups.
+async fn begin_commit(context: &StatementContext, batches: &[WriteBatch]) -> Result<()> {
+    if batches.is_empty() || context.serializable.is_none() && !context.locks.is_in_use() {
+        return Ok(());
+    }
+    let (guards, _) = context.locks.guards()?;
+    let catalog = context.plane().catalog();
+    let mut batches = Vec::from_iter(batches);
+    batches.sort_by_key(|batch| batch.database);
+    for WriteBatch { database, changes } in batches {
+        if context.serializable.is_some() || guards.iter().filter(|guard| guard.database == *database).count() > 1 {
+            let writes_time_series = changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_none());
+            Box::pin(context.locks.begin_commit(*database, writes_time_series)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks the batches of a statement or transaction that stores them one after the other.
@@ -176,6 +205,7 @@ fn may_be_divided(catalog: &Catalog, batch: &WriteBatch) -> bool {
 
 /// Writes a batch that creates child tables at once, also in a transaction. Returns how many of them are new.
 pub(crate) async fn create_children(context: &mut StatementContext, batch: WriteBatch) -> Result<u64> {
+    free_child_names_of(context, &batch).await?;
     // The tables stay after any error of the statement, so they may also stay if it is canceled.
     let effect = supervisor::untracked(context.engine.plane.write(batch)).await.and_then(|outcome| outcome.total());
     let created = effect.map_err(explain_unwritten_rows)?.created;
@@ -189,6 +219,17 @@ pub(crate) async fn create_children(context: &mut StatementContext, batch: Write
         );
     }
     Ok(created)
+}
+
+/// Makes the drops final that stand in the way of the child tables that `batch` creates.
+pub(crate) async fn free_child_names_of(context: &mut StatementContext, batch: &WriteBatch) -> Result<()> {
+    let mut names = Vec::new();
+    for change in &batch.changes {
+        if let (Change::CreateTables { tables, .. }, Some(_)) = (change, &context.pending_ddl) {
+            names.extend(tables.iter().map(|table| table.name.clone()));
+        }
+    }
+    free_names(context, batch.database, names).await
 }
 
 /// Rewords an unknown outcome of [`create_children`], which the client would otherwise take for that of its rows.
@@ -213,6 +254,7 @@ async fn write_until_applied(
     mut batch: WriteBatch,
     checks_keys: bool,
 ) -> Result<(Effect, Vec<model::lock::WriteGuard>)> {
+    context.serializable.iter().try_for_each(|serializable| serializable.begin_write())?;
     let catalog = context.plane().catalog();
     let has_plain_rows = batch.changes.iter().any(|change| PlainTable::find(&catalog, change.suid()).is_some());
     // Without a guard, rows that cannot conflict survive a failover between two of their log entries.

@@ -1,5 +1,6 @@
 //! Keeps the views of several relations from one moment, for statements and transactions that scan more than once.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,8 +9,10 @@ use model::Suid;
 use model::snapshot::{SNAPSHOT_LEASE, SnapshotId};
 use parking_lot::Mutex;
 
+use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::read::view::View;
+use crate::vnode::series::source::read_tables;
 use crate::vnode::write::budget::MemtableBudget;
 
 /// The longest life of a snapshot. Meanwhile the files that compactions have replaced stay on disk.
@@ -73,13 +76,30 @@ impl Vnode {
         &self.snapshots
     }
 
-    /// Keeps the present state of `relations`, unless the snapshot is already open. Returns the clock of its moment.
-    pub fn open_snapshot(&self, id: SnapshotId, relations: &[Suid], now: Instant) -> u64 {
+    /// Keeps the present state of `relations`, and returns the clock of its moment. A snapshot that is already open
+    /// keeps its rows, and gets the relations and tables that it lacks, so that a transaction can read its own rows.
+    ///
+    /// # Errors
+    ///
+    /// If the page of such a table cannot be read.
+    pub fn open_snapshot(&self, id: SnapshotId, relations: &[Suid], now: Instant) -> Result<u64, Halt> {
         let inner = self.inner.read();
-        let views = Arc::new(relations.iter().map(|suid| (*suid, inner.view(*suid))).collect());
-        let snapshot = KeptSnapshot { views, clock: inner.state.clock, opened_at: now, used_at: now };
+        let views: BTreeMap<_, _> = relations.iter().map(|suid| (*suid, inner.view(*suid))).collect();
+        let clock = inner.state.clock;
         drop(inner);
-        self.snapshots.open.lock().entry(id).or_insert(snapshot).clock
+
+        let mut open = self.snapshots.open.lock();
+        let empty = || KeptSnapshot { views: Arc::default(), clock, opened_at: now, used_at: now };
+        let snapshot = open.entry(id).or_insert_with(empty);
+        for (suid, newest) in views {
+            match Arc::make_mut(&mut snapshot.views).entry(suid) {
+                Entry::Vacant(place) => {
+                    place.insert(newest);
+                }
+                Entry::Occupied(kept) => add_new_tables(kept.into_mut(), &newest)?,
+            }
+        }
+        Ok(snapshot.clock)
     }
 
     /// Closes the snapshots that have expired, and the oldest ones that exceed the memory budget.
@@ -107,4 +127,15 @@ impl Vnode {
         }
         self.snapshots.budget.change_retained(std::mem::replace(&mut *reported, bytes), bytes);
     }
+}
+
+/// Adds the tables that were created after `kept`, without their rows.
+fn add_new_tables(kept: &mut View, newest: &View) -> Result<(), Halt> {
+    let sids = newest.list.sids();
+    let created = &sids[sids.partition_point(|sid| *sid < kept.next_sid)..];
+    for table in read_tables(created.iter().filter_map(|sid| newest.list.get(*sid)))? {
+        kept.list.put(table);
+    }
+    kept.next_sid = kept.next_sid.max(newest.next_sid);
+    Ok(())
 }

@@ -53,7 +53,7 @@ impl Vnode {
         self.inner.read().view(suid)
     }
 
-    /// Returns the view of a relation at `point`, and the tables that have the given `names` now.
+    /// Returns the view of a relation at `point`, and those of its tables that have the given `names` now.
     pub(crate) fn view_with_tables(
         &self,
         suid: Suid,
@@ -63,7 +63,9 @@ impl Vnode {
         let inner = self.inner.read();
         let view =
             point.view(suid).map_or_else(|| inner.view(suid), |kept| View { headers: Arc::default(), ..kept.clone() });
-        (view, names.iter().map(|name| inner.state.by_name(name).copied()).collect())
+        let find = |name: &&str| inner.state.by_name(name).copied().filter(|table| table.sid < view.next_sid);
+        let tables = names.iter().map(find).collect();
+        (view, tables)
     }
 }
 

@@ -375,9 +375,9 @@ impl Planner {
         child: Option<&str>,
         context: &PlanContext,
     ) -> Result<Option<(SchemaRef, RowStream)>> {
-        // During a vgroup split a query may need to restart, which only `Planner::execute` supports.
+        // Only `Planner::execute` can restart a query during a vgroup split, or lock the tables that it reads.
         let is_splitting = context.catalog.pending_vgroups().next().is_some();
-        if is_splitting || !template.is_valid_for(context) {
+        if is_splitting || self.serializable.is_some() || !template.is_valid_for(context) {
             return Ok(None);
         }
 
@@ -394,7 +394,7 @@ impl Planner {
 
         let snapshots = match template.is_simple && self.snapshot.is_none() {
             true => QuerySnapshots::default(),
-            false => QuerySnapshots::choose(self, &template.plan)?,
+            false => QuerySnapshots::choose(self, &template.plan, context).await?,
         };
         let instantiate = async {
             // Child tables are not in the catalog, so only their vgroups know whether the names still mean the same.

@@ -10,6 +10,7 @@ use crate::commands::ddl::alter::alter_table;
 use crate::commands::ddl::{alter_database, undefined_column};
 use crate::commands::objects;
 use crate::statement::resolve::{self, TableOrView};
+use crate::statement::txn::series_drops::with_dropped_columns;
 use crate::statement::{StatementContext, notice_skipped, warn_skipped};
 use sql_context::access::Need;
 use syntax::statement::{AlterTable, CommentTarget, DatabaseOption, TableName};
@@ -71,7 +72,7 @@ async fn comment_on_column(
             editor.finish().await?;
         }
         TableOrView::Table(Table::Relation(old)) if old.is_time_series() => {
-            let mut new = Relation::clone(old);
+            let mut new = Relation::clone(&with_dropped_columns(context, old));
             let column = new.columns.iter_mut().chain(&mut new.tags).find(|column| column.name == name);
             column.ok_or_else(|| undefined_column(old, "column", name))?.comment = text;
             let edit = RelationEdit { relations: vec![new], ..RelationEdit::default() };

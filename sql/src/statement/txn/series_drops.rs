@@ -1,0 +1,282 @@
+//! The drops of time series in a transaction. They wait for COMMIT, although other DDL of time series does not.
+//!
+//! So a statement that needs a dropped name must first make that drop *final*, and ROLLBACK then fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::catalog::relations::RelationEdit;
+use model::catalog::{CatalogChange, RelationChange};
+use model::schema::{Relation, RelationKind, Table};
+use model::write::{Change, Tables, WriteBatch};
+use model::{Catalog, ColumnId, DataPlane, DatabaseId, Result, SqlState, Suid, TimeRange, error, fail};
+
+use super::overlay::SchemaOverlay;
+use crate::statement::StatementContext;
+
+/// The number of child tables that one write drops. Their longest names fit in a log entry, and other writes get a
+/// turn between the parts.
+const DROPS_PER_WRITE: usize = 20_000;
+/// The most final changes that the error of a ROLLBACK names.
+const REPORTED_CHANGES_MAX: usize = 10;
+
+/// Drops child tables of one super table, either now or at COMMIT. With `if_exists`, it skips those that another
+/// session drops first.
+pub(crate) async fn drop_children(
+    context: &mut StatementContext,
+    (database, parent): (DatabaseId, Suid),
+    names: Vec<String>,
+    if_exists: bool,
+) -> Result<()> {
+    if !context.defers_ddl() {
+        return store_child_drops(&*context.engine.plane, database, parent, &names, if_exists).await;
+    }
+    let savepoints = context.transaction.savepoint_count();
+    context.open_overlay().await?.with_drops(|drops| {
+        drops.children.extend(names.into_iter().map(|name| ((database, name), (parent, savepoints))));
+        drops.step_count += 1;
+    });
+    Ok(())
+}
+
+/// Drops a column or tag of a time series at COMMIT.
+pub(crate) async fn defer_column_drop(
+    context: &mut StatementContext,
+    table: &Relation,
+    column: ColumnId,
+) -> Result<()> {
+    check_column_drop(&context.plane().catalog(), table, column)?;
+    let savepoints = context.transaction.savepoint_count();
+    let overlay = context.open_overlay().await?;
+    overlay.with_drops(|drops| {
+        drops.columns.insert((table.suid, column), savepoints);
+        drops.step_count += 1;
+    });
+    overlay.forget_catalog();
+    Ok(())
+}
+
+/// Refuses now what the catalog would refuse at COMMIT.
+fn check_column_drop(catalog: &Catalog, table: &Relation, id: ColumnId) -> Result<()> {
+    let is_tag = table.column_by_id(id).is_none();
+    let Some(column) = table.columns.iter().chain(&table.tags).find(|column| column.id == id) else { return Ok(()) };
+    let is_last = if is_tag { table.tags.len() == 1 } else { table.columns.len() <= 2 };
+    if is_last || [ColumnId::KEY, ColumnId::SECOND_KEY].contains(&id) {
+        return Err(error!(InvalidTableDefinition, "cannot drop \"{}\" from \"{}\"", column.name, table.name)
+            .with_detail("A time series needs its key and another column, and a super table needs a tag."));
+    }
+
+    let (mut streams, mut topics) = catalog.readers(table.suid);
+    streams.retain(|stream| stream.definition.query.columns.contains(&column.name));
+    streams.extend(catalog.stream(table.suid));
+    topics.retain(|topic| topic.query.columns.contains(&column.name));
+    let topic = topics.first().map(|topic| format!("topic {}", topic.record.name));
+    if let Some(dependent) = streams.first().map(model::stream::Stream::describe).or(topic) {
+        fail!(DependentObjectsStillExist, "cannot alter table {} because {dependent} depends on it", table.name);
+    }
+    Ok(())
+}
+
+/// Returns a time series with the columns whose drop waits for COMMIT. DDL that replaces its definition at once must
+/// start from this.
+pub(crate) fn with_dropped_columns(context: &StatementContext, table: &Arc<Relation>) -> Arc<Relation> {
+    let stored = context.engine.plane.catalog();
+    let found = stored.relation(table.suid).map(|(_, found)| found).filter(|found| found.version == table.version);
+    Arc::clone(found.unwrap_or(table))
+}
+
+/// Makes the drops final that keep DDL from using `names` at once.
+pub(crate) async fn free_names(context: &mut StatementContext, database: DatabaseId, names: Vec<String>) -> Result<()> {
+    let Some(overlay) = context.pending_ddl.as_ref().map(|pending| Arc::clone(&pending.0)) else { return Ok(()) };
+    let (stored, overlaid) = (context.engine.plane.catalog(), overlay.catalog());
+    let Some((stored, overlaid)) = stored.database_by_id(database).zip(overlaid.database_by_id(database)) else {
+        return Ok(());
+    };
+    let wanted: BTreeSet<&String> = names.iter().filter(|name| !overlaid.has_object(name)).collect();
+    let is_named = |table: &&Arc<Relation>| {
+        wanted.contains(&table.name) || table.stream().is_some_and(|stream| wanted.contains(&stream.name))
+    };
+    let tables = stored.relations.values().filter(is_named).map(|table| (table.suid, table.name.clone()));
+    let views = stored.views.values().filter(|view| wanted.contains(&view.name));
+    let objects = tables.chain(views.map(|view| (view.suid, view.name.clone()))).collect();
+    Box::pin(finalize_drops(&*context.engine.plane, &overlay, database, objects)).await?;
+    Box::pin(free_child_names(context, database, names)).await
+}
+
+/// Makes the drops final that keep child tables under `names`, also that of their super table.
+pub(crate) async fn free_child_names(
+    context: &mut StatementContext,
+    database: DatabaseId,
+    names: Vec<String>,
+) -> Result<()> {
+    let Some(overlay) = context.pending_ddl.as_ref().map(|pending| Arc::clone(&pending.0)) else { return Ok(()) };
+    let plane = Arc::clone(&context.engine.plane);
+    let stored = plane.catalog();
+    let is_super = |suid: &Suid| stored.relation(*suid).is_some_and(|(_, table)| table.kind == RelationKind::Super);
+    if overlay.with_drops(|drops| drops.children.is_empty()) && !overlay.list_dropped().keys().any(is_super) {
+        return Ok(());
+    }
+
+    let mut parents = BTreeMap::new();
+    for table in plane.lookup(database, &names).await?.into_iter().flatten() {
+        let Table::Child(child) = table else { continue };
+        parents.insert(child.parent.suid, child.parent.name.clone());
+        let key = (database, child.name.clone());
+        let Some((suid, savepoints)) = overlay.with_drops(|drops| drops.children.get(&key).copied()) else { continue };
+        store_child_drops(&*plane, database, suid, std::slice::from_ref(&child.name), true).await?;
+        overlay.with_drops(|drops| {
+            drops.children.remove(&key);
+            drops.final_changes.push((format!("the drop of \"{}\"", child.name), savepoints));
+        });
+
+        // Rows are buffered under the name of their table, and must not reach its successor.
+        let is_written = |change: &Change| match change {
+            Change::Rows(rows) => rows.tables.iter().any(|table| table.name.as_str() == child.name),
+            _ => false,
+        };
+        if context.transaction.changes_since(0).any(is_written) {
+            let change = Change::DeleteRange { suid, tables: Tables::Named(vec![child.name]), range: TimeRange::ALL };
+            context.transaction.buffer_write(WriteBatch { database, changes: vec![change] })?;
+        }
+    }
+    finalize_drops(&*plane, &overlay, database, parents).await
+}
+
+/// Makes the drop of the column or tag with this name final, if the transaction has dropped one.
+pub(crate) async fn free_column_name(context: &StatementContext, table: Suid, name: &str) -> Result<()> {
+    let stored = context.engine.plane.catalog();
+    let found = stored.relation(table).and_then(|(_, table)| table.column(name).or(table.tag(name)));
+    let Some((pending, column)) = context.pending_ddl.as_ref().zip(found) else { return Ok(()) };
+    let key = (table, column.id);
+    let Some(savepoints) = pending.0.with_drops(|drops| drops.columns.get(&key).copied()) else { return Ok(()) };
+    store_column_drop(&*context.engine.plane, table, column.id).await?;
+    pending.0.with_drops(|drops| {
+        drops.columns.remove(&key);
+        drops.final_changes.push((format!("the drop of column \"{name}\""), savepoints));
+    });
+    Ok(())
+}
+
+/// Drops those of `objects` at once that the transaction has dropped.
+async fn finalize_drops(
+    plane: &dyn DataPlane,
+    overlay: &SchemaOverlay,
+    database: DatabaseId,
+    mut objects: BTreeMap<Suid, String>,
+) -> Result<()> {
+    let dropped = overlay.list_dropped();
+    objects.retain(|suid, _| dropped.contains_key(suid));
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let edit = RelationEdit { dropped: objects.keys().copied().collect(), ..RelationEdit::default() };
+    plane.change_catalog(CatalogChange::PutRelations { database, edit }).await?;
+    let changes = objects.iter().map(|(suid, name)| (format!("the drop of \"{name}\""), dropped[suid]));
+    overlay.with_drops(|drops| drops.final_changes.extend(changes));
+    Ok(())
+}
+
+/// Records a change that has taken effect at once and destroys something, so that ROLLBACK reports it.
+pub(crate) async fn record_final_change(context: &mut StatementContext, description: String) -> Result<()> {
+    if context.transaction.is_block() {
+        let savepoints = context.transaction.savepoint_count();
+        context.open_overlay().await?.with_drops(|drops| drops.final_changes.push((description, savepoints)));
+    }
+    Ok(())
+}
+
+/// Fails if a change since the last of `savepoints` open savepoints is final.
+pub(crate) fn check_undoable(context: &StatementContext, savepoints: usize) -> Result<()> {
+    let Some(pending) = &context.pending_ddl else { return Ok(()) };
+    let changes = pending.0.with_drops(|drops| drops.final_changes.clone());
+    let mut changes: Vec<_> =
+        changes.into_iter().filter(|(_, level)| *level >= savepoints).map(|(text, _)| text).collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+    if changes.len() > REPORTED_CHANGES_MAX {
+        changes.truncate(REPORTED_CHANGES_MAX);
+        changes.push("and more".to_owned());
+    }
+    Err(error!(ObjectNotInPrerequisiteState, "ROLLBACK cannot undo {}", changes.join(", "))
+        .with_detail("That change had to take effect before COMMIT. The other uncommitted changes were rolled back."))
+}
+
+/// Drops the child tables, columns and tags of a committing transaction. It first writes the rows that `batches` have
+/// for their time series, because those may name them.
+pub(super) async fn commit_drops(
+    context: &StatementContext,
+    overlay: &SchemaOverlay,
+    batches: &mut Vec<WriteBatch>,
+) -> Result<()> {
+    let plane = &*context.engine.plane;
+    let drops = overlay.with_drops(|drops| drops.clone());
+    let dropped = overlay.list_dropped();
+    let mut children = drops.group_children();
+    children.retain(|(_, parent), _| !dropped.contains_key(parent));
+    let tables: BTreeSet<Suid> =
+        children.keys().map(|(_, suid)| *suid).chain(drops.columns.keys().map(|(suid, _)| *suid)).collect();
+    for WriteBatch { database, changes } in batches.iter_mut() {
+        let changes: Vec<_> = changes.extract_if(.., |change| tables.contains(&change.suid())).collect();
+        if !changes.is_empty() {
+            context.write_under_locks(WriteBatch { database: *database, changes }, false).await?;
+        }
+    }
+    batches.retain(|batch| !batch.changes.is_empty());
+
+    for ((database, parent), names) in children {
+        store_child_drops(plane, database, parent, &names, true).await?;
+    }
+    for (table, column) in drops.columns.into_keys() {
+        store_column_drop(plane, table, column).await?;
+    }
+    Ok(())
+}
+
+/// Drops a column or tag at once, unless it is gone.
+async fn store_column_drop(plane: &dyn DataPlane, suid: Suid, id: ColumnId) -> Result<()> {
+    loop {
+        let catalog = plane.refresh().await?;
+        let Some((_, table)) = catalog.relation(suid) else { return Ok(()) };
+        let change = match table.column_by_id(id) {
+            Some(_) => RelationChange::DropColumn(id),
+            None if table.tags.iter().any(|tag| tag.id == id) => RelationChange::DropTag(id),
+            None => return Ok(()),
+        };
+        match plane.change_catalog(CatalogChange::AlterRelation { suid, version: table.version, change }).await {
+            // Another session has altered the table.
+            Err(error) if error.state() == SqlState::SerializationFailure => {}
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+/// Drops child tables at once.
+async fn store_child_drops(
+    plane: &dyn DataPlane,
+    database: DatabaseId,
+    suid: Suid,
+    names: &[String],
+    if_exists: bool,
+) -> Result<()> {
+    for part in names.chunks(DROPS_PER_WRITE) {
+        let mut names = part.to_vec();
+        loop {
+            // An empty write waits until the other session's drops are durable too.
+            let changes =
+                Vec::from_iter((!names.is_empty()).then(|| Change::DropTables { suid, names: names.clone() }));
+            let error = match plane.write(WriteBatch { database, changes }).await.and_then(|outcome| outcome.total()) {
+                Ok(_) => break,
+                Err(error) if if_exists && error.state() == SqlState::UndefinedTable => error,
+                Err(error) => return Err(error),
+            };
+            let count = names.len();
+            let mut found = plane.lookup(database, &names).await?.into_iter();
+            names.retain(|_| matches!(found.next().flatten(), Some(Table::Child(child)) if child.parent.suid == suid));
+            if names.len() == count {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
