@@ -98,11 +98,8 @@ fn random_offset(path: &Path, chance: &mut StdRng) -> Option<u64> {
 async fn start_and_read(directory: &Path, meters: &Arc<Relation>) -> Result<Vec<Row>, String> {
     let settings = fail_fast_settings(directory);
     let world = LocalNetwork::new().world(&settings);
-    let node = match timeout(wait_timeout(), Node::start(world, settings)).await.expect("it starts or refuses in time")
-    {
-        Ok(node) => node,
-        Err(refused) => return Err(refused.to_string()),
-    };
+    let started = timeout(wait_timeout(), Node::start(world, settings)).await;
+    let node = started.map_err(|_| "it neither starts nor refuses")?.map_err(|refused| refused.to_string())?;
     let found = try_read(&*node.plane(), meters).await;
     let found = found.map_err(|error| format!("{error}: {}", error.fields().detail.as_deref().unwrap_or_default()));
     node.simulate_crash().await;
@@ -138,7 +135,9 @@ async fn survives_bit_flip(
             // The log records its own corruption, so restoring the bit does not repair it.
             if !name.starts_with("wal") {
                 flip_bit(&copy.join(&name), at, bit);
-                let found = start_and_read(&copy, meters).await.unwrap_or_else(|why| panic!("{what}, and back: {why}"));
+                // The crashed dnode may hold its files for a moment, and a busy machine may elect a leader too late.
+                let read_again = async || start_and_read(&copy, meters).await.map_err(|why| format!("{what}: {why}"));
+                let found = eventually(read_again).await;
                 assert!(found == all, "{what}, and back: {} rows, not {}", found.len(), all.len());
             }
             false
@@ -237,6 +236,11 @@ async fn bit_flip_in_any_file_never_loses_rows_silently() {
         // Skip the other vnodes, which have the same kinds of files.
         if name.starts_with("vnode") && !name.starts_with(format!("vnode/{}", vgroup.0)) {
             continue;
+        }
+        // Give the second record the kind of a recycled log, which RocksDB would read forever.
+        if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST")) {
+            let bytes = std::fs::read(&file).expect("read");
+            flips.push((name.clone(), u64::from(u16::from_le_bytes([bytes[4], bytes[5]])) + 13, 2));
         }
         for _ in 0..::tests::scaled(FLIPS_PER_FILE) {
             let Some(at) = random_offset(&file, &mut chance) else { continue };

@@ -20,7 +20,7 @@ const BLOCK_BYTES: u64 = 32 << 10;
 const HEADER_BYTES: usize = 7;
 
 /// Returns the first log of the RocksDB in `db` that has an incomplete or damaged record. Returns `None` if there is no
-/// such log, or no RocksDB.
+/// such log, or no RocksDB. Fails with `InvalidData` if RocksDB must not read a log.
 pub(super) fn find_torn_log(db: &Path) -> io::Result<Option<PathBuf>> {
     let manifest = match std::fs::read_to_string(db.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -52,7 +52,7 @@ fn is_intact(log: &Path) -> io::Result<bool> {
         block.clear();
         let read = (&mut file).take(BLOCK_BYTES).read_to_end(&mut block)?;
         let is_last = (read as u64) < BLOCK_BYTES;
-        match verify_block(&block, &mut continues) {
+        match verify_block(&block, &mut continues)? {
             Some([]) => {}
             Some(rest) if !is_last && rest.iter().all(|byte| *byte == 0) => {}
             _ => return Ok(false),
@@ -65,13 +65,19 @@ fn is_intact(log: &Path) -> io::Result<bool> {
 
 /// Verifies the records of a block, and returns the trailing bytes that are too few for another record. Returns `None`
 /// if a record is incomplete or damaged. Sets `continues` to whether the last record has further parts.
-fn verify_block<'a>(mut block: &'a [u8], continues: &mut bool) -> Option<&'a [u8]> {
+fn verify_block<'a>(mut block: &'a [u8], continues: &mut bool) -> io::Result<Option<&'a [u8]>> {
     while let Some((header, behind)) = block.split_first_chunk::<HEADER_BYTES>() {
         let [a, b, c, d, low, high, kind] = *header;
-        let (bytes, next) = behind.split_at_checked(usize::from(u16::from_le_bytes([low, high])))?;
+        // These kinds belong to recycled logs. If another log has one, RocksDB reads that record again forever.
+        if matches!(kind, 5..=8 | 11 | 131) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a record has the kind {kind}")));
+        }
+        let Some((bytes, next)) = behind.split_at_checked(usize::from(u16::from_le_bytes([low, high]))) else {
+            return Ok(None);
+        };
         let checksum = crc32c_append(crc32c(&[kind]), bytes);
         if u32::from_le_bytes([a, b, c, d]) != checksum.rotate_right(15).wrapping_add(0xa282_ead8) {
-            return None;
+            return Ok(None);
         }
         match kind {
             1 | 4 => *continues = false,
@@ -80,5 +86,5 @@ fn verify_block<'a>(mut block: &'a [u8], continues: &mut bool) -> Option<&'a [u8
         }
         block = next;
     }
-    Some(block)
+    Ok(Some(block))
 }

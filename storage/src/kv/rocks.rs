@@ -234,10 +234,15 @@ impl RocksStore {
     ///
     /// # Errors
     ///
-    /// If the disk fails.
+    /// If the disk fails, or if a log has damage that RocksDB cannot handle.
     pub fn find_torn_log(dir: &Path) -> Result<Option<PathBuf>, Halt> {
-        records::find_torn_log(&dir.join("db"))
-            .map_err(Halt::disk_at(format!("check the RocksDB logs in {}", dir.display())))
+        records::find_torn_log(&dir.join("db")).map_err(|error| {
+            let place = format!("check the RocksDB logs in {}", dir.display());
+            match error.kind() {
+                std::io::ErrorKind::InvalidData => Halt::corrupt(format!("{place}: {error}")),
+                _ => Halt::disk(place, error),
+            }
+        })
     }
 
     /// Opens the store in `dir` read-only, for inspection. If RocksDB's log is damaged, the store shows the state
