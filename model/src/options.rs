@@ -121,10 +121,23 @@ impl Default for DatabaseOptions {
 }
 
 impl DatabaseOptions {
-    /// Returns the options of a new database that the statement does not choose, apart from its replicas.
+    /// Returns the options of a new database that the statement does not choose, apart from its replicas and precision.
     #[must_use]
     pub fn recommended() -> Self {
         Self { wal_level: 2, wal_fsync_period_ms: 0, keep_minutes: [36_500 * 1440; 3], ..Self::default() }
+    }
+
+    /// Returns these options with the precision that a new database gets at the feature level `level`.
+    #[must_use]
+    pub fn with_default_precision(self, level: u32) -> Self {
+        let mixed = Self { precision: Precision::Mixed, ..self.clone() };
+        if mixed.level() <= level { mixed } else { self }
+    }
+
+    /// Returns the feature level that a cluster needs to store these options, or 0 if nothing has to wait for them.
+    #[must_use]
+    pub const fn level(&self) -> u32 {
+        if matches!(self.precision, Precision::Mixed) { crate::feature_level::RELEASE_2_0 } else { 0 }
     }
 
     /// Returns the sync policy for the logs of this database's vgroups.

@@ -10,7 +10,7 @@ pub const DAY_SECONDS: i64 = 86_400;
 /// The length of a day in nanoseconds.
 pub const DAY_NANOS: i128 = 86_400_000_000_000;
 
-/// The unit in which a database counts timestamps: its `PRECISION` option. One such unit is called a *tick*.
+/// The unit in which a database stores timestamps: its `PRECISION` option. One such unit is called a *tick*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Precision {
     /// Milliseconds: `PRECISION 'ms'`.
@@ -20,15 +20,49 @@ pub enum Precision {
     Micro,
     /// Nanoseconds: `PRECISION 'ns'`.
     Nano,
+    /// Microseconds, but a number in SQL counts milliseconds: `PRECISION 'mixed'`. The catalog has it from
+    /// [`RELEASE_2_0`](crate::feature_level::RELEASE_2_0) on, and vnodes get its [stored unit](Self::stored_unit).
+    Mixed,
 }
 
 impl Precision {
+    /// Returns the precision with this name.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        [Self::Milli, Self::Micro, Self::Nano, Self::Mixed].into_iter().find(|precision| precision.name() == name)
+    }
+
+    /// Returns the unit of a tick.
+    #[must_use]
+    pub const fn stored_unit(self) -> Self {
+        if matches!(self, Self::Mixed) { Self::Micro } else { self }
+    }
+
+    /// Returns the unit of a number that stands for a time or a duration in SQL.
+    #[must_use]
+    pub const fn number_unit(self) -> Self {
+        if matches!(self, Self::Mixed) { Self::Milli } else { self }
+    }
+
+    /// Returns the ticks in one [`Self::number_unit`].
+    #[must_use]
+    pub const fn ticks_per_number(self) -> i64 {
+        if matches!(self, Self::Mixed) { 1000 } else { 1 }
+    }
+
+    /// Returns the factor for ticks that move from a database of this precision into one of `target`. It is `None` if
+    /// a time or the meaning of a number would change.
+    #[must_use]
+    pub fn find_factor(self, target: Self) -> Option<i64> {
+        (self == target || self == target.number_unit()).then(|| target.ticks_per_second() / self.ticks_per_second())
+    }
+
     /// Returns the number of timestamp units (ticks) in one second, such as 1,000 for millisecond precision.
     #[must_use]
     pub const fn ticks_per_second(self) -> i64 {
         match self {
             Self::Milli => 1_000,
-            Self::Micro => 1_000_000,
+            Self::Micro | Self::Mixed => 1_000_000,
             Self::Nano => 1_000_000_000,
         }
     }
@@ -51,13 +85,14 @@ impl Precision {
         ticks.div_euclid(self.ticks_per_second() / 1000)
     }
 
-    /// Returns the precision as it is written in SQL: `ms`, `us` or `ns`.
+    /// Returns the precision as it is written in SQL: `ms`, `us`, `ns` or `mixed`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Milli => "ms",
             Self::Micro => "us",
             Self::Nano => "ns",
+            Self::Mixed => "mixed",
         }
     }
 
@@ -66,7 +101,7 @@ impl Precision {
     pub const fn unit(self) -> TimeUnit {
         match self {
             Self::Milli => TimeUnit::Millisecond,
-            Self::Micro => TimeUnit::Microsecond,
+            Self::Micro | Self::Mixed => TimeUnit::Microsecond,
             Self::Nano => TimeUnit::Nanosecond,
         }
     }
@@ -77,7 +112,7 @@ impl Precision {
     pub const fn max_ticks(self) -> i64 {
         match self {
             Self::Milli => 31_556_995_200_000,
-            Self::Micro => 31_556_995_200_000_000,
+            Self::Micro | Self::Mixed => 31_556_995_200_000_000,
             Self::Nano => 9_214_646_400_000_000_000,
         }
     }
@@ -127,6 +162,12 @@ impl TimeRange {
     #[must_use]
     pub fn hull(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
+    }
+
+    /// Returns the range in ticks that are `factor` times finer, saturating at the ends.
+    #[must_use]
+    pub const fn scale(self, factor: i64) -> Self {
+        Self { min: self.min.saturating_mul(factor), max: self.max.saturating_mul(factor) }
     }
 
     /// Returns whether the two ranges have a timestamp in common.

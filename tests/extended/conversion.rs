@@ -139,6 +139,10 @@ async fn restored_table_stays_old_under_another_name() {
     let line = "load,host=a.example host=2.5 1780480860000000000";
     assert_eq!(send_request(&server, "POST", "/write?db=old&table_name_key=host", line).unwrap().0, 204);
     assert_eq!(query_lines(&root, "SELECT tbname, count(*) FROM load GROUP BY 1").await, ["a_example|2"]);
+
+    // The backup has milliseconds, and the new database microseconds.
+    let times = ["2026-06-03 10:00:00+00", "2026-06-03 10:01:00+00"];
+    assert_eq!(column(&root, "SELECT _ts FROM load ORDER BY 1").await, times);
 }
 
 #[tokio::test]

@@ -47,6 +47,7 @@ mod portals;
 mod ports;
 mod postgres;
 mod power_loss;
+mod precisions;
 mod privilege_copies;
 mod privileges;
 mod proxy;

@@ -370,7 +370,8 @@ impl Node {
         if catalog.next.database != model::DatabaseId(1) {
             return Ok(());
         }
-        let options = DatabaseOptions { vgroups: 1, ..DatabaseOptions::recommended() };
+        let options =
+            DatabaseOptions { vgroups: 1, ..DatabaseOptions::recommended() }.with_default_precision(catalog.level);
         let create = CatalogChange::CreateDatabase { name: FIRST_DATABASE.to_owned(), options, if_not_exists: true };
         match self.define_at_startup(create.for_new_database()).await {
             // The database exists in the catalog, so startup need not wait for its vgroup to elect a leader.

@@ -87,6 +87,18 @@ pub(super) fn too_old_error(side: &str) -> Error {
         .with_hint(format!("Upgrade all dnodes of the {side}. An interrupted link then resumes"))
 }
 
+/// Returns the definitions of a database for a sink that can store them.
+fn describe_database(catalog: &Catalog, name: &str, sink: RemoteDatabase) -> Result<SourceDefinitions> {
+    let database =
+        catalog.database(name).ok_or_else(|| error!(InvalidCatalogName, "the source has no database \"{name}\""))?;
+    let level = require_sink_level(catalog, sink.cluster)?;
+    if database.options.level() > level {
+        return Err(feature_level::upgrade_required(&format!("cannot store the PRECISION of \"{name}\"")));
+    }
+    check_relation_levels(level, database.relations.values().map(|relation| &**relation))?;
+    Ok(SourceDefinitions::for_sink(catalog, database, sink))
+}
+
 /// Returns the feature level that the cluster `sink` has reported. Fails if it is too old for a link.
 pub(super) fn require_sink_level(catalog: &Catalog, sink: u64) -> Result<u32> {
     let level = catalog.sink_levels.get(&sink).copied();
@@ -115,14 +127,7 @@ impl ReplicationService {
                 replicas: replica_names(catalog),
                 ..SourceDescription::default()
             }),
-            PartnerRequest::Describe(name, sink) => match catalog.database(&name) {
-                Some(database) => {
-                    let relations = database.relations.values().map(|relation| &**relation);
-                    check_relation_levels(require_sink_level(catalog, sink.cluster)?, relations)?;
-                    encode(&SourceDefinitions::for_sink(catalog, database, sink))
-                }
-                None => return Err(error!(InvalidCatalogName, "the source has no database \"{name}\"")),
-            },
+            PartnerRequest::Describe(name, sink) => encode(&describe_database(catalog, &name, sink)?),
             PartnerRequest::Definitions { link, known, mode } => {
                 check_link_level(catalog, link)?;
                 let has_changed = self.source.await_schema_change(link, known, mode).await?.is_some();

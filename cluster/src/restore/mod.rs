@@ -2,6 +2,8 @@
 //! transaction per database and waits for them.
 
 pub(crate) mod access;
+mod destination;
+mod finer_ticks;
 mod stalled;
 mod table;
 mod vnode_builder;

@@ -27,11 +27,12 @@ use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, Write
 use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
 
+use super::destination::check_destination;
+use super::finer_ticks::FinerTicks;
 use super::vnode_builder::VnodeRestorer;
 use super::{RestoreService, access};
 use crate::catalog::check_table_name;
 use crate::replication::links::LinkManager;
-use crate::routing::Router;
 use crate::vgroup::cold_access::ColdWorker;
 use crate::vnodes::files::run_disk_io;
 
@@ -54,7 +55,7 @@ pub(super) async fn restore_table(
 ) -> Result<Vec<String>> {
     let slice = plan.metadata();
     let reached_ms = plan.reached_ms();
-    let database = check_destination(&service.router, &slice.database, into, table).await?;
+    let (database, finer) = check_destination(&service.router, &slice.database, into, table).await?;
     let suids = slice.database.relations.values().map(|relation| (relation.suid, relation.suid)).collect();
     let options = command.options.clone();
     let point = plan.point();
@@ -67,6 +68,7 @@ pub(super) async fn restore_table(
         slice: &restore.slice,
         reached_ms,
         old_before_ms,
+        finer,
         table,
         database,
         access,
@@ -85,36 +87,6 @@ pub(super) async fn restore_table(
             Err(kept) => error.with_hint(format!("Drop the incomplete table, which could not be removed: {kept}")),
         }),
     }
-}
-
-/// Checks the name and the database of the new table before anything is downloaded. Returns the database.
-async fn check_destination(
-    router: &Router,
-    source: &Database,
-    into: &str,
-    table: &TableRestore,
-) -> Result<Arc<Database>> {
-    let Some(database) = router.refresh().await?.database(into).cloned() else {
-        return Err(error!(InvalidCatalogName, "database \"{into}\" does not exist")
-            .with_hint("Create it, or name another one: RESTORE TABLE … AS database.table"));
-    };
-    if source.views.contains_key(&table.name) {
-        return Err(
-            error!(WrongObjectType, "\"{}\" is a view", table.name).with_hint("Use RESTORE DATABASE to restore views")
-        );
-    }
-    let old = source.options.precision;
-    let new = database.options.precision;
-    if old != new {
-        return Err(error!(DatatypeMismatch, "database \"{into}\" has PRECISION '{}', unlike the backup", new.name())
-            .with_hint(format!("Restore the table into a database with PRECISION '{}'", old.name())));
-    }
-    let found = router.lookup(database.id, std::slice::from_ref(&table.new_name)).await?;
-    if found.iter().any(Option::is_some) || database.views.contains_key(&table.new_name) {
-        return Err(error!(DuplicateTable, "relation \"{}\" already exists", table.new_name)
-            .with_hint("Drop it first, or restore under another name with RESTORE TABLE … AS"));
-    }
-    Ok(database)
 }
 
 async fn write_changes(links: &LinkManager, database: DatabaseId, changes: Vec<Change>) -> Result<()> {
@@ -147,6 +119,7 @@ struct TableRestorer<'a> {
     reached_ms: i64,
     /// The time before which the objects in the backup are [old](model::catalog::conversion).
     old_before_ms: i64,
+    finer: FinerTicks,
     table: &'a TableRestore,
     /// The database that receives the table.
     database: Arc<Database>,
@@ -240,7 +213,7 @@ impl TableRestorer<'_> {
         };
         let border = model::stream::Stream::of_target(&saved, source).map(|stream| stream.border_at(self.reached_ms));
         let mut table = Relation::clone(restored);
-        table.detach_stream(border.or(source.final_before()));
+        table.detach_stream(border.or(source.final_before()).map(|ticks| self.finer.convert(ticks)));
         if table == **restored {
             return Ok(());
         }
@@ -427,6 +400,7 @@ impl TableRestorer<'_> {
     async fn restore_privileges(&mut self, source: &Relation, target: &Relation) -> Result<()> {
         let before = self.service.context.catalog();
         let (changes, named) = access::table_changes(&before, &self.access, source, (self.database.id, target));
+        self.finer.check_grants(target, &changes)?;
         if !changes.is_empty() {
             self.service.changes.define(CatalogChange::Access(changes)).await?;
         }
@@ -564,7 +538,7 @@ impl TableRestorer<'_> {
         let database = self.database.id;
         let suid = mapping.target.suid;
         let relation = Arc::clone(&mapping.source);
-        let precision = self.database.options.precision;
+        let precision = self.slice.database.options.precision;
         let request =
             TagsRequest { relation, precision, tags: Vec::new(), series: mapping.series.clone(), bare: false };
         let scanned = Arc::clone(vnode);
@@ -581,6 +555,7 @@ impl TableRestorer<'_> {
                 let is_kept = |id| matches!(id, ChildTable::COMMENT_TAG | final_window::TAG);
                 tags.extend(child.tags.iter().filter(|(id, _)| is_kept(*id)).cloned());
                 tags.sort_by_key(|(id, _)| *id);
+                self.finer.convert_tags(&mapping.target, &mut tags);
                 NewTable { name: self.new_name(mapping, &child.name), tags }
             };
             let tables: Vec<NewTable> = vnode
@@ -640,7 +615,7 @@ impl TableRestorer<'_> {
         let min = self.slice.database.options.retention_cutoff(self.reached_ms);
         let request = RowsRequest {
             relation: Arc::clone(source),
-            precision: self.database.options.precision,
+            precision: self.slice.database.options.precision,
             output: [Output::TableName, Output::Column(ColumnId::KEY)].into_iter().chain(columns).collect(),
             series: mapping.series.clone(),
             range: if source.is_time_series() { TimeRange { min, ..TimeRange::ALL } } else { TimeRange::ALL },
@@ -705,17 +680,15 @@ impl TableRestorer<'_> {
         }
         let keys = if mapping.target.is_time_series() {
             let ticks = arrow::compute::cast(batch.column(1), &Arrow::Int64).map_err(Error::internal)?;
-            Keys::Given(ticks.as_primitive::<Int64Type>().values().to_vec())
+            Keys::Given(ticks.as_primitive::<Int64Type>().values().iter().map(|key| self.finer.convert(*key)).collect())
         } else {
             Keys::Assigned(batch.num_rows())
         };
-        let column = |((_, column), values): (&(ColumnId, Column), &ArrayRef)| WriteColumn {
-            id: column.id,
-            data_type: column.data_type,
-            values: Arc::clone(values),
-            absent: None,
+        let column = |((_, column), values): (&(ColumnId, Column), &ArrayRef)| {
+            let values = self.finer.convert_column(column, values)?;
+            Ok(WriteColumn { id: column.id, data_type: column.data_type, values, absent: None })
         };
-        let columns = mapping.columns.iter().zip(&batch.columns()[2..]).map(column).collect();
+        let columns = mapping.columns.iter().zip(&batch.columns()[2..]).map(column).collect::<Result<_>>()?;
         Ok(RowBatch { suid: mapping.target.suid, version: mapping.target.version, tables, ordinals, keys, columns })
     }
 }

@@ -45,6 +45,12 @@ pub fn format_comment(comment: &str, TimeRange { min, max }: TimeRange) -> Strin
     format!("{text}{}{COMMENT_PREFIX}{min} to {max}", if text.is_empty() { "" } else { " " })
 }
 
+/// Returns `comment` with its window, if it has one, in ticks that are `factor` times finer.
+#[must_use]
+pub fn scale_comment(comment: &str, factor: i64) -> String {
+    split_comment(comment).1.map_or_else(|| comment.to_owned(), |window| format_comment(comment, window.scale(factor)))
+}
+
 /// Returns the window of a child table with this comment and this window in [`TAG`]. One in the comment is newer,
 /// because it is removed whenever the tag is set.
 #[must_use]

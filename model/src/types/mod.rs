@@ -180,7 +180,7 @@ impl DataType {
     pub const fn precision(self, database: Precision) -> Precision {
         match (self, database) {
             (Self::TimestampTz(_) | Self::LocalTimestamp(_), Precision::Milli) => Precision::Micro,
-            _ => database,
+            _ => database.stored_unit(),
         }
     }
 

@@ -134,8 +134,8 @@ impl ImportArgs {
             session.query_row(statement).await?;
         }
 
-        let stored =
-            StoredRows::count(&mut session, table.key().map(|_| table.path.clone()).as_slice(), report.times).await;
+        let times = report.times.map(|times| (times, first_plan.limits.precision));
+        let stored = StoredRows::count(&mut session, table.key().map(|_| table.path.clone()).as_slice(), times).await;
         session.take_notices();
 
         // Repeating a chunk would duplicate the rows of a plain table, so each of its files is one COPY.

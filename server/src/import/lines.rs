@@ -187,7 +187,7 @@ impl SyntaxCheck {
             .times
             .filter(|_| !self.has_untimed_lines)
             .map(|nanos| TimeRange { min: nanos.min.div_euclid(tick), max: nanos.max.div_euclid(tick) });
-        StoredRows::count(session, &tables.collect::<Vec<_>>(), times).await
+        StoredRows::count(session, &tables.collect::<Vec<_>>(), times.zip(limits.map(|limits| limits.precision))).await
     }
 
     fn add_line(&mut self, time_ns: Result<Option<i128>>, options: &ImportOptions) -> Result<()> {

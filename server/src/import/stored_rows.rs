@@ -2,7 +2,7 @@
 
 use super::format_count;
 use super::table::{QueryRunner, TablePath};
-use model::TimeRange;
+use model::{Precision, TimeRange};
 
 /// The number of rows in some time series before an import.
 pub(crate) struct StoredRows {
@@ -11,10 +11,18 @@ pub(crate) struct StoredRows {
 }
 
 impl StoredRows {
-    /// Counts the rows within `times`. A table that is missing or cannot be read counts as empty.
-    pub(crate) async fn count(runner: &mut impl QueryRunner, tables: &[TablePath], times: Option<TimeRange>) -> Self {
+    /// Counts the rows within `times`, given as ticks of a precision. A table that is missing or cannot be read counts
+    /// as empty.
+    pub(crate) async fn count(
+        runner: &mut impl QueryRunner,
+        tables: &[TablePath],
+        times: Option<(TimeRange, Precision)>,
+    ) -> Self {
         let condition = times
-            .map(|times| format!(" WHERE _rowts >= {} AND _rowts <= {}", times.min, times.max))
+            .map(|(times, precision)| {
+                [times.min, times.max].map(|ticks| ticks.div_euclid(precision.ticks_per_number()))
+            })
+            .map(|[min, max]| format!(" WHERE _rowts >= {min} AND _rowts < {}", max.saturating_add(1)))
             .unwrap_or_default();
         let mut stored = Self {
             queries: tables.iter().map(|table| format!("SELECT count(*) FROM {table}{condition}")).collect(),

@@ -131,7 +131,7 @@ pub(super) async fn look_up_database(runner: &mut impl QueryRunner, name: &str) 
         quote_literal(name)
     );
     let Some(row) = runner.query_row(&query).await? else { return Ok(None) };
-    let precision = [Precision::Micro, Precision::Nano].into_iter().find(|precision| precision.name() == row[0]);
+    let precision = Precision::parse(&row[0]);
     let keep = row[1].rsplit(',').next().unwrap_or_default();
     let in_unit = |(unit, minutes): (char, i64)| Some(keep.strip_suffix(unit)?.parse::<i64>().ok()? * minutes);
     let keep_minutes =

@@ -151,7 +151,7 @@ impl Recomputer {
                 return Ok(Some(region.split_around(keys.swap_remove(keys.len() / 2))));
             }
         }
-        let condition = region.condition(&self.source, grid.contained_rows(region.starts), key);
+        let condition = region.condition((&self.source, self.precision()), grid.contained_rows(region.starts), key);
         let rows =
             self.shape.find_row_times(&self.context, condition).await?.filter(|_| *time_splits < TIME_SPLITS_MAX);
         *time_splits += 1;
@@ -240,7 +240,11 @@ impl Recomputer {
             distinct: Some(ast::Distinct::Distinct),
             projection: numbered_items(vec![build::column(key)]),
             from: self.shape.select.from.clone(),
-            selection: region.condition(&self.source, self.shape.grid.contained_rows(region.starts), Some(key)),
+            selection: region.condition(
+                (&self.source, self.precision()),
+                self.shape.grid.contained_rows(region.starts),
+                Some(key),
+            ),
             ..build::empty_select()
         };
         build::add_condition(&mut select.selection, ast::Expr::IsNotNull(Box::new(build::column(key))));
@@ -261,10 +265,17 @@ impl Recomputer {
         Ok(samples)
     }
 
+    fn precision(&self) -> model::Precision {
+        self.stream.database.options.precision
+    }
+
     /// Returns the time of the source's newest row, if that is later than `after`.
     pub(crate) async fn find_newest_row(&self, after: i64) -> Result<Option<i64>> {
-        let is_later =
-            build::binary(build::column(&self.source.columns[0].name), ast::BinaryOperator::Gt, build::number(after));
+        let is_later = build::binary(
+            build::column(&self.source.columns[0].name),
+            ast::BinaryOperator::Gt,
+            build::time(after, self.precision()),
+        );
         Ok(self.shape.find_row_times(&self.context, Some(is_later)).await?.map(|times| times.max))
     }
 
@@ -363,9 +374,11 @@ impl Recomputer {
             let upstream = self.context.engine.plane.catalog().stream(self.stream.definition.source);
             times.min = times.min.max(seam.first_source_row(upstream));
         }
-        if let Some(condition) =
-            region.condition(&self.source, times, self.key.as_ref().map(|key| key.source_name.as_str()))
-        {
+        if let Some(condition) = region.condition(
+            (&self.source, self.precision()),
+            times,
+            self.key.as_ref().map(|key| key.source_name.as_str()),
+        ) {
             build::add_condition(&mut select.selection, condition);
         }
         let mut batches = Box::pin(self.context.stream_internal(select, Vec::new())).await?;
@@ -380,7 +393,7 @@ impl Recomputer {
 
     /// Converts columns of the query's result to the types of the target.
     fn convert(&self, arrays: &[ArrayRef], positions: &[usize], columns: &[Column]) -> Result<Vec<ArrayRef>> {
-        let precision = self.stream.database.options.precision;
+        let precision = self.precision();
         let context = self.context.literal_context();
         let pairs = positions.iter().zip(columns);
         pairs
@@ -467,7 +480,11 @@ impl Recomputer {
         let target = &self.stream.target;
         let suid = self.stream.target.suid;
         let names = ["tbname"].into_iter().chain(target.columns.iter().map(|column| column.name.as_str()));
-        let condition = region.condition(target, region.starts, self.key.as_ref().map(|key| key.target_name.as_str()));
+        let condition = region.condition(
+            (target, self.precision()),
+            region.starts,
+            self.key.as_ref().map(|key| key.target_name.as_str()),
+        );
         let mut batches = self.target().read(names.map(build::column).collect(), condition).await?;
         let positions: Vec<usize> = (2..=target.columns.len()).collect();
 

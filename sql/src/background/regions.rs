@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::schema::Relation;
 use model::watch::TableChange;
-use model::{ColumnId, DataType, TimeRange, Value};
+use model::{ColumnId, DataType, Precision, TimeRange, Value};
 use sqlparser::ast::{BinaryOperator, Expr};
 
 use crate::commands::streams::grid::Grid;
@@ -130,11 +130,16 @@ impl Region {
     }
 
     /// Returns a condition that selects the region's keys, and the rows within `times`.
-    pub(crate) fn condition(&self, table: &Relation, times: TimeRange, key: Option<&str>) -> Option<Expr> {
+    pub(crate) fn condition(
+        &self,
+        (table, precision): (&Relation, Precision),
+        times: TimeRange,
+        key: Option<&str>,
+    ) -> Option<Expr> {
         let bounds = [(BinaryOperator::GtEq, times.min, i64::MIN), (BinaryOperator::LtEq, times.max, i64::MAX)];
         let bounds = bounds.into_iter().filter(|(_, tick, open)| tick != open);
         let bounds = bounds.map(|(operator, tick, _)| {
-            build::binary(build::column(&table.columns[0].name), operator, build::number(tick))
+            build::binary(build::column(&table.columns[0].name), operator, build::time(tick, precision))
         });
         let listed = self.keys.as_ref().zip(key).and_then(|(keys, name)| {
             let literals = keys.iter().filter_map(KeyValue::to_literal);

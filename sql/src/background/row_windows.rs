@@ -79,7 +79,11 @@ impl<'a> WindowFinder<'a> {
                 distinct: Some(ast::Distinct::Distinct),
                 projection: vec![build::aliased_item(build::column(column), "name")],
                 from,
-                selection: region.condition(self.source, TimeRange::ALL, Some(column)),
+                selection: region.condition(
+                    (self.source, self.stream.database.options.precision),
+                    TimeRange::ALL,
+                    Some(column),
+                ),
                 ..build::empty_select()
             };
             for batch in Box::pin(self.context.run_internal(select, Vec::new())).await? {
@@ -183,7 +187,7 @@ impl<'a> WindowFinder<'a> {
     fn select_rows(&self, region: &Region, times: TimeRange) -> Option<ast::Expr> {
         let mut selection = self.shape.select.selection.clone();
         region
-            .condition(self.source, times, Some("tbname"))
+            .condition((self.source, self.stream.database.options.precision), times, Some("tbname"))
             .into_iter()
             .for_each(|condition| build::add_condition(&mut selection, condition));
         selection

@@ -71,7 +71,7 @@ fn convert_time_word(context: &StatementContext, parameter: &mut Parameter, pg_t
     Ok(())
 }
 
-/// Returns the timestamp precision (ms, us or ns) of each table that a statement reads, including the tables behind
+/// Returns the unit of numbers (ms, us or ns) for each table that a statement reads, including the tables behind
 /// views.
 fn precisions_read_by(context: &StatementContext, statement: &Statement) -> Result<Vec<Precision>> {
     let names = match statement {
@@ -107,7 +107,7 @@ fn precisions_read_by(context: &StatementContext, statement: &Statement) -> Resu
             CatalogMatch::MayBeChild(database, _) => database,
             _ => current,
         };
-        precisions.extend(catalog.database(&database).map(|database| database.options.precision));
+        precisions.extend(catalog.database(&database).map(|database| database.options.precision.number_unit()));
     }
     Ok(precisions)
 }

@@ -208,6 +208,8 @@ fn spill_batch(
     spills: &mut Vec<ActiveSpill>,
     batch: InsertBatch,
 ) -> Result<usize> {
+    // The file does not record what the keys have lost.
+    syntax::insert::check_distinct_times(std::slice::from_ref(&batch))?;
     let layout = SpillLayout::from_batch(&batch);
     if spills.last().is_none_or(|spill| spill.layout != layout) {
         spills.push(ActiveSpill::create(memory, what, layout)?);

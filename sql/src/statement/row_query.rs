@@ -67,7 +67,7 @@ impl RowQuery {
         let query = Box::new(ast::Query { order_by: first.order_by(), ..build::query(select) });
         let precision = match &first.target {
             Some((_, relation)) => TablePrecision::new(relation, self.precision),
-            None => TablePrecision { common: Some(self.precision), has_finer_columns: false },
+            None => TablePrecision { common: Some(self.precision.number_unit()), ..TablePrecision::default() },
         };
         let mut planning = planning.with_precision(precision);
         Arc::make_mut(&mut planning).changed_rows.extend_from_slice(&self.tables);

@@ -331,12 +331,13 @@ fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampCo
             .try_for_each(|ticks| literal::check_epoch_number(ticks, converter.precision, converter.context))?;
     }
     let (unit_nanos, has_zone, infinity) = match values.data_type() {
-        from if column.data_type == DataType::Timestamp && (*from == to || *from == Arrow::Int64) => {
+        from if column.data_type == DataType::Timestamp && *from == to => return Ok(Arc::clone(values)),
+        Arrow::Int64 if column.data_type == DataType::Timestamp && converter.precision.ticks_per_number() == 1 => {
             return cast(values, &to);
         }
         Arrow::Timestamp(unit, zone) => (pgvalue::unit_nanos(*unit), zone.is_some(), i64::MAX),
         Arrow::Date32 => (86_400_000_000_000, false, i32::MAX.into()),
-        Arrow::Int64 => (converter.precision.nanos_per_tick(), true, i64::MAX),
+        Arrow::Int64 => (converter.precision.number_unit().nanos_per_tick(), true, i64::MAX),
         _ => return Err(type_mismatch(values, column)),
     };
     let convert = |ticks: i64| {

@@ -35,6 +35,16 @@ pub fn number(value: i64) -> Expr {
     if value < 0 { Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Minus, expr: Box::new(digits) } } else { digits }
 }
 
+/// Builds the literal to compare with a timestamp column, for a time that it would store as `ticks`.
+pub fn time(ticks: i64, precision: model::Precision) -> Expr {
+    // The years 1 and 9999 in microseconds. Every row's key lies between them.
+    const LIMITS: (i64, i64) = (-62_135_596_800_000_000, 253_370_764_800_000_000);
+    match chrono::DateTime::from_timestamp_micros(ticks.clamp(LIMITS.0, LIMITS.1)) {
+        Some(time) if precision == model::Precision::Mixed => text(&format!("{}+00", time.naive_utc())),
+        _ => number(ticks),
+    }
+}
+
 /// Builds a boolean literal.
 pub fn boolean(value: bool) -> Expr {
     Expr::Value(Value::Boolean(value).with_empty_span())

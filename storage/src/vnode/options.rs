@@ -128,7 +128,7 @@ impl VnodeOptions {
         Self {
             vgroup,
             database,
-            precision,
+            precision: precision.stored_unit(),
             duration_ticks: 10 * 86_400 * precision.ticks_per_second(),
             hash_begin: 0,
             hash_end: u32::MAX,

@@ -129,7 +129,7 @@ impl<'a> SeriesReader<'a> {
         let matchers = query.list(field::MATCHERS).map(|matcher| Matcher::decode(matcher?)).collect::<Result<_>>()?;
         let [start_ms, end_ms] =
             [query.number(field::START)?, query.number(field::END)?].map(|time| time.unwrap_or(0).cast_signed());
-        let tick_ns = database.options.precision.nanos_per_tick();
+        let tick_ns = database.options.precision.number_unit().nanos_per_tick();
         let [start, end] =
             [start_ms, end_ms.saturating_add(1)].map(|ms| ms.saturating_mul(1_000_000).max(-i64::MAX) / tick_ns);
         let range = start..end;
@@ -258,7 +258,7 @@ impl<'a> SeriesReader<'a> {
             }
             samples.push(Vec::with_capacity(series.sample_count));
         }
-        let tick_ns = self.database.options.precision.nanos_per_tick();
+        let tick_ns = self.database.options.precision.number_unit().nanos_per_tick();
         for (table, children) in tables.into_values() {
             let names = children.keys().map(|name| quote_literal(name)).collect::<Vec<_>>().join(", ");
             let rows = format!(

@@ -140,6 +140,7 @@ impl Lowering<'_> {
             bounds,
             partition: partition.len(),
             second_key: scope.second_key(&time),
+            counts_millis: self.context.counts_millis_of_finer_times(),
             skips_first: self.context.tdengine_results,
             newest_first: self.context.tdengine_results && is_descending,
             columns: RefCell::default(),
@@ -285,6 +286,8 @@ struct RowQueryBuilder<'a> {
     /// The number of partition keys.
     partition: usize,
     second_key: Option<Expr>,
+    /// Whether the default unit of a duration is a millisecond, even if the times are finer.
+    counts_millis: bool,
     /// Whether DIFF returns no row for the first row of a partition, as in TDengine.
     skips_first: bool,
     /// Whether the rows are read and returned from the newest to the oldest.
@@ -471,7 +474,7 @@ impl RowQueryBuilder<'_> {
             FunctionKind::Selection => Ok(args.swap_remove(0)),
             _ if matches!(name.as_str(), "lag" | "lead") => Ok(by_time(&name, args)),
             _ => {
-                let mut arguments = streaming_arguments(&name, args)?;
+                let mut arguments = streaming_arguments(&name, args, self.counts_millis)?;
                 arguments.extend(self.second_key.as_ref().map(|_| build::text("ties")));
                 Ok(by_time(&format!("__{name}"), arguments))
             }
@@ -546,7 +549,7 @@ impl RowQueryBuilder<'_> {
 
 /// Validates the arguments of a function such as DIFF or MAVG. Returns the arguments for the internal window function
 /// that implements it: the time, the value and any options.
-fn streaming_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
+fn streaming_arguments(name: &str, args: Vec<Expr>, counts_millis: bool) -> Result<Vec<Expr>> {
     let or_zero = |at: usize| args.get(at).cloned().unwrap_or_else(|| build::number(0));
     let checked = |at: usize, range| {
         let place = if at == 1 { "second" } else { "third" };
@@ -559,7 +562,9 @@ fn streaming_arguments(name: &str, args: Vec<Expr>) -> Result<Vec<Expr>> {
         "mavg" => vec![time, value, checked(1, 1..=1000)?],
         "derivative" => vec![time, value, or_zero(1), checked(2, 0..=1)?],
         "statecount" | "stateduration" => {
-            vec![time, build::binary(value, parse_operator(&args[1])?, or_zero(2)), or_zero(3)]
+            let unit_nanos =
+                args.get(3).cloned().unwrap_or_else(|| build::number(if counts_millis { 1_000_000 } else { 0 }));
+            vec![time, build::binary(value, parse_operator(&args[1])?, or_zero(2)), unit_nanos]
         }
         _ => vec![time, value],
     })

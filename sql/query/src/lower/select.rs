@@ -19,7 +19,7 @@ use crate::lower::window::time_origin::TimeOrigin;
 use sql_context::error::{misplaced_aggregate, strip_name_suffix};
 use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::LIST_ITEMS_MAX;
-use syntax::parser::markers::{FillMode, Markers, RowWindowClause, WindowClauses};
+use syntax::parser::markers::{FillMode, Markers, RowWindowClause, Unit, WindowClauses};
 use syntax::visit::collect_own;
 
 /// One column of a select list.
@@ -196,6 +196,9 @@ impl Lowering<'_> {
         }
         for expr in windowing.expressions_mut() {
             self.lower_expr(expr, scope, env)?;
+        }
+        if self.context.counts_millis_of_finer_times() {
+            windowing.assume_unit(Unit::Millisecond);
         }
 
         // A sort key that names an output column is left as it is.

@@ -29,18 +29,20 @@ use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 /// The timestamp precision of the tables that a statement reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TablePrecision {
-    /// The precision of their databases, if all have the same one.
+    /// The [unit of numbers](Precision::number_unit) in their databases, if all have the same one.
     pub common: Option<Precision>,
     /// Whether a plain table has a timestamp column that is finer than the precision of its database.
     pub has_finer_columns: bool,
+    /// Whether a plain table or a time series stores times in a finer unit than numbers count.
+    pub has_coarser_ticks: bool,
 }
 
 impl TablePrecision {
     /// Describes one table, whose database has the given precision.
     pub fn new(relation: &Relation, precision: Precision) -> Self {
-        let has_finer_columns =
-            relation.columns.iter().any(|column| column.data_type.precision(precision) != precision);
-        Self { common: Some(precision), has_finer_columns }
+        let unit = precision.number_unit();
+        let has_finer_columns = relation.columns.iter().any(|column| column.data_type.precision(unit) != unit);
+        Self { common: Some(unit), has_finer_columns, has_coarser_ticks: has_finer_columns || unit != precision }
     }
 
     /// Describes the tables of both arguments together.
@@ -48,6 +50,7 @@ impl TablePrecision {
         Self {
             common: self.common.filter(|_| self.common == other.common),
             has_finer_columns: self.has_finer_columns || other.has_finer_columns,
+            has_coarser_ticks: self.has_coarser_ticks || other.has_coarser_ticks,
         }
     }
 }
@@ -399,14 +402,19 @@ impl PlanContext {
     pub(crate) fn precision(&self) -> Precision {
         self.table_precision
             .common
-            .or_else(|| Some(self.catalog.database(&self.database)?.options.precision))
+            .or_else(|| Some(self.catalog.database(&self.database)?.options.precision.number_unit()))
             .unwrap_or_default()
+    }
+
+    /// Returns whether a duration without a unit counts milliseconds, although the statement's times may be finer.
+    pub(crate) fn counts_millis_of_finer_times(&self) -> bool {
+        self.table_precision.has_coarser_ticks && self.precision() == Precision::Milli
     }
 
     /// Returns this context with `precision`, the timestamp precision of the statement's tables, overriding that of the
     /// current database.
     pub fn with_precision(mut self: Arc<Self>, precision: TablePrecision) -> Arc<Self> {
-        if precision.has_finer_columns || precision.common.is_some_and(|precision| precision != self.precision()) {
+        if precision.has_coarser_ticks || precision.common.is_some_and(|precision| precision != self.precision()) {
             Arc::make_mut(&mut self).table_precision = precision;
         }
         self

@@ -1,8 +1,8 @@
 //! Recreates a time series from the definition that [`sql_context::catalogs::pg::dump`] put into a dump.
 
 use model::catalog::CatalogChange;
-use model::schema::Relation;
-use model::{Result, error, fail};
+use model::schema::{Relation, final_window};
+use model::{Precision, Result, error, fail};
 
 use super::{create_children, create_table};
 use crate::commands::streams::final_ends;
@@ -17,8 +17,12 @@ use syntax::statement::{CreateTable, DumpedTimeSeries, ParserOptions, Statement}
 pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: &DumpedTimeSeries) -> Result<String> {
     let DumpedTimeSeries { table, definition, .. } = dumped;
     let database = resolve::database_of(context.plane(), &context.name_scope(), table).await?;
-    // Another precision would round timestamps, and so merge rows.
-    let Some(script) = definition.strip_prefix(&DumpedTimeSeries::header(database.options.precision)) else {
+    // Another precision would round timestamps, and so merge rows, or give numbers another meaning.
+    let precision = database.options.precision;
+    let strip_header = |dumped: Precision| {
+        definition.strip_prefix(&DumpedTimeSeries::header(dumped)).zip(dumped.find_factor(precision))
+    };
+    let Some((script, factor)) = [precision, precision.number_unit()].into_iter().find_map(strip_header) else {
         let precision = definition.split(';').next().unwrap_or_default();
         let error = error!(InvalidTableDefinition, "time series \"{}\" was dumped with another precision", table.name);
         return Err(error.with_hint(format!("Restore it into a database that was created with {precision}.")));
@@ -38,6 +42,7 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
                 for child in &mut children {
                     child.table.qualifier.clone_from(&table.qualifier);
                     child.using.stable = table.clone();
+                    child.using.comment = final_window::scale_comment(&child.using.comment, factor);
                 }
                 create_children(context, children).await?;
             }
@@ -46,7 +51,7 @@ pub(crate) async fn restore_time_series(context: &mut StatementContext, dumped: 
             {
                 let found = resolve::table(context.plane(), &context.name_scope(), table, Need::Alter).await?;
                 let mut target = Relation::clone(found.relation()?);
-                target.detach_stream(ticks.to_string().parse().ok());
+                target.detach_stream(ticks.to_string().parse().ok().map(|ticks: i64| ticks.saturating_mul(factor)));
                 context.plane().change_catalog(CatalogChange::put_relation(database.id, target)).await?;
                 has_border = true;
             }

@@ -86,6 +86,9 @@ pub(super) async fn create_database(
 /// Returns the options of a new database, and whether it must get more replicas once there are enough dnodes.
 fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> (DatabaseOptions, bool) {
     let mut options = DatabaseOptions::recommended();
+    if !context.settings().is_tdengine_dialect() {
+        options = options.with_default_precision(context.plane().catalog().level);
+    }
     let mut awaits_replicas = false;
     let decides_replicas = |option: &DatabaseOption| match option {
         DatabaseOption::WalRemote(url) => !url.is_empty(),
@@ -568,6 +571,9 @@ fn check_options(context: &StatementContext, options: &DatabaseOptions, given: &
             "KEEP ({} minutes) must be at least three times DURATION ({} minutes)", tier0, options.duration_minutes
         )
         .with_hint("Lower DURATION or raise KEEP."));
+    }
+    if options.level() > context.plane().catalog().level {
+        return Err(model::feature_level::upgrade_required("cannot store this PRECISION"));
     }
     if options.precision == model::Precision::Nano && u64::from(tier2) > 365 * 292 * 1440 {
         fail!(InvalidParameterValue, "KEEP must be at most 106580 days in a database with nanosecond precision");

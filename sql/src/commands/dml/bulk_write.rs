@@ -148,6 +148,7 @@ pub(super) async fn write_checked(context: &mut StatementContext, batches: Vec<I
 
 async fn write_batches(context: &mut StatementContext, batches: Vec<InsertBatch>, checks_tags: bool) -> Result<u64> {
     let rows = batches.iter().map(|batch| batch.rows.rows() as u64).sum();
+    syntax::insert::check_distinct_times(&batches)?;
     ignored_input::warn_of_rounding(context, &batches);
     if checks_tags && batches.iter().any(ignored_input::has_tags) {
         Box::pin(ignored_input::check_tags(context, &batches)).await?;

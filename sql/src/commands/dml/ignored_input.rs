@@ -16,11 +16,11 @@ const LOOKUP_TABLES_MAX: usize = 1024;
 
 /// Warns, once in a session, if keys were rounded.
 pub(super) fn warn_of_rounding(context: &mut StatementContext, batches: &[InsertBatch]) {
-    if batches.iter().any(|batch| batch.losses.has_rounded_keys)
+    if batches.iter().any(|batch| !batch.losses.excess_nanos.is_empty())
         && !std::mem::replace(&mut context.has_warned_of_rounding, true)
     {
         let message = "timestamps are rounded to the PRECISION of the database, and rows with equal times replace each \
-                       other; CREATE DATABASE … PRECISION 'us' or 'ns' keeps more digits";
+                       other; CREATE DATABASE … PRECISION 'ns' keeps more digits";
         context.warn("01000", message);
     }
 }

@@ -8,6 +8,7 @@ use datafusion::arrow::compute::{cast, filter_record_batch, interleave_record_ba
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::access::Privileges;
+use model::catalog::Database;
 use model::schema::{Column, Relation};
 use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Change, Keys, RowBatch, WriteBatch};
@@ -156,7 +157,7 @@ async fn add_series_rows(
     let mut planning = crate::statement::internal_queries::without_warnings(context.plan_context());
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
-    let select = covering_query(&table.database.name, relation, batches);
+    let select = covering_query(&table.database, relation, batches);
     let mut stream = Box::pin(context.stream_in_context(select, Vec::new(), planning)).await?;
 
     // The query covers a whole time range, so keep only the rows that the INSERT names.
@@ -228,14 +229,16 @@ fn row_keys(rows: &RowBatch) -> impl Iterator<Item = (&str, (i64, SecondKey))> {
 }
 
 /// Builds a query for the rows of the tables in `batches`, between their earliest and their latest timestamp.
-fn covering_query(database: &str, relation: &Relation, batches: &[&RowBatch]) -> ast::Select {
+fn covering_query(database: &Database, relation: &Relation, batches: &[&RowBatch]) -> ast::Select {
     let keys = || batches.iter().flat_map(|rows| row_keys(rows));
     let (names, range): (BTreeSet<_>, _) =
         (keys().map(|(name, _)| name).collect(), TimeRange::covering(keys().map(|(_, (time, _))| time)));
-    let bound = |operator, key| build::binary(build::column(&relation.columns[0].name), operator, build::number(key));
+    let bound = |operator, key| {
+        build::binary(build::column(&relation.columns[0].name), operator, build::time(key, database.options.precision))
+    };
     let list = names.into_iter().map(build::text).collect();
     let mut select =
-        build::select_star([database, relation.schema_name(), relation.local_name()].map(build::ident).to_vec());
+        build::select_star([&database.name, relation.schema_name(), relation.local_name()].map(build::ident).to_vec());
     select.projection = stored_column_names(relation).map(build::column).map(SelectItem::UnnamedExpr).collect();
     select.selection = build::all_of(vec![
         Expr::InList { expr: Box::new(build::column("tbname")), list, negated: false },

@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use datafusion::arrow::datatypes::Int64Type;
+use datafusion::arrow::compute::cast;
+use datafusion::arrow::datatypes::{DataType as Arrow, Int64Type};
 use model::schema::{Column, Relation, RelationKind, Table};
 use model::write::{Keys, RowBatch, TableRef, WriteColumn};
-use model::{ColumnId, Result, Value, error, fail};
+use model::{ColumnId, Error, Precision, Result, Value, error, fail};
 use syntax::insert::{InputLosses, name_child_table};
-use syntax::literal::LiteralContext;
+use syntax::literal::{Literal, LiteralContext, read_excess_nanos};
+use syntax::pgvalue::unit_nanos;
 
 use super::identity;
 use super::insert::InsertTables;
@@ -59,9 +61,13 @@ fn convert_batch(
     let mut columns = Vec::new();
     let mut tags: Vec<(ColumnId, ArrayRef)> = Vec::new();
     let mut names = None;
+    let mut losses = InputLosses::default();
     for (destination, values) in destinations.iter().zip(batch.columns()) {
         match destination {
             Destination::Column(column) if column.id == ColumnId::KEY && relation.is_time_series() => {
+                if context.literal_context().checks_times {
+                    record_excess_nanos(values, resolved.precision, &mut losses)?;
+                }
                 let values = context.coerce_to_column(values, column, resolved.precision)?;
                 keys = Keys::Given(checked_keys(&values, column, resolved)?);
             }
@@ -80,7 +86,6 @@ fn convert_batch(
     }
 
     // In a super table, each row chooses its child table by `tbname`, or else by its tags.
-    let mut losses = InputLosses::default();
     let (tables, ordinals) = match (&resolved.table, names) {
         (Table::Child(child), _) => (vec![TableRef { name: child.name.as_str().into(), create: None }], Vec::new()),
         (Table::Relation(table), _) if table.kind != RelationKind::Super => {
@@ -94,6 +99,26 @@ fn convert_batch(
 
     let rows = RowBatch { suid: relation.suid, version: relation.version, tables, ordinals, keys, columns };
     Ok(InsertBatch { database: resolved.database, rows, losses })
+}
+
+/// Records the nanoseconds of `times` that lie below a tick of `precision`.
+fn record_excess_nanos(times: &ArrayRef, precision: Precision, losses: &mut InputLosses) -> Result<()> {
+    let convert = |to| cast(times, &to).map_err(Error::internal);
+    match times.data_type() {
+        Arrow::Timestamp(unit, _) if unit_nanos(*unit) < precision.nanos_per_tick() => {
+            let units_per_tick = precision.nanos_per_tick() / unit_nanos(*unit);
+            for (row, time) in convert(Arrow::Int64)?.as_primitive::<Int64Type>().values().iter().enumerate() {
+                losses.add_excess(row, time.rem_euclid(units_per_tick) * unit_nanos(*unit));
+            }
+        }
+        given if given.is_string() => {
+            for (row, text) in convert(Arrow::Utf8)?.as_string::<i32>().iter().enumerate() {
+                losses.add_excess(row, read_excess_nanos(Literal::Text(text.unwrap_or_default()), precision));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 pub(super) fn resolve_target<'t>(
@@ -186,8 +211,7 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) ->
         };
         return Err(not_null_violation(&column.name, &relation.name));
     }
-    let ticks = datafusion::arrow::compute::cast(values, &datafusion::arrow::datatypes::DataType::Int64)
-        .map_err(model::Error::internal)?;
+    let ticks = cast(values, &Arrow::Int64).map_err(Error::internal)?;
     let ticks = ticks.as_primitive::<Int64Type>();
     if let Some(outside) = ticks.values().iter().find(|tick| !resolved.keep.contains(**tick)) {
         return Err(error!(DatetimeFieldOverflow, "timestamp {outside} is outside the range that the database keeps")
@@ -195,7 +219,7 @@ fn checked_keys(values: &ArrayRef, column: &Column, resolved: &ResolvedTable) ->
                 "The allowed range is {} to {} ({}).",
                 resolved.keep.min,
                 resolved.keep.max,
-                resolved.precision.name()
+                resolved.precision.stored_unit().name()
             ))
             .with_hint("To accept older timestamps, increase the retention period with ALTER DATABASE … KEEP."));
     }

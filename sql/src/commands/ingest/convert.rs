@@ -24,8 +24,8 @@ impl Converter {
             Value::Text(text) if !is_numeric && column_type != DataType::Bool => {
                 return self.convert_text(text, column);
             }
-            Value::Int(ticks) if column_type == DataType::Timestamp => {
-                return self.convert(Literal::Ticks(*ticks), column);
+            Value::Int(_) if column_type == DataType::Timestamp => {
+                return self.convert(Literal::Value(&field.value), column);
             }
             Value::Int(value)
                 if column_type == DataType::Double && value.unsigned_abs() <= 1 << f64::MANTISSA_DIGITS =>

@@ -174,11 +174,14 @@ impl PointStage {
             Some((table, child)) => (*table, Child::Staged(*child)),
             None => self.resolve_series(source, point.series_key, hash)?,
         };
-        let (key, is_truncated) = self.convert_time(point.time_ns, self.tables[table].keep)?;
+        let (key, excess_nanos) = self.convert_time(point.time_ns, self.tables[table].keep)?;
         let savepoint = self.tables[table].savepoint();
-        let bound = self.bind_values(table, child, hash, point);
+        let mut bound = self.bind_values(table, child, hash, point);
+        if let Ok(Some(child)) = bound {
+            bound = self.tables[table].check_distinct_time(child, key, excess_nanos).and(bound);
+        }
         match bound {
-            Ok(Some(_)) => self.report.truncated_times += u64::from(is_truncated),
+            Ok(Some(_)) => self.report.truncated_times += u64::from(excess_nanos != 0),
             _ => self.tables[table].roll_back(savepoint),
         }
         Ok(bound?.map(|child| BoundRow { table, child, key }))
@@ -341,16 +344,16 @@ impl PointStage {
         Ok(index)
     }
 
-    /// Returns the key of a row, and whether digits of its time were cut.
-    fn convert_time(&self, time_ns: Option<i128>, keep: TimeRange) -> Result<(i64, bool)> {
+    /// Returns the key of a row, and the nanoseconds that were cut from the time that it gave.
+    fn convert_time(&self, time_ns: Option<i128>, keep: TimeRange) -> Result<(i64, i32)> {
         let Converter { precision, context } = &self.context.converter;
         let nanos = time_ns.unwrap_or(context.now_nanos.into());
         let unit = i128::from(precision.nanos_per_tick());
         let ticks = nanos.div_euclid(unit);
         if let Some(key) = i64::try_from(ticks).ok().filter(|key| keep.contains(*key)) {
-            syntax::literal::check_epoch_number(key, *precision, context)
+            syntax::literal::check_epoch_number(key, precision.stored_unit(), context)
                 .map_err(|_| error!(DatetimeFieldOverflow, "the timestamp falls in 1970: check precision"))?;
-            return Ok((key, time_ns.is_some() && ticks * unit != nanos));
+            return Ok((key, time_ns.map_or(0, |nanos| nanos.rem_euclid(unit) as i32)));
         }
         let time = i64::try_from(nanos / 1_000_000).ok().and_then(chrono::DateTime::from_timestamp_millis);
         Err(match time.filter(|_| ticks < keep.min.into()) {

@@ -46,6 +46,8 @@ pub(super) struct TableStage {
     pub(super) new_series: Vec<(u128, u32)>,
     ordinals: Vec<u32>,
     keys: Vec<i64>,
+    /// The nanoseconds that were cut from the time of each child and key. It is empty until a time loses any.
+    excess_nanos: FastMap<(u32, i64), i32>,
     /// The values of each column of the draft that any row has set.
     builders: Vec<Option<Box<ColumnBuilder>>>,
     builder_count: usize,
@@ -80,6 +82,7 @@ impl TableStage {
             new_series: Vec::new(),
             ordinals: Vec::new(),
             keys: Vec::new(),
+            excess_nanos: FastMap::default(),
             builders: Vec::new(),
             builder_count: 0,
             by_name: FastMap::default(),
@@ -238,13 +241,27 @@ impl TableStage {
         Ok(column)
     }
 
+    /// Fails if a row would replace an earlier one only because `excess` nanoseconds were cut from its time.
+    pub(super) fn check_distinct_time(&mut self, child: u32, key: i64, excess: i32) -> Result<()> {
+        if self.excess_nanos.is_empty() {
+            if excess == 0 || self.draft.second_key().is_some() {
+                return Ok(());
+            }
+            self.excess_nanos.extend(self.ordinals.iter().zip(&self.keys).map(|(child, key)| ((*child, *key), 0)));
+        }
+        if *self.excess_nanos.entry((child, key)).or_insert(excess) != excess {
+            return Err(syntax::insert::merged_times_error(&self.draft.name));
+        }
+        Ok(())
+    }
+
     /// Appends the row whose fields were bound last.
     pub(super) fn push_row(&mut self, child: u32, key: i64, fields: &[Field<'_>], converter: &Converter) -> Result<()> {
         self.builders.resize_with(self.draft.columns.len(), || None);
         for (index, field) in self.targets.iter().zip(fields).filter(|(index, _)| **index != NO_COLUMN) {
             let builder = self.builders[*index].get_or_insert_with(|| {
                 self.builder_count += 1;
-                Box::new(ColumnBuilder::new(self.draft.columns[*index].data_type, converter.precision))
+                Box::new(ColumnBuilder::new(self.draft.columns[*index].data_type, converter.precision.stored_unit()))
             });
             builder.pad_absent(self.keys.len());
             builder.append(Literal::Value(&field.value), &converter.context)?;

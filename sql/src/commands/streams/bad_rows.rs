@@ -4,7 +4,7 @@
 use futures::TryStreamExt;
 use model::stream::Topic;
 use model::watch::{RunnerFailure, WatchAction, WatcherSummary};
-use model::{Error, Result, TimeRange};
+use model::{Error, Precision, Result, TimeRange};
 use sqlparser::ast::{self, BinaryOperator, Expr};
 use std::sync::Arc;
 use syntax::build;
@@ -44,7 +44,7 @@ pub(super) async fn read_without(
 ) -> Result<BatchRead> {
     let keys = list_rows(consumer, batch).await?;
     let query = consumer.load_query()?;
-    let key = row_time(&consumer.topic)?;
+    let key = RowTime::of(&consumer.topic)?;
 
     // Bisect the rows until each bad one stands alone. The earlier half is tried first, so `bad` is in ascending order.
     let mut suspects = vec![&keys[..]];
@@ -59,9 +59,9 @@ pub(super) async fn read_without(
         }
         let mut probe = exclude(
             query.clone(),
-            vec![compare_row(&key, BinaryOperator::Lt, first), compare_row(&key, BinaryOperator::Gt, last)],
+            vec![key.compare_row(BinaryOperator::Lt, first), key.compare_row(BinaryOperator::Gt, last)],
         );
-        limit_times(&mut probe, &key, TimeRange { min: first.0, max: last.0 });
+        key.limit(&mut probe, TimeRange { min: first.0, max: last.0 });
         match drain(consumer.read(batch, probe).await).await {
             Err(error) if !is_data_error(&error) => return Err(error),
             Err(_) if rows.len() == 1 => bad_rows.push(first),
@@ -87,8 +87,7 @@ pub(super) async fn read_without(
     );
     consumer.group.send(&[batch.hashes], WatchAction::Report(Some(error.into()))).await?;
 
-    let remaining =
-        exclude(query, bad_rows.into_iter().map(|row| compare_row(&key, BinaryOperator::Eq, row)).collect());
+    let remaining = exclude(query, bad_rows.into_iter().map(|row| key.compare_row(BinaryOperator::Eq, row)).collect());
     consumer.read(batch, remaining).await.map(BatchRead::Rows)
 }
 
@@ -96,7 +95,7 @@ pub(super) async fn read_without(
 pub(crate) async fn check_rows(engine: &Arc<Engine>, topic: &Topic, times: TimeRange) -> Result<()> {
     let owner = open_owner_session(engine, &topic.database, &topic.record, &topic.query).await?;
     let mut select = load_select(&topic.query, &topic.database, topic.source()?)?;
-    limit_times(&mut select, &row_time(topic)?, times);
+    RowTime::of(topic)?.limit(&mut select, times);
     Box::pin(owner.stream_internal(select, Vec::new())).await?.try_for_each(|_| async { Ok(()) }).await
 }
 
@@ -107,7 +106,7 @@ async fn drain(rows: Result<Option<Rows>>) -> Result<()> {
 
 /// Returns the rows of a batch in ascending order, before the topic's WHERE.
 async fn list_rows(consumer: &Consumer, batch: BatchId) -> Result<Vec<RowKey>> {
-    let projection = numbered_items(vec![row_time(&consumer.topic)?, build::column("tbname")]);
+    let projection = numbered_items(vec![RowTime::of(&consumer.topic)?.column, build::column("tbname")]);
     let select = ast::Select { projection, selection: None, ..consumer.load_query()? };
     let mut keys = Vec::new();
     let Some(mut rows) = consumer.read(batch, select).await? else { return Ok(keys) };
@@ -118,20 +117,35 @@ async fn list_rows(consumer: &Consumer, batch: BatchId) -> Result<Vec<RowKey>> {
     Ok(keys)
 }
 
-/// Returns the timestamp key of a topic's table. `_rowts` would mean the column or tag of that name, if there is one.
-fn row_time(topic: &Topic) -> Result<Expr> {
-    Ok(build::column(&topic.source()?.columns[0].name))
+/// The timestamp key of a topic's table.
+struct RowTime {
+    column: Expr,
+    precision: Precision,
 }
 
-/// Returns a condition for the rows with a row's time whose table compares with its table as `operator` says.
-fn compare_row(key: &Expr, operator: BinaryOperator, (time, table): &RowKey) -> Expr {
-    let has_time = build::binary(key.clone(), BinaryOperator::Eq, build::number(*time));
-    build::binary(has_time, BinaryOperator::And, build::binary(build::column("tbname"), operator, build::text(table)))
-}
+impl RowTime {
+    /// Names the key. `_rowts` would mean the column or tag of that name, if there is one.
+    fn of(topic: &Topic) -> Result<Self> {
+        Ok(Self {
+            column: build::column(&topic.source()?.columns[0].name),
+            precision: topic.database.options.precision,
+        })
+    }
 
-fn limit_times(select: &mut ast::Select, key: &Expr, times: TimeRange) {
-    for (operator, tick) in [(BinaryOperator::GtEq, times.min), (BinaryOperator::LtEq, times.max)] {
-        build::add_condition(&mut select.selection, build::binary(key.clone(), operator, build::number(tick)));
+    fn compare(&self, operator: BinaryOperator, ticks: i64) -> Expr {
+        build::binary(self.column.clone(), operator, build::time(ticks, self.precision))
+    }
+
+    /// Returns a condition for the rows with a row's time whose table compares with its table as `operator` says.
+    fn compare_row(&self, operator: BinaryOperator, (time, table): &RowKey) -> Expr {
+        let has_table = build::binary(build::column("tbname"), operator, build::text(table));
+        build::binary(self.compare(BinaryOperator::Eq, *time), BinaryOperator::And, has_table)
+    }
+
+    fn limit(&self, select: &mut ast::Select, times: TimeRange) {
+        for (operator, tick) in [(BinaryOperator::GtEq, times.min), (BinaryOperator::LtEq, times.max)] {
+            build::add_condition(&mut select.selection, self.compare(operator, tick));
+        }
     }
 }
 

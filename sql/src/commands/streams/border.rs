@@ -40,7 +40,7 @@ impl TargetReader<'_> {
         bound: i64,
     ) -> Result<Option<i64>> {
         let start = build::column(&self.target.columns[0].name);
-        let condition = build::binary(start.clone(), operator, build::number(bound));
+        let condition = build::binary(start.clone(), operator, build::time(bound, self.database.options.precision));
         let batches: Vec<_> =
             self.read(vec![build::call(function, vec![start])], Some(condition)).await?.try_collect().await?;
         batches.iter().try_fold(None, |found, batch| Ok(found.or(to_ticks(batch.column(0))?.iter().flatten().next())))

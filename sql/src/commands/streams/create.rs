@@ -213,7 +213,10 @@ fn check_definition(
 ) -> Result<()> {
     let precision = database.options.precision;
     if precision != source.database.options.precision {
-        fail!(FeatureNotSupported, "the databases of a stream's source and target must have the same PRECISION");
+        let message = "the databases of a stream's source and target must have the same PRECISION";
+        let needed = source.database.options.precision.name();
+        return Err(error!(FeatureNotSupported, "{message}")
+            .with_hint(format!("Create the target's database with PRECISION '{needed}'.")));
     }
     match (shape.windowing, source.is_aggregate()) {
         (Windowing::None, true) => {

@@ -109,7 +109,8 @@ impl FinalEnds<'_> {
         let (Stream { database, target, .. }, [_, table]) = (self.stream, self.name_tables());
         let start = build::column(&target.columns[0].name);
         let child = build::column("tbname");
-        let is_final = build::binary(start.clone(), BinaryOperator::Lt, build::number(border));
+        let is_final =
+            build::binary(start.clone(), BinaryOperator::Lt, build::time(border, database.options.precision));
         let is_wanted = only.map(|name| build::binary(table.clone(), BinaryOperator::Eq, name));
         let select = ast::Select {
             projection: numbered_items(vec![table, child.clone(), build::call("max", vec![start])]),

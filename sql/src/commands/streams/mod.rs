@@ -119,8 +119,8 @@ pub(crate) async fn evaluate_time(
     precision: Precision,
 ) -> Result<Option<i64>> {
     let Some(expr) = expr else { return Ok(None) };
-    if let Ok(ticks) = expr.to_string().parse() {
-        return Ok(Some(ticks));
+    if let Ok(number) = expr.to_string().parse::<i64>() {
+        return Ok(Some(number.saturating_mul(precision.ticks_per_number())));
     }
     let nanos = syntax::pgvalue::instant_nanos(&evaluate(context, cast_to_time(expr.clone())).await?);
     Ok(nanos.map(|nanos| {

@@ -71,7 +71,8 @@ impl ConstantReader {
         if !is_literal_with_durations(expr) {
             return None;
         }
-        let instant = if precision == self.precision { DataType::Timestamp } else { DataType::TimestampTz(None) };
+        let is_like_series = data_type == DataType::Timestamp || precision == self.precision;
+        let instant = if is_like_series { DataType::Timestamp } else { DataType::TimestampTz(None) };
         // If the base value is not a timestamp, pass it on so that the column reports the error.
         let Ok(Value::Int(start)) = self.read_literal(literal, instant) else { return Some(literal) };
         let nanos = steps.iter().map(|step| Some(i128::from(step.count) * i128::from(step.unit.nanos()?)));

@@ -8,7 +8,7 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
     let precision_hint = || {
         format!(
             "the precision of this database is {}; check that integer timestamps use the same unit",
-            precision.name()
+            precision.number_unit().name()
         )
     };
     if tick > precision.max_ticks() {
@@ -25,14 +25,16 @@ pub(super) fn check_key(tick: i64, precision: Precision, keep: TimeRange) -> Res
             "timestamp {} is outside the retention period (KEEP) of the database",
             format_ticks(tick, precision)
         );
-        return Err(if tick >= 1_000_000_000 && crate::literal::is_in_1970(tick, precision) {
-            error.with_hint(precision_hint())
-        } else {
-            error.with_hint(
-                "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
+        return Err(
+            if tick / precision.ticks_per_number() >= 1_000_000_000 && crate::literal::is_in_1970(tick, precision) {
+                error.with_hint(precision_hint())
+            } else {
+                error.with_hint(
+                    "increase the period with ALTER DATABASE … KEEP, for example KEEP 36500 for a hundred years; \
                  note that a super table can have its own KEEP",
-            )
-        });
+                )
+            },
+        );
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ use crate::statement::TableName;
 pub use constants::{ConstantReader, is_literal};
 pub use fast::{FastInsertParser, is_insert, scan_tables};
 pub use general::{constant_array, from_ast};
-pub use losses::{InputLosses, differs_from_tag, ignored_tags_error};
+pub use losses::{InputLosses, check_distinct_times, differs_from_tag, ignored_tags_error, merged_times_error};
 pub use tags::name_child_table;
 
 /// A resolved table, with the properties of its database that apply to inserted rows.

@@ -6,6 +6,7 @@
 use model::{DataType, Precision, Result, Value, error};
 
 use super::pg_type_name;
+use crate::charset::{check_utf8, reject_nul};
 use crate::scalar::BinaryNumeric;
 
 /// Seconds from 1970-01-01 to 2000-01-01, PostgreSQL's epoch.
@@ -87,10 +88,7 @@ fn to_array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
 }
 
 fn decode_text(bytes: &[u8]) -> Result<Value> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains('\0') => Ok(Value::Text(text.to_owned())),
-        _ => Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\"")),
-    }
+    Ok(Value::Text(reject_nul(check_utf8(bytes)?)?.to_owned()))
 }
 
 /// Converts microseconds since 2000 to units of `precision` since 1970, rounding to the nearest unit.
@@ -102,7 +100,7 @@ fn micros_to_ticks(micros: i64, precision: Precision) -> Result<i64> {
     let micros = micros.checked_add(EPOCH_SECONDS * 1_000_000).ok_or_else(out_of_range)?;
     match precision {
         Precision::Milli => Ok(micros.checked_add(500).ok_or_else(out_of_range)?.div_euclid(1000)),
-        Precision::Micro => Ok(micros),
+        Precision::Micro | Precision::Mixed => Ok(micros),
         Precision::Nano => micros.checked_mul(1000).ok_or_else(out_of_range),
     }
 }

@@ -26,7 +26,7 @@ pub use nan::normalize_nan;
 pub use number::{leading_integer, scale_overflow};
 pub(crate) use rules::is_string;
 pub use rules::{LiteralRules, radix_to_decimal};
-pub(crate) use time::is_rounded;
+pub use time::read_excess_nanos;
 pub use time::{
     TimestampConverter, check_epoch_number, is_in_1970, midnight, now, parse_timestamp, round_nanos, today,
 };

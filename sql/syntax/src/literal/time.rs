@@ -110,10 +110,10 @@ pub fn parse_timestamp(text: &str, precision: Precision, reading: &LiteralContex
                      2024-01-31 12:00:00",
             ));
         }
-        let ticks = trimmed.parse().map_err(|_| out_of_range(text))?;
-        return match guess_digits_meaning(digits, ticks, precision) {
+        let number: i64 = trimmed.parse().map_err(|_| out_of_range(text))?;
+        return match guess_digits_meaning(digits, number, precision.number_unit()) {
             Some(meaning) => Err(implausible_ticks(text, meaning, precision)),
-            None => Ok(ticks),
+            None => number.checked_mul(precision.ticks_per_number()).ok_or_else(|| out_of_range(text)),
         };
     }
     let fields = match DateTimeFields::parse_iso(trimmed.as_bytes()) {
@@ -149,35 +149,39 @@ pub fn is_in_1970(ticks: i64, precision: Precision) -> bool {
 /// # Errors
 ///
 /// 22008 in that case, if the context checks times.
-pub fn check_epoch_number(ticks: i64, precision: Precision, reading: &LiteralContext) -> Result<()> {
-    if reading.checks_times && is_in_1970(ticks, precision) {
-        let unit = precision.name();
-        return Err(error!(DatetimeFieldOverflow, "timestamp {ticks} falls in 1970, because a number counts {unit}")
+pub fn check_epoch_number(number: i64, precision: Precision, reading: &LiteralContext) -> Result<()> {
+    if reading.checks_times && is_in_1970(number, precision.number_unit()) {
+        let unit = precision.number_unit().name();
+        return Err(error!(DatetimeFieldOverflow, "timestamp {number} falls in 1970, because a number counts {unit}")
             .with_hint("Convert seconds with to_timestamp(). If you mean 1970, write the time as text."));
     }
     Ok(())
 }
 
-/// Returns whether a timestamp has more digits than `precision` keeps.
-pub(crate) fn is_rounded(literal: super::Literal<'_>, precision: Precision) -> bool {
-    match literal {
-        super::Literal::Text(text) => text.rsplit_once('.').is_some_and(|(before, fraction)| {
-            let kept = precision.ticks_per_second().ilog10() as usize;
-            before.contains(':')
-                && fraction.bytes().take_while(u8::is_ascii_digit).skip(kept).any(|digit| digit != b'0')
-        }),
-        super::Literal::Binary(bytes) => {
-            precision == Precision::Milli && bytes.try_into().is_ok_and(|micros| i64::from_be_bytes(micros) % 1000 != 0)
+/// Returns the nanoseconds of a timestamp that lie below a tick of `precision`.
+#[must_use]
+pub fn read_excess_nanos(literal: super::Literal<'_>, precision: Precision) -> i64 {
+    let nanos = match literal {
+        super::Literal::Text(text)
+            if let Some((before, after)) = text.rsplit_once('.')
+                && before.contains(':') =>
+        {
+            let digits = after.bytes().take_while(u8::is_ascii_digit).chain(std::iter::repeat(b'0'));
+            digits.take(9).fold(0, |nanos, digit| 10 * nanos + i64::from(digit - b'0'))
         }
-        _ => false,
-    }
+        super::Literal::Binary(bytes) if let Ok(micros) = bytes.try_into() => {
+            i64::from_be_bytes(micros).rem_euclid(1000) * 1000
+        }
+        _ => 0,
+    };
+    nanos % precision.nanos_per_tick()
 }
 
 fn implausible_ticks(text: &str, meaning: &str, precision: Precision) -> model::Error {
     invalid_syntax(PgType::TIMESTAMPTZ, text).with_hint(format!(
         "a string of digits is read as {} since 1970, but this value looks like {meaning}; convert it first, \
              for example with to_timestamp",
-        precision.name()
+        precision.number_unit().name()
     ))
 }
 

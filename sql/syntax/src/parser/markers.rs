@@ -174,7 +174,7 @@ impl Duration {
     #[must_use]
     pub fn ticks(self, precision: model::Precision) -> Option<i64> {
         if self.unit == Unit::Tick {
-            return Some(self.count);
+            return self.count.checked_mul(precision.ticks_per_number());
         }
         let nanos = i128::from(self.count) * i128::from(self.unit.nanos()?);
         let tick = i128::from(precision.nanos_per_tick());
@@ -417,6 +417,23 @@ impl WindowClauses {
     #[must_use]
     pub fn has_window(&self) -> bool {
         self.interval.is_some() || self.row_window.is_some()
+    }
+
+    /// Gives `unit` to each duration of these clauses that was written without one.
+    pub fn assume_unit(&mut self, unit: Unit) {
+        let gap = if let Some(RowWindowClause::Session(_, gap)) = &mut self.row_window { Some(gap) } else { None };
+        let durations = [
+            self.interval.as_mut(),
+            self.offset.as_mut(),
+            self.sliding.as_mut(),
+            self.every.as_mut(),
+            self.surround.as_mut().map(|(length, _)| length),
+            self.true_for.as_mut().and_then(|least| least.length.as_mut()),
+            gap,
+        ];
+        for duration in durations.into_iter().flatten().filter(|duration| duration.unit == Unit::Tick) {
+            duration.unit = unit;
+        }
     }
 
     /// Returns mutable references to all expressions in these clauses.

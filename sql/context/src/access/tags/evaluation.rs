@@ -136,7 +136,7 @@ pub(super) fn build_array<'a>(
     precision: Precision,
     values: impl IntoIterator<Item = &'a Value>,
 ) -> Result<ArrayRef> {
-    let mut builder = ColumnBuilder::new(comparison_type(tag), precision);
+    let mut builder = ColumnBuilder::new(comparison_type(tag), precision.stored_unit());
     let context = LiteralContext::new(ValueSettings::default().time_zone, 0);
     values.into_iter().try_for_each(|value| builder.append(Literal::Value(value), &context))?;
     Ok(normalize_floats(&builder.finish().0))

@@ -237,7 +237,7 @@ fn add_tag_rows(
 ) -> Result<()> {
     let names = batch.column(1).as_string::<i32>();
     let columns = relation.tags.iter().zip(&batch.columns()[4..]);
-    let columns = columns.map(|(tag, values)| format_tags(tag.data_type, values, tdengine_results));
+    let columns = columns.map(|(tag, values)| format_tags(tag.data_type, values, database, tdengine_results));
     let mut columns = columns.collect::<Result<Vec<_>>>()?;
     for row in 0..batch.num_rows() {
         for (tag, texts) in relation.tags.iter().zip(&mut columns) {
@@ -249,10 +249,16 @@ fn add_tag_rows(
 
 /// Converts the values of one tag column to text for `ins_tags`. With `tdengine_results`, timestamps, floats and binary
 /// values are printed as TDengine prints them.
-fn format_tags(data_type: DataType, values: &ArrayRef, tdengine_results: bool) -> Result<Vec<Option<String>>> {
+fn format_tags(
+    data_type: DataType,
+    values: &ArrayRef,
+    database: &Database,
+    tdengine_results: bool,
+) -> Result<Vec<Option<String>>> {
     let values = match data_type {
         DataType::Timestamp if tdengine_results => {
-            arrow::compute::cast(values, &Arrow::Int64).map_err(Error::internal)?
+            let numbers = arrow::compute::cast(values, &data_type.arrow(database.options.precision.number_unit()));
+            numbers.and_then(|numbers| arrow::compute::cast(&numbers, &Arrow::Int64)).map_err(Error::internal)?
         }
         _ => Arc::clone(values),
     };

@@ -96,8 +96,9 @@ fn format_statement(stream: &model::stream::Stream) -> String {
             if items.is_empty() { String::new() } else { format!("{prefix} ({})", items.join(", ")) }
         };
         let continuous = (definition.trigger != Trigger::Manual).then(|| "continuous".to_owned());
-        let options =
-            continuous.into_iter().chain(definition.final_before().map(|ticks| format!("since = {ticks}"))).collect();
+        let ticks_per_number = stream.database.options.precision.ticks_per_number();
+        let since = definition.final_before().map(|ticks| format!("since = {}", ticks.div_euclid(ticks_per_number)));
+        let options = continuous.into_iter().chain(since).collect();
         let name = definition.name.split('.').map(quote_if_needed).collect::<Vec<_>>().join(".");
         let columns = create.columns.iter().map(|column| quote_if_needed(column)).collect();
         return format!(

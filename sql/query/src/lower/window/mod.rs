@@ -141,13 +141,7 @@ impl Lowering<'_> {
     }
 
     fn interval_spec(&self, windowing: &WindowClauses) -> IntervalSpec {
-        // A number counts ticks of the database's precision, even if the time column is finer.
-        let counts_millis =
-            self.context.table_precision.has_finer_columns && self.context.precision() == model::Precision::Milli;
-        let text = |duration: Option<Duration>| match duration {
-            Some(Duration { count, unit: Unit::Tick }) if counts_millis => format!("{count}a"),
-            _ => duration.map_or_else(String::new, |duration| duration.to_string()),
-        };
+        let text = |duration: Option<Duration>| duration.map_or_else(String::new, |duration| duration.to_string());
         IntervalSpec {
             width: text(windowing.interval),
             offset: text(windowing.offset),

@@ -1,5 +1,5 @@
-//! Finds the unit of a number that is combined with a timestamp. It is the precision of the timestamp's database, even
-//! where a plain table stores microseconds in a millisecond database.
+//! Finds the unit of a number that is combined with a timestamp. It depends on the precision of the timestamp's
+//! database, and is a millisecond for many columns that store microseconds.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Column, ExprSchema, ScalarValue};
@@ -18,7 +18,7 @@ impl Coercer<'_> {
     /// Returns whether `time` is a timestamp in microseconds whose ticks are milliseconds.
     pub(super) fn has_coarser_ticks(&self, time: &Expr) -> bool {
         let tables = self.context.table_precision;
-        tables.has_finer_columns
+        tables.has_coarser_ticks
             && matches!(self.arrow_type(time), Some(DataType::Timestamp(TimeUnit::Microsecond, _)))
             && match tables.common {
                 Some(_) => super::lists::varies_by_row(time),
@@ -56,6 +56,8 @@ impl Coercer<'_> {
         let times = match (function, args.len()) {
             ("__wrapped" | "__double" | "__window_ticks" | "to_unixtimestamp", 1..) | ("timediff", 2) => &mut args[..1],
             ("__diff", 2..) => &mut args[1..2],
+            // With a unit, the result does not count ticks.
+            ("__elapsed", 3..) if super::as_integer_literal(&args[2]).is_some_and(|unit| unit != 0) => return,
             ("__spread" | "__elapsed" | "__query_ticks", _) => args,
             _ => return,
         };
@@ -69,7 +71,7 @@ impl Coercer<'_> {
         }
     }
 
-    /// Returns the precision of the database that stores `column`, or of the current one for a computed column.
+    /// Returns the unit of numbers in the database that stores `column`, or in the current one for a computed column.
     fn database_precision(&self, column: &Column) -> Option<Precision> {
         let field = self.schema.field_from_column(column).ok()?;
         let Some(oid) = field.metadata().get(TABLE_OID) else { return Some(self.context.precision()) };
@@ -77,6 +79,6 @@ impl Coercer<'_> {
         let mut databases = self.context.catalog.databases.values();
         let owner =
             databases.find(|database| database.relations.values().any(|table| relation_oid(table.suid) == oid))?;
-        Some(owner.options.precision)
+        Some(owner.options.precision.number_unit())
     }
 }

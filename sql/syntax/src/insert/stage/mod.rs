@@ -19,7 +19,8 @@ use model::{ColumnId, DataType, DatabaseId, Precision, Result, Suid, TimeRange, 
 
 use super::key_range::check_key;
 use super::{InputLosses, InsertBatch, ResolvedTable};
-use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules, is_in_1970, is_rounded};
+use crate::charset::check_utf8;
+use crate::literal::{ColumnBuilder, Literal, LiteralContext, LiteralRules, is_in_1970, read_excess_nanos};
 use crate::statement::{ColumnName, TableName};
 
 /// The maximum number of rows for which memory is allocated in advance.
@@ -259,7 +260,8 @@ impl StagedRows {
     /// Consumes an integer timestamp key at the start of `text`, if it is within the allowed range and one of the
     /// delimiters `ends` follows it. Returns its length in bytes.
     fn push_tick(&mut self, text: &[u8], ends: [u8; 2]) -> Option<usize> {
-        let (tick, length) = crate::literal::leading_integer(text)?;
+        let (number, length) = crate::literal::leading_integer(text)?;
+        let tick = number.checked_mul(self.precision.ticks_per_number())?;
         let is_delimited = text.get(length).is_some_and(|byte| ends.contains(byte));
         if !is_delimited || is_in_1970(tick, self.precision) || check_key(tick, self.precision, self.keep).is_err() {
             return None;
@@ -291,7 +293,10 @@ impl StagedRows {
         self.key.clear();
         self.rules.append(&mut self.key, literal, reading)?;
         let tick = self.key.integer(0);
-        if let (Literal::Text(text), Some(tick)) = (literal, tick) {
+        // A time that loses digits is not reused, because each of its rows must record them.
+        if let (Literal::Text(text), Some(tick)) = (literal, tick)
+            && read_excess_nanos(literal, self.precision) == 0
+        {
             text.clone_into(&mut self.last_time.0);
             self.last_time.1 = tick;
         }
@@ -523,8 +528,10 @@ impl RowStage {
                     return Err(not_null_violation(&rows.relation.columns[0].name, &rows.relation.name));
                 };
                 check_key(tick, rows.precision, rows.keep)?;
+                if self.context.checks_times {
+                    rows.losses.add_excess(rows.keys.len(), read_excess_nanos(literal, rows.precision));
+                }
                 rows.keys.push(tick);
-                rows.losses.has_rounded_keys |= self.context.checks_times && is_rounded(literal, rows.precision);
             }
             Slot::Column(index) => {
                 let column = &rows.relation.columns[index];
@@ -655,8 +662,7 @@ fn table_name<'a>(literal: Literal<'a>, relation: &str) -> Result<&'a str> {
     let name = match literal {
         Literal::Text(name) => name,
         Literal::Value(Value::Text(name)) => name,
-        Literal::Binary(bytes) => std::str::from_utf8(bytes)
-            .map_err(|_| error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\""))?,
+        Literal::Binary(bytes) => check_utf8(bytes)?,
         Literal::Null | Literal::Absent => return Err(not_null_violation("tbname", relation)),
         _ => return Err(error!(DatatypeMismatch, "tbname must be a string")),
     };

@@ -3,6 +3,7 @@
 use model::{DataType, Result, Value, error};
 
 use super::ColumnBuilder;
+use crate::charset::reject_nul;
 use crate::literal::{Literal, LiteralContext, number, pg_type_name, time, value_excerpt};
 use crate::pgvalue::json::normalize;
 use crate::pgvalue::parse_bytea;
@@ -43,12 +44,7 @@ impl ColumnBuilder {
             | DataType::NChar(_)
             | DataType::Text
             | DataType::Char(_)
-            | DataType::CharacterVarying(_) => {
-                if text.contains('\0') {
-                    return Err(error!(CharacterNotInRepertoire, "invalid byte sequence for encoding \"UTF8\": 0x00"));
-                }
-                self.push_bytes(text.as_bytes())?;
-            }
+            | DataType::CharacterVarying(_) => self.push_bytes(reject_nul(text)?.as_bytes())?,
             // Only integer types remain.
             _ => {
                 let (min, max) = self.bounds();
@@ -84,10 +80,11 @@ impl ColumnBuilder {
                 self.push_integer(i128::from(digits.bytes().any(|b| matches!(b, b'1'..=b'9'))))
             }
             DataType::Timestamp if is_integer => {
-                let ticks = number::parse_integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone");
-                self.push_integer(ticks.map_err(|_| {
-                    error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", value_excerpt(digits))
-                })?);
+                number::parse_integer(digits, i64::MIN.into(), i64::MAX.into(), "timestamp with time zone")
+                    .and_then(|number| self.push_checked(number))
+                    .map_err(|_| {
+                        error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", value_excerpt(digits))
+                    })?;
             }
             DataType::Varchar(_)
             | DataType::NChar(_)
@@ -170,10 +167,12 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    fn push_checked(&mut self, value: i128) -> Result<()> {
+    fn push_checked(&mut self, number: i128) -> Result<()> {
         let (min, max) = self.bounds();
+        let factor = if self.data_type == DataType::Timestamp { self.precision.ticks_per_number() } else { 1 };
+        let value = number.saturating_mul(factor.into());
         if value < min || value > max {
-            return Err(out_of_range(&value.to_string(), pg_type_name(self.data_type)));
+            return Err(out_of_range(&number.to_string(), pg_type_name(self.data_type)));
         }
         self.push_integer(value);
         Ok(())

@@ -205,7 +205,10 @@ impl ColumnBuilder {
             }
             Literal::Binary(bytes) => {
                 let value = binary::decode_value(bytes, self.data_type, self.precision)?;
-                self.append_value(&value)?;
+                match (&value, self.data_type) {
+                    (Value::Int(ticks), DataType::Timestamp) => self.append(Literal::Ticks(*ticks), reading)?,
+                    _ => self.append_value(&value)?,
+                }
             }
             Literal::Value(value) => self.append_value(value)?,
         }

@@ -78,7 +78,7 @@ impl ColumnBuilder {
     fn read_timestamp(&self, literal: Literal<'_>, converter: TimestampConverter<'_>) -> Result<i64> {
         let overflow =
             |digits: &str| error!(DatetimeFieldOverflow, "timestamp out of range: \"{}\"", value_excerpt(digits));
-        let database_ticks = match literal {
+        let number = match literal {
             Literal::Text(text) => return converter.parse(text),
             Literal::Binary(bytes) => return converter.decode(bytes),
             Literal::Ticks(ticks) => return converter.convert_ticks(ticks, self.data_type.precision(self.precision)),
@@ -87,7 +87,7 @@ impl ColumnBuilder {
             Literal::Value(Value::UInt(ticks)) => i64::try_from(*ticks).map_err(|_| overflow(&ticks.to_string()))?,
             _ => return Err(self.type_mismatch(literal_type_name(literal))),
         };
-        converter.convert_ticks(database_ticks, self.precision)
+        converter.convert_ticks(number, self.precision.number_unit())
     }
 
     /// Returns the qualifier of an interval column, which keeps microseconds at most.

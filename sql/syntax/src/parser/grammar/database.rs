@@ -392,13 +392,7 @@ fn one_of<T>(cursor: &mut Cursor<'_>, name: &str, parse: fn(&str) -> Option<T>, 
 }
 
 fn precision(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {
-    let parse = |text: &str| match text {
-        "ms" => Some(Precision::Milli),
-        "us" => Some(Precision::Micro),
-        "ns" => Some(Precision::Nano),
-        _ => None,
-    };
-    Ok(DatabaseOption::Precision(one_of(cursor, "PRECISION", parse, "'ms', 'us' or 'ns'")?))
+    Ok(DatabaseOption::Precision(one_of(cursor, "PRECISION", Precision::parse, "'ms', 'us', 'ns' or 'mixed'")?))
 }
 
 fn cachemodel(cursor: &mut Cursor<'_>) -> Result<DatabaseOption> {

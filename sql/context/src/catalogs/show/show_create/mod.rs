@@ -232,11 +232,16 @@ impl DefinitionWriter {
             }
         }
 
-        if relation.is_time_series() {
-            if column.id == model::ColumnId::SECOND_KEY {
-                return Ok(text + " COMPOSITE KEY");
-            }
-        } else if !column.nullable && !relation.primary_key.contains(&column.id) {
+        if relation.is_time_series() && column.id == model::ColumnId::SECOND_KEY {
+            return Ok(text + " COMPOSITE KEY");
+        }
+        // Earlier releases stored the NOT NULL and DEFAULT of a tag, and ignored them.
+        let is_tag = relation.tags.iter().any(|tag| tag.id == column.id);
+        if !column.nullable
+            && !is_tag
+            && column.id != model::ColumnId::KEY
+            && !relation.primary_key.contains(&column.id)
+        {
             text.push_str(" NOT NULL");
         }
 
@@ -270,7 +275,7 @@ impl DefinitionWriter {
         {
             // The sequence of a restored copy has another name than its default says.
             let _ = write!(text, " DEFAULT {}", from_stored_text(&serial_default(name), self.parser_options)?);
-        } else if let Some(default) = &column.default {
+        } else if let Some(default) = column.default.as_ref().filter(|_| !is_tag) {
             let _ = write!(text, " DEFAULT {}", from_stored_text(default, self.parser_options)?);
         }
 
