@@ -511,8 +511,8 @@ fn is_time(expr: &Expr, scope: &Scope) -> bool {
                 return false;
             };
             let at = match name.as_str() {
-                "min" | "max" | "first" | "last" | "last_row" | "timetruncate" | "coalesce" | "greatest" | "least"
-                | "unnest" => 0,
+                "min" | "max" | "first" | "last" | "__first_row" | "last_row" | "timetruncate" | "coalesce"
+                | "greatest" | "least" | "unnest" => 0,
                 "date_trunc" | "date_bin" | "time_bucket" | "time_bucket_gapfill" => 1,
                 "pg_timestamptz" | "pg_timestamp" => return true,
                 "pg_series" => return args.iter().any(|arg| is_time(arg, scope) || is_date_or_interval(arg)),

@@ -458,6 +458,7 @@ pub(super) async fn drop_tables(
         let Some(found) = found else { continue };
         match found.relation()? {
             table if plain.iter().any(|other| other.suid == table.suid) => {
+                super::timescale::declarations::check_not_aggregate(context, table)?;
                 dropped.add(&found.database, &SchemaObject::Table(table.clone()))
             }
             _ => dropped.add_name(&found.database, &name.name),

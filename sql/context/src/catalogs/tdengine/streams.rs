@@ -117,7 +117,7 @@ pub(crate) fn add_materialized_views(context: &CatalogContext, rows: &mut RowsBu
     for table in database.tables() {
         let (stored, query, is_populated) = match (table.stream(), table.materialized_query()) {
             (Some(stream), _) if stream.kind == StreamKind::View => (&stream.name, &stream.query.text, true),
-            (_, Some(view)) => (&table.name, &view.query, view.is_populated),
+            (_, Some(view)) if table.is_materialized_view() => (&table.name, &view.query, view.is_populated),
             _ => continue,
         };
         let (schema, name) = split_name(stored);
