@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use archive::format_time_ms;
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::Lifetime;
 use model::catalog::{CatalogChange, Database};
 use model::schema::Relation;
 use model::schema::RelationKind;
-use model::{Catalog, DatabaseId, Result, SqlState, Suid};
+use model::{Catalog, DatabaseId, Result, SqlState, Suid, feature_level};
 use storage::vnode::TableExpiry;
 
 use crate::changes::ChangeExecutor;
@@ -82,25 +83,35 @@ impl RetentionService {
         let database =
             catalog.vgroups.get(&replica.id()).and_then(|vgroup| database_with_retention(&catalog, vgroup.database));
         let Some(database) = database else { return Ok(()) };
-        replica
-            .expire_buckets(database.id, None, database.options.retention_cutoff(now_ms), self.context.deadline())
-            .await?;
+        self.expire(replica, database, None, database.options.retention_cutoff(now_ms)).await?;
         if catalog.presets.in_restore_grace_period(database.id, now_ms) {
             return Ok(());
         }
         for (suid, lifetime) in catalog.presets.for_backup(database.id, false).database.lifetimes {
             if let Lifetime::KeepMinutes(_) = lifetime {
-                replica
-                    .expire_buckets(
-                        database.id,
-                        Some(suid),
-                        catalog.retention_cutoff(database, suid, now_ms),
-                        self.context.deadline(),
-                    )
-                    .await?;
+                self.expire(replica, database, Some(suid), catalog.retention_cutoff(database, suid, now_ms)).await?;
             }
         }
         Ok(())
+    }
+
+    /// Deletes the time buckets that end before `floor`. If the subscriber still lacks some of their rows, first
+    /// records an alert.
+    async fn expire(&self, replica: &Replica, database: &Database, only: Option<Suid>, floor: i64) -> Result<()> {
+        let can_report = replica.group.is_leader() && self.context.catalog().level >= feature_level::RELEASE_2_0;
+        let vnode = replica.shard.vnode().ok().filter(|_| can_report);
+        if let Some(times) = vnode.and_then(|vnode| vnode.find_unsent_expired_rows(only, floor)) {
+            let [from, to] =
+                [times.min, times.max].map(|ticks| format_time_ms(database.options.precision.ticks_to_ms(ticks)));
+            let message = format!(
+                "the subscriber of \"{}\" has missed rows between {from} and {to}, which expired before it \
+                 received them",
+                database.name
+            );
+            tracing::warn!("{message}");
+            self.router.commit_change(CatalogChange::MissedRows(message)).await?;
+        }
+        replica.expire_buckets(database.id, only, floor, self.context.deadline()).await
     }
 
     /// Drops the child tables that have expired at `now_ms` by their TTL or by DROP_EMPTY_TABLES, if the replica leads

@@ -108,6 +108,9 @@ alert_kinds! {
     Memory "memory":
         "The process uses more memory than its setting allows.",
         "See [Memory](sizing.md#memory).";
+    Missed "missed":
+        "Past event: rows expired before a stream, a consumer group or a subscriber had read them.",
+        "Correct the results or the other cluster within the times that the message names. Raise KEEP.";
     Offline "offline":
         "Past event: a dnode became unreachable.",
         "Start or reconnect it, unless `online` follows.";

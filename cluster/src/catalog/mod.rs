@@ -126,6 +126,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::Integrity(change) => integrity::apply(next, change),
         CatalogChange::Replication(change) => replication::apply(next, change, stamp_ms)?,
         CatalogChange::Access(changes) => next.change_access(changes).map(|()| CatalogOutcome::Done)?,
+        CatalogChange::MissedRows(message) => moves::record_missed_rows(next, message, stamp_ms),
         CatalogChange::As(..) | CatalogChange::ForNewDatabase(_) => {
             fail!(InternalError, "a catalog change names its creator twice")
         }

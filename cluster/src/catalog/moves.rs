@@ -327,6 +327,15 @@ pub(crate) fn record_alert(catalog: &mut Catalog, dnode: DnodeId, kind: AlertKin
     alerts.drain(..over);
 }
 
+/// Records the alert `missed`, unless an earlier attempt has done so.
+pub(super) fn record_missed_rows(catalog: &mut Catalog, message: &str, stamp_ms: i64) -> CatalogOutcome {
+    if catalog.work.alerts.iter().all(|alert| alert.message != message) {
+        let dnode = catalog.dnodes.keys().next().copied().unwrap_or_default();
+        record_alert(catalog, dnode, AlertKind::Missed, message.to_owned(), stamp_ms);
+    }
+    CatalogOutcome::Done
+}
+
 /// Returns whether a dnode has no replica in any vgroup, either now or as the target of a move.
 pub(crate) fn is_drained(catalog: &Catalog, dnode: DnodeId) -> bool {
     catalog.vgroups.values().all(|vgroup| catalog.replicas_at(vgroup, dnode).next().is_none())

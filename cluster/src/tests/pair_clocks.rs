@@ -11,6 +11,7 @@ use model::catalog::presets::{Lifetime, PresetChange, Ttl};
 use model::feature_level::RELEASE_1_1;
 use model::options::DatabaseOptions;
 use model::plane::{Command, Reply};
+use model::replication::pair::{Direction, HashRange};
 use model::replication::{Action, ReplicationCommand, Url};
 use model::schema::{Relation, RelationKind};
 use model::time::DAY_MS;
@@ -357,4 +358,33 @@ async fn old_objects_of_a_source_are_old_at_its_sink() {
     assert!(!catalog.is_old_relation(copy.id, &copy.relations["newer"]));
     assert!(!catalog.is_old_object(copy.id, SystemClock.now_ms() + HOUR_MS));
     pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_that_expire_before_the_sink_has_them_raise_an_alert() {
+    let pair = Pair::new(0).await;
+    for at in [0, 1] {
+        // A request that follows the initial copy confirms it.
+        let node = &pair.nodes[at];
+        let vnode = node.replica(node.catalog().databases["d"].vgroups[0]).expect("here").shard.vnode().expect("open");
+        let is_confirmed = |state: storage::vnode::ReplicationState| {
+            state.link(Direction::Out).is_some_and(|link| link.reached_version(HashRange::ALL) >= state.written)
+        };
+        wait_until("the rows are confirmed", async || vnode.pairing().is_some_and(is_confirmed)).await;
+    }
+    pair.set_partitioned(true);
+    pair.write(0, "unsent").await;
+    let mut alerts = Vec::new();
+    for at in [0, 1] {
+        pair.set_clock(at, 40_000 * DAY_MS).await;
+        pair.nodes[at].plane().admin(Command::Trim(pair.database(at))).await.expect("trimmed");
+        let catalog = pair.nodes[at].catalog();
+        alerts.extend(catalog.work.alerts.iter().map(|alert| (at, alert.name.clone(), alert.message.clone())));
+    }
+    let time = archive::format_time_ms(super::dnode::START);
+    let message = format!(
+        "the subscriber of \"d\" has missed rows between {time} and {time}, which expired before it received them"
+    );
+    assert_eq!(alerts, [(0, "missed".to_owned(), message)]);
+    futures::future::join_all(pair.nodes.into_iter().map(stop)).await;
 }

@@ -284,6 +284,8 @@ pub enum CatalogChange {
     },
     /// A change whose new database is not [old](super::conversion). Dnodes of 1.2.0 need to be told so.
     ForNewDatabase(Box<Self>),
+    /// Records an alert about rows that expired before their reader had them. Needs `RELEASE_2_0`.
+    MissedRows(String),
 }
 
 impl CatalogChange {

@@ -75,6 +75,8 @@ pub struct Backlog {
     pub is_requested: bool,
     /// The number of tables in the source.
     pub tables: u64,
+    /// The oldest time with a change.
+    pub oldest: i64,
     vgroups: Vec<HashRange>,
 }
 
@@ -120,12 +122,14 @@ impl StreamClaim {
     ///
     /// 40001 if the claim was lost, or as [`DataPlane::scan`].
     pub async fn poll(&self, limits: SliceLimits) -> Result<Option<Backlog>> {
-        let mut backlog = Backlog { slice: limits.due, is_requested: false, tables: 0, vgroups: Vec::new() };
+        let mut backlog =
+            Backlog { slice: limits.due, is_requested: false, tables: 0, oldest: i64::MAX, vgroups: Vec::new() };
         let options = PollOptions { delay: None, slice: Some(limits) };
         for (vgroup, summary) in self.source.poll(HashRange::ALL, options).await? {
             let summary = summary.filter(|summary| summary.round.generation == self.round.generation);
             let summary = summary.ok_or_else(|| error!(SerializationFailure, "another runner has taken over"))?;
             backlog.tables += summary.tables;
+            backlog.oldest = backlog.oldest.min(summary.oldest.unwrap_or(i64::MAX));
             backlog.is_requested |= summary.oldest_requested.is_some_and(|time| time <= limits.due.max);
             if let Some(slice) = summary.slice {
                 backlog.slice = backlog.slice.intersect(slice);

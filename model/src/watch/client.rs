@@ -13,7 +13,7 @@ use crate::catalog::Vgroup;
 use crate::replication::pair::HashRange;
 use crate::scan::ScanRequest;
 use crate::write::{Change, WriteBatch};
-use crate::{DataPlane, DatabaseId, Error, Result, error};
+use crate::{DataPlane, DatabaseId, Error, Result, TimeRange, error};
 
 /// Encodes the answer to a [`WatchQuery`].
 ///
@@ -87,6 +87,17 @@ impl WatchClient {
     /// As [`DataPlane::scan`].
     pub async fn list(&self) -> Result<Vec<(Vgroup, Vec<WatcherSummary>)>> {
         self.query(&[HashRange::ALL], &WatchQuery::List(self.watcher.source)).await
+    }
+
+    /// Returns a range with the unprocessed changes up to `last_expired`. It is empty if there are none.
+    ///
+    /// # Errors
+    ///
+    /// As [`DataPlane::scan`].
+    pub async fn find_expired(&self, last_expired: i64, now_ms: i64) -> Result<TimeRange> {
+        let query = WatchQuery::Expired { watcher: self.watcher.clone(), last_expired, now_ms };
+        let answers = self.query::<TimeRange>(&[HashRange::ALL], &query).await?;
+        Ok(answers.into_iter().flat_map(|(_, times)| times).fold(TimeRange::NONE, TimeRange::hull))
     }
 
     pub(super) async fn read_taken(&self, vgroups: &[HashRange], round: Round) -> Result<Vec<TableChange>> {

@@ -102,6 +102,15 @@ pub enum WatchQuery {
     Poll(WatcherId, PollOptions),
     /// Returns the [`TableChange`] items of a round. If it is over, there are none, and it cannot be confirmed.
     Taken(WatcherId, Round),
+    /// Returns a [`TimeRange`] that covers the changes which KEEP has overtaken, if any. Needs `RELEASE_2_0`.
+    Expired {
+        /// The stream.
+        watcher: WatcherId,
+        /// The last time whose changes can no longer be processed.
+        last_expired: i64,
+        /// The present time.
+        now_ms: i64,
+    },
 }
 
 /// The parameters of a poll.

@@ -1,5 +1,6 @@
 //! The SQL work that a dnode does without a client: running streams and validating constraints.
 
+mod missed_rows;
 mod policies;
 mod policy_clock;
 mod recompute;

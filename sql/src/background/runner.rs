@@ -11,6 +11,7 @@ use model::{Error, Result, SqlState, TimeRange};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use super::missed_rows::MissedRowsReporter;
 use super::recompute::Recomputer;
 use super::regions::plan_regions;
 use crate::background::set_aside::SetAside;
@@ -53,6 +54,7 @@ pub(crate) struct Runner {
     /// The index of the catalog with which the query was last analyzed.
     catalog_index: u64,
     set_aside: SetAside,
+    missed_rows: MissedRowsReporter,
     /// Whether the windows that an earlier runner has set aside are pending again.
     has_recovered: bool,
     /// Whether the stream has a stored error that is not resolved.
@@ -74,6 +76,7 @@ impl Runner {
             failures: 0,
             catalog_index: 0,
             set_aside: SetAside::default(),
+            missed_rows: MissedRowsReporter::default(),
             has_recovered: false,
             is_reported: false,
             has_moved_ends: false,
@@ -203,6 +206,7 @@ impl Runner {
         let _permit = pool.rounds.acquire().await.map_err(Error::internal)?;
         let started = Instant::now();
         let grid = &recomputer.shape.grid;
+        Box::pin(self.missed_rows.report(&pool.engine.plane, &self.stream, grid, &backlog)).await?;
         backlog.slice = grid.widen_slice(backlog.slice).intersect(self.limits.due);
         let due = self.limits.due;
         let has_caught_up = backlog.slice == self.limits.due;

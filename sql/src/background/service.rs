@@ -8,16 +8,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use model::catalog::CatalogChange;
 use model::stream::{Stream, StreamDefinition, Topic};
 use model::watch::WatchAction;
-use model::{Catalog, DataPlane, Result, Suid};
+use model::{Catalog, DataPlane, Result, Suid, TimeRange, feature_level};
 use supervisor::{TaskSet, keep_running};
 use tokio::sync::Semaphore;
 
+use super::missed_rows::describe_missed;
 use super::runner::{Runner, RunnerPool};
+use crate::commands::streams::consume::{describe_gap, find_cutoff, find_gap};
 use crate::commands::streams::{bad_rows, now_ms};
 use crate::statement::Engine;
-use sql_context::catalogs::tdengine::stream_status::{StreamStatus, lag_ms, list_groups};
+use sql_context::catalogs::tdengine::stream_status::{StreamState, StreamStatus, lag_ms, list_groups};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
@@ -100,8 +103,15 @@ async fn check_health(pool: &RunnerPool) -> StreamHealth {
     let catalog = pool.engine.plane.catalog();
     let mut health = StreamHealth { results: pool.results.load(Ordering::Relaxed), ..StreamHealth::default() };
     let mut streams = catalog.streams();
-    streams.retain(|stream| is_responsible(&**plane, &catalog, stream) && !stream.definition.is_paused);
+    streams.retain(|stream| is_responsible(&**plane, &catalog, stream));
     for (stream, status) in streams.iter().zip(StreamStatus::fetch_all(plane, &streams, now_ms()).await) {
+        // A runner reports what it has missed by itself.
+        if matches!(status.state, StreamState::Paused | StreamState::Manual) && status.oldest_pending.is_some() {
+            health.problems.extend(describe_missed(plane, stream).await.unwrap_or_default());
+        }
+        if stream.definition.is_paused {
+            continue;
+        }
         // An error can quote the source's values, so the alert leaves it out.
         if status.state.needs_attention() {
             health.problems.push(format!(
@@ -120,6 +130,9 @@ async fn check_health(pool: &RunnerPool) -> StreamHealth {
         for (_, group) in list_groups(plane, &topic).await.unwrap_or_default() {
             let lag_ms = lag_ms(&group, now_ms());
             health.consumer_lag_ms = health.consumer_lag_ms.max(lag_ms);
+            if let Some((gap, name)) = find_gap(&**plane, &topic, &group).zip(group.id.group.as_ref()) {
+                health.problems.push(describe_gap(&topic, name, gap));
+            }
             if group.failure.is_some_and(|failure| !failure.is_resolved) {
                 health
                     .problems
@@ -162,6 +175,11 @@ async fn clear_corrected_groups(engine: &Arc<Engine>, topic: &Topic) -> Result<(
             continue;
         };
         bad_rows::check_rows(engine, topic, times).await?;
+        let last_expired = find_cutoff(&*engine.plane, topic).saturating_sub(1);
+        if times.min <= last_expired && engine.plane.catalog().level >= feature_level::RELEASE_2_0 {
+            let expired = TimeRange { max: times.max.min(last_expired), ..times };
+            engine.plane.change_catalog(CatalogChange::MissedRows(describe_gap(topic, &name, expired))).await?;
+        }
         let hashes = Vec::from_iter(engine.plane.catalog().vgroups.get(&vgroup).map(|record| record.hashes()));
         topic.group_client(&engine.plane, &name)?.send(&hashes, WatchAction::Report(None)).await?;
     }

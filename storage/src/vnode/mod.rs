@@ -423,14 +423,6 @@ impl Vnode {
         (has_drops || inner.state.tombstones.has_changes()) && inner.state.applied != self.durable()
     }
 
-    /// Returns operations that delete the time buckets ending before `floor`, the oldest timestamp that retention
-    /// keeps. The caller must propose them through the log, so that all replicas delete the same rows regardless of
-    /// their clocks. Plain (relational) tables never expire.
-    #[must_use]
-    pub fn retention_deletes(&self, floor: i64) -> Vec<Operation> {
-        self.plan_retention_deletes(floor)
-    }
-
     /// Starts a scan of a consistent snapshot, which includes everything applied before the call and nothing after it.
     ///
     /// # Errors

@@ -4,6 +4,7 @@ mod addresses;
 mod clocks;
 mod cold;
 mod copies;
+mod missed_rows;
 mod restored;
 mod successors;
 

@@ -153,7 +153,7 @@ impl Adoption<'_> {
             target.name
         );
         match is_shifted {
-            [true, true] if self.definition.kind == StreamKind::View => {
+            [true, true] => {
                 return Err(error!(InvalidTableDefinition, "{message}")
                     .with_hint("Use the same width, in a session with the same time zone."));
             }

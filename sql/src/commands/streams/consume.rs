@@ -2,6 +2,8 @@
 //!
 //! A vgroup lends a consumer group one batch at a time. All state is in the vnodes, so any session can go on from any
 //! other.
+//!
+//! If undelivered rows of a group have expired, CONSUME fails and names this *gap*. The next one skips it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +14,18 @@ use model::access::{Object, Permission, Privileges};
 use model::replication::pair::HashRange;
 use model::stream::{ConsumerGroup, Topic};
 use model::watch::{PollOptions, Round, SliceLimits, WatchAction, WatchClient, WatcherSummary};
-use model::{Result, SqlState, TimeRange, error, fail};
+use model::{DataPlane, Result, SqlState, TimeRange, error, fail};
 use sqlparser::ast;
 
 use super::bad_rows::{self, BatchRead};
+use super::border::format_ticks;
 use super::grid::Grid;
 use super::source::{load_select, open_owner_session};
 use super::taken_rows::{BatchId, TakenRowsPlane};
 use super::{groups, now_ms, topics};
 use crate::commands::streams::is_data_error;
+use crate::statement::internal_queries::to_ticks;
+use crate::statement::row_query::numbered_items;
 use crate::statement::{StatementContext, wall_clock_us};
 use crate::values::{BoundParameters, Description, Outcome, Rows, declared_or_text};
 use sql_context::access::Need;
@@ -33,6 +38,42 @@ use syntax::statement::streams::{Consume, TextArgument};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const GROUP_NAME_BYTES_MAX: usize = 192;
+
+/// The lease for finding the first row of a new group.
+const START_LEASE_MS: i64 = 10_000;
+
+/// The round that a vgroup is in after a consumer was told about its gap. Its low number puts that vgroup first.
+const GAP_ROUND: Round = Round { generation: 0, number: 1 };
+
+/// Returns the oldest time that a topic can still deliver.
+pub(crate) fn find_cutoff(plane: &dyn DataPlane, topic: &Topic) -> i64 {
+    let catalog = plane.catalog();
+    let source = topic.source().ok().and_then(|source| catalog.relation(source.suid));
+    source.map_or(i64::MIN, |(database, source)| {
+        catalog.retention_cutoff(database, source.suid, now_ms() - plane.clock_lead_ms())
+    })
+}
+
+/// Returns whether a group has yet to learn where the stored rows of a vgroup begin.
+fn is_starting(state: &WatcherSummary) -> bool {
+    state.oldest == Some(i64::MIN)
+}
+
+/// Returns a range with the rows that a group has missed in one vgroup. Those of a lent batch may still be confirmed.
+pub(crate) fn find_gap(plane: &dyn DataPlane, topic: &Topic, state: &WatcherSummary) -> Option<TimeRange> {
+    let min = state.oldest.filter(|_| !is_starting(state) && state.lease_end_ms <= now_ms())?;
+    let cutoff = find_cutoff(plane, topic);
+    (min < cutoff).then(|| TimeRange { min, max: cutoff - 1 })
+}
+
+pub(crate) fn describe_gap(topic: &Topic, group: &str, gap: TimeRange) -> String {
+    let [from, to] = [gap.min, gap.max].map(|ticks| format_ticks(ticks, topic.database.options.precision));
+    format!(
+        "consumer group \"{group}\" of topic {} has missed rows between {from} and {to}, which expired before it \
+         confirmed them",
+        topic.record.name
+    )
+}
 
 /// Returns the parameters and the columns of a CONSUME.
 pub(crate) async fn describe(
@@ -171,9 +212,10 @@ impl Consumer {
         let deadline_ms = now_ms() + consume.wait_ms;
 
         // `drained` has the vgroups that are skipped until the next poll interval, and `shortened` has the limits for
-        // batches that had too many bad rows.
+        // batches that had too many bad rows. In the `excused` vgroups, this statement skips expired rows.
         let mut drained = Vec::new();
         let mut shortened = BTreeMap::new();
+        let mut excused = Vec::new();
         loop {
             let is_late = now_ms() >= deadline_ms;
             let mut vgroups = self.poll(consume.rows).await?;
@@ -181,6 +223,13 @@ impl Consumer {
             vgroups.retain(|(hashes, state)| {
                 state.slice.is_some() && state.lease_end_ms <= now_ms() && !drained.contains(hashes)
             });
+            if let Some((hashes, state)) = vgroups.iter().find(|(_, state)| is_starting(state)) {
+                excused.push(*hashes);
+                drained.extend((!Box::pin(self.skip_to_first_row(*hashes, state)).await?).then_some(*hashes));
+                continue;
+            }
+            self.check_gaps(&vgroups, &excused).await?;
+
             // Rounds are numbered by the clock, so this is the vgroup that has waited longest.
             let Some((hashes, state)) = vgroups.into_iter().min_by_key(|(_, state)| state.round.number) else {
                 if is_late {
@@ -199,25 +248,80 @@ impl Consumer {
                 continue;
             };
 
-            // Take a lease on the batch in a new round, unless another consumer is faster.
-            let number = wall_clock_us().unsigned_abs().max(state.round.number + 1);
-            let batch = BatchId { hashes, round: Round { generation: 0, number } };
             let slice =
                 state.slice.unwrap_or(TimeRange::ALL).intersect(shortened.remove(&hashes).unwrap_or(TimeRange::ALL));
-            if !self
-                .try_send(batch, WatchAction::Take { round: batch.round, slice, lease_ms: consume.timeout_ms })
-                .await?
-            {
+            let Some(batch) = self.take(hashes, &state, slice, consume.timeout_ms).await? else {
                 drained.push(hashes);
                 continue;
+            };
+            if state.round == GAP_ROUND {
+                excused.push(hashes);
+                if let Some(gap) = find_gap(&*self.group.plane, &self.topic, &state) {
+                    context.warn("01000", &self.describe_gap(gap));
+                }
             }
 
-            match self.read_or_return(context, batch, &state).await? {
+            match self.read_or_return(context, batch, &state, excused.contains(&hashes)).await? {
                 BatchRead::Rows(Some(rows)) => return Ok(rows),
                 BatchRead::Rows(None) => drained.extend((slice == TimeRange::ALL).then_some(hashes)),
                 BatchRead::EndAt(max) => _ = shortened.insert(hashes, TimeRange { max, ..TimeRange::ALL }),
             }
         }
+    }
+
+    /// Takes a lease on a slice in a new round. Returns `None` if another consumer was faster.
+    async fn take(
+        &self,
+        hashes: HashRange,
+        state: &WatcherSummary,
+        slice: TimeRange,
+        lease_ms: i64,
+    ) -> Result<Option<BatchId>> {
+        let number = wall_clock_us().unsigned_abs().max(state.round.number + 1);
+        let batch = BatchId { hashes, round: Round { generation: 0, number } };
+        Ok(self.try_send(batch, WatchAction::Take { round: batch.round, slice, lease_ms }).await?.then_some(batch))
+    }
+
+    /// Moves a group that starts with all stored rows to the first of them, so that the time before it is no gap.
+    /// Returns `false` if another consumer was faster.
+    async fn skip_to_first_row(&self, hashes: HashRange, state: &WatcherSummary) -> Result<bool> {
+        let slice = state.slice.unwrap_or(TimeRange::ALL);
+        let Some(batch) = self.take(hashes, state, slice, START_LEASE_MS).await? else { return Ok(false) };
+        let projection = numbered_items(vec![build::column(&self.topic.source()?.columns[0].name)]);
+        let select = ast::Select { projection, selection: None, ..self.load_query()? };
+        if let Some(mut rows) = self.read(batch, select).await?
+            && let Some(first) = rows.stream.try_next().await?
+        {
+            let min = to_ticks(first.column(1))?.value(0);
+            self.group.send(&[hashes], WatchAction::Invalidate(TimeRange { min, ..slice })).await?;
+        }
+        self.try_send(batch, WatchAction::Confirm(batch.round)).await
+    }
+
+    fn describe_gap(&self, gap: TimeRange) -> String {
+        describe_gap(&self.topic, self.group.watcher.group.as_deref().unwrap_or_default(), gap)
+    }
+
+    /// Fails if the group has missed rows, unless the last statement has said so.
+    async fn check_gaps(&self, vgroups: &[(HashRange, WatcherSummary)], excused: &[HashRange]) -> Result<()> {
+        let mut missed = TimeRange::NONE;
+        for (hashes, state) in
+            vgroups.iter().filter(|(hashes, state)| state.round != GAP_ROUND && !excused.contains(hashes))
+        {
+            let Some(gap) = find_gap(&*self.group.plane, &self.topic, state) else { continue };
+            missed = missed.hull(gap);
+            // If this fails, the next statement reports the gap again.
+            let take = WatchAction::Take { round: GAP_ROUND, slice: gap, lease_ms: 0 };
+            if self.group.send(&[*hashes], take).await.is_ok() {
+                let _ = self.group.send(&[*hashes], WatchAction::Release(GAP_ROUND)).await;
+            }
+        }
+        if missed.is_empty() {
+            return Ok(());
+        }
+        Err(error!(SnapshotTooOld, "{}", self.describe_gap(missed)).with_hint(
+            "Send the statement again to continue with the oldest row that is left. Raise KEEP to prevent this.",
+        ))
     }
 
     /// Checks that the user may use the group, and creates it where it is missing. `has_consumed` is set if the client
@@ -269,7 +373,8 @@ impl Consumer {
         }
 
         // Until the group is stored, a repeated statement does this again.
-        if let (Some(min), None) = (from, &stored_group) {
+        if let (Some(from), None) = (from, &stored_group) {
+            let min = if from < find_cutoff(&**plane, topic) { i64::MIN } else { from };
             self.group.send(&[HashRange::ALL], WatchAction::Invalidate(TimeRange { min, ..TimeRange::ALL })).await?;
         }
 
@@ -281,11 +386,20 @@ impl Consumer {
             .await
     }
 
-    /// Returns the group's state in each vgroup.
+    /// Returns the group's state in each vgroup. The proposed slice has all expired changes, and about `rows` rows.
     async fn poll(&self, rows: u64) -> Result<Vec<(HashRange, WatcherSummary)>> {
-        let limits = SliceLimits { due: TimeRange::ALL, rows, reads_all_tables: false, is_newest_first: false };
+        let cutoff = find_cutoff(&*self.group.plane, &self.topic);
+        let due = TimeRange { min: cutoff, ..TimeRange::ALL };
+        let limits = SliceLimits { due, rows, reads_all_tables: false, is_newest_first: false };
         let vgroups = self.group.poll(HashRange::ALL, PollOptions { delay: None, slice: Some(limits) }).await?;
-        let states = vgroups.into_iter().map(|(vgroup, state)| Some((vgroup.hashes(), state?))).collect::<Option<_>>();
+        let add_expired = |state: WatcherSummary| {
+            let max = state.slice.map_or(cutoff, |slice| slice.max);
+            WatcherSummary { slice: state.oldest.map(|_| TimeRange { max, ..TimeRange::ALL }), ..state }
+        };
+        let states = vgroups
+            .into_iter()
+            .map(|(vgroup, state)| Some((vgroup.hashes(), add_expired(state?))))
+            .collect::<Option<_>>();
         states.ok_or_else(|| error!(UndefinedObject, "the topic or the consumer group was dropped"))
     }
 
@@ -295,10 +409,15 @@ impl Consumer {
         context: &mut StatementContext,
         batch: BatchId,
         state: &WatcherSummary,
+        is_excused: bool,
     ) -> Result<BatchRead> {
         let rows = match self.read(batch, self.load_query()?).await {
             Err(error) if is_data_error(&error) => {
                 Box::pin(bad_rows::read_without(context, self, batch, state, error)).await
+            }
+            // Rows have expired since the check. The next one reports them.
+            Ok(_) if !is_excused && find_gap(&*self.group.plane, &self.topic, state).is_some() => {
+                Ok(BatchRead::EndAt(i64::MAX))
             }
             rows => rows.map(BatchRead::Rows),
         };

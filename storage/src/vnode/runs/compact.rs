@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use model::command::Operation;
+use model::replication::pair::{Direction, HashRange};
 use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
@@ -280,8 +281,10 @@ impl Vnode {
     }
 
     /// Returns one retention delete for each relation that still has rows in expired time buckets. A bucket has expired
-    /// if it ends before the timestamp `floor`.
-    pub(crate) fn plan_retention_deletes(&self, floor: i64) -> Vec<Operation> {
+    /// if it ends before the timestamp `floor`. The caller must propose them through the log, so that all replicas
+    /// delete the same rows regardless of their clocks. Plain (relational) tables never expire.
+    #[must_use]
+    pub fn retention_deletes(&self, floor: i64) -> Vec<Operation> {
         let inner = self.inner.read();
         let duration = self.options.duration_ticks;
         let mut last: BTreeMap<Suid, i64> = BTreeMap::new();
@@ -298,6 +301,32 @@ impl Vnode {
             Operation::DeleteRange { suid, sids: None, range, counted: 0 }
         };
         last.into_iter().map(delete).collect()
+    }
+
+    /// Returns a range with the rows that [`Self::retention_deletes`] would delete although the subscriber of the
+    /// database may lack them. With `only`, it considers just that relation.
+    #[must_use]
+    pub fn find_unsent_expired_rows(&self, only: Option<Suid>, floor: i64) -> Option<TimeRange> {
+        let inner = self.inner.read();
+        let pairing = inner.state.pairing.as_ref()?;
+        let hashes = HashRange { first: self.options.hash_begin, last: self.options.hash_end };
+        let confirmed = pairing.link(Direction::Out)?.reached_version(hashes);
+        let has_rows = |run: &Run| {
+            let mut suids = run.header.relations.iter().map(|(suid, ..)| *suid);
+            suids.any(|suid| {
+                only.is_none_or(|only| only == suid)
+                    && !inner.state.dropped.contains(&suid)
+                    && !inner.is_fully_deleted(run, suid, u64::MAX)
+            })
+        };
+        inner
+            .all_runs()
+            .filter(|run| {
+                !is_plain_bucket(run.bucket) && bucket_range(run.bucket, self.options.duration_ticks).max < floor
+            })
+            .filter(|run| run.header.version_max.min(pairing.written) > confirmed && has_rows(run))
+            .map(|run| run.header.key_range)
+            .reduce(TimeRange::hull)
     }
 
     /// Updates the run counts that pace compactions and writes, and those of the metrics.

@@ -11,6 +11,9 @@ use crate::vnode::read::view::View;
 use crate::vnode::series::Series;
 use crate::vnode::series::source::read_tables;
 
+/// A stream that leaves a change of stored rows unprocessed for this long has fallen behind.
+const BEHIND_AFTER_MS: i64 = 5 * 60_000;
+
 impl Vnode {
     /// Lists the watchers with their epochs.
     #[must_use]
@@ -28,6 +31,9 @@ impl Vnode {
             }
             WatchQuery::Poll(id, options) => encode_items(self.summarize_watcher(id, *options).as_slice()),
             WatchQuery::Taken(id, round) => encode_items(&self.list_taken(id, *round)?),
+            WatchQuery::Expired { watcher, last_expired, now_ms } => {
+                encode_items(find_expired_changes(self, watcher, *last_expired, *now_ms).as_slice())
+            }
         })
     }
 
@@ -78,6 +84,27 @@ impl Vnode {
         let shared = (!taken.shared.0.is_empty()).then(|| describe(None, &taken.shared));
         Ok(all.map(|(table, ranges)| describe(Some(table), ranges)).chain(shared).collect())
     }
+}
+
+/// Answers [`WatchQuery::Expired`].
+fn find_expired_changes(vnode: &Vnode, id: &WatcherId, last_expired: i64, now_ms: i64) -> Option<TimeRange> {
+    let inner = vnode.inner.read();
+    let watcher = inner.state.watchers.by_id.get(id)?;
+    let precision = vnode.options.precision;
+    let find_expired = |range: &ChangedRange| {
+        let waited_ms = now_ms.saturating_sub(range.changed_ms);
+        // Only the range of a write has rows at its ends. Others, such as that of a DELETE, may have expired long
+        // before the change, or have never had rows.
+        let min = match range.times.min {
+            min if range.version > 0 => min,
+            i64::MIN => precision.ms_to_ticks(range.changed_ms),
+            _ if waited_ms > BEHIND_AFTER_MS => last_expired.saturating_sub(precision.ms_to_ticks(waited_ms)),
+            _ => return None,
+        };
+        Some(range.times.intersect(TimeRange { min, max: last_expired })).filter(|times| !times.is_empty())
+    };
+    let ranges = watcher.pending.ranges().chain(watcher.taken.ranges());
+    ranges.filter_map(|(range, _)| find_expired(range)).reduce(TimeRange::hull)
 }
 
 /// Returns the largest slice at one end of the due times that is within the limits. It has at least one change.

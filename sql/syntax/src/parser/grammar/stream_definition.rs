@@ -1,7 +1,7 @@
 //! Parses CREATE STREAM in TDengine's two forms, CREATE TSMA and CREATE MATERIALIZED VIEW into one [`CreateStream`].
 
 use model::stream::{StreamKind, Trigger};
-use model::{Result, error};
+use model::{Error, Result, error};
 use sqlparser::ast::{BinaryOperator, Expr};
 use sqlparser::tokenizer::Token;
 
@@ -44,6 +44,11 @@ pub(super) fn create(cursor: &mut Cursor<'_>) -> Result<CreateStream> {
     Ok(create)
 }
 
+fn refuse_ignoring_rows(option: &str) -> Error {
+    error!(FeatureNotSupported, "stream option {option} is not supported: late and updated rows always count")
+        .with_hint("Remove the option. ALTER STREAM … SET (since = t) makes the earlier windows final.")
+}
+
 /// Parses the form of TDengine 3.0 to 3.3.6.
 fn stream(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
     while let Some(option) = cursor.eat_any(&["TRIGGER", "WATERMARK", "FILL_HISTORY", "IGNORE", "DELETE_MARK"]) {
@@ -62,7 +67,9 @@ fn stream(cursor: &mut Cursor<'_>, create: &mut CreateStream) -> Result<()> {
             }
             "IGNORE" => {
                 let what = cursor.eat_any(&["EXPIRED", "UPDATE"]).ok_or_else(|| cursor.unexpected())?;
-                create.ignored_options.extend(flag(cursor)?.then(|| format!("IGNORE {what} 1")));
+                if flag(cursor)? {
+                    return Err(refuse_ignoring_rows(&format!("IGNORE {what} 1")));
+                }
             }
             _ => duration_ms(cursor).map(|_| create.ignored_options.push(option.to_owned()))?,
         }
@@ -128,8 +135,7 @@ fn stream_options(cursor: &mut Cursor<'_>, create: &mut CreateStream, filter: &m
                     cursor.is_token(&Token::LParen).then(|| in_parentheses(cursor, Cursor::expr)).transpose()?;
             }
             "PRE_FILTER" => *filter = Some(text_in_parentheses(cursor)?),
-            "EXPIRED_TIME" => in_parentheses(cursor, duration_ms).map(|_| create.ignored_options.push(option))?,
-            "IGNORE_DISORDER" => create.ignored_options.push(option),
+            "EXPIRED_TIME" | "IGNORE_DISORDER" => return Err(refuse_ignoring_rows(&option).at(position)),
             // Every stream behaves like this.
             "DELETE_RECALC" | "LOW_LATENCY_CALC" | "IGNORE_NODATA_TRIGGER" => {}
             _ => return Err(error!(FeatureNotSupported, "stream option {option} is not supported").at(position)),
