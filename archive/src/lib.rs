@@ -42,6 +42,7 @@ mod objects;
 pub mod policies;
 mod protected;
 mod read_ahead;
+mod replay_target;
 mod restore_plan;
 mod saved_access;
 mod status;
@@ -77,6 +78,7 @@ pub use manifest::{
 pub use marker::{Marker, OwnerCheck};
 pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
+pub use replay_target::{Replay, ReplayTarget};
 pub use restore_plan::{BackupCriteria, CatalogVersion, ReplayRange, RestorePlan, choose_base_backups};
 pub use timeline::{ArchiveSegment, LogRange};
 pub use verify::is_unreadable_object;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use model::access::transfer::SavedAccess;
 use model::catalog::counter::{Counter, CounterKey};
 use model::catalog::presets::SavedPresets;
@@ -13,7 +13,7 @@ use model::{Error, Result, SqlState, error};
 
 use crate::manifest::sort_newest_first;
 use crate::{
-    Archive, ArchiveSegment, Blob, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, VgroupBackup,
+    Archive, ArchiveSegment, Blob, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, ReplayTarget, VgroupBackup,
     format_time_ms,
 };
 
@@ -139,8 +139,8 @@ pub struct ReplayRange<'a> {
     /// The blobs that hold the log entries to replay. They may begin with entries that the backup or an earlier range
     /// already includes.
     pub log: &'a [Blob],
-    /// Replay stops before the first entry whose timestamp is after this millisecond.
-    pub time_ms: Option<i64>,
+    /// Where replay stops, unless the range is replayed in full.
+    pub target: Option<ReplayTarget>,
     /// The time that the restore has reached before it replays this range. If the range is damaged, the writes after
     /// this time are reported as lost.
     pub since_ms: i64,
@@ -278,12 +278,60 @@ impl RestorePlan {
         times.map(|times| times.min).fold(base, i64::min).max(options.retention_cutoff(self.reached_ms()))
     }
 
-    /// Returns whether all of `segment` is replayed, because it ends at or before the target time.
+    /// Returns whether all of `segment` is replayed, because it ends at or before the target time, or was written while
+    /// a clock was ahead and is followed by one that the target time has reached.
     ///
     /// The timestamps of such a segment's entries are not checked. After a clock has run ahead, entry timestamps can
     /// stay too high for a long time.
     fn is_fully_replayed(&self, segment: &ArchiveSegment) -> bool {
-        self.time_ms.is_none_or(|time| segment.moment.ended_ms <= time)
+        let Some(time_ms) = self.time_ms.filter(|time_ms| *time_ms < segment.moment.ended_ms) else { return true };
+        let mut later = self.segments.iter().rev().take_while(|later| later.number > segment.number);
+        later.any(|later| later.moment.began_ms <= time_ms && later.moment.precedes(segment.moment.began_ms))
+    }
+
+    /// Returns the target time with the last segment, if that segment begins after it.
+    fn last_target(&self) -> Option<ReplayTarget> {
+        let (last, earlier) = self.segments.split_last()?;
+        self.target_in(last, earlier.last()).filter(|target| target.time_ms < last.moment.began_ms)
+    }
+
+    /// Returns the target time with `segment`, unless that is replayed in full.
+    fn target_in(&self, segment: &ArchiveSegment, previous: Option<&ArchiveSegment>) -> Option<ReplayTarget> {
+        let time_ms = self.time_ms.filter(|_| !self.is_fully_replayed(segment))?;
+        let earlier_ms = previous.map_or(0, |previous| previous.moment.began_ms).max(self.moment.ended_ms);
+        Some(ReplayTarget { time_ms, moment: segment.moment, earlier_ms })
+    }
+
+    /// Checks whether the last segment begins after the target time only because a clock was ahead. If so, adds the
+    /// segments up to the one in which the clock has gone back, and returns `true`.
+    ///
+    /// It reads on for as long as the clock may have jumped, which is normally one interval.
+    async fn pass_clock_jump(
+        &mut self,
+        following: &mut (impl Stream<Item = Result<ArchiveSegment>> + Unpin),
+    ) -> Result<bool> {
+        let Some(target) = self.last_target() else { return Ok(false) };
+        let ConsistentPoint { began_ms, ended_ms } = target.moment;
+        let mut passed = Vec::new();
+        while let Some(segment) = following.next().await {
+            let segment = match segment {
+                Err(error) if error.state() == SqlState::DataCorrupted => break,
+                segment => segment?,
+            };
+            let moment = segment.moment;
+            passed.push(segment);
+            if moment.precedes(began_ms) && moment.ended_ms >= target.earlier_ms {
+                if moment.began_ms > target.time_ms {
+                    return Err(ReplayTarget { moment, ..target }.refusal());
+                }
+                self.segments.append(&mut passed);
+                return Ok(true);
+            }
+            if moment.began_ms - ended_ms > began_ms - target.earlier_ms {
+                break;
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the schema and vgroups that the restored database will have: those in the backup, with the archived
@@ -293,8 +341,11 @@ impl RestorePlan {
         let mut slice = self.base.slice.clone();
         let edited = self.base.link.map_or(0, |link| link.edited);
         let edits = self.segments.iter().flat_map(|segment| segment.edits.iter().map(move |edit| (segment, edit)));
-        let due =
-            edits.take_while(|(segment, edit)| self.is_fully_replayed(segment) || Some(edit.time_ms) <= self.time_ms);
+        let due = edits.take_while(|(segment, edit)| {
+            Some(edit.time_ms) <= self.time_ms
+                || self.is_fully_replayed(segment)
+                || segment.moment.precedes(edit.time_ms)
+        });
         due.filter(|(_, edit)| edit.number > edited).for_each(|(_, edit)| edit.apply(&mut slice.database));
         if let Some(last) = self.segments.last() {
             // The last segment may be older than the base backup.
@@ -356,14 +407,15 @@ impl RestorePlan {
         let (vgroup, part) =
             found.ok_or_else(|| error!(DataCorrupted, "a vgroup is missing from backup {}", self.backup))?;
         let mut since_ms = self.moment.began_ms;
-        let mut ranges = vec![ReplayRange { vgroup, log: &part.log, time_ms: None, since_ms }];
+        let mut ranges = vec![ReplayRange { vgroup, log: &part.log, target: None, since_ms }];
+        let mut previous = None;
         for segment in &self.segments {
-            let time_ms = self.time_ms.filter(|_| !self.is_fully_replayed(segment));
+            let target = self.target_in(segment, previous.replace(segment));
             let stretch = segment.range_continuing(vgroup.id, hash);
             ranges.extend(stretch.map(|stretch| ReplayRange {
                 vgroup: &stretch.vgroup,
                 log: &stretch.log,
-                time_ms,
+                target,
                 since_ms,
             }));
             since_ms = since_ms.max(segment.moment.began_ms);
@@ -374,7 +426,7 @@ impl RestorePlan {
 
 impl Archive {
     /// Adds archive segments to a restore plan. Stops at the plan's target time, at the end of the WAL archive, or at a
-    /// damaged segment.
+    /// damaged segment. Fails with 55000 if a wrong clock hides which of them precede the target time.
     pub async fn extend_plan(&self, plan: &mut RestorePlan) -> Result<()> {
         let Some(link) = plan.base.link else { return Ok(()) };
         let mut segments = match self.segments_after_base(link).await {
@@ -384,12 +436,23 @@ impl Archive {
             }
             numbers => self.read_segments(link.timeline, numbers?),
         };
-        while plan.time_ms != Some(plan.reached_ms()) && plan.damage.is_none() {
+        while plan.damage.is_none() {
+            if plan.time_ms == Some(plan.reached_ms()) {
+                if plan.pass_clock_jump(&mut segments).await? {
+                    continue;
+                }
+                break;
+            }
             match segments.next().await {
                 None => break,
                 Some(Err(error)) if error.state() == SqlState::DataCorrupted => plan.damage = Some(error),
                 Some(segment) => plan.segments.push(segment?),
             }
+        }
+        if let Some((target, last)) = plan.last_target().zip(plan.segments.last())
+            && last.edits.iter().any(|edit| last.moment.precedes(edit.time_ms))
+        {
+            return Err(target.refusal());
         }
         plan.idle_ms =
             self.idle_until(link.timeline, plan.segments.last().map_or(link.cut, |segment| segment.number)).await?;

@@ -12,6 +12,7 @@ use model::{Error, Result, VgroupId, error};
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
+use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::identity::Identity;
 use crate::jobs::JobRunner;
@@ -23,6 +24,7 @@ use crate::moves::ReplicaMover;
 use crate::notifications::NotificationService;
 use crate::peer_status::PeerMonitor;
 use crate::peers::locks::LockRequest;
+use crate::peers::recovery::RecoveryTask;
 use crate::peers::{Caller, FollowerReadTarget, Heartbeat, RaftCall, Request, Response, Service, WriteOutcome};
 use crate::raft::group::ProposeError;
 use crate::routing::Router;
@@ -49,6 +51,7 @@ pub(crate) struct PeerService {
     pub(crate) locks: Arc<LockService>,
     pub(crate) router: Arc<Router>,
     pub(crate) vnodes: Arc<VnodeManager>,
+    pub(crate) clock: Arc<ClusterClock>,
     pub(crate) peers: Arc<PeerMonitor>,
     pub(crate) storage: Arc<LocalStorage>,
     pub(crate) context: Arc<DnodeContext>,
@@ -158,6 +161,7 @@ impl PeerService {
             Request::FreeSeries => Response::Index(self.storage.series.count_free()),
             Request::Probe(padding) => Response::Probe(padding),
             Request::Hello => Response::Hello(self.peers.hello()),
+            Request::AgreedTime => Response::Index(self.clock.agreed_ms().unwrap_or(0).unsigned_abs()),
             Request::CheckToken => acknowledge(self.membership.check_token(caller)),
             Request::Moving => Response::Moving(self.mover.move_statuses()),
             Request::HandOver { vgroup, replica } => acknowledge(self.mover.transfer_leadership(vgroup, replica).await),
@@ -169,10 +173,7 @@ impl PeerService {
             Request::PolicyRuns => Response::PolicyRuns(self.sessions.policy_runs.lock().clone()),
             Request::Connections => Response::Connections(self.sessions.local_connections()),
             Request::Stop { backend, what } => Response::Stopped(self.sessions.cancel_local_backend(backend, what)),
-            Request::Recovery(task) => match self.jobs.answer_task(task).await {
-                Ok(report) => Response::Recovery(report),
-                Err(error) => Response::Failed(error.into()),
-            },
+            Request::Recovery(task) => self.answer_task(task).await,
             // The inviting dnode passed authorization, so this arbitrator already belongs to its cluster.
             Request::Invite { .. } => Response::Maintained,
             Request::Join { endpoint, support_vnodes, uuid, token } => {
@@ -182,6 +183,10 @@ impl PeerService {
                 }
             }
         }
+    }
+
+    async fn answer_task(&self, task: RecoveryTask) -> Response {
+        self.jobs.answer_task(task).await.map_or_else(|error| Response::Failed(error.into()), Response::Recovery)
     }
 
     /// Adds a new dnode to the cluster, if this dnode leads the mnode group. A repeated request gets the same response.

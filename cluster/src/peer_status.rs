@@ -146,6 +146,19 @@ impl PeerMonitor {
         }
     }
 
+    /// Returns the latest time that another dnode has accepted, if any has.
+    pub(crate) async fn fetch_agreed_time(&self) -> Option<i64> {
+        let catalog = self.context.catalog();
+        let calls = joined_peers(&catalog, self.context.dnode()).map(|peer| {
+            tokio::time::timeout(POLL_TIMEOUT, self.context.world.network.call(&peer.endpoint, Request::AgreedTime))
+        });
+        let times = join_all(calls.collect::<Vec<_>>()).await.into_iter().filter_map(|answer| match answer {
+            Ok(Ok(Response::Index(ms @ 1..))) => i64::try_from(ms).ok(),
+            _ => None,
+        });
+        times.max()
+    }
+
     /// Returns a dnode's last poll response if it is recent.
     fn recent_peer_info(&self, dnode: DnodeId) -> Option<PeerInfo> {
         self.peer_info_since(dnode, Instant::now().checked_sub(self.poll_interval() * MISSED_POLLS_MAX + POLL_TIMEOUT))

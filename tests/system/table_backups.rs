@@ -57,3 +57,17 @@ async fn restore_takes_the_newest_backup_that_has_the_table() {
     .await;
     assert_eq!(query_lines(&client, "TABLE s.p; SELECT v FROM t1; SELECT count(*) FROM t2").await, ["5", "1", "100"]);
 }
+
+#[tokio::test]
+async fn restore_refuses_a_database_in_which_the_rows_would_expire() {
+    let site = Site::new();
+    let server = site.start("first", &[]).await;
+    let client = server.connect("postgres").await;
+    let create = "CREATE DATABASE d VGROUPS 1; CREATE DATABASE short VGROUPS 1 KEEP 30d;
+        CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO d.t VALUES (now - 40d, 1) (now, 2)";
+    run_each(&client, &format!("{create}; BACKUP TABLE d.t TO '{}'", site.url())).await;
+    let restore = format!("RESTORE TABLE d.t FROM '{}' AS short.t", site.url());
+    assert_eq!(sqlstate(&client, &restore).await, "22023");
+    run_each(&client, &format!("ALTER DATABASE short KEEP 50d; {restore}")).await;
+    assert_eq!(query_lines(&client, "SELECT count(*) FROM short.t").await, ["2"]);
+}

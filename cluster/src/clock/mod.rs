@@ -4,9 +4,9 @@
 //! A machine's clock may be wrong by years, because it was not set yet when the process started or because somebody
 //! changed it. In a cluster, a time counts as reached once a majority of the dnodes' clocks have reached it.
 //!
-//! A single dnode ignores a forward jump of its clock, whether that happens while it runs or since its last log entry.
-//! It continues from its previous time until the clock has run steadily for long enough. After a jump or a start,
-//! nothing is deleted automatically until that period has passed.
+//! A dnode ignores a forward jump of that time, whether it happens while the dnode runs or since its last log entry. It
+//! continues from its previous time until the clocks have run steadily for long enough, or another dnode has accepted
+//! the new time. After a jump or a start, nothing is deleted automatically until that period has passed.
 
 pub(crate) mod stamp_clock;
 
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::command::COUNTER_BITS;
-use model::{AlertKind, DnodeId, Result, error};
+use model::{AlertKind, DnodeId, Result, error, feature_level};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -48,12 +48,13 @@ pub(crate) struct TimeEstimator(Mutex<ClockState>);
 /// The current time estimate and the history of the local clock.
 struct ClockState {
     estimate: ClockReading,
-    /// Whether a majority of the dnodes agrees on the estimate. A single dnode agrees with itself unless its clock has
-    /// jumped ahead.
+    /// Whether a majority of the dnodes agrees on the estimate.
     agreed: bool,
     /// The last reading of the local clock.
     last_reading: ClockReading,
-    /// The time since which the local clock has run without a jump.
+    /// The last time that a majority of the clocks had reached.
+    last_majority: ClockReading,
+    /// The time since which neither of these has jumped.
     steady_since: Instant,
 }
 
@@ -61,7 +62,13 @@ impl TimeEstimator {
     /// Creates an estimate that starts from the local clock.
     pub(crate) fn new(now: Instant, own_ms: i64) -> Self {
         let seen = (now, own_ms);
-        Self(Mutex::new(ClockState { estimate: seen, agreed: false, last_reading: seen, steady_since: now }))
+        Self(Mutex::new(ClockState {
+            estimate: seen,
+            agreed: false,
+            last_reading: seen,
+            last_majority: seen,
+            steady_since: now,
+        }))
     }
 
     /// Resets the estimate to `last_ms`, the time of the last log entry, if the local clock is far ahead of it at
@@ -76,24 +83,35 @@ impl TimeEstimator {
     /// Sets the estimate to the latest time that a majority of the cluster's clocks have reached. `dnodes` is the
     /// cluster's size, and `others` holds the known times of the other dnodes.
     ///
-    /// A single dnode has no other clock to compare with. If its clock jumps forward, the new time is accepted only
-    /// after the duration `proven` has passed without another jump.
-    fn update(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) {
+    /// If that time jumps forward, it is accepted only after the duration `proven` has passed without another jump.
+    /// Returns whether it is ignored for that reason.
+    fn update(&self, now: Instant, own_ms: i64, others: &[i64], dnodes: usize, proven: Duration) -> bool {
         let (others, dnodes) = if uses_peer_clocks() { (others, dnodes) } else { (&[][..], 1) };
+        let mut clocks = [others, &[own_ms]].concat();
+        clocks.sort_unstable_by_key(|ms| std::cmp::Reverse(*ms));
+        let majority = clocks.get(dnodes / 2).copied();
+
         let state = &mut *self.0.lock();
-        if own_ms.abs_diff(extrapolate(state.last_reading, now)) > SKEW_MAX_MS.unsigned_abs() {
+        let is_ahead_of = |reading| majority.is_some_and(|ms| ms > extrapolate(reading, now) + SKEW_MAX_MS);
+        if own_ms.abs_diff(extrapolate(state.last_reading, now)) > SKEW_MAX_MS.unsigned_abs()
+            || is_ahead_of(state.last_majority)
+        {
             state.steady_since = now;
         }
         state.last_reading = (now, own_ms);
-        let mut clocks = [others, &[own_ms]].concat();
-        clocks.sort_unstable_by_key(|ms| std::cmp::Reverse(*ms));
-        let before = extrapolate(state.estimate, now);
-        let leaps = own_ms > before + SKEW_MAX_MS && now.duration_since(state.steady_since) < proven;
-        (state.estimate, state.agreed) = match clocks.get(dnodes / 2) {
-            Some(ms) if dnodes > 1 => ((now, *ms), true),
-            _ if leaps || dnodes > 1 => ((now, before), false),
-            _ => ((now, own_ms), true),
-        };
+        state.last_majority = majority.map_or(state.last_majority, |ms| (now, ms));
+
+        let leaps = is_ahead_of(state.estimate) && now.duration_since(state.steady_since) < proven;
+        let accepted = majority.filter(|_| !leaps);
+        state.estimate = (now, accepted.unwrap_or_else(|| extrapolate(state.estimate, now)));
+        state.agreed = accepted.is_some();
+        leaps
+    }
+
+    /// Moves the estimate forward to a time that another dnode has accepted.
+    fn advance(&self, now: Instant, agreed_ms: i64) {
+        let state = &mut *self.0.lock();
+        state.estimate = (now, agreed_ms.max(extrapolate(state.estimate, now)));
     }
 
     /// Returns the estimated time, even if no majority of the dnodes agrees on it.
@@ -144,19 +162,29 @@ impl ClusterClock {
         }
     }
 
-    /// Updates the time estimate from the latest reading of each dnode's clock. `dnodes` is the cluster's size.
-    fn update_cluster_clock(&self, dnodes: usize) {
+    /// Updates the time estimate from the latest reading of each dnode's clock. Returns whether it ignores a jump.
+    fn update_cluster_clock(&self) -> bool {
+        let catalog = self.context.catalog();
+        let dnodes = joined_peers(&catalog, self.context.dnode()).count() + 1;
+        // A dnode that has been down for long could not learn the time from peers of 1.2.0.
+        let can_ask_peers = dnodes == 1 || catalog.level >= feature_level::RELEASE_2_0;
+        let proven = if can_ask_peers { self.context.settings.clock_proven() } else { Duration::ZERO };
         let now = Instant::now();
         let own_ms = self.context.world.clock.now_ms();
         let others: Vec<i64> =
             self.peers.peer_clocks().into_iter().map(|(_, reading)| extrapolate(reading, now)).collect();
-        self.estimator.update(now, own_ms, &others, dnodes, self.context.settings.clock_proven());
+        self.estimator.update(now, own_ms, &others, dnodes, proven)
+    }
+
+    /// Returns the majority-agreed time, if there is one.
+    pub(crate) fn agreed_ms(&self) -> Option<i64> {
+        self.estimator.agreed_ms(Instant::now())
     }
 
     /// Returns the majority-agreed time, for an explicit request to delete expired data. Fails with 55000 if there is
     /// no agreement.
     pub(crate) async fn agreed_time(&self) -> Result<i64> {
-        if self.estimator.agreed_ms(Instant::now()).is_none() {
+        if self.agreed_ms().is_none() {
             self.compare_with_peers().await;
         }
         let doubted = || {
@@ -165,10 +193,10 @@ impl ClusterClock {
                 "cannot delete expired data: dnode {} cannot verify the current time",
                 self.context.dnode().0
             )
-            .with_detail("The dnode's clock has jumped forward, or no majority of dnodes has reported its time")
+            .with_detail("The clocks have jumped forward, or no majority of dnodes has reported its time")
             .with_hint("Check SHOW ALERTS and correct the system clocks")
         };
-        self.estimator.agreed_ms(Instant::now()).ok_or_else(doubted)
+        self.agreed_ms().ok_or_else(doubted)
     }
 
     /// Returns how many milliseconds the local clock is ahead of the estimated time, or 0 if it is within tolerance.
@@ -195,7 +223,7 @@ impl ClusterClock {
         let others = self.peers.peer_clocks();
         let estimated_ms = self.estimator.now_ms(now);
         let proven_ms = self.context.settings.clock_proven_s * 1000;
-        let advice = match others.is_empty() {
+        let advice = match others.is_empty() || self.agreed_ms().is_none() {
             true => format!(
                 "the expected time: if the clock is wrong, correct it within {}, before KEEP uses it to delete rows",
                 format_duration(proven_ms)
@@ -225,7 +253,12 @@ impl ClusterClock {
     /// Reads the clocks of all other dnodes and updates the time estimate.
     async fn compare_with_peers(&self) {
         self.peers.poll().await;
-        self.update_cluster_clock(joined_peers(&self.context.catalog(), self.context.dnode()).count() + 1);
+        if self.update_cluster_clock()
+            && let Some(agreed_ms) = self.peers.fetch_agreed_time().await
+        {
+            self.estimator.advance(Instant::now(), agreed_ms);
+            self.update_cluster_clock();
+        }
         self.compared.notify_one();
     }
 
@@ -298,6 +331,20 @@ mod tests {
         assert_eq!((clocks.now_ms(at.0), clocks.trusted_ms(at.0, HOUR)), (at.1, None), "and back");
         let at = pass(&clocks, at, HOUR * 2, 30 * DAY_MS, &[], 1);
         assert_eq!(clocks.trusted_ms(at.0, HOUR), Some(at.1 + 30 * DAY_MS), "it stays there: it was wrong before");
+    }
+
+    #[test]
+    fn cluster_ignores_a_jump_of_most_clocks_until_it_is_proven() {
+        let begun = (Instant::now(), 1000 * DAY_MS);
+        let ahead = 365 * DAY_MS;
+        for own_offset in [ahead, 0] {
+            let clocks = TimeEstimator::new(begun.0, begun.1);
+            let at = pass(&clocks, begun, HOUR * 2, 0, &[0, 0], 3);
+            let at = pass(&clocks, at, HOUR / 2, own_offset, &[ahead, ahead], 3);
+            assert_eq!((clocks.now_ms(at.0), clocks.agreed_ms(at.0)), (at.1, None), "{own_offset}");
+            let at = pass(&clocks, at, HOUR, own_offset, &[ahead, ahead], 3);
+            assert_eq!(clocks.trusted_ms(at.0, HOUR), Some(at.1 + ahead), "{own_offset}");
+        }
     }
 
     #[test]

@@ -29,9 +29,12 @@ impl StampClock {
     fn correction_ms(&self, clock: &ClusterClock) -> i64 {
         match clock.ahead_ms() {
             0 => 0,
-            // A point-in-time restore compares entry timestamps with the times of archive segments, which come from the
-            // uncorrected clock.
-            _ if clock.context.catalog().recovery.archives.contains_key(&self.database) => 0,
+            // An ignored jump may have been right. A restore to a time would then include later entries.
+            _ if clock.agreed_ms().is_none()
+                && clock.context.catalog().recovery.archives.contains_key(&self.database) =>
+            {
+                0
+            }
             ahead_ms => ahead_ms,
         }
     }

@@ -346,6 +346,7 @@ fn create_status_reporter(core: &CoreServices, jobs: &JobRunner, mover: &Arc<Rep
 fn create_peer_service(core: &CoreServices, plane: &Plane, mover: &Arc<ReplicaMover>) -> Arc<PeerService> {
     Arc::new(PeerService {
         context: core.context.clone(),
+        clock: core.clock.clone(),
         storage: core.storage.clone(),
         peers: core.peers.clone(),
         vnodes: core.vnodes.clone(),

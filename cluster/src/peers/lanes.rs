@@ -117,6 +117,7 @@ fn lane_and_timeout(request: &Request) -> (Lane, Option<Duration>) {
         | Request::Stop { .. }
         | Request::Invite { .. }
         | Request::Hello
+        | Request::AgreedTime
         | Request::WriterId
         | Request::StatusOf(_)
         | Request::FreeSeries

@@ -180,6 +180,9 @@ pub enum Request {
         /// The time on the receiver's clock from which it must not propose the write.
         expiry: ProcessTime,
     },
+    /// Asks for the time in milliseconds that the receiver has accepted. The [`Response::Index`] is 0 if it has none.
+    /// Needs `RELEASE_2_0`.
+    AgreedTime,
 }
 
 /// Consecutive notifications from one dnode to another.

@@ -23,6 +23,7 @@ use model::scan::{Order, Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::schema::property::Property;
 use model::schema::sequence::{Sequence, sequence_reference, serial_default};
 use model::schema::{ChildTable, Column, Relation, RelationKind, final_window};
+use model::time::DAY_MS;
 use model::write::{Change, Keys, NewTable, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{ColumnId, DatabaseId, Error, Result, SqlState, TimeRange, VgroupId, error, fail};
 use storage::vnode::{Batches, SeriesInfo, Vnode};
@@ -606,7 +607,7 @@ impl TableRestorer<'_> {
     }
 
     /// Copies the table's rows from a restored vnode. Returns the number of rows, and how many of them are now older
-    /// than KEEP.
+    /// than KEEP. Like RESTORE DATABASE, it fails if one is more than a day older.
     async fn copy_rows(&mut self, mapping: &RestoreMapping, vnode: &Arc<Vnode>) -> Result<(usize, usize)> {
         let source = &mapping.source;
         let database = self.database.id;
@@ -633,6 +634,8 @@ impl TableRestorer<'_> {
             self.service.context.wall_clock_ms(),
         );
 
+        let oldest_allowed = self.database.options.retention_cutoff(self.service.context.wall_clock_ms() - DAY_MS);
+
         let scanned = Arc::clone(vnode);
         let mut batches = run_disk_io(move || scanned.scan(ScanRequest::Rows(request))).await?;
         let mut changes = Vec::new();
@@ -647,6 +650,14 @@ impl TableRestorer<'_> {
             }
             let rows = self.row_batch(mapping, &batch)?;
             if let Keys::Given(ticks) = &rows.keys {
+                if ticks.iter().any(|tick| *tick < oldest_allowed) {
+                    let name = &self.database.name;
+                    return Err(error!(
+                        InvalidParameterValue,
+                        "some rows are older than the KEEP of database \"{name}\" allows"
+                    )
+                    .with_hint("Raise its KEEP, or restore the table into another database"));
+                }
                 expired += ticks.iter().filter(|tick| **tick < floor).count();
             }
             bytes += rows.bytes();

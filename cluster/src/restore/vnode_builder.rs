@@ -9,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archive::{Archive, ReplayRange, RestorePlan, VgroupBackup, format_time_ms, total_blob_bytes};
+use archive::{
+    Archive, Replay, ReplayRange, ReplayTarget, RestorePlan, VgroupBackup, format_time_ms, total_blob_bytes,
+};
 use bytes::Bytes;
 use model::catalog::Vgroup;
-use model::command::{Entry, LogConsumer, Operation, SourcePosition, Stamp};
+use model::command::{COUNTER_BITS, Entry, LogConsumer, Operation, SourcePosition, Stamp};
 use model::recovery::{RecoveryChange, Restore};
 use model::schema::{Relation, RelationKind};
 use model::{Error, Result, SqlState, Suid, VgroupId, error};
@@ -255,6 +257,7 @@ impl VnodeRestorer<'_> {
         let blobs: Vec<_> = ranges.iter().flat_map(|range| range.log.iter().map(move |blob| (range, blob))).collect();
         let bytes_max = self.service.stores.throttle.memory_bytes();
         let mut contents = self.archive.read_ahead(ranges.iter().flat_map(|range| range.log), bytes_max);
+        let mut last_full_ms = None;
         for (range, blob) in blobs {
             let content = match contents.next_blob().await {
                 Ok(content) => content,
@@ -265,16 +268,20 @@ impl VnodeRestorer<'_> {
                 }
             };
             let source = range.vgroup.clone();
-            let time_ms = range.time_ms;
-            let has_more;
-            (has_more, draft) = run_disk_io(move || {
+            let target = range
+                .target
+                .map(|target| (target, *last_full_ms.get_or_insert((draft.vnode.clock() >> COUNTER_BITS) as i64)));
+            let outcome;
+            (outcome, draft) = run_disk_io(move || {
                 let draft = draft.apply_split(&source)?;
-                Ok((draft.apply_log_blob(content, time_ms)?, draft))
+                Ok((draft.apply_log_blob(content, target)?, draft))
             })
             .await?;
             self.progress.add(blob.bytes);
-            if !has_more {
-                break;
+            match (outcome, range.target) {
+                (Replay::Apply, _) => {}
+                (Replay::Refuse, Some(target)) => return Err(target.refusal()),
+                _ => break,
             }
         }
         Ok(draft)
@@ -295,11 +302,11 @@ pub(super) struct RestoringVnode {
 }
 
 impl RestoringVnode {
-    /// Applies the entries of a log blob up to `time_ms`. Returns `false` once an entry after that time is reached.
-    fn apply_log_blob(&self, blob: Bytes, time_ms: Option<i64>) -> Result<bool, Halt> {
+    /// Applies the entries of a log blob up to a target, which comes with the last timestamp of the segments before it.
+    /// Returns the verdict on the last entry.
+    fn apply_log_blob(&self, blob: Bytes, target: Option<(ReplayTarget, i64)>) -> Result<Replay, Halt> {
         #[cfg(test)]
-        let time_ms =
-            time_ms.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
+        let target = target.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
         for record in decode_log_blob(blob) {
             let (position, entry) = record?;
             let applied = self.vnode.applied().unwrap_or(INITIAL_POSITION);
@@ -314,12 +321,13 @@ impl RestoringVnode {
             }
             match entry.filter(|entry| !entry.is_cold()) {
                 None => self.vnode.apply_blank(position)?,
-                Some(entry)
-                    if !entry.is_bookkeeping() && time_ms.is_some_and(|time_ms| entry.stamp.millis() > time_ms) =>
-                {
-                    return Ok(false);
-                }
                 Some(mut entry) => {
+                    if let Some((target, previous_ms)) = target.filter(|_| !entry.is_bookkeeping())
+                        && let verdict @ (Replay::Stop | Replay::Refuse) =
+                            target.judge(entry.stamp.millis(), previous_ms)
+                    {
+                        return Ok(verdict);
+                    }
                     entry.operations.retain(|operation| {
                         !matches!(operation, Operation::DropRelation { suid } if self.live_relations.contains(suid))
                     });
@@ -327,7 +335,7 @@ impl RestoringVnode {
                 }
             }
         }
-        Ok(true)
+        Ok(Replay::Apply)
     }
 
     /// Deletes incomplete rows of plain tables. They arise when an UPDATE is replayed for a row that was in a skipped,

@@ -61,6 +61,11 @@ fn dnode_settings(directory: &Path, number: usize) -> Settings {
     Settings { endpoint: format!("d{number}:6030"), first_ep, background_ms: 20, ..config }
 }
 
+/// Returns the settings of a dnode that accepts a jump of most clocks at once.
+fn trusting_settings(directory: &Path, number: usize) -> Settings {
+    Settings { clock_proven_s: 0, ..dnode_settings(directory, number) }
+}
+
 /// Creates a database with flushed rows.
 async fn create_filled_database(plane: &dyn DataPlane, replica: u8) -> (DatabaseId, Arc<Relation>) {
     let keep_minutes = [10 * 24 * 60; 3];
@@ -111,7 +116,7 @@ async fn replicas_expire_same_rows_when_majority_of_clocks_agree() {
     let watches = [TestClock::new(), TestClock::new(), TestClock::new()];
     let mut nodes = Vec::new();
     for (at, watch) in watches.iter().enumerate() {
-        nodes.push(start(&network, dnode_settings(directory.path(), at + 1), watch).await);
+        nodes.push(start(&network, trusting_settings(directory.path(), at + 1), watch).await);
     }
     let plane = nodes[0].plane();
     let (database, meters) = create_filled_database(&*plane, 3).await;
@@ -145,13 +150,28 @@ async fn replicas_expire_same_rows_when_majority_of_clocks_agree() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dnode_takes_over_a_time_that_another_has_accepted() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let network = LocalNetwork::new();
+    let watch = TestClock::new();
+    let first = start(&network, trusting_settings(directory.path(), 1), &watch).await;
+    let second = start(&network, dnode_settings(directory.path(), 2), &watch).await;
+    wait_until("the level has risen", async || second.catalog().is_converted() && second.clock.agreed_ms().is_some())
+        .await;
+    watch.set(WRONG_DAY);
+    wait_until("the second dnode has the new time", async || second.clock.ahead_ms() == 0).await;
+    assert_eq!(second.clock.stable_time_ms(), None, "it deletes nothing yet");
+    futures::future::join_all([first, second].map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trim_finds_the_next_leader() {
     let directory = tempfile::tempdir().expect("a directory");
     let network = LocalNetwork::new();
     let watch = TestClock::new();
     let mut nodes = Vec::new();
     for number in 1..=3 {
-        nodes.push(start(&network, dnode_settings(directory.path(), number), &watch).await);
+        nodes.push(start(&network, trusting_settings(directory.path(), number), &watch).await);
     }
     let (_, meters) = create_filled_database(&*nodes[0].plane(), 3).await;
     let vgroup = nodes[0].catalog().databases["d"].vgroups[0];
@@ -268,7 +288,7 @@ async fn lifetimes_expire_by_majority_of_clocks() {
     let mut nodes = Vec::new();
     let watches = [(); 3].map(|()| TestClock::new());
     for (number, watch) in (1..).zip(&watches) {
-        nodes.push(start(&network, dnode_settings(directory.path(), number), watch).await);
+        nodes.push(start(&network, trusting_settings(directory.path(), number), watch).await);
     }
     let plane = nodes[0].plane();
     let (database, meters) = create_filled_database(&*plane, 3).await;

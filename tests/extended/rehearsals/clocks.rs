@@ -3,6 +3,8 @@
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::cold::{count_bytes, create_history, release_history};
 
+use tests::fixtures::statements::now;
+
 use super::*;
 
 const YEAR: u64 = 365 * 86_400;
@@ -27,6 +29,15 @@ fn with_clock(site: &Site, settings: &[&str]) -> Options {
 
 fn shift_clock(site: &Site, seconds: u64) {
     std::fs::File::create(site.path("offset")).unwrap().set_len(seconds).unwrap();
+}
+
+/// Waits until the leader of `d` has noticed a jump of the clocks.
+async fn wait_for_doubt(client: &Client) {
+    wait_until("TRIM is refused", async || {
+        let error = client.batch_execute("TRIM DATABASE d").await.err();
+        error.is_some_and(|error| error.code().is_some_and(|code| code.code() == "55000"))
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -60,6 +71,80 @@ async fn policy_ignores_a_jump_of_all_clocks() {
         }
     }
     assert_eq!(column(&client, "SELECT count(*) FROM h").await, ["1"]);
+}
+
+#[tokio::test]
+async fn keep_ignores_a_jump_of_all_clocks() {
+    const COUNT: &str = "SELECT count(*) FROM d.t";
+    let site = Site::new();
+    let options = with_clock(&site, &["endpoint="]);
+    let mut cluster = Cluster::start_with(3, |_| options.clone()).await;
+    let create = "CREATE DATABASE d VGROUPS 1 KEEP 30d; CREATE TABLE d.t (ts TIMESTAMP, v INT) WITH (kind = 'series');
+        INSERT INTO d.t VALUES (now, 1)";
+    run_each(&cluster.servers[0].connect("postgres").await, create).await;
+    shift_clock(&site, YEAR);
+    for is_restarted in [false, true] {
+        if is_restarted {
+            for server in &mut cluster.servers {
+                assert!(server.stop().await.success());
+            }
+            cluster.servers = futures::future::join_all((0..3).map(|at| cluster.start_dnode(at))).await;
+        }
+        for server in &cluster.servers {
+            let client = server.connect("postgres").await;
+            for dnode in 1..=3 {
+                wait_for_row(&client, "SHOW ALERTS", &format!("dnode {dnode} is 36")).await;
+            }
+            wait_for_doubt(&client).await;
+            wait_for(&client, COUNT, 1).await;
+        }
+    }
+}
+
+/// Restores `d` to a time, and returns its values or the hint of the refusal.
+async fn restore_to(host: &Host, time: &str) -> Result<String, String> {
+    let restore = format!("RESTORE DATABASE d FROM '{}/store' AS r TO TIMESTAMP '{time}'", host.url);
+    if let Err(error) = host.client.simple_query(&restore).await {
+        let error = error.as_db_error().unwrap();
+        assert_eq!(error.code().code(), "55000", "{error:?}");
+        return Err(error.hint().unwrap().to_owned());
+    }
+    let values = column(&host.client, &VALUES.replace("d.t", "r.t")).await.remove(0);
+    host.run("DROP DATABASE r").await;
+    Ok(values)
+}
+
+#[tokio::test]
+async fn restore_leaves_out_no_rows_after_the_clock_was_ahead() {
+    // Listing the DDL writes a segment.
+    const CUT: &str = "SHOW ARCHIVED DDL";
+    // A jump of less than a day causes no new base backup.
+    for (seconds, has_segment_in_jump) in [(YEAR, false), (7200, true)] {
+        let site = Site::new();
+        let host = Host::start_with(&site, "production", &with_clock(&site, &[])).await.fill(ARCHIVE).await;
+        host.run(&format!("ALTER DATABASE d ARCHIVE_INTERVAL 3600; {CUT}")).await;
+        shift_clock(&site, seconds);
+        wait_for_doubt(&host.client).await;
+        host.run("INSERT INTO d.t VALUES ('2026-01-01', 2)").await;
+        let during = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
+        if has_segment_in_jump {
+            host.run(CUT).await;
+        }
+        shift_clock(&site, 0);
+        host.insert(3).await;
+        host.run(CUT).await;
+        host.insert(4).await;
+        let after = now(&host.client).await;
+        host.insert(5).await;
+        host.run(CUT).await;
+
+        let hint = restore_to(&host, &after).await.unwrap_err();
+        let nearest: Vec<&str> = hint.split('\'').collect();
+        assert_eq!(restore_to(&host, nearest[1]).await.unwrap(), "1 2 3");
+        assert_eq!(restore_to(&host, nearest[3]).await.unwrap(), "1 2 3 4 5");
+        let during = column(&host.client, &format!("SELECT to_timestamp({during})")).await.remove(0);
+        restore_to(&host, &during).await.unwrap_err();
+    }
 }
 
 #[tokio::test]
