@@ -135,6 +135,31 @@ async fn leaders_are_balanced_after_a_join() {
 }
 
 #[tokio::test]
+async fn databases_without_a_stated_replica_grow_with_the_cluster() {
+    let mut cluster = Cluster::start_with(1, |_| Options::default().set("support_vnodes=32")).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    // The new dnodes have too little room for `big`, whose name comes first.
+    for statement in [
+        "CREATE DATABASE big VGROUPS 8",
+        "CREATE DATABASE early VGROUPS 1",
+        "CREATE DATABASE later VGROUPS 1",
+        "ALTER DATABASE later REPLICA 1",
+        "CREATE DATABASE stated VGROUPS 1 REPLICA 1",
+    ] {
+        run(&client, statement).await;
+    }
+    for _ in 0..2 {
+        let options = Options::default().set("support_vnodes=7").dnode(tests::free_port(), cluster.options[0].rpc_port);
+        cluster.options.push(options);
+    }
+    let joined: [_; 2] = tokio::join!(cluster.start_dnode(1), cluster.start_dnode(2)).into();
+    cluster.servers.extend(joined);
+    let replicas = "SELECT string_agg(name || replica, ' ' ORDER BY name) FROM information_schema.ins_databases \
+                    WHERE replica IS NOT NULL";
+    wait_for(&client, replicas, "big1 early3 later1 postgres3 stated1").await;
+}
+
+#[tokio::test]
 async fn wiped_first_dnode_is_reported_on_both_sides() {
     let mut cluster = Cluster::start(3).await;
     cluster.servers[0].kill();

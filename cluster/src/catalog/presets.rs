@@ -16,10 +16,14 @@ const SETTINGS_MAX: usize = 128;
 /// The maximum size of one stored session default: the bytes of its name and its value together.
 const SETTING_BYTES_MAX: usize = 1024;
 
-/// Keeps the conversion from taking a database that was just created for an old one.
+/// Keeps the conversion from taking a database that was just created for an old one. The first database also
+/// starts to wait for its replicas.
 pub(super) fn mark_new_database(catalog: &mut Catalog, database: DatabaseId, is_for_new_database: bool) {
     if catalog.level >= feature_level::RELEASE_2_0 {
         catalog.presets.databases.entry(database).or_default().mark_as_converted();
+        if database == DatabaseId(1) {
+            catalog.await_replicas_for_first_database();
+        }
     } else if is_for_new_database {
         catalog.presets.databases.entry(database).or_default().mark_as_new();
     }

@@ -7,8 +7,8 @@
 
 mod admission;
 pub(crate) mod arbitrator;
-mod first_database;
 mod leader_balance;
+mod replica_increases;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use model::plane::VnodeStatus;
 use model::{DnodeId, Result, VgroupId};
 use tokio::time::Instant;
 
-use crate::catalog::{FIRST_DATABASE, mnode_replica, mnodes, moves, placement};
+use crate::catalog::{mnode_replica, mnodes, moves, placement};
 use crate::context::DnodeContext;
 use crate::identity::ABANDONED_UUID;
 use crate::moves::ReplicaMover;
@@ -28,7 +28,7 @@ use crate::peer_status::PeerMonitor;
 use crate::raft::group::{Members, MembershipChange};
 use crate::raft::types::Member;
 use crate::status::StatusReporter;
-use first_database::InitialDatabase;
+use replica_increases::ReplicaIncreases;
 
 /// The interval between two membership checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,7 +68,7 @@ struct MembershipState {
     invited_at: Option<Instant>,
     /// The time at which the dnodes' disk usage was last compared.
     usage_checked_at: Option<Instant>,
-    initial_database: InitialDatabase,
+    replica_increases: ReplicaIncreases,
     /// Whether a dnode has joined since the leaders were last balanced, or `None` before the first check.
     has_join: Option<bool>,
 }
@@ -158,9 +158,8 @@ impl MembershipService {
         let ready = self.context.mnode.caught_up_replicas(LAG_ENTRIES_MAX);
         // If leadership has moved in the meantime, the new leader repeats these checks.
         let mut changes = Vec::from_iter(self.peers.next_feature_level(&catalog).await);
-        state.initial_database.update(&catalog);
         changes.extend(self.context.addresses.pending_change(&catalog));
-        changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &state.initial_database));
+        changes.extend(self.plan_catalog_changes(&catalog, &members, &ready, &state.replica_increases));
         if state.usage_checked_at.is_none_or(|at| {
             at.elapsed() > Duration::from_millis(self.context.settings.background_ms) * REBALANCE_ROUNDS
         }) {
@@ -169,16 +168,19 @@ impl MembershipService {
         }
 
         for change in changes {
-            let may_fail = matches!(change, CatalogChange::AlterDatabase { .. });
+            let increased = match change {
+                CatalogChange::AlterDatabase { database, .. } => Some(database),
+                _ => None,
+            };
             match self.context.propose_change(change).await {
                 Err(_) => return Ok(()),
-                Ok((Err(error), _)) if may_fail => {
-                    state.initial_database.record_rejection();
-                    tracing::warn!(%error, database = FIRST_DATABASE, "could not add replicas to the initial database");
+                Ok((Err(error), _)) if let Some(database) = increased => {
+                    state.replica_increases.record_rejection(database);
+                    tracing::warn!(%error, %database, "could not add replicas to a database; will retry");
                 }
                 // Postpone the rebalance. It skips vgroups that are moving, and would overlook a dnode that has only
                 // just reported its zone.
-                Ok(_) if may_fail && !catalog.work.zones.is_empty() => break,
+                Ok(_) if increased.is_some() && !catalog.work.zones.is_empty() => break,
                 Ok((outcome, _)) => {
                     outcome?;
                 }
@@ -234,7 +236,7 @@ impl MembershipService {
         catalog: &Catalog,
         members: &Members,
         ready: &BTreeSet<u64>,
-        first: &InitialDatabase,
+        increases: &ReplicaIncreases,
     ) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
         let grown = choose_new_mnodes(catalog, ready, self.context.settings.num_of_mnodes as usize);
@@ -262,7 +264,7 @@ impl MembershipService {
         }
         let new = &catalog.work.new_dnodes;
         if self.context.settings.balance && mnode_replicas(new).is_subset(ready) && catalog.work.moves.is_empty() {
-            changes.extend(first.plan_replica_increase(catalog));
+            changes.extend(increases.plan(catalog));
             changes.extend((!new.is_empty()).then_some(CatalogChange::Balance));
         }
         changes

@@ -333,7 +333,7 @@ impl ReplicationService {
     }
 
     /// Returns the local database that receives `source_database`, creating it with the same name and options if
-    /// needed. Uses `REPLICA 1` if this cluster cannot host as many replicas as the source.
+    /// needed. If this cluster cannot host as many replicas as the source, it has one until there are three dnodes.
     async fn ensure_sink_database(&self, source_database: &Database, has_old_objects: bool) -> Result<Arc<Database>> {
         let name = &source_database.name;
         let create = |replica| {
@@ -344,7 +344,8 @@ impl ReplicationService {
         if self.context.catalog().database(name).is_none() {
             match self.changes.define(create(source_database.options.replica)).await {
                 Err(error) if error.state() == SqlState::ConfigurationLimitExceeded => {
-                    self.changes.define(create(1)).await?
+                    self.changes.define(create(1)).await?;
+                    self.changes.define(Attribute::AwaitsReplicas.set_for_database(name, 1)).await?
                 }
                 other => other?,
             };

@@ -17,6 +17,7 @@ use futures::future::join_all;
 use model::access::DatabaseAccess;
 use model::access::transfer::ClusterAccess;
 use model::catalog::User;
+use model::catalog::attributes::Attribute;
 use model::catalog::conversion::convert_settings;
 use model::catalog::presets::{DatabasePresets, Lifetime, SettingValues};
 use model::recovery::backup::{RestoreCommand, RestoreOptions, ViewRewriter};
@@ -97,9 +98,10 @@ fn restore_change_for_slice(
 }
 
 /// Returns the database settings from the backup that should be restored. A KEEP in the RESTORE statement applies to
-/// all rows. If there is one, the super tables' own KEEP settings are left out.
+/// all rows. If there is one, the super tables' own KEEP settings are left out. A REPLICA in it is final.
 pub(crate) fn presets_to_restore(mut presets: DatabasePresets, options: &RestoreOptions) -> DatabasePresets {
     presets.lifetimes.retain(|_, lifetime| options.keep_minutes.is_none() || matches!(lifetime, Lifetime::Ttl(_)));
+    presets.settings.retain(|name, _| options.replica.is_none() || name != Attribute::AwaitsReplicas.key());
     presets
 }
 

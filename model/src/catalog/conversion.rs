@@ -36,6 +36,10 @@ pub fn convert(old: &Catalog, catalog: &mut Catalog, now_ms: i64) {
         let convert_user = if catalog.replication.pairs.is_empty() { convert_settings } else { convert_search_path };
         catalog.presets.users.values_mut().for_each(|values| convert_user(values, has_old_database));
         catalog.convert_access();
+        // Earlier releases gave the first database three replicas without marking it.
+        if catalog.choose_replicas().1 {
+            catalog.await_replicas_for_first_database();
+        }
     }
     catalog.access.mark_as_strict();
 

@@ -86,7 +86,16 @@ pub(crate) fn check_cardinality_options(context: &StatementContext, given: &[Dat
     Ok(())
 }
 
-/// Stores the attributes among the options of CREATE DATABASE or ALTER DATABASE.
+/// Returns whether an option states the number of replicas, or needs it to be one.
+pub(crate) fn decides_replicas(option: &DatabaseOption) -> bool {
+    match option {
+        DatabaseOption::WalRemote(url) => !url.is_empty(),
+        other => matches!(other, DatabaseOption::Replica(_)),
+    }
+}
+
+/// Stores the attributes among the options of CREATE DATABASE or ALTER DATABASE. A stated REPLICA ends the wait for
+/// more dnodes.
 pub(crate) async fn set_database_attributes(
     context: &StatementContext,
     name: &str,
@@ -95,7 +104,11 @@ pub(crate) async fn set_database_attributes(
     let catalog = context.plane().catalog();
     let mut entries = Vec::new();
     for option in given {
-        let DatabaseOption::Attribute(attribute, value) = *option else { continue };
+        let (attribute, value) = match option {
+            DatabaseOption::Attribute(attribute, value) => (*attribute, *value),
+            _ if decides_replicas(option) => (Attribute::AwaitsReplicas, None),
+            _ => continue,
+        };
         if value != catalog.database(name).and_then(|database| catalog.database_attribute(database.id, attribute)) {
             entries.push(to_entry((attribute, value)));
         }
