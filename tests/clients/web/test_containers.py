@@ -39,7 +39,11 @@ class ContainerTest(unittest.TestCase):
         third.process = self.run_container(third)
         wait_until(lambda: third.get("/live").ok)
         self.assertEqual(self.run_container(third, "probe").wait(), 1)
-        first.process, second.process = self.run_container(first), self.run_container(second)
+        first.process = self.run_container(first)
+        waiting = f"waiting for peers that may hold a cluster: 127.0.0.1:{second.rpc_port}:{second.http_port}\n"
+        wait_until(lambda: waiting in first.log.read_text())
+        self.assertFalse((first.data / "mnode").exists())
+        second.process = self.run_container(second)
         wait_until(lambda: all(self.run_container(server, "probe").wait() == 0 for server in servers))
         voters = "SELECT count(*) FROM information_schema.ins_mnodes WHERE role IN ('leader', 'follower')"
         wait_until(lambda: first.sql(voters) == [(3,)])
