@@ -27,6 +27,7 @@ mod import_http;
 mod import_losses;
 mod import_variants;
 mod interruptions;
+mod isolation;
 mod join_order;
 mod key_lookups;
 mod large_scans;

@@ -14,7 +14,9 @@ use tokio_postgres::Client;
 const ACCOUNTS: &str = "DROP TABLE IF EXISTS b, a;
     CREATE TABLE a (k int PRIMARY KEY, v int); CREATE TABLE b (k int REFERENCES a, v int);
     INSERT INTO a VALUES (0, 0), (1, 0), (2, 0); INSERT INTO b VALUES (0, 0), (1, 0)";
-const REPORTS: [&str; 3] = [
+const REPORTS: [&str; 5] = [
+    "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(v) FROM a; SELECT sum(v) FROM b; COMMIT",
+    "BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY; SELECT sum(v) FROM a; SELECT sum(v) FROM b; COMMIT",
     "SELECT sum(a.v + b.v) FROM a JOIN b USING (k)",
     "WITH s AS MATERIALIZED (SELECT k, v FROM a) SELECT count(*) FROM s x JOIN s y USING (k) WHERE x.v <> y.v",
     "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT sum(v) FROM a; SELECT v FROM b WHERE k = 0; \

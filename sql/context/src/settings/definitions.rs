@@ -53,7 +53,7 @@ settings! {
     "column_names" = "postgresql", Check::OneOf(&["postgresql", "written"]), false, "Names of columns without an alias: postgresql gives `count`, written gives `count(*)`.";
     "DateStyle" = "ISO, MDY", Check::DateStyle, true, "Output format of dates, and the order of day, month and year in date input.";
     "default_transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";
-    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions. SERIALIZABLE runs as REPEATABLE READ.";
+    "default_transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of new transactions.";
     "default_transaction_read_only" = "off", Check::Bool, true, "Whether new transactions are read-only.";
     "dialect" = "postgresql", Check::OneOf(&["postgresql", "tdengine", "tdengine3"]), false, "postgresql or tdengine: sets `backslashes`, `column_names`, `division`, `double_quotes` and `functions` together. tdengine3 also sets `results`.";
     "distributed" = "on", Check::Bool, false, "Whether dnodes filter, sort and aggregate the rows of their vgroups, and run stages of large queries. Off is for comparisons: they then \
@@ -114,7 +114,7 @@ settings! {
     "synchronous_commit" = "on", Check::OneOf(COMMIT), false, "Accepted, without effect: the database's WAL policy decides.";
     "synchronize_seqscans" = "on", Check::Bool, false, "Accepted, without effect.";
     "TimeZone" = "UTC", Check::Zone, true, "Time zone for input without a zone, for output, and for the boundaries of days, months and years.";
-    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction. SERIALIZABLE runs as REPEATABLE READ.";
+    "transaction_isolation" = "read committed", Check::OneOf(ISOLATION), false, "Isolation level of this transaction.";
     "transaction_read_only" = "off", Check::Bool, false, "Whether this transaction is read-only.";
     "transaction_timeout" = "0", Check::Millis, false, "Longest time that a transaction may last. Then its statement is cancelled, or its idle session is closed. 0 is no limit.";
     "transaction_deferrable" = "off", Check::Bool, false, "Accepted, without effect.";

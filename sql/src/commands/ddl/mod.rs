@@ -19,14 +19,16 @@ use model::catalog::{CatalogChange, CatalogOutcome, Database};
 use model::options::DatabaseOptions;
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, NewTable, WriteBatch};
-use model::{DatabaseId, Result, SqlState, Suid, error, fail};
+use model::{Result, SqlState, error, fail};
 
 use super::admin::backup::{await_cluster_archive, check_archive, set_archive};
 use super::admin::remote_wal::{await_remote_wal, check_remote_wal, set_remote_wal};
-use super::objects::dependents::DropSet;
+use super::objects::dependents::{DropSet, drop_relation};
 use super::objects::{self, SchemaObject};
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use crate::statement::stream_checks::{check_database_drop, check_final_windows};
+use crate::statement::txn::series_drops::{drop_children, free_names};
+use crate::statement::txn::writes::free_child_names_of;
 use crate::statement::{StatementContext, notice_skipped};
 use crate::values::Notice;
 use column_types::{relation_kind, resolve_column_types};
@@ -34,10 +36,6 @@ use lifetime::set_lifetime;
 use sql_context::access::Need;
 use syntax::statement::{Constraint, CreateChild, CreateTable, DatabaseOption, DropBehavior, TableName};
 use tags::{hidden_tags, tag_values};
-
-/// The number of child tables that one write drops. Their longest names fit in a log entry, and other writes get a
-/// turn between the parts.
-const DROPS_PER_WRITE: usize = 20_000;
 
 /// Runs CREATE DATABASE, and then applies its leader zone, WAL archive and remote WAL options.
 pub(super) async fn create_database(
@@ -291,7 +289,7 @@ async fn create_table_in(
 
 /// Creates a time series.
 async fn create_relation(
-    context: &StatementContext,
+    context: &mut StatementContext,
     database: &Database,
     kind: RelationKind,
     create: CreateTable,
@@ -310,6 +308,7 @@ async fn create_relation(
         comment: create.comment,
         if_not_exists: create.if_not_exists,
     };
+    free_names(context, database.id, vec![name.clone()]).await?;
     let start = supervisor::UndoPoint::now();
     let defined = context.create_objects(change).await?;
     if let CatalogOutcome::Relation(suid) = defined
@@ -398,6 +397,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
     }
 
     for batch in batches {
+        free_child_names_of(context, &batch).await?;
         context.engine.plane.write(batch).await?.total()?;
     }
     Ok("CREATE TABLE".to_owned())
@@ -491,44 +491,16 @@ pub(super) async fn drop_tables(
             TableOrView::Table(Table::Relation(relation))
                 if plain.iter().all(|table| table.suid != relation.suid) && parents.insert(relation.suid) =>
             {
-                context.engine.plane.change_catalog(CatalogChange::DropRelation { suid: relation.suid }).await?;
+                drop_relation(context, found.database.id, relation.suid).await?;
             }
             _ => {}
         }
     }
     children.retain(|(_, suid), _| !parents.contains(suid));
-    for ((database, suid), names) in children {
-        for part in names.into_iter().map(str::to_owned).collect::<Vec<_>>().chunks(DROPS_PER_WRITE) {
-            drop_children(context, database, suid, part.to_vec(), if_exists).await?;
-        }
+    for (parent, names) in children {
+        drop_children(context, parent, names.into_iter().map(str::to_owned).collect(), if_exists).await?;
     }
     Ok(tag.to_owned())
-}
-
-/// Drops child tables of one super table. With `if_exists`, it skips those that another session drops first.
-async fn drop_children(
-    context: &StatementContext,
-    database: DatabaseId,
-    suid: Suid,
-    mut names: Vec<String>,
-    if_exists: bool,
-) -> Result<()> {
-    let plane = &context.engine.plane;
-    while !names.is_empty() {
-        let changes = vec![Change::DropTables { suid, names: names.clone() }];
-        let error = match plane.write(WriteBatch { database, changes }).await.and_then(|outcome| outcome.total()) {
-            Err(error) if if_exists && error.state() == SqlState::UndefinedTable => error,
-            result => return result.map(drop),
-        };
-        let count = names.len();
-        let mut found = plane.lookup(database, &names).await?.into_iter();
-        names.retain(|_| matches!(found.next().flatten(), Some(Table::Child(child)) if child.parent.suid == suid));
-        if names.len() == count {
-            return Err(error);
-        }
-    }
-    // An empty write waits until the other session's drops are durable too.
-    plane.write(WriteBatch { database, changes: Vec::new() }).await.map(drop)
 }
 
 /// Appends a change to the batch, merging it into the previous one if both create tables of the same relation.

@@ -1,5 +1,6 @@
 //! Runs CREATE STREAM, CREATE TSMA and CREATE MATERIALIZED VIEW.
 
+use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name};
 use model::stream::{ChildNaming, Stream, StreamDefinition, StreamKind, Trigger};
@@ -15,6 +16,7 @@ use super::{control, evaluate_time, now_ms, topics, whole_rows};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::quote_table_name;
+use crate::statement::txn::series_drops::free_names;
 use syntax::statement::streams::CreateStream;
 
 pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream) -> Result<()> {
@@ -25,7 +27,7 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     }
 
     let (database, stored) = objects::place_new(context, &create.target).await?;
-    let catalog = context.engine.plane.catalog();
+    let catalog = context.plane().catalog();
     let (name, table) = match create.kind {
         StreamKind::View if is_temporary_schema(split_name(&stored).0) => return Err(refuse("a temporary schema")),
         StreamKind::View => (stored.clone(), adoption::choose_view_table(&database, &stored)),
@@ -73,8 +75,10 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     }
 
     let schema = TargetSchema::derive(context, &create, &source, &shape, &table).await?;
+    let names = vec![definition.name.clone(), table.clone()];
     let edit =
         Box::pin(Adoption { context, database: &database, shape: &shape, schema, definition }.plan_edit()).await?;
+    free_names(context, database.id, names).await?;
     let is_new = edit.relations[0].suid == Suid::NEW;
     context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
 
@@ -97,9 +101,10 @@ fn extend_windows(context: &StatementContext, query: &mut String, precision: Pre
         .and_then(|width| width.ticks(precision))
         .ok_or_else(|| refuse("<= _twend in windows of varying length"))?;
     let offset = clauses.offset.map(|offset| format!(", {offset}")).unwrap_or_default();
-    let sliding = clauses.sliding.map_or_else(|| ticks.to_string(), |sliding| sliding.to_string());
+    let unit = if precision == Precision::Mixed { "u" } else { "" };
+    let sliding = clauses.sliding.map_or_else(|| format!("{ticks}{unit}"), |sliding| sliding.to_string());
     query.truncate(query.rfind("INTERVAL(").unwrap_or(query.len()));
-    query.push_str(&format!("INTERVAL({}{offset}) SLIDING({sliding})", ticks.saturating_add(1)));
+    query.push_str(&format!("INTERVAL({}{unit}{offset}) SLIDING({sliding})", ticks.saturating_add(1)));
     Ok(())
 }
 
@@ -173,8 +178,14 @@ async fn start(
     let started =
         if create.waits { control::refresh(plane, stream).await } else { stream.begin(plane).await.map(drop) };
     let Err(error) = started else { return Ok(()) };
-    if has_new_target && create.kind == StreamKind::View && control::drop(context, stream, None).await.is_ok() {
-        return Err(error);
+    if has_new_target && create.kind == StreamKind::View {
+        // This drop must not wait for a COMMIT, which the error prevents.
+        let view = stream.database.views.get(&stream.definition.name).map(|view| view.suid);
+        let edit =
+            RelationEdit { dropped: view.into_iter().chain([stream.target.suid]).collect(), ..RelationEdit::default() };
+        if plane.change_catalog(CatalogChange::PutRelations { database: stream.database.id, edit }).await.is_ok() {
+            return Err(error);
+        }
     }
     Err(error.add_detail(&format!("The {} was created nevertheless.", stream.describe())))
 }
