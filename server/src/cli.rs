@@ -62,8 +62,8 @@ pub(crate) enum Command {
     Replica(backup::ReplicaSubcommand),
     /// Load files of CSV, JSON Lines, Parquet or line protocol through a server.
     ///
-    /// The separator, encoding, header, types and date format of CSV are detected, and all rows are checked before any
-    /// is written. An interrupted import of a time series continues with --resume.
+    /// The separator, header, types and date format of CSV are detected, and all rows are checked before any is
+    /// written. An interrupted import of a time series continues with --resume.
     #[command(after_help = "Exit codes: 0 success, 2 rejected or failed, 3 outcome of the last chunk unknown.")]
     Import(Box<crate::import::ImportArgs>),
     /// Write a table or the result of a query to files, as CSV, Parquet or line protocol.

@@ -50,3 +50,15 @@ async fn file_is_written_only_when_all_of_it_is_accepted() {
     );
     assert_eq!(fixture.query(totals).await, ["2400|3600.5"]);
 }
+
+#[tokio::test]
+async fn changed_values_need_consent() {
+    let fixture = ImportFixture::start().await;
+    fixture.query("CREATE TABLE t (n int)").await;
+    let mut request = json!({"copy": "COPY d.t (n) FROM STDIN", "sources": [{"index": 0}]});
+    let import = |request: &Value| post(&fixture, "root:", "import", request, r"printf 'n\n007'");
+    assert_contains(&import(&request).to_string(), "enter leading-zeros");
+    request["options"] = json!({"accept": ["leading-zeros"]});
+    assert_eq!(import(&request)["rows"], 1);
+    assert_eq!(fixture.query("SELECT n FROM t").await, ["7"]);
+}

@@ -23,7 +23,7 @@ async fn keys_are_the_times_that_the_file_means() {
         ("day,open,v\n2026-05-04,08:00-18:00,1\n2026-05-05,09:00-17:00,2", "", "00:00 00:00"),
         (
             "at,v\n2026-10-25 01:30,3\n2026-10-25 01:00,2\n2026-10-25 00:30,1",
-            "--timezone Europe/London",
+            "--timezone Europe/London --accept clock-changes",
             "23:30 01:00 01:30",
         ),
         (
@@ -56,18 +56,85 @@ async fn keys_are_the_times_that_the_file_means() {
     fixture.assert_fails("marigraph import t.csv --into d.t --timezone IST", "ambiguous");
 }
 
+/// Returns a file whose rows have these times on the day on which Europe's clocks were set back. `v` numbers the rows.
+fn list_autumn_times(times: &str) -> String {
+    let rows = times.split(' ').enumerate().map(|(row, time)| format!("2025-10-26 {time},{row}\n"));
+    format!("at,v\n{}", rows.collect::<String>())
+}
+
 #[tokio::test]
-async fn what_is_skipped_or_replaced_gets_a_warning() {
+async fn repeated_hour_is_placed_in_every_kind_of_table() {
     let fixture = ImportFixture::start().await;
-    assert_contains(&import(&fixture, "Time (CEST),v\n2026-05-04 12:00,1", ""), "is not applied");
+    for (times, expected) in [
+        ("01:30 02:00 02:30 02:00 02:30 03:00", "23:30 00:00 00:30 01:00 01:30 02:00"),
+        ("01:30 02:00 02:00 02:30 02:30 03:00", "23:30 00:00 01:00 00:30 01:30 02:00"),
+        ("02:00 02:00 02:30 02:30", "00:00 01:00 00:30 01:30"),
+        ("03:00 02:30 02:30 02:00 02:00 01:30", "02:00 01:30 00:30 01:00 00:00 23:30"),
+    ] {
+        fixture.write("new.csv", list_autumn_times(times));
+        fixture.assert_fails("marigraph import new.csv --into d.new --yes", "name its time zone with --timezone");
+        for kind in ["", "--duplicates keep"] {
+            import(&fixture, &list_autumn_times(times), &format!("--timezone Europe/Brussels {kind}"));
+            assert_eq!(fixture.query("SELECT to_char(at, 'HH24:MI') FROM t ORDER BY v").await.join(" "), expected);
+        }
+    }
+
+    let rows =
+        ["26,01:00,02:00", "26,02:00,02:00", "26,02:00,03:00", "26,03:00,04:00", "27,01:00,02:00", "27,02:00,03:00"];
+    let rows = rows.map(|row| format!("2025-10-{row},{},1\n", if row.starts_with("26") { "Sun" } else { "Mon" }));
+    let printed = import(&fixture, &format!("date,time,until,day,v\n{}", rows.concat()), "--timezone Europe/Brussels");
+    assert!(!printed.contains("TAGS"), "{printed}");
+    assert_eq!(fixture.query("SELECT until FROM t WHERE date = '2025-10-26 00:00Z'").await, ["02:00"]);
+}
+
+#[tokio::test]
+async fn times_that_the_rows_cannot_place_need_consent() {
+    let fixture = ImportFixture::start().await;
+    let files = [
+        "01:00 02:00 03:00",
+        "01:30 02:00 02:00 02:30 03:00",
+        "01:00 01:00 02:00 02:00 03:00 03:00",
+        "01:50 02:50 05:00 02:05 03:00",
+        "04:00 02:00 02:15 02:30 03:00",
+    ];
+    for text in files.map(list_autumn_times).into_iter().chain(["at,v\n2025-03-30 02:30,1".to_owned()]) {
+        fixture.write("t.csv", text);
+        let import = "marigraph import t.csv --into d.t --yes --timezone Europe/Brussels --duplicates keep";
+        fixture.assert_fails(import, "--accept 'clock-changes'");
+    }
+}
+
+#[tokio::test]
+async fn zone_outside_the_times_is_asked_about() {
+    let fixture = ImportFixture::start().await;
+    for (text, zone) in [
+        ("Time (CEST),v\n2026-05-04 12:00,1", "CEST"),
+        ("Logger 7 (GMT+2)\n\nat,v\n2026-05-04 12:00,1", "+02:00"),
+        ("at,tz,v\n2026-05-04 12:00,Europe/Oslo,1", "Europe/Oslo"),
+    ] {
+        fixture.write("new.csv", text);
+        fixture.assert_fails("marigraph import new.csv --into d.new --yes", &format!("--timezone '{zone}'"));
+        import(&fixture, text, &format!("--timezone {zone}"));
+        assert_eq!(fixture.query("SELECT _rowts FROM t").await, ["2026-05-04 10:00:00+00"]);
+    }
+    for text in ["Time (CEST),v\n2026-05-04 12:00+02,1", "Tot,tz,v\n2026-05-04 10:00,UTC,1"] {
+        import(&fixture, text, "");
+        assert_eq!(fixture.query("SELECT _rowts FROM t").await, ["2026-05-04 10:00:00+00"]);
+    }
+}
+
+#[tokio::test]
+async fn what_is_skipped_or_replaced_is_reported() {
+    let fixture = ImportFixture::start().await;
     let race = "runner,time,date\nA,03:10:05,2026-05-04";
     assert_contains(&import(&fixture, race, ""), "add --text time");
     import(&fixture, race, "--text time");
     assert_eq!(fixture.query("SELECT time FROM t").await, ["03:10:05"]);
     let rows = (1..7).map(|day| format!("2026-05-0{day} 12:00,1,2,3")).collect::<Vec<_>>().join("\n");
-    let printed = import(&fixture, &format!("at,a\n2026-04-01 12:00,1\n\nat,a,b,c\n{rows}"), "");
-    assert!(printed.contains("which may be rows") && !printed.contains("replaced"), "{printed}");
-    fixture.assert_prints("marigraph import t.csv --into d.t --yes", "replaced 6 stored rows");
+    let printed = import(&fixture, &format!("at,a\n2026-04-01 12:00,1\n\nat,a,b,c\n{rows}"), "--accept title-rows");
+    assert!(printed.contains("line 2 looks like a row") && !printed.contains("replaced"), "{printed}");
+    fixture.assert_fails("marigraph import t.csv --into d.t --yes", "--accept 'title-rows'");
+    fixture.assert_prints("marigraph import t.csv --into d.t --accept title-rows", "replaced 6 stored rows");
 }
 
 #[tokio::test]
@@ -121,6 +188,9 @@ async fn a_repeated_export_has_all_rows_names_and_types() {
     fixture.assert_prints("marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints("sql -c 'DELETE FROM t'; marigraph export d.t --out csv", "has more rows");
     fixture.assert_prints("marigraph import csv --into d.t", "Imported 2 rows");
+    fixture.query("DELETE FROM t; INSERT INTO a_b VALUES ('2026-05-04 02:00', 3)").await;
+    fixture.assert_prints("marigraph export d.t --out csv; cat csv/2026-05-04.csv", "02:00");
+    fixture.assert_prints("grep -c ' 0[01]:00' csv/2026-05-04.csv.old2", "2");
     fixture.assert_prints(
         "marigraph export d.p --out p; sql -c 'DROP TABLE p' -f p/schema.sql -c '\\d p'",
         "without time zone",
@@ -151,11 +221,21 @@ async fn doubts_name_the_option_that_settles_them() {
         fixture.write("bad.csv", text);
         fixture.assert_fails("marigraph import bad.csv --into d.bad --yes", cause);
     }
-    assert_contains(&import(&fixture, "at,v,k\n2026-01-01,1,\"\"", "--tags k"), "empty tags become NULL");
+    fixture.write("bad.csv", "at,v,k\n2026-01-01,1,\"\"");
+    fixture.assert_fails("marigraph import bad.csv --into d.bad --yes --tags k", "--accept 'empty-tags'");
+    fixture.assert_fails("marigraph import bad.csv --into d.bad --yes --time-of-day at", "cannot be applied");
     fixture.write("bad.csv", "date,t,v\n2026-03-13,15,1\n2026-03-13,1015,2");
     fixture.assert_fails("marigraph import bad.csv --into d.bad --yes --time-of-day t", "mix hours");
     fixture.write("clock.csv", "t\n23:59:59.999999999");
-    fixture.assert_prints("sql -c 'CREATE TABLE c (t time)'; marigraph import clock.csv --into d.c", "rounded");
+    fixture.assert_fails("sql -c 'CREATE TABLE c (t time)'; marigraph import clock.csv --into d.c", "rounded");
+}
+
+#[tokio::test]
+async fn lines_lose_digits_only_with_consent() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("x.lp", "m v=1 1773360000000000000\nm v=2 1773360001000000001\n");
+    fixture.assert_fails("marigraph import x.lp --format lines --into d", "1773360001000000001 ns has more digits");
+    fixture.assert_prints("marigraph import x.lp --format lines --into d --accept rounding", "Imported 2 lines");
 }
 
 #[tokio::test]

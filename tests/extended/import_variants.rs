@@ -63,9 +63,8 @@ fn list_variants() -> Vec<Vec<u8>> {
         with_times("02/03/2026;09:30", "14/03/2026;18:00").replace("time", "time;clock"),
     ];
     let encoded = [
-        CLEAN.chars().map(|character| character as u8).collect(),
         format!("\u{feff}{CLEAN}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        CLEAN.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        format!("\u{feff}{CLEAN}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ];
     texts.into_iter().map(String::into_bytes).chain(encoded).collect()
 }
@@ -114,13 +113,21 @@ async fn doubtful_variants_name_the_cause_and_an_option_settles_them() {
         assert_eq!(fixture.query("SELECT count(*) FROM t").await, ["0"]);
         assert_clean_rows(&fixture, "t", option).await;
     }
+    for (variant, encoding) in [
+        (CLEAN.chars().map(|character| character as u8).collect::<Vec<_>>(), "windows-1252"),
+        (CLEAN.encode_utf16().flat_map(u16::to_be_bytes).collect(), "utf-16be"),
+    ] {
+        fixture.write("in.csv", variant);
+        fixture.assert_fails("marigraph import in.csv --into d.t --yes", &format!("--encoding '{encoding}'"));
+        assert_clean_rows(&fixture, "t", &format!("--encoding {encoding}")).await;
+    }
     for (contents, cause) in [
         (&b""[..], "the file is empty"),
         (b"ts,v\n", "a header but no valid rows"),
         (b"2026-02-30,1\n2026-03-01,2\n2026-03-02,3\n", "line 1: column \"column_1\": \"2026-02-30\""),
         (b"v\n1,5\n2,5\n", "line 1: expected 2 fields"),
         (b"PK\x03\x04", "Excel workbook"),
-        (b"\x7fELF\x02\x01\x01\0\0\0", "not text: it starts with \"\\x7fELF"),
+        (b"\x7fELF\x02\x01\x01\0\0\0", "line 1 has a NUL byte"),
         (b"\x1f\x8b\x08\0", "could not read or unpack"),
         (b"ts,v\n01/01/2026,1\n01/02/2026,2\n", "line 3, column \"ts\": the date \"01/02/2026\" is ambiguous"),
         (b"ts,v\n13/01/2026,1\n01/14/2026,2\n", "not written like all other dates"),

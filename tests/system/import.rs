@@ -28,9 +28,13 @@ async fn new_database_and_table_fit_the_file() {
         fixture.query("SELECT * FROM old.t WHERE a_drop = 1.1").await,
         ["1999-07-01 10:00:00.000001+00|01231|1.1|1"]
     );
-    fixture.assert_prints("marigraph import in.csv --into d.t --yes", "4 timestamps are rounded");
+    fixture.query("CREATE DATABASE coarse PRECISION 'ms' VGROUPS 1").await;
+    fixture.assert_fails("marigraph import in.csv --into coarse.t --yes", "--accept 'rounding'");
+    fixture.run("marigraph import in.csv --into d.t --yes --accept rounding");
     fixture.write("in.csv", "2026-10-25 02:30,x,2.5,7\n");
-    fixture.assert_prints("marigraph import in.csv --into d.t --timezone Europe/Berlin", "daylight saving time");
+    let import = "marigraph import in.csv --into d.t --timezone Europe/Berlin";
+    fixture.assert_fails(import, "line 1 is in an hour that daylight saving time repeats");
+    fixture.run(&format!("{import} --accept clock-changes"));
     assert_eq!(fixture.query("SELECT * FROM t WHERE sensor_id = 7").await, ["2026-10-25 01:30:00+00|x|2.5|7"]);
 }
 
@@ -44,10 +48,21 @@ async fn rows_after_the_sample_decide_types_and_dates() {
 }
 
 #[tokio::test]
+async fn rows_after_the_sample_are_neither_changed_nor_guessed() {
+    let fixture = ImportFixture::start().await;
+    let start = format!("ts,zip,note\n{}", generate_lines(ROWS, |row| format!("{},1,{row:x>WIDTH$}", START + row)));
+    fixture.write("in.csv", [start.as_bytes(), b"1772400000,007,Plze\xf2\n"].concat());
+    let import = "marigraph import in.csv --into d.t --yes";
+    fixture.assert_fails(import, "line 2402: the line is not valid in the file's encoding; name the encoding with");
+    fixture.run(&format!("{import} --encoding windows-1250"));
+    assert_eq!(fixture.query("SELECT zip, note FROM t ORDER BY ts LIMIT 1").await, ["007|Plzeň"]);
+}
+
+#[tokio::test]
 async fn replaced_rows_are_reported_before_anything_is_written() {
     let fixture = ImportFixture::start().await;
     let rows = generate_lines(ROWS, |row| format!("{},{row:x>WIDTH$}", START + row));
-    fixture.write("in.csv", format!("ts,note\n{rows}{START}.0001,last\n"));
+    fixture.write("in.csv", format!("ts,note\n{rows}{START},last\n"));
     let message = "1 row would be replaced by later ones: line 2402 has the same time and tags as line 2;";
     fixture.assert_fails("marigraph import in.csv --into d.t --yes", message);
     assert!(fixture.query("SHOW TABLES").await.is_empty());
@@ -119,7 +134,7 @@ async fn line_protocol_is_checked_and_resumed() {
 }
 
 #[tokio::test]
-async fn signs_are_kept_and_changed_values_are_reported() {
+async fn signs_are_kept_and_changed_values_need_consent() {
     let fixture = ImportFixture::start().await;
     let import = "marigraph import in.csv --into d.t --yes";
     fixture
@@ -128,20 +143,26 @@ async fn signs_are_kept_and_changed_values_are_reported() {
     fixture.write("in.csv", "ts,A-\n2026-03-13 10:00 GMT+02:00,5\n");
     fixture.run(import);
     assert_eq!(fixture.query("SELECT * FROM t").await, ["2026-03-13 08:00:00+00|∅|5.00|∅"]);
-    for (header, value, warning) in [
-        ("ts,A+", "16777217", "numbers are rounded"),
-        ("ts,A-", "1.2345", "numbers are rounded"),
-        ("ts,A-", "007", "leading zeros"),
-        ("ts,s", "PM", "PM in a separate column"),
-        ("time GMT-05:00,A+", "1", "is not applied"),
+    for (header, value, option, answer) in [
+        ("ts,A+", "16777217", "--accept", "rounding"),
+        ("ts,A-", "1.2345", "--accept", "rounding"),
+        ("ts,A-", "007", "--accept", "leading-zeros"),
+        ("ts,s", "PM", "--accept", "separate-pm"),
+        ("time GMT-05:00,A+", "1", "--timezone", "-05:00"),
     ] {
+        fixture.query("DELETE FROM t").await;
         fixture.write("in.csv", format!("{header}\n2026-03-13 10:00,{value}\n"));
-        fixture.assert_prints(import, warning);
+        fixture.assert_fails(import, &format!("{option} '{answer}'"));
+        assert_eq!(fixture.query("SELECT count(*) FROM t").await, ["0"]);
+        fixture.assert_prints(&format!("{import} {option} {answer}"), "Imported 1 row");
     }
+    assert_eq!(fixture.query("SELECT ts FROM t").await, ["2026-03-13 15:00:00+00"]);
+    fixture.assert_fails("printf 'ts,a-\\n2026-03-13,1.234' | marigraph import - --into d.t --exact", "is rounded");
     fixture.write("in.csv", "ts,A-\n2026-03-13 10:00 IST,5\n");
     fixture.assert_fails(import, "IST is ambiguous");
     fixture.write("in.csv", "ts,x (%),x ($)\n2026-03-13,1,2\n");
-    fixture.assert_prints("marigraph import in.csv --into d.u --yes", "by its position");
+    fixture.run("marigraph import in.csv --into d.u --yes");
+    fixture.assert_fails("marigraph import in.csv --into d.u", "--accept 'column-order'");
 }
 
 #[tokio::test]
@@ -149,7 +170,8 @@ async fn each_numeric_column_has_its_own_range() {
     let fixture = ImportFixture::start().await;
     fixture.query("CREATE TABLE t (wide numeric, narrow numeric(38, 20))").await;
     fixture.write("in.csv", "wide,narrow\n100000000000000000000,1\n1,100000000000000000000\n");
-    fixture.assert_prints("marigraph import in.csv --into d.t --max-errors 1 --duplicates replace", "has no effect");
+    fixture.assert_fails("marigraph import in.csv --into d.t --duplicates replace", "needs a time series");
+    fixture.run("marigraph import in.csv --into d.t --max-errors 1");
     assert_eq!(fixture.query("SELECT * FROM t").await, ["100000000000000000000|1.00000000000000000000"]);
 }
 

@@ -122,7 +122,8 @@ async fn scripts_follow_their_encoding_and_the_dialect() {
     let shell = ShellFixture::start().await;
     let script = "-- é\nCOPY t FROM STDIN;\n1\té😀\n\\.\n\\timing off\nDELETE FROM t RETURNING s";
     for script in [script.to_owned(), format!("\u{feff}{}", script.replace('\n', "\r\n"))] {
-        let utf16 = |order: fn(u16) -> [u8; 2]| script.encode_utf16().flat_map(order).collect();
+        let marked = format!("\u{feff}{}", script.trim_start_matches('\u{feff}'));
+        let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect();
         for bytes in [script.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             assert_eq!(shell.rows(bytes).await, "é😀\n");
         }
@@ -131,6 +132,7 @@ async fn scripts_follow_their_encoding_and_the_dialect() {
     assert_eq!(shell.rows(b"SET client_encoding = 'LATIN1';\nSELECT '\xe9', ascii('\xe9')").await, "é,233\n");
     assert_contains(&shell.run(&[], b"\nSELECT '\xe9'", 2).await, "<stdin>:2: ERROR:  the line is not valid UTF-8");
     assert_contains(&shell.run(&[], "DELETE FROM t\0 WHERE false", 2).await, "zero byte");
+    assert_contains(&shell.run(&[], b"S\0E\0", 2).await, "UTF-16 with a byte order mark");
     assert_contains(&shell.run(&[], b"\xff\xfeS\0E", 2).await, "not valid UTF-16");
     let dialects = r#"SELECT '\'; SET dialect = 'tdengine'; SELECT '\';', length("\";");
         SET double_quotes = 'identifier'; SELECT 3 AS "\"; SELECT 4"#;

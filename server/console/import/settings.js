@@ -28,7 +28,7 @@ const MAIN_FIELDS = [
   {
     option: "timezone",
     label: "Time zone of the file",
-    placeholder: "UTC",
+    placeholder: "As in the top bar",
     suggestions: Intl.supportedValuesOf("timeZone"),
   },
   { option: "max_errors", label: "Bad lines to skip", placeholder: "0", parse: parseCount },
@@ -77,6 +77,7 @@ const MORE_FIELDS = [
     choices: { replace: "Replace", keep: "Keep all" },
   },
   { option: "unknown_columns", label: "Unknown columns", placeholder: "Ask", choices: { skip: "Skip" } },
+  { option: "accept", label: "Accepted changes", placeholder: "Ask", parse: parseNames },
 ];
 
 /**

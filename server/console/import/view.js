@@ -154,7 +154,11 @@ function ImportSteps({ file, databases, upload, timezone }) {
     [sessionStorage.getItem(LAST_DATABASE_KEY), ...(databases ?? [])].find((name) => name && name !== "postgres") ??
     "imports";
   const [settings, setSettings] = useState(
-    /** @type {ImportSettings} */ ({ database, table: proposeTableName(file), options: { timezone } }),
+    /** @type {ImportSettings} */ ({
+      database,
+      table: proposeTableName(file),
+      options: { default_timezone: timezone },
+    }),
   );
   const detection = useLoaded(
     async (signal) => {
@@ -171,7 +175,10 @@ function ImportSteps({ file, databases, upload, timezone }) {
   if (upload.report) return html`<${Outcome} report=${upload.report} copy=${copy} />`;
 
   /** @type {(option: string, value: string) => void} */
-  const answer = (option, value) => setSettings({ ...settings, options: { ...settings.options, [option]: value } });
+  const answer = (option, value) => {
+    const chosen = option === "accept" ? value.split(",") : value;
+    setSettings({ ...settings, options: { ...settings.options, [option]: chosen } });
+  };
   const job = { file, create, copy, sources: proposal?.sources, options: settings.options };
   const statements = html`
     <${Card} title="Statements" actions=${html`<span class="muted">You can edit them.</span>`}>

@@ -270,9 +270,8 @@ impl Export<'_> {
         self.copy_rows(condition, OutputFile::create(fresh.clone(), self.args.gzip)?).await?;
         let old = output::hash_lines(&path, self.args).await?;
         let new = output::hash_lines(&fresh, self.args).await?;
-        if new != old && new.len() >= old.len() {
-            let mut unmatched = new.iter();
-            if !old.iter().all(|line| unmatched.any(|other| other == line)) {
+        if !contains_all(&old, &new) {
+            if !contains_all(&new, &old) {
                 save_replaced_file(&path)?;
             }
             self.written_files += 1;
@@ -355,10 +354,16 @@ fn list_lines(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Returns whether the sorted `lines` include each of the sorted `wanted`, as often as it occurs there.
+fn contains_all(lines: &[u64], wanted: &[u64]) -> bool {
+    let mut unmatched = lines.iter();
+    wanted.iter().all(|line| unmatched.any(|other| other == line))
+}
+
 /// Such a file may be the only copy of rows that have expired.
 fn warn_about_kept_file(path: &Path) {
     print_error(format_args!(
-        "warning: {} has more rows than the table has now, and is kept without any later changes; \
+        "warning: {} has more rows than the table has now, and is kept; \
          delete it to export it again",
         path.display()
     ));

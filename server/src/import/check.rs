@@ -4,8 +4,9 @@ use model::{Error, Result, TimeRange};
 
 use super::convert::{RowConverter, prefix_error};
 use super::duplicates::DuplicateFinder;
+use super::encoding::ask_encoding;
 use super::layout::{Layout, SAMPLE_BYTES};
-use super::options::{ImportOptions, Question};
+use super::options::{Change, ImportOptions, Question};
 use super::plan::ImportPlan;
 use super::profile::Profile;
 use super::proposal::propose_limits;
@@ -36,7 +37,6 @@ pub(super) struct CheckReport {
     pub(super) errors: Vec<Error>,
     /// Whether a file is longer than its sample.
     is_sampled: bool,
-    has_rounded_times: bool,
     has_repeated_hour: bool,
     /// The span of the keys.
     pub(super) times: Option<TimeRange>,
@@ -55,13 +55,21 @@ pub(super) fn check_files(files: &[InputFile], table: &Destination, options: &Im
         report if report.has_repeated_hour => CheckReport::build(files, table, options, evidence, true),
         report => Ok(report),
     };
-    let report = build(Evidence::Sample)?;
+    let mut report = build(Evidence::Sample)?;
     let may_need_tags = table.columns.is_empty() && report.replaced > 0;
-    let may_need_precision = table.limits.is_none() && report.has_rounded_times;
-    if report.is_sampled
-        && (report.question.is_some() || report.invalid_lines > 0 || may_need_tags || may_need_precision)
-    {
-        return build(Evidence::WholeFile);
+    let mut changes = report.plans.iter().flat_map(|plan| &plan.changes);
+    let may_need_types = table.columns.is_empty()
+        && changes.any(|(change, _)| matches!(change, Change::Rounding | Change::LeadingZeros));
+    if report.is_sampled && (report.question.is_some() || report.invalid_lines > 0 || may_need_tags || may_need_types) {
+        report = build(Evidence::WholeFile)?;
+    }
+
+    // Invalid lines come first, because correcting them may remove the changes.
+    if report.question.is_none() && report.invalid_lines <= options.max_errors {
+        let changes = files.iter().zip(&report.plans).flat_map(|(file, plan)| {
+            plan.changes.iter().map(|(change, example)| (*change, format!("{}: {example}", file.name)))
+        });
+        report.question = options.ask_consent(changes);
     }
     Ok(report)
 }
@@ -133,12 +141,12 @@ impl CheckReport {
         let stated = if file.is_parquet { file.open_parquet()?.columns } else { Vec::new() };
         let sample = file.read_sample()?;
         let options = &ImportOptions { stated, ..options.clone() };
-        let mut layout = Layout::detect(&sample, options)?;
-        layout.edits.insert_file_name(&file.path);
-        self.question = layout.ask_encoding(&sample, options);
+        self.question = ask_encoding(&sample, options);
         if self.question.is_some() {
             return Ok(());
         }
+        let mut layout = Layout::detect(&sample, options)?;
+        layout.edits.insert_file_name(&file.path);
         self.is_sampled |= sample.len() == SAMPLE_BYTES;
         let mut profile = Profile::from_sample(&sample, layout.clone(), options)?;
         let lacks_types = table.columns.is_empty() && profile.columns.iter().any(|column| column.values == 0);
@@ -183,10 +191,11 @@ impl CheckReport {
             }
             Ok(())
         })?;
-        self.has_rounded_times |= converter.rounded_times > 0;
         self.has_repeated_hour |= converter.has_repeated_hour();
-        let warnings = converter.list_warnings();
-        self.plans[index].warnings.extend(warnings);
+        let (changes, warnings) = (converter.list_changes(), converter.list_warnings());
+        let plan = &mut self.plans[index];
+        plan.changes.extend(changes);
+        plan.warnings.extend(plan.changes.iter().map(|(_, example)| example.clone()).chain(warnings));
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct ImportArgs {
     /// The format of the files.
     #[arg(long, default_value = "csv")]
     format: FileFormat,
-    /// Create the proposed database and table without asking. This does not settle an ambiguous date or number.
+    /// Create the proposed database and table without asking. This answers no other question.
     #[arg(long, short)]
     yes: bool,
     /// Check CSV or Parquet files and show the proposal, but write nothing.
@@ -173,8 +173,7 @@ impl ImportArgs {
         }
         let is_plain_table = !table.columns.is_empty() && table.key().is_none();
         if is_plain_table && self.options.duplicates == Some(DuplicatePolicy::Replace) {
-            let path = &table.path;
-            print_error(format_args!("warning: {path} is a plain table, so --duplicates replace has no effect"));
+            fail!(WrongObjectType, "--duplicates replace needs a time series, but {} is a plain table", table.path);
         }
         if !table.columns.is_empty() && (self.options.tags.is_some() || !self.options.text.is_empty()) {
             print_error(format_args!("warning: {} exists, so --tags and --text have no effect", table.path));
@@ -226,7 +225,7 @@ impl ImportArgs {
     }
 
     pub(super) fn load_checkpoint(&self, file: &InputFile, starts_over: bool) -> Result<Checkpoint> {
-        let options = ImportOptions { max_errors: 0, duplicates: None, ..self.options.clone() };
+        let options = ImportOptions { max_errors: 0, duplicates: None, accept: Vec::new(), ..self.options.clone() };
         Checkpoint::load(
             file,
             &format!("{} {} {options:?}", self.server.format_hosts()?, self.into),
@@ -258,8 +257,14 @@ impl ImportArgs {
         }
     }
 
-    /// Asks on the terminal. Without one, or without an answer, fails with the options that settle the question.
     fn ask(&mut self, question: &Question) -> Result<()> {
+        let answer = self.choose_answer(question)?;
+        self.options.apply_answer(question.option, answer);
+        Ok(())
+    }
+
+    /// Asks on the terminal. Without one, or without an answer, fails with the options that settle the question.
+    pub(super) fn choose_answer<'q>(&self, question: &'q Question) -> Result<&'q str> {
         let choices = question
             .choices
             .iter()
@@ -273,8 +278,7 @@ impl ImportArgs {
                 format!("Nothing was written. Choose with an option:\n  {}", choices.collect::<Vec<_>>().join("\n  "));
             return Err(error!(InvalidParameterValue, "{}", question.message).with_hint(hint));
         };
-        self.options.apply_answer(question.option, choice.value);
-        Ok(())
+        Ok(&choice.value)
     }
 
     pub(super) fn confirm_creation(&self, object: &str) -> Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! Each value is validated with the code that the server uses, so that invalid lines are known before anything is sent.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use chrono::MappedLocalTime;
@@ -9,18 +10,21 @@ use model::{DataType, Error, Result, error, fail};
 use sql::copy::write_iso_time;
 use syntax::literal::{ColumnBuilder, Literal, LiteralContext};
 use syntax::parser::excerpt;
-use syntax::pgvalue::DateTimeFields;
+use syntax::pgvalue::{DateTimeFields, TimeZone};
 
 use super::duplicates::{DuplicateFinder, RowKey};
 use super::format_count;
 use super::numbers::{is_any_of, is_digits, is_missing, is_rounded, normalize_number, strip_zero_fraction};
-use super::options::DecimalMark;
+use super::options::{Change, DecimalMark};
 use super::plan::{ImportPlan, Notation};
 use super::records::Record;
+use super::repeated_hours::{RepeatedHours, RowIdentity, is_commonly_repeated};
 use super::slots::split_slot;
 use super::table::{ColumnRole, DAY_MINUTES};
 use super::times::{TimeNotation, nanos_of_day, read_clock, read_time_of_day};
-use super::zones::{RepeatedHours, check_abbreviation};
+use super::zones::check_abbreviation;
+
+const ROUNDED: &str = "is rounded to the precision of its column";
 
 /// Converts one record at a time, and holds the result until the next one.
 pub(crate) struct RowConverter<'a> {
@@ -31,27 +35,24 @@ pub(crate) struct RowConverter<'a> {
     /// The number of fields that a record must have.
     width_min: usize,
     cells: Vec<Cell>,
-    /// The number of times that have more digits than their column.
-    pub(super) rounded_times: u64,
+    /// The changes to the current row, each with its cell and its description.
+    row_changes: Vec<(Change, usize, &'static str)>,
+    /// The first example of each change in a valid row.
+    changes: BTreeMap<Change, String>,
     /// The shortest time that a row has left until KEEP removes it.
     lifetime_ms_min: i64,
-    /// The number of local times that daylight saving time skips or repeats.
-    unclear_times: u64,
-    /// The number of keys in a repeated hour that the order of the rows has placed.
+    /// The number of times in a repeated hour that the order of the rows has placed.
     ordered_times: u64,
-    repeated_hours: RepeatedHours,
-    /// The cell and the time of the current row's key, if it is in a repeated hour.
-    repeated_key: Option<(usize, DateTimeFields)>,
-    /// The first line with a number that its column rounds.
-    rounded_line: Option<u64>,
-    /// The first line with an integer whose leading zeros are lost.
-    zeros_line: Option<u64>,
-    /// The first line that has PM in a field of its own.
-    meridiem_line: Option<u64>,
+    /// Whether the current key may belong to a repeated hour of a zone that nobody has named.
+    may_need_zone: bool,
+    /// The hash of the series and the times of the latest row, in a plain table.
+    last_row: Option<u64>,
+    /// Whether two consecutive rows have had the same hash.
+    has_equal_rows: bool,
+    /// Whether some times are between 01:00 and 12:59, and whether some are outside that range.
+    has_hours: [bool; 2],
     /// The first line with a text that keeps its quotes, and their character.
     quoted_line: Option<(u64, char)>,
-    /// The first line with an empty text in a tag that names its child table.
-    empty_tag_line: Option<u64>,
     /// Whether the times of day that have only digits are hours.
     has_bare_hours: Option<bool>,
     /// The line of the latest row, if it looks like the totals below a spreadsheet.
@@ -63,6 +64,9 @@ struct Cell {
     text: String,
     is_null: bool,
     validator: ColumnBuilder,
+    hours: RepeatedHours,
+    /// The time, if it is in a repeated hour.
+    repeated_time: Option<DateTimeFields>,
 }
 
 impl<'a> RowConverter<'a> {
@@ -70,6 +74,13 @@ impl<'a> RowConverter<'a> {
         let now_nanos = chrono::Utc::now().timestamp_micros() * 1000;
         let validators =
             plan.mapping.iter().map(|(_, column)| ColumnBuilder::new(column.data_type, plan.limits.precision));
+        let new_cell = |validator| Cell {
+            text: String::new(),
+            is_null: true,
+            validator,
+            hours: RepeatedHours::default(),
+            repeated_time: None,
+        };
         Ok(Self {
             plan,
             context: LiteralContext::new(plan.options.parse_timezone()?, now_nanos),
@@ -77,18 +88,16 @@ impl<'a> RowConverter<'a> {
             width_min: (0..plan.layout.names.len())
                 .rfind(|index| !plan.padding.contains(index))
                 .map_or(0, |last| last + 1),
-            cells: validators.map(|validator| Cell { text: String::new(), is_null: true, validator }).collect(),
-            rounded_times: 0,
+            cells: validators.map(new_cell).collect(),
+            row_changes: Vec::new(),
+            changes: BTreeMap::new(),
             lifetime_ms_min: i64::MAX,
-            unclear_times: 0,
             ordered_times: 0,
-            repeated_hours: RepeatedHours::default(),
-            repeated_key: None,
-            rounded_line: None,
-            zeros_line: None,
-            meridiem_line: None,
+            may_need_zone: false,
+            last_row: None,
+            has_equal_rows: false,
+            has_hours: [false; 2],
             quoted_line: None,
-            empty_tag_line: None,
             has_bare_hours: None,
             totals_line: None,
         })
@@ -120,40 +129,59 @@ impl<'a> RowConverter<'a> {
                 excerpt(text.trim_end())
             );
         }
-        self.repeated_key = None;
+        self.row_changes.clear();
         for (at, (_, column)) in plan.mapping.iter().enumerate() {
             self.convert_field(at, record)
                 .map_err(|cause| prefix_error(&format!("column \"{}\"", column.name), &cause))?;
         }
-        self.place_repeated_key()?;
+        self.place_repeated_times(record.line)?;
+        for (change, at, effect) in self.row_changes.drain(..) {
+            self.changes.entry(change).or_insert_with(|| {
+                let (source, column) = &plan.mapping[at];
+                let value = excerpt(record.field(source.index).trim());
+                format!("line {}, column \"{}\": {value:?} {effect}", record.line, column.name)
+            });
+        }
         let is_totals =
             !plan.options.exact && is_any_of(record.field(0).trim(), &["total", "totals", "grand total", "sum"]);
         self.totals_line = is_totals.then_some(record.line);
         Ok(true)
     }
 
-    /// Chooses between the two instants of a key in a repeated hour. That needs the row's tags.
-    fn place_repeated_key(&mut self) -> Result<()> {
-        let Some((at, time)) = self.repeated_key.take() else { return Ok(()) };
-        let is_earlier = self.repeated_hours.is_earlier(self.hash_series(false), &time);
-        let zone = time.zone.unwrap_or(self.context.timezone);
-        self.unclear_times -= u64::from(self.plan.orders_repeated_hours);
-        self.ordered_times += u64::from(self.plan.orders_repeated_hours);
-        if is_earlier && self.plan.orders_repeated_hours {
+    /// Chooses between the two instants of each time in a repeated hour. That needs the row's tags.
+    fn place_repeated_times(&mut self, line: u64) -> Result<()> {
+        for at in 0..self.cells.len() {
+            let Some(time) = self.cells[at].repeated_time.take() else { continue };
+            let identity = RowIdentity { series: self.hash_series(false), row: self.hash_series(true), line };
             let cell = &mut self.cells[at];
-            let summer_offset = zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60);
-            cell.text.clear();
-            write_iso_time(&mut cell.text, time.local_seconds() - i64::from(summer_offset), time.nanos);
-            cell.text.push('Z');
-            cell.validator.clear();
-            cell.validator.append(Literal::Text(&cell.text), &self.context)?;
+            self.ordered_times += u64::from(self.plan.orders_repeated_hours);
+            if cell.hours.is_earlier(identity, &time) && self.plan.orders_repeated_hours {
+                let zone = time.zone.unwrap_or(self.context.timezone);
+                let summer_offset = zone.offset_at(time.epoch_seconds(zone) - DAY_MINUTES * 60);
+                cell.text.clear();
+                write_iso_time(&mut cell.text, time.local_seconds() - i64::from(summer_offset), time.nanos);
+                cell.text.push('Z');
+                cell.validator.clear();
+                cell.validator.append(Literal::Text(&cell.text), &self.context)?;
+            }
+        }
+
+        // A plain table takes equal times, so two of them may be two devices, and not two passes.
+        if !self.has_equal_rows && self.context.timezone != TimeZone::UTC && !self.plan.has_role(ColumnRole::Key) {
+            let mut row = DefaultHasher::new();
+            self.hash_series(false).hash(&mut row);
+            let cells = self.plan.mapping.iter().zip(&self.cells);
+            cells
+                .filter(|((_, column), _)| column.data_type.is_timestamp())
+                .for_each(|(_, cell)| cell.text.hash(&mut row));
+            self.has_equal_rows = self.last_row.replace(row.finish()) == Some(row.finish());
         }
         Ok(())
     }
 
     /// Returns whether the rows so far pass twice through an hour that daylight saving time repeats.
     pub(crate) fn has_repeated_hour(&self) -> bool {
-        self.repeated_hours.has_second_pass
+        self.cells.iter().any(|cell| cell.hours.has_second_pass)
     }
 
     fn convert_field(&mut self, at: usize, record: &Record) -> Result<()> {
@@ -164,20 +192,26 @@ impl<'a> RowConverter<'a> {
 
         let cell = &mut self.cells[at];
         cell.text.clear();
+        cell.repeated_time = None;
         cell.is_null = value.is_none();
         let Some(value) = value else {
             return if column.nullable { Ok(()) } else { Err(error!(NotNullViolation, "the value is missing")) };
         };
 
         match &plan.notations[at] {
-            Notation::Standard => cell.text.push_str(value),
+            Notation::Standard => {
+                cell.text.push_str(value);
+                self.row_changes.extend(is_rounded(value, column.data_type).then_some((Change::Rounding, at, ROUNDED)));
+            }
             Notation::EncodedText => cell.text = decode_text(value)?,
             Notation::Number(mark) => {
                 let number = read_number(value, *mark, plan.layout.dialect.delimiter)?;
-                self.rounded_line =
-                    self.rounded_line.or_else(|| is_rounded(&number, column.data_type).then_some(record.line));
-                self.zeros_line =
-                    self.zeros_line.or(value.strip_prefix('0').is_some_and(is_digits).then_some(record.line));
+                if is_rounded(&number, column.data_type) {
+                    self.row_changes.push((Change::Rounding, at, ROUNDED));
+                }
+                if value.strip_prefix('0').is_some_and(is_digits) {
+                    self.row_changes.push((Change::LeadingZeros, at, "loses its leading zeros"));
+                }
                 cell.text.push_str(if column.data_type.is_integer() { strip_zero_fraction(&number) } else { &number });
                 if column.data_type.is_integer() && cell.text.contains('.') {
                     return Err(error!(InvalidTextRepresentation, "{:?} is not an integer", excerpt(value)).with_hint(
@@ -203,7 +237,7 @@ impl<'a> RowConverter<'a> {
         cell.validator.clear();
         cell.validator.append(Literal::Text(&cell.text), &self.context)?;
         if matches!(plan.notations[at], Notation::Standard) && plan.options.exact && column.data_type.is_timestamp() {
-            self.count_rounding(column.data_type, TimeNotation::ISO.read(value).map_or(0, |time| time.nanos));
+            self.note_rounding(at, TimeNotation::ISO.read(value).map_or(0, |time| time.nanos));
         }
         if column.role == ColumnRole::Key { self.check_retention(at) } else { Ok(()) }
     }
@@ -217,11 +251,15 @@ impl<'a> RowConverter<'a> {
             fail!(InvalidParameterValue, "the times of day mix hours, like 15, with hours and minutes, like 0015");
         }
         if matches!(column.data_type, DataType::Time(_)) {
-            self.rounded_times += u64::from(read_time_of_day(value).is_some_and(|time| time.nanos % 1000 != 0));
+            if read_time_of_day(value).is_some_and(|time| time.nanos % 1000 != 0) {
+                self.row_changes.push((Change::Rounding, at, ROUNDED));
+            }
         } else if value.is_empty() && column.role == ColumnRole::Tag && self.series_role == ColumnRole::Tag {
-            self.empty_tag_line.get_or_insert(record.line);
+            self.row_changes.push((Change::EmptyTags, at, "becomes NULL, because the column is a tag"));
         } else if !self.plan.options.exact && column.data_type.is_text() {
-            self.meridiem_line = self.meridiem_line.or((value == "PM").then_some(record.line));
+            if is_any_of(value, &["PM", "p.m."]) {
+                self.row_changes.push((Change::SeparatePm, at, "is in a separate column, and changes no time"));
+            }
             let is_around = |quote: &char| value.strip_prefix(*quote).is_some_and(|rest| rest.ends_with(*quote));
             let quote = ['\'', '"'].into_iter().find(is_around).filter(|_| !record.is_quoted(source.index));
             self.quoted_line = self.quoted_line.or(quote.map(|quote| (record.line, quote)));
@@ -243,7 +281,10 @@ impl<'a> RowConverter<'a> {
     fn write_time(&mut self, at: usize, time: &DateTimeFields) -> Result<()> {
         let zone = self.context.timezone;
         let data_type = self.plan.mapping[at].1.data_type;
-        let out = &mut self.cells[at].text;
+        let Cell { text: out, hours, repeated_time, .. } = &mut self.cells[at];
+        if data_type != DataType::Date {
+            self.has_hours[usize::from(!(1..=12).contains(&(time.seconds / 3600)))] = true;
+        }
         match data_type {
             DataType::Date if nanos_of_day(time) != 0 => {
                 fail!(InvalidDatetimeFormat, "a DATE cannot store a time of day")
@@ -260,24 +301,34 @@ impl<'a> RowConverter<'a> {
             }
             _ => {
                 let offsets = time.zone.unwrap_or(zone).local_offsets(time.local_seconds());
-                self.unclear_times += u64::from(!matches!(offsets, MappedLocalTime::Single(_)));
-                match (self.plan.mapping[at].1.role, offsets) {
-                    (ColumnRole::Key, MappedLocalTime::Ambiguous(..)) => {
-                        self.repeated_key = Some((at, DateTimeFields { ..*time }))
+                match offsets {
+                    MappedLocalTime::Single(_) => hours.add_clear_time(time.local_seconds()),
+                    MappedLocalTime::Ambiguous(..) => *repeated_time = Some(DateTimeFields { ..*time }),
+                    MappedLocalTime::None => {
+                        self.row_changes.push((
+                            Change::ClockChanges,
+                            at,
+                            "is in an hour that daylight saving time skips",
+                        ));
                     }
-                    (ColumnRole::Key, _) => self.repeated_hours.add_clear_time(time.local_seconds()),
-                    _ => {}
+                }
+                if self.plan.mapping[at].1.role == ColumnRole::Key {
+                    self.may_need_zone =
+                        time.zone.is_none() && self.plan.options.timezone.is_none() && is_commonly_repeated(time);
                 }
                 write_iso_time(out, time.epoch_seconds(zone), time.nanos);
                 out.push('Z');
             }
         }
-        self.count_rounding(data_type, time.nanos);
+        self.note_rounding(at, time.nanos);
         Ok(())
     }
 
-    fn count_rounding(&mut self, data_type: DataType, nanos: i64) {
-        self.rounded_times += u64::from(nanos % data_type.precision(self.plan.limits.precision).nanos_per_tick() != 0);
+    fn note_rounding(&mut self, at: usize, nanos: i64) {
+        let data_type = self.plan.mapping[at].1.data_type;
+        if nanos % data_type.precision(self.plan.limits.precision).nanos_per_tick() != 0 {
+            self.row_changes.push((Change::Rounding, at, ROUNDED));
+        }
     }
 
     fn check_retention(&mut self, at: usize) -> Result<()> {
@@ -305,14 +356,15 @@ impl<'a> RowConverter<'a> {
     pub(crate) fn add_key(&self, finder: &mut DuplicateFinder, position: u64) {
         let key = self.plan.mapping.iter().position(|(_, column)| column.role == ColumnRole::Key);
         if let Some(ticks) = key.and_then(|at| self.cells[at].validator.integer(0)) {
-            finder.add(RowKey { series: self.hash_series(true), ticks }, position);
+            finder.add_local(RowKey { series: self.hash_series(true), ticks }, position, self.may_need_zone);
         }
     }
 
     fn hash_series(&self, with_second_key: bool) -> u64 {
         let mut series = DefaultHasher::new();
-        for ((_, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
-            if (column.role == self.series_role || with_second_key && column.is_second_key) && !cell.text.is_empty() {
+        for ((source, column), cell) in self.plan.mapping.iter().zip(&self.cells) {
+            let names_series = column.role == self.series_role || self.plan.device_columns.contains(&source.index);
+            if (names_series || with_second_key && column.is_second_key) && !cell.text.is_empty() {
                 column.name.hash(&mut series);
                 match column.data_type.is_text() {
                     true => cell.text.hash(&mut series),
@@ -343,36 +395,31 @@ impl<'a> RowConverter<'a> {
         out.push(b'\n');
     }
 
+    /// Returns the changes to the rows converted so far, each with an example.
+    pub(crate) fn list_changes(&self) -> Vec<(Change, String)> {
+        let unclear = self.cells.iter().filter_map(|cell| cell.hours.find_unclear_line(self.has_equal_rows)).min();
+        let unclear = unclear.map(|line| {
+            let example = format!(
+                "line {line} is in an hour that daylight saving time repeats, and the rows do not show in which pass"
+            );
+            (Change::ClockChanges, example)
+        });
+        // PM is an ordinary word unless all times fit a clock of 12 hours.
+        let applies = |(change, _): &(Change, String)| *change != Change::SeparatePm || self.has_hours == [true, false];
+        self.changes.clone().into_iter().filter(applies).chain(unclear).collect()
+    }
+
     /// Returns the warnings about the rows converted so far.
     pub(crate) fn list_warnings(&self) -> Vec<String> {
-        let counted = [
-            (self.rounded_times, "rounded to the precision of the database or column"),
-            (self.unclear_times, "in an hour that daylight saving time skips or repeats, and read as standard time"),
-            (self.ordered_times, "in a repeated hour, and placed by the order of the rows"),
-        ];
-        let occurring = counted.into_iter().filter(|(count, _)| *count > 0);
-        occurring
-            .map(|(count, effect)| {
-                format!("{count} {} {effect}", if count == 1 { "timestamp is" } else { "timestamps are" })
-            })
-            .chain(self.totals_line.map(|line| format!("line {line} looks like a row of totals, but is imported")))
-            .chain(
-                self.rounded_line
-                    .map(|line| format!("numbers are rounded to their column's type, first in line {line}")),
-            )
-            .chain(self.quoted_line.map(|(line, quote)| {
-                format!("values keep their quotes, first in line {line}; to remove them, add --quote \\{quote}")
-            }))
-            .chain(self.empty_tag_line.map(|line| {
-                format!("empty tags become NULL, first in line {line}; --tags chooses the tags of a new table")
-            }))
-            .chain(self.plan.limits.describe_expiry(self.lifetime_ms_min / 60_000))
-            .chain(self.zeros_line.map(|line| format!("numbers lose their leading zeros, first in line {line}")))
-            .chain(
-                self.meridiem_line
-                    .map(|line| format!("line {line} has PM in a separate column, which changes no time")),
-            )
-            .collect()
+        let ordered = (self.ordered_times > 0).then(|| {
+            format!("the order of the rows has placed {} in a repeated hour", format_count(self.ordered_times, "time"))
+        });
+        let totals = self.totals_line.map(|line| format!("line {line} looks like a row of totals, but is imported"));
+        let quoted = self.quoted_line.map(|(line, quote)| {
+            format!("values keep their quotes, first in line {line}; to remove them, add --quote \\{quote}")
+        });
+        let expiry = self.plan.limits.describe_expiry(self.lifetime_ms_min / 60_000);
+        [ordered, totals, quoted].into_iter().flatten().chain(expiry).collect()
     }
 }
 

@@ -1,11 +1,14 @@
-//! Finds the columns that an import may have misjudged. Each warning names the option that overrides the choice.
+//! Finds the columns that an import may have misjudged. Each message names the option that overrides the choice.
 
 use model::DataType;
 
+use super::numbers::is_any_of;
+use super::options::{AskedOption, Choice, Question};
 use super::plan::{ColumnMapping, FieldSource};
 use super::profile::{CLOCK_WORDS, Profile};
-use super::proposal::has_time_name;
-use super::table::ColumnRole;
+use super::proposal::{has_time_name, is_zone_column};
+use super::table::{ColumnRole, TableColumn};
+use super::zones::{find_zone, parse_zone};
 
 /// Returns warnings about times that are passed over, and about numbers that become text.
 pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_table: bool) -> Vec<String> {
@@ -52,15 +55,48 @@ pub(super) fn list_doubts(profile: &Profile, mapping: &ColumnMapping, is_new_tab
                 .push(format!("column \"{name}\" is text, because of a unit; to store numbers, add --unit '{unit}'"));
         }
     }
-
-    if let Some(name) =
-        options.time_of_day.as_ref().filter(|_| mapping.iter().all(|(source, _)| source.time_of_day.is_none()))
-    {
-        warnings.push(format!(
-            "--time-of-day has no effect: \"{name}\" has its own column, or the dates already have times"
-        ));
-    }
     warnings
+}
+
+/// Asks for the time zone if the file names one in a header, a title or a column, but not in its times.
+pub(super) fn ask_timezone(profile: &Profile, mapping: &ColumnMapping) -> Option<Question> {
+    let layout = &profile.layout;
+    let is_local = |(source, column): &&(FieldSource, TableColumn)| {
+        column.data_type.is_timestamp()
+            && !matches!(column.data_type, DataType::LocalTimestamp(_))
+            && profile.columns[source.time_of_day.unwrap_or(source.index)].has_local_times
+    };
+    let sources: Vec<FieldSource> = mapping.iter().filter(is_local).map(|(source, _)| *source).collect();
+    if profile.options.timezone.is_some() || profile.options.exact || sources.is_empty() {
+        return None;
+    }
+
+    let mut labels = sources.iter().flat_map(|source| source.time_of_day.into_iter().chain([source.index]));
+    let in_header = labels.find_map(|index| {
+        let label = layout.label(index);
+        Some((format!("the header {label:?}"), find_zone(label)?))
+    });
+    let in_title = layout
+        .titles
+        .iter()
+        .find_map(|title| Some((format!("line {}", title.line), title.trimmed_fields().find_map(find_zone)?)));
+    let in_column = layout.names.iter().zip(&profile.columns).find_map(|(name, column)| {
+        let only_word = match &column.words[..] {
+            [word] if column.numbers == 0 => word.as_str(),
+            _ => "",
+        };
+        (is_zone_column(name) && column.values > 0 && !is_any_of(only_word, &["UTC", "GMT", "Z", "Etc/UTC"]))
+            .then(|| (format!("the column \"{name}\""), only_word.to_owned()))
+    });
+
+    let (place, zone) = in_header.or(in_title).or(in_column)?;
+    let named = Some(zone).filter(|zone| !zone.is_empty() && parse_zone(zone).is_ok());
+    let zones = named.into_iter().chain([profile.options.timezone_name().unwrap_or("UTC").to_owned()]);
+    Some(Question {
+        option: AskedOption::Timezone,
+        message: format!("{place} names a time zone; choose the zone of the times, or name one such as Europe/Berlin"),
+        choices: zones.map(|zone| Choice::new(&zone, format!("the times are in {zone}"))).collect(),
+    })
 }
 
 fn lacks_time_of_day(profile: &Profile, key: FieldSource) -> bool {

@@ -18,6 +18,9 @@ pub(crate) struct RowKey {
     pub(super) ticks: i64,
 }
 
+/// The bit of a key's hash that says that a time zone may explain its repetition.
+const ZONE_BIT: u64 = 1 << 63;
+
 /// Finds rows with equal keys, in one or more passes over all rows.
 #[derive(Default)]
 pub(crate) struct DuplicateFinder {
@@ -32,6 +35,8 @@ pub(crate) struct DuplicateFinder {
     share: Option<(u64, u64)>,
     /// The number of rows that replace an earlier one.
     pub(crate) replaced: u64,
+    /// Whether one of them has a time that no time zone could explain.
+    has_true_duplicate: bool,
     /// The positions of the first such row and of the row that it replaces.
     example: Option<(u64, u64)>,
     /// The span of all times.
@@ -46,7 +51,12 @@ impl DuplicateFinder {
 
     /// Adds a row. Positions must increase.
     pub(crate) fn add(&mut self, key: RowKey, position: u64) {
-        let hash = self.state.hash_one(key);
+        self.add_local(key, position, false);
+    }
+
+    /// Adds a row. `may_need_zone` means that its time was read without a zone, and daylight saving time may repeat it.
+    pub(super) fn add_local(&mut self, key: RowKey, position: u64, may_need_zone: bool) {
+        let hash = (self.state.hash_one(key) & !ZONE_BIT) | if may_need_zone { ZONE_BIT } else { 0 };
         self.rows += 1;
         self.times = Some(self.times.unwrap_or(TimeRange::NONE).hull(TimeRange { min: key.ticks, max: key.ticks }));
         if self.share.map_or(self.entries.len() < self.capacity, |(share, shares)| hash % shares == share) {
@@ -69,6 +79,7 @@ impl DuplicateFinder {
         self.entries.dedup_by(|later, earlier| {
             if later.0 == earlier.0 {
                 self.replaced += 1;
+                self.has_true_duplicate |= later.0 & ZONE_BIT == 0;
                 self.example = self.example.into_iter().chain([(later.1, earlier.1)]).min();
             }
             later.0 == earlier.0
@@ -104,13 +115,33 @@ impl DuplicateFinder {
         let earlier = describe(earlier);
         let mut message =
             format!("{rows} would be replaced by later ones: {later} has the same time and tags as {earlier}");
-        let mut choices = vec![Choice { value: "replace", label: "keep only the last row for each time".to_owned() }];
+        if !self.has_true_duplicate {
+            message = format!(
+                "the file repeats an hour in which clocks are set back, so name its time zone with --timezone, \
+                 such as Europe/Berlin; otherwise {message}"
+            );
+        }
+        let mut choices = vec![offer_replacing()];
         if is_new_table {
             message.push_str("; if a column tells them apart, make it one of the tags");
-            choices.push(Choice { value: "keep", label: "keep all rows, in a plain table".to_owned() });
+            choices.push(Choice::new("keep", "keep all rows, in a plain table"));
         }
         Some(Question { option: AskedOption::Duplicates, message, choices })
     }
+
+    /// Returns the question for an input that cannot be read again, although the count is incomplete.
+    pub(crate) fn ask_about_unchecked_rows(&self) -> Question {
+        let message = format!(
+            "the file is not in time order, so only its first {} rows were checked for equal times and tags; \
+             marigraph import checks all of them",
+            self.capacity
+        );
+        Question { option: AskedOption::Duplicates, message, choices: vec![offer_replacing()] }
+    }
+}
+
+fn offer_replacing() -> Choice {
+    Choice::new("replace", "keep only the last row for each time")
 }
 
 #[cfg(test)]

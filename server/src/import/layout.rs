@@ -1,15 +1,15 @@
-//! Detects the structure of a CSV file from its beginning: encoding, separator, title rows and header.
+//! Detects the structure of a CSV file from its beginning: separator, title rows and header.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
-use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8};
 use model::{Result, error, fail};
 
-use super::encoding::{ask_encoding, detect_encoding};
+use super::encoding::choose_encoding;
 use super::json_lines::{JsonColumns, starts_like_json};
 use super::numbers::{is_boolean, is_missing, normalize_number};
-use super::options::{DecimalMark, ImportOptions, Question};
+use super::options::{DecimalMark, ImportOptions};
 use super::records::{Dialect, Record, RecordReader};
 use super::row_edits::RowEdits;
 use super::times::{TimeNotation, read_time_of_day};
@@ -34,8 +34,10 @@ pub(crate) struct Layout {
     pub(super) names: Vec<String>,
     /// Whether every field is quoted, so that `""` is the file's only way to write NULL.
     pub(super) quotes_everything: bool,
-    /// The doubts about the lines before the header.
-    pub(super) warnings: Vec<String>,
+    /// The records before the header.
+    pub(super) titles: Vec<Record>,
+    /// The first line before the header that looks like a row.
+    pub(super) skipped_row: Option<u64>,
 }
 
 /// The rough type of a field, which tells rows from titles and headers.
@@ -49,7 +51,7 @@ enum FieldKind {
 impl Layout {
     /// Detects the layout of the file that starts with `sample`. Fails if the file is empty or is not text.
     pub(crate) fn detect(sample: &[u8], options: &ImportOptions) -> Result<Self> {
-        let encoding = if options.exact { UTF_8 } else { detect_encoding(sample, options.encoding.as_deref())? };
+        let encoding = if options.exact { UTF_8 } else { choose_encoding(sample, options.encoding.as_deref())? };
         let may_be_json =
             !options.exact && options.delimiter.is_none() && options.skip.is_none() && options.header.is_none();
         let mut layout =
@@ -69,7 +71,8 @@ impl Layout {
                     header: Some(header),
                     first_line: 1,
                     quotes_everything: false,
-                    warnings: Vec::new(),
+                    titles: Vec::new(),
+                    skipped_row: None,
                 },
             };
         let (mut edits, added) = RowEdits::new(&layout, options)?;
@@ -134,15 +137,20 @@ impl Layout {
             !options.exact && table.all(|record| (0..record.width()).all(|index| record.is_quoted(index)));
 
         let names = name_columns(header, width);
-        let titles = &records[..records.partition_point(|record| record.line + 1 < first_line)];
-        let warnings = examine_titles(titles, &notations, options);
+        let titles = records[..records.partition_point(|record| record.line + 1 < first_line)].to_vec();
+        let skipped_row = titles.iter().find(|title| is_like_row(title, &notations)).map(|title| title.line);
         let dialect = build_dialect(delimiter, quote);
-        Ok(Self { encoding, dialect, edits, warnings, header: header.cloned(), first_line, names, quotes_everything })
-    }
-
-    /// Returns a question if the encoding that was assumed for `sample` is doubtful.
-    pub(crate) fn ask_encoding(&self, sample: &[u8], options: &ImportOptions) -> Option<Question> {
-        (self.encoding == WINDOWS_1252 && options.encoding.is_none()).then(|| ask_encoding(sample))?
+        Ok(Self {
+            encoding,
+            dialect,
+            edits,
+            titles,
+            skipped_row,
+            header: header.cloned(),
+            first_line,
+            names,
+            quotes_everything,
+        })
     }
 
     /// Returns a reader for the rows of the file. It must be fed from the first byte.
@@ -212,30 +220,13 @@ fn has_single_quotes(records: &[Record], notations: &[TimeNotation]) -> bool {
     2 * records.iter().filter(|record| record.trimmed_fields().any(is_quoted_time)).count() >= records.len().max(1)
 }
 
-/// Returns warnings about skipped lines that look like rows or name a time zone.
-fn examine_titles(titles: &[Record], notations: &[TimeNotation], options: &ImportOptions) -> Vec<String> {
-    let is_like_row = |record: &&Record| {
-        let kinds: Vec<_> = record.trimmed_fields().filter_map(|field| classify_field(field, notations)).collect();
-        let has_time = kinds.contains(&FieldKind::Time);
-        kinds.len() > 1
-            && (kinds[0] == FieldKind::Time
-                || (has_time && kinds.contains(&FieldKind::Value))
-                || !kinds.contains(&FieldKind::Text))
-    };
-    let rows: Vec<u64> = titles.iter().filter(is_like_row).map(|record| record.line).collect();
-    let skipped = rows.first().map(|first| {
-        format!(
-            "skipped {} before the header, from line {first}, which may be rows; import them as a separate file",
-            super::format_count(rows.len() as u64, "line")
-        )
-    });
-    let zone = titles
-        .iter()
-        .find(|record| options.timezone.is_none() && record.trimmed_fields().any(super::zones::names_zone));
-    skipped
-        .into_iter()
-        .chain(zone.map(|record| format!("the time zone in line {} is not applied; specify it", record.line)))
-        .collect()
+fn is_like_row(title: &Record, notations: &[TimeNotation]) -> bool {
+    let kinds: Vec<_> = title.trimmed_fields().filter_map(|field| classify_field(field, notations)).collect();
+    let has_time = kinds.contains(&FieldKind::Time);
+    kinds.len() > 1
+        && (kinds[0] == FieldKind::Time
+            || (has_time && kinds.contains(&FieldKind::Value))
+            || !kinds.contains(&FieldKind::Text))
 }
 
 fn explain_no_records(sample: &[u8], records: &[Record]) -> model::Error {

@@ -21,7 +21,7 @@ use super::records::RECORD_BYTES_MAX;
 use super::resume::Checkpoint;
 use super::source::{InputFile, file_error};
 use super::table::{QueryRunner, TimeLimits, look_up_database, parse_name};
-use super::{ImportArgs, ImportOptions, StoredRows, TablePath, format_count};
+use super::{Change, ImportArgs, ImportOptions, StoredRows, TablePath, format_count};
 use crate::client::transfer::TransferSession;
 use crate::stdio::{print_error, print_status};
 
@@ -38,7 +38,8 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
         fail!(InvalidName, "line protocol names its own tables, so --into must be only a database");
     }
     if args.dry_run
-        || (ImportOptions { time_format: None, max_errors: 0, ..options.clone() }) != ImportOptions::default()
+        || (ImportOptions { time_format: None, max_errors: 0, accept: Vec::new(), ..options.clone() })
+            != ImportOptions::default()
     {
         fail!(InvalidParameterValue, "--dry-run and the options for CSV do not apply to --format lines");
     }
@@ -62,6 +63,14 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
 
     let mut session = args.server.connect(TimeZone::UTC).await?;
     let limits = look_up_database(&mut session, &database.name).await?;
+    let tick = limits.map_or(1, |limits| limits.precision.nanos_per_tick());
+    let cut = check.finest_time.filter(|nanos| nanos % i128::from(tick) != 0);
+    let cut =
+        cut.map(|nanos| (Change::Rounding, format!("the time {nanos} ns has more digits than the database keeps")));
+    if let Some(question) = options.ask_consent(cut) {
+        args.choose_answer(&question)?;
+        session = args.server.connect(TimeZone::UTC).await?;
+    }
     let is_new = limits.is_none();
     let name = quote_ident(&database.name);
     if is_new {
@@ -101,6 +110,8 @@ pub(super) async fn import_lines(args: &ImportArgs) -> Result<String> {
 struct SyntaxCheck {
     invalid_lines: u64,
     earliest_day: Option<i64>,
+    /// The first of the times that need the finest precision, in nanoseconds.
+    finest_time: Option<i128>,
     keys: DuplicateFinder,
     tables: HashSet<String>,
     contexts: BTreeSet<String>,
@@ -149,6 +160,8 @@ impl SyntaxCheck {
             },
             point.number,
         );
+        let times = self.finest_time.into_iter().chain(point.time_ns);
+        self.finest_time = times.min_by_key(|nanos| (nanos % 1000 == 0, nanos % 1_000_000 == 0));
         self.has_untimed_lines |= point.time_ns.is_none();
         self.tables.insert(table);
     }

@@ -1,6 +1,6 @@
 //! Imports CSV files as their owners saved them, for `marigraph import` and for the console.
 //!
-//! 1. [`Layout`] finds the encoding, the separator and the header in the first MiB.
+//! 1. [`Layout`] finds the separator and the header in the first MiB.
 //! 2. [`Profile`] counts the values of each column that fit each type and notation.
 //! 3. [`ImportPlan`] matches the columns with a table or proposes one, and has a question for each ambiguity.
 //! 4. [`RowConverter`] validates each record and rewrites it in COPY's text format.
@@ -28,6 +28,7 @@ mod plan;
 mod profile;
 mod proposal;
 mod records;
+mod repeated_hours;
 mod resume;
 mod row_edits;
 mod slots;
@@ -41,9 +42,10 @@ mod zones;
 pub(crate) use command::{FileFormat, ImportArgs, MANIFEST_PREFIX, QUERY_FILE, SCHEMA_FILE};
 pub(crate) use convert::RowConverter;
 pub(crate) use duplicates::DuplicateFinder;
+pub(crate) use encoding::{ask_encoding, decode_block};
 pub(crate) use file_list::{FILE_LIST, check_file_sizes, format_file_list};
 pub(crate) use layout::{Layout, SAMPLE_BYTES};
-pub(crate) use options::{DuplicatePolicy, ImportOptions, Question};
+pub(crate) use options::{Change, DuplicatePolicy, ImportOptions, Question};
 pub(crate) use parquet::ParquetText;
 pub(crate) use plan::{FieldSource, ImportPlan};
 pub(crate) use profile::Profile;

@@ -74,6 +74,9 @@ pub(super) fn is_numeric_code(text: &str) -> bool {
 
 /// Returns whether a column of this type loses digits of a normalized number.
 pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
+    if !matches!(data_type, DataType::Decimal(..) | DataType::Double | DataType::Float | DataType::UnsizedFloat) {
+        return false;
+    }
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let stored = match data_type {
         DataType::Decimal(_, scale) => {
@@ -90,7 +93,14 @@ pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
         let digits = mantissa.replace(['+', '-', '.'], "");
         let digits = digits.trim_matches('0');
         let places = digits.len().clamp(1, u8::MAX.into()) - 1;
-        !format!("{:.places$e}", stored.abs()).replace('.', "").starts_with(digits)
+        // The shortest text that reads as a float need not be the nearest one of its length.
+        let shortest = match data_type {
+            DataType::Double => format!("{:e}", stored.abs()),
+            _ => format!("{:e}", stored.abs() as f32),
+        };
+        [format!("{:.places$e}", stored.abs()), shortest]
+            .iter()
+            .all(|text| !text.replace('.', "").starts_with(&format!("{digits}e")))
     })
 }
 

@@ -1,5 +1,7 @@
 //! The options that override detection, and the questions that ask for one.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, ValueEnum};
 use model::Result;
 use serde::{Deserialize, Serialize};
@@ -12,6 +14,9 @@ pub(crate) struct ImportOptions {
     /// The time zone of times that have no offset, such as Europe/Berlin. Defaults to UTC.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     pub(crate) timezone: Option<String>,
+    /// The time zone that the console uses if neither `timezone` nor the file names one.
+    #[arg(skip)]
+    pub(crate) default_timezone: Option<String>,
     /// The notation of dates: dmy, mdy, ymd, compact, spreadsheet, iso, "epoch s" (or ms, us, ns), or a pattern such as
     /// "DD.MM.YYYY HH24:MI".
     #[arg(long, value_name = "FORMAT")]
@@ -50,7 +55,7 @@ pub(crate) struct ImportOptions {
     /// The columns with the year and month, and optionally the day, hour, minute and second.
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
     pub(crate) time_parts: Vec<String>,
-    /// The encoding of a file without a byte order mark, such as windows-1251 or shift_jis.
+    /// The encoding of a file without a byte order mark, such as windows-1252 or utf-16le. Defaults to UTF-8.
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<String>,
     /// The number of lines before the header, or before the first row if there is no header.
@@ -71,6 +76,9 @@ pub(crate) struct ImportOptions {
     /// The treatment of columns that the table does not have.
     #[arg(long, value_name = "ACTION")]
     pub(crate) unknown_columns: Option<UnknownColumns>,
+    /// The changes and assumptions to accept without a question.
+    #[arg(long, value_name = "CHANGES", value_delimiter = ',')]
+    pub(crate) accept: Vec<Change>,
     /// Skip up to this many invalid lines.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) max_errors: u64,
@@ -121,6 +129,32 @@ pub(crate) enum UnknownColumns {
     Skip,
 }
 
+/// A way in which the stored rows may differ from what the file means. Each needs the user's consent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Change {
+    /// Round numbers and times to the precision of their columns.
+    Rounding,
+    /// Drop the leading zeros of numbers.
+    LeadingZeros,
+    /// Store empty tags as NULL.
+    EmptyTags,
+    /// Place the unclear times of a clock change by the order of the rows, or else in standard time.
+    ClockChanges,
+    /// Leave the times as they are, although another column says PM.
+    SeparatePm,
+    /// Skip the lines above the header, although they look like rows.
+    TitleRows,
+    /// Match columns that have similar names by their position.
+    ColumnOrder,
+}
+
+impl Change {
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}
+
 /// An ambiguity that the user must settle by setting an option.
 #[derive(Debug, Serialize)]
 pub(crate) struct Question {
@@ -133,23 +167,40 @@ pub(crate) struct Question {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum AskedOption {
+    Accept,
     Decimal,
     Duplicates,
     Encoding,
     TimeFormat,
+    Timezone,
     UnknownColumns,
 }
 
 /// A possible answer: the value of the option, and its effect.
 #[derive(Debug, Serialize)]
 pub(super) struct Choice {
-    pub(super) value: &'static str,
+    pub(super) value: String,
     pub(super) label: String,
+}
+
+impl Choice {
+    pub(super) fn new(value: impl Into<String>, label: impl Into<String>) -> Self {
+        Self { value: value.into(), label: label.into() }
+    }
+}
+
+impl Question {
+    /// Returns the values of the option that settle the question.
+    pub(crate) fn list_answers(&self) -> impl Iterator<Item = &str> {
+        self.choices.iter().map(|choice| choice.value.as_str())
+    }
 }
 
 impl AskedOption {
     pub(super) fn flag(self) -> &'static str {
         match self {
+            Self::Accept => "--accept",
+            Self::Timezone => "--timezone",
             Self::Decimal => "--decimal",
             Self::Duplicates => "--duplicates",
             Self::Encoding => "--encoding",
@@ -162,7 +213,24 @@ impl AskedOption {
 impl ImportOptions {
     /// Returns the time zone of times without an offset. An offset counts eastwards, as in ISO 8601.
     pub(crate) fn parse_timezone(&self) -> Result<TimeZone> {
-        self.timezone.as_deref().map_or(Ok(TimeZone::UTC), super::zones::parse_zone)
+        self.timezone_name().map_or(Ok(TimeZone::UTC), super::zones::parse_zone)
+    }
+
+    pub(super) fn timezone_name(&self) -> Option<&str> {
+        self.timezone.as_deref().or(self.default_timezone.as_deref())
+    }
+
+    /// Returns one question about all changes that are not accepted yet. Each comes with its first example.
+    pub(crate) fn ask_consent(&self, changes: impl IntoIterator<Item = (Change, String)>) -> Option<Question> {
+        let mut open = BTreeMap::new();
+        for (change, example) in changes.into_iter().filter(|(change, _)| !self.accept.contains(change)) {
+            open.entry(change).or_insert(example);
+        }
+        let names: Vec<String> = self.accept.iter().chain(open.keys()).map(|change| change.name()).collect();
+        let effects = open.keys().filter_map(|change| Some(change.to_possible_value()?.get_help()?.to_string()));
+        let choices = vec![Choice::new(names.join(","), effects.collect::<Vec<_>>().join(". "))];
+        let message = open.into_values().reduce(|first, second| format!("{first}; {second}"))?;
+        Some(Question { option: AskedOption::Accept, message, choices })
     }
 
     /// Returns the type of a column, if the file states one that can be imported.
@@ -173,6 +241,10 @@ impl ImportOptions {
     /// Sets the option that a question asked for.
     pub(super) fn apply_answer(&mut self, option: AskedOption, value: &str) {
         match option {
+            AskedOption::Accept => {
+                self.accept = value.split(',').filter_map(|name| Change::from_str(name, false).ok()).collect();
+            }
+            AskedOption::Timezone => self.timezone = Some(value.to_owned()),
             AskedOption::Decimal => self.decimal = DecimalMark::from_str(value, false).ok(),
             AskedOption::Duplicates => self.duplicates = DuplicatePolicy::from_str(value, false).ok(),
             AskedOption::Encoding => self.encoding = Some(value.to_owned()),

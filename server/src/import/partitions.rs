@@ -32,7 +32,9 @@ fn parse_folders(path: &Path) -> BTreeMap<String, String> {
     path.ancestors().skip(usize::from(!path.is_dir())).map_while(parse_folder).collect()
 }
 
-/// Gives Parquet files the columns of their folders. A new table gets none for a folder that is above all `arguments`.
+/// Gives Parquet files the columns of their folders.
+///
+/// A folder above all `arguments` counts only if the table has its column.
 pub(super) fn assign_partitions(files: &mut [InputFile], arguments: &[PathBuf], table: &Destination) {
     let folders: Vec<_> = files.iter().map(|file| parse_folders(&file.path)).collect();
     for name in folders.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
@@ -41,15 +43,14 @@ pub(super) fn assign_partitions(files: &mut [InputFile], arguments: &[PathBuf], 
         let matters =
             values.iter().any(|value| *value != values[0]) || !parse_folders(&arguments[0]).contains_key(name);
         let has_column = table.columns.iter().any(|column| normalize_name(&column.name) == normalize_name(name));
-        if files[0].is_parquet && (has_column || matters && table.columns.is_empty()) {
+        if files[0].is_parquet && (has_column || matters) {
             let data_type = infer_type(values.iter().flatten().map(|value| value.as_str()));
             for (file, value) in files.iter_mut().zip(values) {
                 file.partitions.push(Partition { name: name.clone(), value: value.cloned(), data_type });
             }
         } else if matters {
-            let remedy = if files[0].is_parquet { "add that column to the table" } else { "add them with --constant" };
             print_error(format_args!(
-                "warning: the values of \"{name}\" in the names of folders are not imported; {remedy}"
+                "warning: the values of \"{name}\" in the names of folders are not imported; add them with --constant"
             ));
         }
     }

@@ -4,16 +4,17 @@ use model::{DataType, Result, error, fail};
 use serde::{Deserialize, Serialize};
 use sql_context::catalogs::names::quote_ident;
 
-use super::doubts::list_doubts;
-use super::layout::Layout;
+use super::doubts::{ask_timezone, list_doubts};
+use super::layout::{Layout, normalize_name};
 use super::matching::match_columns;
 use super::numbers::normalize_number;
-use super::options::{AskedOption, Choice, DecimalMark, ImportOptions, Question};
+use super::options::{AskedOption, Change, Choice, DecimalMark, ImportOptions, Question};
 use super::profile::Profile;
-use super::proposal::{format_create_database, format_create_table, is_padding, propose_columns, propose_limits};
+use super::proposal::{
+    format_create_database, format_create_table, is_padding, list_possible_tags, propose_columns, propose_limits,
+};
 use super::table::{ColumnRole, Destination, TableColumn, TimeLimits};
 use super::times::TimeNotation;
-use super::zones::names_zone;
 
 /// The position of a value in a record.
 #[derive(Clone, Copy, Deserialize, Serialize)]
@@ -54,11 +55,15 @@ pub(crate) struct ImportPlan {
     pub(super) slots: Vec<usize>,
     /// Another column that could be the key.
     pub(crate) other_time_column: Option<String>,
-    /// Whether the order of the rows decides which pass of a repeated hour a key is in. Otherwise it is the second.
+    /// Whether the order of the rows decides which pass of a repeated hour a time is in. Otherwise it is the second.
     pub(crate) orders_repeated_hours: bool,
+    /// The columns of the file that tell the series apart in a plain table.
+    pub(super) device_columns: Vec<usize>,
     /// The few words in columns of numbers, which probably stand for missing values.
     pub(super) placeholder_words: Vec<String>,
     pub(crate) questions: Vec<Question>,
+    /// The changes that need consent, each with an example.
+    pub(crate) changes: Vec<(Change, String)>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -66,7 +71,9 @@ impl ImportPlan {
     /// Plans the import of a file into `table`, which is created if it does not exist.
     pub(crate) fn new(profile: &Profile, table: &Destination) -> Result<Self> {
         if !table.columns.is_empty() {
-            return Self::with_mapping(profile, table, match_columns(profile, table)?);
+            let mut plan = Self::with_mapping(profile, table, match_columns(profile, table)?)?;
+            plan.changes.extend(plan.describe_positional_match().map(|example| (Change::ColumnOrder, example)));
+            return Ok(plan);
         }
         if profile.rows == 0 && profile.options.stated.is_empty() {
             fail!(
@@ -97,11 +104,24 @@ impl ImportPlan {
             fail!(InvalidParameterValue, "the file has only {} columns", profile.columns.len());
         }
 
+        if let Some(name) = &profile.options.time_of_day
+            && mapping.iter().all(|(source, _)| source.time_of_day.is_none())
+        {
+            fail!(
+                InvalidParameterValue,
+                "--time-of-day cannot be applied: \"{name}\" has its own column, or the dates already have times"
+            );
+        }
+
         // Unused columns that seem to be empty are padding. The others are reported at the end.
         let unused = (0..profile.columns.len()).filter(|index| !used.contains(index));
         let (padding, unknown): (Vec<_>, Vec<_>) = unused.partition(|index| is_padding(profile, *index));
 
         let limits = table.limits.unwrap_or_else(|| propose_limits(profile, &mapping));
+        let is_series = mapping.iter().any(|(_, column)| column.role == ColumnRole::Key);
+        let skipped = profile.layout.skipped_row.map(|line| {
+            (Change::TitleRows, format!("line {line} looks like a row, but is skipped because it is above the header"))
+        });
         let mut plan = Self {
             layout: profile.layout.clone(),
             options: profile.options.clone(),
@@ -118,10 +138,11 @@ impl ImportPlan {
                 .map(|(source, _)| profile.layout.names[source.index].clone()),
             orders_repeated_hours: false,
             placeholder_words: Vec::new(),
+            device_columns: if is_series { Vec::new() } else { list_possible_tags(profile) },
             questions: Vec::new(),
-            warnings: profile.layout.warnings.clone(),
+            changes: skipped.into_iter().collect(),
+            warnings: list_doubts(profile, &mapping, table.columns.is_empty()),
         };
-        plan.warnings.extend(list_doubts(profile, &mapping, table.columns.is_empty()));
 
         for (source, column) in mapping {
             if let Some(Err(name)) = profile.options.stated.get(source.index).map(|stated| &stated.data_type) {
@@ -134,6 +155,7 @@ impl ImportPlan {
             plan.add_column(profile, source, column);
         }
 
+        plan.questions.extend(ask_timezone(profile, &plan.mapping));
         plan.report_unmatched_columns(&unknown);
         Ok(plan)
     }
@@ -201,7 +223,6 @@ impl ImportPlan {
                  if other files have numbers in it, create the table yourself"
             ));
         }
-        self.warn_about_label(source, &column);
 
         // Columns that depend on the same option share one question.
         self.notations.push(notation.unwrap_or_else(|question| {
@@ -213,27 +234,14 @@ impl ImportPlan {
         self.mapping.push((source, column));
     }
 
-    /// Warns if the header of a column says more than the import makes use of.
-    fn warn_about_label(&mut self, FieldSource { index, time_of_day }: FieldSource, column: &TableColumn) {
-        let label = self.layout.label(index);
-        let is_zone_column =
-            matches!(&*self.layout.names[index], "tz" | "timezone" | "tz_cd" | "time_zone" | "utc_offset");
-        let mut labels = [index].into_iter().chain(time_of_day).map(|at| self.layout.label(at));
-        if self.options.timezone.is_none()
-            && !self.options.exact
-            && let Some(label) =
-                labels.find(|label| is_zone_column || (column.data_type.is_timestamp() && names_zone(label)))
-        {
-            self.warnings.push(format!(
-                "the offset in the {} {label:?} is not applied; specify the time zone",
-                if is_zone_column { "column" } else { "header" }
-            ));
-        }
-        let name = super::layout::normalize_name(label);
-        if label != column.name && name != self.layout.names[index] && self.layout.names.contains(&name) {
-            let column = &column.name;
-            self.warnings.push(format!("{label:?} resembles another header, and goes to \"{column}\" by its position"));
-        }
+    /// Describes the first column that only its position has matched, because another has almost the same header.
+    fn describe_positional_match(&self) -> Option<String> {
+        self.mapping.iter().find_map(|(source, TableColumn { name: column, .. })| {
+            let label = self.layout.label(source.index);
+            let name = normalize_name(label);
+            (label != column && name != self.layout.names[source.index] && self.layout.names.contains(&name))
+                .then(|| format!("{label:?} resembles another header, and goes to \"{column}\" by its position"))
+        })
     }
 
     /// Reports the table's columns that the file lacks, and the file's `unknown` columns.
@@ -254,7 +262,7 @@ impl ImportPlan {
         if self.options.unknown_columns.is_some() {
             self.warnings.push(message);
         } else {
-            let choices = vec![Choice { value: "skip", label: "import the other columns".to_owned() }];
+            let choices = vec![Choice::new("skip", "import the other columns")];
             self.questions.push(Question { option: AskedOption::UnknownColumns, message, choices });
         }
     }
@@ -310,7 +318,7 @@ impl ImportPlan {
             }
         }
         if self.mapping.iter().any(|(_, column)| column.data_type.is_timestamp()) {
-            parts.push(format!("local times in {}", self.options.timezone.as_deref().unwrap_or("UTC")));
+            parts.push(format!("local times in {}", self.options.timezone_name().unwrap_or("UTC")));
         }
         parts.join(", ")
     }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use chrono::{Month, Weekday};
 use model::Result;
 use sql::copy::write_iso_time;
 use syntax::pgvalue::{DateOrder, DateTimeFields};
@@ -56,7 +57,7 @@ pub(super) struct ColumnProfile {
     ambiguous_numbers: u64,
     pub(super) number_example: Option<(u64, String)>,
     /// The first few different values that are no numbers, and whether there are more.
-    words: Vec<String>,
+    pub(super) words: Vec<String>,
     has_more_words: bool,
     /// The text after the first number that has a unit, and the number of values with that unit.
     unit: Option<(String, u64)>,
@@ -71,6 +72,10 @@ pub(super) struct ColumnProfile {
     /// The number of values like 0830 or 08.30.00, if the column is named like a clock.
     clock_readings: Option<u64>,
     pub(super) has_time_of_day: bool,
+    /// Whether some date or time of day states no zone.
+    pub(super) has_local_times: bool,
+    /// The number of values that name a weekday or a month.
+    pub(super) calendar_words: u64,
     /// Whether some time of day is not zero.
     pub(super) is_after_midnight: bool,
     slots: SlotEvidence,
@@ -121,6 +126,7 @@ impl ColumnProfile {
         let is_time = self.add_time(line, text, notations);
         if !is_number && !is_time {
             self.add_word(text);
+            self.calendar_words += u64::from(text.parse::<Weekday>().is_ok() || text.parse::<Month>().is_ok());
         }
         if let Some(distinct) = &mut self.distinct
             && (self.is_identifier || self.has_numeric_code || !(is_number || is_time))
@@ -186,7 +192,7 @@ impl ColumnProfile {
         let text = start.unwrap_or(text);
         if let Some(time) = read_time_of_day(text) {
             self.times_of_day += 1;
-            self.add_fraction(&time);
+            self.examine_time(&time);
         }
         let mut found = notations[0].read(text);
         if found.is_some() {
@@ -211,11 +217,12 @@ impl ColumnProfile {
         self.is_after_midnight |= nanos_of_day(&time) != 0;
         self.has_time_of_day |= nanos_of_day(&time) != 0 || text.contains(':');
         self.earliest_day = Some(self.earliest_day.map_or(time.days, |day| day.min(time.days)));
-        self.add_fraction(&time);
+        self.examine_time(&time);
         true
     }
 
-    fn add_fraction(&mut self, time: &DateTimeFields) {
+    fn examine_time(&mut self, time: &DateTimeFields) {
+        self.has_local_times |= time.zone.is_none();
         while time.nanos % 10_i64.pow(9 - self.second_digits) != 0 {
             self.second_digits += 3;
         }
@@ -345,7 +352,7 @@ impl Profile {
         let choices = DecimalMark::BOTH.map(|mark| {
             let role = if mark == written { "is the decimal mark" } else { "separates thousands" };
             let number = normalize_number(example, mark).unwrap_or_default();
-            Choice { value: mark.symbol(), label: format!("'{}' {role} ({number})", written.symbol()) }
+            Choice::new(mark.symbol(), format!("'{}' {role} ({number})", written.symbol()))
         });
         let message =
             format!("line {line}, column \"{}\": the number \"{example}\" is ambiguous", self.layout.names[index]);
@@ -371,11 +378,11 @@ impl Profile {
                 Some(time) => write_iso_time(&mut label, time.local_seconds(), time.nanos),
                 None => label.push_str("this line is then invalid"),
             }
-            Choice { value: notation.name, label: label + ")" }
+            Choice::new(notation.name, label + ")")
         };
         let mut choices: Vec<Choice> = candidates.into_iter().map(describe).collect();
         if column.is_mostly(column.numbers) {
-            choices.push(Choice { value: TimeNotation::ISO.name, label: "a number, and not a date".to_owned() });
+            choices.push(Choice::new(TimeNotation::ISO.name, "a number, and not a date"));
         }
         let message = format!("line {line}, column \"{}\": the date \"{example}\" {problem}", self.layout.names[index]);
         Err(Question { option: AskedOption::TimeFormat, message, choices })

@@ -177,13 +177,28 @@ fn infer_type(profile: &Profile, index: usize, timestamp: DataType) -> DataType 
     }
 }
 
+pub(super) fn is_zone_column(name: &str) -> bool {
+    matches!(name, "tz" | "timezone" | "tz_cd" | "time_zone" | "utc_offset")
+}
+
+/// Returns the columns of the file that could be the tags of a time series.
+pub(super) fn list_possible_tags(profile: &Profile) -> Vec<usize> {
+    let is_possible = |index: &usize| is_like_tag(profile, *index, infer_type(profile, *index, DataType::Timestamp));
+    (0..profile.columns.len()).filter(is_possible).collect()
+}
+
 /// Returns whether a column holds names or identifiers that every row has and that repeat.
 fn is_like_tag(profile: &Profile, index: usize, data_type: DataType) -> bool {
     let column = &profile.columns[index];
     let repeats =
         column.distinct.as_ref().is_some_and(|distinct| (1..=profile.rows / 2).contains(&(distinct.len() as u64)));
     let is_name = data_type == DataType::Text || (data_type.is_integer() && column.is_identifier);
+    // Such a column follows from the time, so it would cut one series into pieces.
+    let is_part_of_time = column.is_mostly(column.times_of_day)
+        || column.calendar_words == column.values && column.words.len() > 1
+        || is_zone_column(&profile.layout.names[index]);
     is_name
+        && !is_part_of_time
         && !matches!(profile.options.stated_type(index), Some(DataType::Time(_)))
         && repeats
         && !profile.states.contains(index)

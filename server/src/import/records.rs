@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use encoding_rs::{Decoder, Encoding, UTF_8};
+use encoding_rs::{Decoder, Encoding};
 use model::{Result, error};
 
+use super::encoding::decode_block;
 use super::json_lines::JsonColumns;
 use super::row_edits::RowEdits;
 
@@ -16,6 +17,8 @@ pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of fields: the columns of a table, and `tbname`.
 pub(super) const FIELDS_MAX: usize = 4097;
 pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+const INVALID_BYTES: &str = "the line is not valid in the file's encoding; name the encoding with --encoding";
+const NUL_BYTE: &str = "the line has a NUL byte; if the file is UTF-16, name the encoding with --encoding";
 
 /// The way in which lines are split into fields.
 #[derive(Clone)]
@@ -149,7 +152,7 @@ impl Record {
         }
         match String::from_utf8(values) {
             Ok(values) => self.values = values,
-            Err(_) => self.fault = Some("the line is not valid UTF-8; specify the encoding of the file"),
+            Err(_) => self.fault = Some(INVALID_BYTES),
         }
         Some(at)
     }
@@ -170,8 +173,7 @@ fn read_quoted(data: &[u8], mut at: usize, mark: u8, out: &mut Vec<u8>) -> Optio
 
 /// Reads records from blocks of any size. Lines may end with LF, CRLF or CR.
 pub(crate) struct RecordReader {
-    /// The converter to UTF-8, unless the file is UTF-8 already.
-    decoder: Option<Decoder>,
+    decoder: Decoder,
     dialect: Dialect,
     pub(super) edits: RowEdits,
     /// Records that start before this line are skipped.
@@ -187,13 +189,13 @@ pub(crate) struct RecordReader {
 impl RecordReader {
     pub(crate) fn new(encoding: &'static Encoding, first_line: u64) -> Self {
         Self {
-            decoder: (encoding != UTF_8).then(|| encoding.new_decoder_with_bom_removal()),
+            decoder: encoding.new_decoder_with_bom_removal(),
             dialect: Dialect::CSV,
             edits: RowEdits::default(),
             first_line,
             next_line: 1,
             buffer: Vec::new(),
-            awaited_bytes: UTF8_BOM.len(),
+            awaited_bytes: 0,
             record_bytes_max: RECORD_BYTES_MAX,
             record: Record::default(),
         }
@@ -210,11 +212,11 @@ impl RecordReader {
         is_last: bool,
         mut visit: impl FnMut(&Record) -> Result<()>,
     ) -> Result<()> {
-        self.append_decoded(block, is_last);
+        decode_block(&mut self.decoder, block, is_last, &mut self.buffer);
         if self.buffer.len() < self.awaited_bytes && !is_last {
             return Ok(());
         }
-        let mut at = if self.next_line == 1 && self.buffer.starts_with(UTF8_BOM) { UTF8_BOM.len() } else { 0 };
+        let mut at = 0;
         while let Some(length) = self.read_record(at, is_last) {
             at += length;
             if self.record.line >= self.first_line && self.edits.apply(&mut self.record) {
@@ -231,14 +233,6 @@ impl RecordReader {
         Ok(())
     }
 
-    fn append_decoded(&mut self, block: &[u8], is_last: bool) {
-        let Some(decoder) = &mut self.decoder else { return self.buffer.extend_from_slice(block) };
-        let start = self.buffer.len();
-        self.buffer.resize(start + decoder.max_utf8_buffer_length(block.len()).expect("a block is small"), 0);
-        let (_, _, written, _) = decoder.decode_to_utf8(block, &mut self.buffer[start..], is_last);
-        self.buffer.truncate(start + written);
-    }
-
     /// Reads the record at offset `at` of the buffer, and returns its length. Returns `None` if it is incomplete.
     fn read_record(&mut self, at: usize, is_last: bool) -> Option<usize> {
         let data = Some(&self.buffer[at..]).filter(|data| !data.is_empty())?;
@@ -250,8 +244,10 @@ impl RecordReader {
             [b'\r', b'\n', ..] => end + 2,
             _ => end + 1,
         };
-        if self.decoder.is_some() && record.values.contains(char::REPLACEMENT_CHARACTER) {
-            record.fault = Some("the line is not valid in the encoding of the file");
+        if data[..end].contains(&0) {
+            record.fault = Some(NUL_BYTE);
+        } else if record.fault.is_some() && str::from_utf8(&data[..end]).is_err() {
+            record.fault = Some(INVALID_BYTES);
         }
         if record.fault.is_some() {
             record.fields.clear();
@@ -265,6 +261,8 @@ impl RecordReader {
 
 #[cfg(test)]
 mod tests {
+    use encoding_rs::UTF_8;
+
     use super::*;
 
     #[test]
@@ -284,6 +282,20 @@ mod tests {
                 }
                 assert_eq!(seen, ["1:a|b\n\"é|", "3:", "4:5\" disk|", "5:", "6:last"], "blocks of {size}");
             }
+        }
+    }
+
+    #[test]
+    fn invalid_bytes_cost_only_their_line() {
+        let utf16 = b"\xfd\xff\n\0\0\xd8\n\0\0\0\n\0a\0";
+        for (encoding, bytes) in [(UTF_8, &b"\xef\xbf\xbd\n\xe9\n\0\na"[..]), (encoding_rs::UTF_16LE, utf16)] {
+            let mut faults = Vec::new();
+            let visit = |record: &Record| {
+                faults.push(record.fault);
+                Ok(())
+            };
+            RecordReader::new(encoding, 1).feed(bytes, true, visit).unwrap();
+            assert_eq!(faults, [None, Some(INVALID_BYTES), Some(NUL_BYTE), None]);
         }
     }
 

@@ -1,11 +1,18 @@
-//! Reads time zones as files name them, and tells the two passes of a repeated hour apart.
+//! Reads time zones as files name them.
 
-use std::collections::HashMap;
+use std::sync::LazyLock;
 
 use model::{Result, fail};
-use syntax::pgvalue::{DateTimeFields, TimeZone};
+use regex::Regex;
+use syntax::pgvalue::TimeZone;
 
 use super::numbers::is_any_of;
+
+/// The abbreviations that name a zone even in lower case. Many others are also words, such as `tot` and `west`.
+const COMMON_ABBREVIATIONS: [&str; 19] = [
+    "aedt", "aest", "bst", "cdt", "cest", "cet", "cst", "edt", "eest", "eet", "est", "ist", "jst", "mdt", "mesz",
+    "mez", "mst", "pdt", "pst",
+];
 
 /// Parses a zone. An offset counts eastwards, also after GMT or UTC.
 pub(super) fn parse_zone(name: &str) -> Result<TimeZone> {
@@ -27,75 +34,53 @@ pub(super) fn check_abbreviation(zone: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a header or title names a zone other than UTC.
-pub(super) fn names_zone(text: &str) -> bool {
-    let compact = text.replace(' ', "").to_uppercase();
-    let is_zone = |word: &str| match word.contains('/') {
-        true => TimeZone::from_name(word).is_some_and(|zone| zone != TimeZone::UTC),
-        false if is_any_of(word, &["Eastern", "Central", "Mountain", "Pacific"]) => compact.contains("TIME"),
-        false => word.split('_').any(|part| {
-            (3..=5).contains(&part.len())
-                && part.bytes().all(|byte| byte.is_ascii_alphabetic())
-                && !is_any_of(part, &["UTC", "GMT"])
-                && TimeZone::parse_timestamp_zone(part).is_ok()
-        }),
+/// Returns the zone other than UTC that a header or title names. [`parse_zone`] may not know it.
+pub(super) fn find_zone(text: &str) -> Option<String> {
+    static OFFSET: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?i)(?:GMT|UTC) *([+-]) *(\d\d?)(?::?(\d\d))?|\( *([+-])([01]\d):?(\d\d)?\)")
+            .expect("the pattern is valid")
+    });
+    let text = text.replace('−', "-");
+    let offset = OFFSET.captures(&text).and_then(|found| {
+        let mut parts = found.iter().skip(1).flatten().map(|part| part.as_str());
+        let offset = format!("{}{:0>2}:{}", parts.next()?, parts.next()?, parts.next().unwrap_or("00"));
+        Some(offset).filter(|offset| !offset.ends_with("00:00"))
+    });
+    let is_abbreviation = |part: &&str| {
+        let is_upper_case = (3..=5).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_uppercase());
+        is_any_of(part, &COMMON_ABBREVIATIONS)
+            || is_upper_case && !matches!(*part, "UTC" | "GMT") && TimeZone::parse_timestamp_zone(part).is_ok()
     };
-    ["GMT+", "GMT-", "UTC+", "UTC-", "(+0", "(-0", "(+1", "(-1"].iter().any(|offset| compact.contains(offset))
-        || text.split(|next: char| !next.is_alphanumeric() && !"/_".contains(next)).any(is_zone)
+    let has_word_time = text.to_uppercase().contains("TIME");
+    let mut words = text.split(|next: char| !next.is_alphanumeric() && !"/_".contains(next));
+    let name = words.find_map(|word| match TimeZone::from_name(word).filter(|_| word.contains('/')) {
+        Some(zone) => (zone != TimeZone::UTC).then(|| word.to_owned()),
+        None if has_word_time && is_any_of(word, &["Eastern", "Central", "Mountain", "Pacific"]) => {
+            Some(word.to_owned())
+        }
+        None => word.split(['_', '/']).find(is_abbreviation).map(str::to_uppercase),
+    });
+    offset.or(name)
 }
 
-/// Follows the local times of a file through the hours that the end of daylight saving time repeats.
-#[derive(Default)]
-pub(super) struct RepeatedHours {
-    /// The last local time outside such an hour, in seconds. It shows whether the file runs backwards.
-    last_clear: Option<i64>,
-    /// The progress of each series on each day.
-    passes: HashMap<(u64, i64), Pass>,
-    /// Whether a series has passed through an hour twice.
-    pub(super) has_second_pass: bool,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The way of one series through a repeated hour. Times are local seconds.
-struct Pass {
-    entered_from: Option<i64>,
-    last: Option<i64>,
-    longest_step: Option<i64>,
-    is_second: bool,
-}
-
-impl RepeatedHours {
-    /// Records a local time outside a repeated hour.
-    pub(super) fn add_clear_time(&mut self, local: i64) {
-        // A file that starts within the hour was taken to run forwards.
-        if self.last_clear.replace(local).is_none() && self.passes.values().any(|pass| pass.last > Some(local)) {
-            self.has_second_pass = false;
+    #[test]
+    fn zones_are_told_from_words() {
+        for (text, zone) in [
+            ("Date Time, GMT-07:00", "-07:00"),
+            ("time (UTC + 8)", "+08:00"),
+            ("at (+0530)", "+05:30"),
+            ("Zone: Europe/Berlin", "Europe/Berlin"),
+            ("time_cet", "CET"),
+            ("Time (CET/CEST)", "CET"),
+            ("Time (UTC+00:00)", ""),
+            ("Tot", ""),
+            ("West wing (-15 to 40)", ""),
+        ] {
+            assert_eq!(find_zone(text).unwrap_or_default(), zone, "{text}");
         }
-    }
-
-    /// Returns whether a series' next local time in a repeated hour is the earlier of its two instants.
-    pub(super) fn is_earlier(&mut self, series: u64, time: &DateTimeFields) -> bool {
-        const HOUR: i64 = 3600;
-        let local = time.local_seconds();
-        let clear = self.last_clear;
-        let enter = || Pass {
-            entered_from: clear,
-            last: None,
-            longest_step: clear.map(|clear| (local - clear).abs()),
-            is_second: false,
-        };
-        let pass = self.passes.entry((series, time.days)).or_insert_with(enter);
-        let is_descending = pass.entered_from > Some(local);
-        if clear != pass.entered_from && (clear > Some(local)) == is_descending {
-            *pass = enter();
-        }
-        if let Some(last) = pass.last.replace(local) {
-            let step = if is_descending { last - local } else { local - last };
-            // A duplicate or a slightly late row would imply an unusual gap.
-            let usual_gap = pass.longest_step.map_or(HOUR, |longest| (longest * 3 / 2).max(HOUR / 2));
-            pass.is_second |= step <= 0 && step + HOUR <= usual_gap && (step < 0 || time.nanos == 0);
-            pass.longest_step = pass.longest_step.max(Some(step));
-        }
-        self.has_second_pass |= pass.is_second;
-        pass.is_second == is_descending
     }
 }

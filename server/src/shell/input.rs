@@ -128,7 +128,7 @@ impl Input {
 fn decode_line(line: &[u8], charset: Charset) -> Result<String> {
     if line.contains(&0) {
         return Err(error!(CharacterNotInRepertoire, "the line contains a zero byte")
-            .with_hint("A script must be text. Unpack it if it is compressed."));
+            .with_hint("Save the script as UTF-8, or as UTF-16 with a byte order mark. Unpack a compressed one."));
     }
     String::from_utf8(charset.decode(line)?.into_owned()).map_err(|_| {
         error!(CharacterNotInRepertoire, "the line is not valid UTF-8")

@@ -4,14 +4,16 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::BytesMut;
-use encoding_rs::{Decoder, DecoderResult, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, Encoding};
 use model::{Result, error, fail};
 use syntax::message::MESSAGE_BYTES_MAX;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use crate::import::decode_block;
+
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The contents of a script or of COPY data, without a byte order mark, and with UTF-16 converted to UTF-8.
+/// The contents of a script or of COPY data. If they start with a byte order mark, they are converted to UTF-8.
 pub(super) struct ScriptReader {
     blocks: Receiver<io::Result<Vec<u8>>>,
     buffer: BytesMut,
@@ -82,17 +84,12 @@ impl ScriptReader {
 fn send_blocks(source: &mut dyn Read, sender: &Sender<io::Result<Vec<u8>>>) -> io::Result<()> {
     let mut start = Vec::new();
     Read::take(&mut *source, 3).read_to_end(&mut start)?;
-    let mut decoder = match start[..] {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(UTF_16LE.new_decoder_with_bom_removal()),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(UTF_16BE.new_decoder_with_bom_removal()),
-        _ => None,
-    };
-    let start = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&start);
-    let mut source = BufReader::with_capacity(BLOCK_BYTES, start.chain(source));
+    let mut decoder = Encoding::for_bom(&start).map(|(encoding, _)| encoding.new_decoder_with_bom_removal());
+    let mut source = BufReader::with_capacity(BLOCK_BYTES, start.as_slice().chain(source));
     loop {
         let raw = source.fill_buf()?;
         let length = raw.len();
-        let block = decoder.as_mut().map_or_else(|| Ok(raw.to_vec()), |decoder| decode_utf16(decoder, raw))?;
+        let block = decoder.as_mut().map_or_else(|| Ok(raw.to_vec()), |decoder| convert_block(decoder, raw))?;
         if length == 0 || sender.blocking_send(Ok(block)).is_err() {
             return Ok(());
         }
@@ -101,10 +98,10 @@ fn send_blocks(source: &mut dyn Read, sender: &Sender<io::Result<Vec<u8>>>) -> i
 }
 
 /// Converts a block to UTF-8. An empty block is the end of the input.
-fn decode_utf16(decoder: &mut Decoder, block: &[u8]) -> io::Result<Vec<u8>> {
-    let mut text = String::with_capacity(decoder.max_utf8_buffer_length(block.len()).unwrap_or_default());
-    match decoder.decode_to_string_without_replacement(block, &mut text, block.is_empty()).0 {
-        DecoderResult::InputEmpty => Ok(text.into_bytes()),
-        _ => Err(io::Error::other("it starts as UTF-16, but is not valid UTF-16")),
+fn convert_block(decoder: &mut Decoder, block: &[u8]) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    if decode_block(decoder, block, block.is_empty(), &mut text) {
+        return Ok(text);
     }
+    Err(io::Error::other(format!("it has a byte order mark, but is not valid {}", decoder.encoding().name())))
 }

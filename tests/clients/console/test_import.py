@@ -28,6 +28,7 @@ class ImportTest(ConsoleTest):
         self.click("More options")
         self.save_screenshots("import-question")
         self.click("Fewer options")
+        self.page.get_by_role("button", name="windows-1252").click()
         self.page.get_by_role("button", name="day first").click()
         expect(self.page.get_by_text("Correct the file")).to_be_visible()
         self.page.get_by_label("Time zone of the file").fill("Europe/Paris")
@@ -47,6 +48,14 @@ class ImportTest(ConsoleTest):
         self.click("Run")
         expect(self.results).to_contain_text("40 rows")
         expect(self.find_button("uploads")).to_be_visible()
+
+    def test_zone_in_the_header_and_rounding_are_asked_about(self):
+        self.choose_file("logger", b"time GMT-07:00,v\n2024-03-01 00:00,3.14159265358979323846\n")
+        self.click("the times are in -07:00")
+        self.page.get_by_role("button", name="Round numbers").click()
+        self.click("Import")
+        expect(self.page.get_by_text("Imported 1 row")).to_be_visible()
+        self.assertEqual(execute("SELECT _rowts = '2024-03-01 07:00+00' FROM uploads.logger"), [["t"]])
 
     def test_repeated_key_after_the_sample_needs_consent(self):
         self.expected_statuses = [400, 409]

@@ -26,8 +26,8 @@ use super::login::Client;
 use super::response::respond_json;
 use super::session::HttpSession;
 use crate::import::{
-    Destination, DuplicateFinder, DuplicatePolicy, FieldSource, ImportOptions, ImportPlan, Layout, Profile,
-    QueryRunner, Question, Record, RowConverter, SAMPLE_BYTES, StoredRows, TablePath,
+    Change, Destination, DuplicateFinder, DuplicatePolicy, FieldSource, ImportOptions, ImportPlan, Layout, Profile,
+    QueryRunner, Question, Record, RowConverter, SAMPLE_BYTES, StoredRows, TablePath, ask_encoding,
 };
 use upload::Upload;
 
@@ -93,15 +93,16 @@ async fn detect_sample(client: &Client, upload: &mut Upload) -> HttpResult<Value
 }
 
 fn describe_proposal(sample: &[u8], table: &Destination, options: &ImportOptions) -> Result<Value> {
-    let layout = Layout::detect(sample, options)?;
     let mut answer = json!({
-        "summary": layout.describe(), "warnings": [], "create": null, "copy": null, "sources": [], "columns": [],
+        "summary": "", "warnings": [], "create": null, "copy": null, "sources": [], "columns": [],
         "preview": [], "rows": 0, "replaced_rows": 0, "rejected_count": 0, "rejected": [],
     });
-    if let Some(question) = layout.ask_encoding(sample, options) {
+    if let Some(question) = ask_encoding(sample, options) {
         answer["questions"] = json!([question]);
         return Ok(answer);
     }
+    let layout = Layout::detect(sample, options)?;
+    answer["summary"] = json!(layout.describe());
     let plan =
         ImportPlan::new(&Profile::from_sample(sample, layout, options)?, table)?.examine_repeated_hours(sample)?;
     if !plan.questions.is_empty() {
@@ -116,7 +117,7 @@ fn describe_proposal(sample: &[u8], table: &Destination, options: &ImportOptions
         }
         Ok(())
     })?;
-    let question = checker.finish(table.columns.is_empty());
+    let question = checker.finish(table.columns.is_empty()).or_else(|| options.ask_consent(checker.list_changes()));
     let columns = plan
         .mapping
         .iter()
@@ -187,10 +188,12 @@ fn plan_import(
         };
         mapping.push((*source, column.clone()));
     }
+    if let Some(question) = ask_encoding(sample, &request.options) {
+        fail!(InvalidParameterValue, "{}; name the encoding", question.message);
+    }
     let layout = Layout::detect(sample, &request.options)?;
-    let encoding = layout.ask_encoding(sample, &request.options);
     let plan = ImportPlan::with_mapping(&Profile::from_sample(sample, layout, &request.options)?, table, mapping)?;
-    if let Some(question) = encoding.as_ref().or(plan.questions.first()) {
+    if let Some(question) = plan.questions.first() {
         fail!(InvalidParameterValue, "{}", question.message);
     }
     plan.examine_repeated_hours(sample)
@@ -236,6 +239,11 @@ async fn copy_rows(
 
     if let Some(question) = block_in_place(|| checker.finish(false)) {
         return Err(error!(CardinalityViolation, "{}", question.message).with_hint("Nothing was written.").into());
+    }
+    if let Some(question) = checker.plan.options.ask_consent(checker.list_changes()) {
+        let names = question.list_answers().collect::<String>();
+        let hint = format!("Nothing was written. To go on, enter {names} under More options, as accepted changes.");
+        return Err(error!(InvalidParameterValue, "{}", question.message).with_hint(hint).into());
     }
     drop(reservations);
     session.guard.run(session.sql.finish_copy(*copy)).await?;
@@ -287,15 +295,18 @@ impl<'a> RowChecker<'a> {
         Ok(false)
     }
 
-    /// Ends the check. Returns a question if rows replace each other and the user has not allowed that.
+    /// Ends the check. Returns a question if rows may replace each other and the user has not allowed that.
     fn finish(&mut self, is_new_table: bool) -> Option<Question> {
         self.warnings.extend(self.converter.list_warnings());
-        if self.finder.finish_pass() {
-            self.warnings
-                .push(format!("only the first {KEYS_MAX} rows were checked in advance for equal times and tags"));
-        }
+        self.warnings.extend(self.list_changes().into_iter().map(|(_, example)| example));
+        let is_incomplete = self.finder.finish_pass();
         let is_allowed = self.plan.options.duplicates == Some(DuplicatePolicy::Replace);
-        self.finder.ask(is_new_table, |line| format!("line {line}")).filter(|_| !is_allowed)
+        let question = self.finder.ask(is_new_table, |line| format!("line {line}"));
+        question.or_else(|| is_incomplete.then(|| self.finder.ask_about_unchecked_rows())).filter(|_| !is_allowed)
+    }
+
+    fn list_changes(&self) -> Vec<(Change, String)> {
+        [self.plan.changes.clone(), self.converter.list_changes()].concat()
     }
 
     fn describe_outcome(&self) -> Value {
