@@ -10,6 +10,16 @@ async fn mistakes_and_ignored_options_are_refused() {
 }
 
 #[tokio::test]
+async fn names_cannot_imitate_the_marks_of_copied_queries() {
+    let (_server, client) = start_connected().await;
+    let name = "\"a\u{1}materialized\"";
+    for query in ["(WITH NAME AS (SELECT N AS n) SELECT n FROM NAME)", "SELECT n FROM (SELECT N AS n) NAME"] {
+        let [first, second] = ["1", "2"].map(|number| query.replace("NAME", name).replace('N', number));
+        assert_eq!(sqlstate(&client, &format!("{first} UNION ALL {second}")).await, "0A000");
+    }
+}
+
+#[tokio::test]
 async fn other_tags_of_a_user_without_select_are_refused() {
     let (server, client) = start_connected().await;
     let setup = "CREATE STABLE m (ts timestamp, v int) TAGS (site text, rack int);

@@ -22,7 +22,12 @@ impl StoredRows {
             .map(|(times, precision)| {
                 [times.min, times.max].map(|ticks| ticks.div_euclid(precision.ticks_per_number()))
             })
-            .map(|[min, max]| format!(" WHERE _rowts >= {min} AND _rowts < {}", max.saturating_add(1)))
+            .map(|[min, max]| {
+                format!(
+                    " WHERE _rowts >= CAST({min} AS timestamptz) AND _rowts < CAST({} AS timestamptz)",
+                    max.saturating_add(1)
+                )
+            })
             .unwrap_or_default();
         let mut stored = Self {
             queries: tables.iter().map(|table| format!("SELECT count(*) FROM {table}{condition}")).collect(),

@@ -46,7 +46,8 @@ pub(crate) enum TableOrView {
 impl ResolvedObject {
     /// Returns whether this is a super table, and not one of its children.
     pub(crate) fn is_super_table(&self) -> bool {
-        matches!(&self.object, TableOrView::Table(Table::Relation(table)) if table.kind == model::schema::RelationKind::Super)
+        matches!(&self.object, TableOrView::Table(Table::Relation(table))
+            if table.kind == model::schema::RelationKind::Super)
     }
 
     /// Returns the relation that holds the rows of this table. For a child table, that is its super table.

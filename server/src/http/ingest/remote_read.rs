@@ -187,7 +187,10 @@ impl<'a> SeriesReader<'a> {
     /// Returns the condition on the time, as SQL.
     fn time_condition(&self, table: &Relation) -> String {
         let time = time_column(table);
-        format!("{time} >= {} AND {time} < {}", self.range.start, self.range.end)
+        format!(
+            "{time} >= CAST({} AS timestamptz) AND {time} < CAST({} AS timestamptz)",
+            self.range.start, self.range.end
+        )
     }
 
     /// Adds the matching child tables that have samples in the range.

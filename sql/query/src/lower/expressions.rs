@@ -42,8 +42,8 @@ impl Lowering<'_> {
 }
 
 impl<'w> ExprLowerer<'w, '_> {
-    /// Returns the column that a double-quoted word in VALUES names. In TDengine's dialects and in stored SQL, any other
-    /// word is a string.
+    /// Returns the column that a double-quoted word in VALUES names. In TDengine's dialects and in stored SQL, any
+    /// other word is a string.
     fn resolve_quoted_word(&self, word: Ident) -> Result<Expr> {
         // Only the VALUES of MERGE have tables of their own. The last stored one is the target, which an INSERT
         // cannot read.

@@ -7,8 +7,8 @@ use std::ops::ControlFlow;
 
 use model::{Error, Result, error, fail};
 use sqlparser::ast::{
-    DuplicateTreatment, Expr, Function, FunctionArgumentClause, FunctionArguments, Query, Select, SetExpr, SetOperator,
-    SetQuantifier, TableFactor,
+    DuplicateTreatment, Expr, Function, FunctionArgumentClause, FunctionArguments, Ident, Query, Select, SetExpr,
+    SetOperator, SetQuantifier, TableFactor,
 };
 use syntax::functions::{self, FunctionKind};
 use syntax::statement::Statement;
@@ -32,6 +32,8 @@ const INTERNAL_FUNCTIONS: [&str; 6] =
     ["pg_given", "pg_keyed_array_remove", "pg_keyed_array_replace", "pg_like_any", "pg_names", "pg_precision"];
 /// The internal functions whose names the parser also gives to the calls that stand for clauses.
 const PARSER_MARKERS: &str = "__session __state_window __event_window __count_window";
+
+const MARKED_NAME: &str = "the character U+0001 in a name in FROM";
 
 /// Checks a statement as its client wrote it. Stored SQL must not come here, because earlier releases have accepted
 /// these clauses. `is_built_in` tells whether a function with some name exists.
@@ -75,7 +77,23 @@ impl VisitorMut for ClauseChecker<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        // The planner would take two tables with the same mark for one.
+        let is_marked = |name: &Ident| crate::copies::CopyMark::from_name(&name.value).is_some();
         self.refuse(match &*table {
+            TableFactor::Table { alias: Some(alias), .. }
+            | TableFactor::Derived { alias: Some(alias), .. }
+            | TableFactor::Function { alias: Some(alias), .. }
+            | TableFactor::UNNEST { alias: Some(alias), .. }
+            | TableFactor::NestedJoin { alias: Some(alias), .. }
+                if is_marked(&alias.name) =>
+            {
+                Some(MARKED_NAME)
+            }
+            TableFactor::Table { name, alias: None, .. }
+                if name.0.iter().filter_map(|part| part.as_ident()).any(is_marked) =>
+            {
+                Some(MARKED_NAME)
+            }
             TableFactor::Table { with_hints, .. } if !with_hints.is_empty() => Some("WITH (…) after a table"),
             TableFactor::Table { args: None, with_ordinality: true, .. } => Some("WITH ORDINALITY after a table"),
             TableFactor::Table { args: Some(_), sample: Some(_), .. } => Some("TABLESAMPLE after a function"),

@@ -126,7 +126,8 @@ impl Refusals {
                     if let Some(Table::Child(stored)) = &found
                         && stored.parent.suid == stable.suid
                         && table.named_children.contains(&child.name)
-                        && !matches!(&permission, Permission::Conditional(condition) if !tags::matches(condition, stable, &stored.tags))
+                        && !matches!(&permission, Permission::Conditional(condition)
+                            if !tags::matches(condition, stable, &stored.tags))
                     {
                         let tags: Vec<_> =
                             stored.parent.tags.iter().map(|tag| tag.id).zip(stored.tags.iter().cloned()).collect();

@@ -27,6 +27,7 @@ pub(crate) async fn run(context: &mut StatementContext, statement: IndexStatemen
     match statement {
         IndexStatement::Create(create) if create.unique => create_index(context, *create).await?,
         IndexStatement::Create(create) => match create_index(context, *create).await {
+            Err(error) if error.fields().message.starts_with("operator does not exist") => return Err(error),
             // No query could use an index on an expression that is not supported, such as full-text search.
             Err(error) if matches!(error.state(), SqlState::UndefinedFunction | SqlState::FeatureNotSupported) => {
                 warn_skipped(context, &format!("cannot create the index: {}", error.fields().message));

@@ -230,10 +230,7 @@ fn add(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
             if_not_exists,
         });
     }
-    if !definition.constraints.is_empty() || definition.sequence.is_some() {
-        return Err(error!(FeatureNotSupported, "a tag cannot use constraints or SERIAL").at(position));
-    }
-    super::table::reject_tag_compression(&definition.column, position)?;
+    super::table::check_tag(&definition, position)?;
     Ok(AlterTable::AddTag(definition.column))
 }
 
@@ -272,7 +269,10 @@ fn modify(cursor: &mut Cursor<'_>, table: &str) -> Result<AlterTable> {
     let position = cursor.position();
     let definition = column_definition(cursor, table)?;
     if tag {
-        super::table::reject_tag_compression(&definition.column, position)?;
+        super::table::check_tag(&definition, position)?;
+    }
+    if definition.column.default.is_some() || !definition.column.nullable && definition.constraints.is_empty() {
+        return Err(cursor.unsupported("DEFAULT or NOT NULL in MODIFY").with_hint("Use ALTER COLUMN … SET."));
     }
     if !definition.constraints.iter().all(crate::statement::Constraint::is_simple_primary_key) {
         return Err(cursor.unsupported("a constraint in MODIFY").with_hint("Use ADD CONSTRAINT."));

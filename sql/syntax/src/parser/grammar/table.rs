@@ -164,10 +164,7 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     loop {
         let position = cursor.position();
         let definition = column_definition(cursor, &create.table.name)?;
-        if !definition.constraints.is_empty() || definition.column.default.is_some() {
-            return Err(error!(InvalidTableDefinition, "a tag cannot use constraints, SERIAL or DEFAULT").at(position));
-        }
-        reject_tag_compression(&definition.column, position)?;
+        check_tag(&definition, position)?;
         check_new_column(&tags, &definition.column, position)?;
         check_new_column(&create.columns, &definition.column, position)?;
         tags.push(definition.column);
@@ -178,8 +175,12 @@ fn tags(cursor: &mut Cursor<'_>, create: &CreateTable) -> Result<Vec<Column>> {
     }
 }
 
-/// Rejects ENCODE, COMPRESS and LEVEL on a tag. Tags are not stored in blocks, so these options do not apply.
-pub(super) fn reject_tag_compression(tag: &Column, position: u32) -> Result<()> {
+/// Rejects the options of a column that a tag would not obey. Tags are not stored in compressed blocks.
+pub(super) fn check_tag(definition: &super::types::ColumnDefinition, position: u32) -> Result<()> {
+    let tag = &definition.column;
+    if !definition.constraints.is_empty() || tag.default.is_some() || !tag.nullable {
+        return Err(error!(InvalidTableDefinition, "a tag cannot use constraints, SERIAL or DEFAULT").at(position));
+    }
     if tag.compression == Compression::default() {
         return Ok(());
     }
@@ -289,8 +290,8 @@ fn with_options(cursor: &mut Cursor<'_>, create: &mut CreateTable) -> Result<()>
 
 /// Checks that an option of a table or column is one of PostgreSQL's or TimescaleDB's that change no result.
 pub(super) fn check_tuning_option(option: &crate::statement::ColumnName) -> Result<()> {
-    const POSTGRES: &str = "fillfactor log_autovacuum_min_duration n_distinct n_distinct_inherited oids parallel_workers \
-        toast_tuple_target user_catalog_table";
+    const POSTGRES: &str = "fillfactor log_autovacuum_min_duration n_distinct n_distinct_inherited oids \
+        parallel_workers toast_tuple_target user_catalog_table";
     const TIMESCALE: &str = "associated_schema associated_table_prefix columnstore compress compress_chunk_interval \
         compress_chunk_time_interval compress_index compress_orderby create_default_indexes enable_columnstore index \
         order_by orderby sparse_index";
