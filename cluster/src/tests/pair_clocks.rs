@@ -386,5 +386,5 @@ async fn rows_that_expire_before_the_sink_has_them_raise_an_alert() {
         "the subscriber of \"d\" has missed rows between {time} and {time}, which expired before it received them"
     );
     assert_eq!(alerts, [(0, "missed".to_owned(), message)]);
-    futures::future::join_all(pair.nodes.into_iter().map(stop)).await;
+    pair.stop().await;
 }

@@ -88,11 +88,7 @@ fn choose_options(context: &mut StatementContext, given: &[DatabaseOption]) -> (
         options = options.with_default_precision(context.plane().catalog().level);
     }
     let mut awaits_replicas = false;
-    let decides_replicas = |option: &DatabaseOption| match option {
-        DatabaseOption::WalRemote(url) => !url.is_empty(),
-        other => matches!(other, DatabaseOption::Replica(_)),
-    };
-    if !given.iter().any(decides_replicas) {
+    if !given.iter().any(super::admin::attributes::decides_replicas) {
         (options.replica, awaits_replicas) = context.plane().catalog().choose_replicas();
     }
     apply_options(context, &mut options, given);
