@@ -31,6 +31,7 @@ pub(crate) fn parse_internal_query(text: &str) -> Result<Box<ast::Query>> {
         Statement::Query(query) => Ok(query),
         // The planner refuses the call, unless a user's function has that name.
         Statement::Procedure(call) if !call.is_call => Ok(Box::new(call.query)),
+        Statement::Compound(_) => fail!(FeatureNotSupported, "a stored query cannot lock or change rows"),
         _ => fail!(InternalError, "internally generated or stored SQL is not a query: {text}"),
     }
 }

@@ -117,10 +117,7 @@ pub(super) async fn warn_about_drop(context: &mut StatementContext, stream: &Str
     if let Ok(Some(last)) = reader.find_last_before(border).await {
         let what = stream.describe();
         let last = format_ticks(last, stream.database.options.precision);
-        context.warn(
-            "01000",
-            &format!("dropping {what} destroys its final results up to {last}, and ROLLBACK does not bring them back"),
-        );
+        context.warn("01000", &format!("dropping {what} destroys its final results up to {last}"));
     }
 }
 
