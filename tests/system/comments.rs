@@ -21,7 +21,7 @@ const STREAM: &str = "CREATE STREAM s TRIGGER AT_ONCE FILL_HISTORY 1 INTO result
     SELECT _wstart, sum(v) AS total FROM m PARTITION BY tbname SESSION(ts, 5s); REFRESH STREAM s";
 const MAKE_FINAL: &str = "ALTER STREAM s SET (since = 1800000011000)";
 const DISCARD_ROWS: &str = "DELETE FROM m WHERE ts < 1800000011000; REFRESH STREAM s";
-const WINDOW: &str = "last final window: 1800000010000 to 1800000014000";
+const WINDOW: &str = "last final window: 1800000010000000 to 1800000014000000";
 const TOTALS: &str = "SELECT total FROM results ORDER BY 1";
 const CHILD_COMMENT: &str = "SELECT coalesce(table_comment, 'none') FROM information_schema.ins_tables \
     WHERE db_name = current_database() AND stable_name = 'results'";

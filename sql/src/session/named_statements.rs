@@ -133,10 +133,11 @@ impl Session {
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
         let command = Arc::clone(&self.context.text);
         let parsed = self.context.parse_one(&text)?;
-        let prepared = self.prepare(parsed, &types).await?;
-        let parameters = match text.contains('$') {
-            true => prepared.parameters,
-            false => types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect(),
+        let parameters = match self.prepare(parsed, &types).await {
+            Ok(prepared) if text.contains('$') => prepared.parameters,
+            // As in PostgreSQL, privileges count when the statement is executed.
+            Err(error) if error.state() != model::SqlState::InsufficientPrivilege => return Err(error),
+            _ => types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect(),
         };
         self.statements.insert(&name, &text, &types, &parameters, Some(command))?;
         Ok("PREPARE".to_owned())

@@ -102,6 +102,11 @@ fn extend_windows(context: &StatementContext, query: &mut String, precision: Pre
         .ok_or_else(|| refuse("<= _twend in windows of varying length"))?;
     let offset = clauses.offset.map(|offset| format!(", {offset}")).unwrap_or_default();
     let unit = if precision == Precision::Mixed { "u" } else { "" };
+    if precision == Precision::Mixed {
+        // The parser has taken the tick off the end and the duration as a number, which counts milliseconds here.
+        let duration = format!("({}::bigint)", precision.ticks_to_ms(ticks));
+        *query = query.replace("(_wend - 1)", "(_wend - 1u)").replace("(_wduration - 1)", &duration);
+    }
     let sliding = clauses.sliding.map_or_else(|| format!("{ticks}{unit}"), |sliding| sliding.to_string());
     query.truncate(query.rfind("INTERVAL(").unwrap_or(query.len()));
     query.push_str(&format!("INTERVAL({}{unit}{offset}) SLIDING({sliding})", ticks.saturating_add(1)));
