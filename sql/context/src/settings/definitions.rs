@@ -34,7 +34,7 @@ const ISOLATION: &[&str] = &["serializable", "repeatable read", "read committed"
 pub(super) const MESSAGE_LEVELS: &[&str] =
     &["debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error"];
 /// The locales whose formats of numbers and times are the only ones that `to_char` has.
-const LOCALES: &[&str] = &["C", "POSIX", "C.UTF-8"];
+const LOCALES: &[&str] = &["C", "POSIX", "C.UTF-8", "C.utf8"];
 const COMMIT: &[&str] = &["local", "remote_write", "remote_apply", "on", "off"];
 
 /// `server_version`: the release of PostgreSQL whose catalogs and functions are offered.
