@@ -21,7 +21,7 @@ async fn new_database_and_table_fit_the_file() {
     );
     fixture.assert_prints(
         "gzip < in.csv | marigraph import - --into old.t --yes --timezone Europe/Berlin",
-        "old PRECISION 'us' KEEP 36500;\n\
+        "old PRECISION 'mixed' KEEP 36500;\n\
          CREATE STABLE IF NOT EXISTS old.t (\"when\" TIMESTAMP, zip TEXT, a_drop DOUBLE) TAGS (sensor_id BIGINT);",
     );
     assert_eq!(
@@ -36,6 +36,41 @@ async fn new_database_and_table_fit_the_file() {
     fixture.assert_fails(import, "line 1 is in an hour that daylight saving time repeats");
     fixture.run(&format!("{import} --accept clock-changes"));
     assert_eq!(fixture.query("SELECT * FROM t WHERE sensor_id = 7").await, ["2026-10-25 01:30:00+00|x|2.5|7"]);
+}
+
+#[tokio::test]
+async fn new_database_keeps_microseconds_after_a_file_of_seconds() {
+    let fixture = ImportFixture::start().await;
+    fixture.write("in.csv", "ts,v\n2026-01-06 00:00:00,1\n");
+    fixture.assert_prints("marigraph import in.csv --into fresh.t --yes", "IF NOT EXISTS fresh KEEP 36500;");
+    fixture.query("INSERT INTO fresh.t VALUES ('2026-01-06 00:00:00.0001', 2)").await;
+    assert_eq!(fixture.query("SELECT v FROM fresh.t ORDER BY ts").await, ["1", "2"]);
+}
+
+#[tokio::test]
+async fn every_type_that_rounds_needs_consent() {
+    let fixture = ImportFixture::start().await;
+    let cases = [
+        ("timestamptz(3)", "2026-01-06 00:00:00.123", "2026-01-06 00:00:00.1236"),
+        ("timestamp(0)", "2026-01-06 00:00:01.000", "2026-01-06 00:00:00.5"),
+        ("time(0)", "10:00:01", "10:00:00.5"),
+        ("interval(0)", "1 day 2 seconds", "1.5 seconds"),
+        ("interval", "1.000001 seconds", "1.0000001 seconds"),
+        ("interval day", "5", "1 day 02:00"),
+        ("numeric(4,1)[]", "{1.50,NULL}", "{1.5,1.25}"),
+        ("real[]", "{0.1,NaN}", "{16777217}"),
+        ("timestamptz(0)[]", "{2026-01-06 00:00:01}", "{2026-01-06 00:00:00.5}"),
+    ];
+    for (index, (data_type, kept, rounded)) in cases.into_iter().enumerate() {
+        fixture.query(&format!("CREATE TABLE t{index} (x {data_type}, v int)")).await;
+        fixture.write("kept.csv", format!("x,v\n\"{kept}\",1\n"));
+        fixture.write("rounded.csv", format!("x,v\n\"{rounded}\",1\n"));
+        let import = format!("marigraph import --into d.t{index}");
+        fixture.assert_prints(&format!("{import} kept.csv"), "Imported 1 row");
+        fixture.assert_fails(&format!("{import} rounded.csv"), "--accept 'rounding'");
+        fixture.assert_fails(&format!("{import} rounded.csv --exact"), "--accept 'rounding'");
+        fixture.assert_prints(&format!("{import} rounded.csv --accept rounding"), "Imported 1 row");
+    }
 }
 
 #[tokio::test]

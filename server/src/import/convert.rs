@@ -14,11 +14,12 @@ use syntax::pgvalue::{DateTimeFields, TimeZone};
 
 use super::duplicates::{DuplicateFinder, RowKey};
 use super::format_count;
-use super::numbers::{is_any_of, is_digits, is_missing, is_rounded, normalize_number, strip_zero_fraction};
+use super::numbers::{is_any_of, is_digits, is_missing, normalize_number, strip_zero_fraction};
 use super::options::{Change, DecimalMark};
 use super::plan::{ImportPlan, Notation};
 use super::records::Record;
 use super::repeated_hours::{RepeatedHours, RowIdentity, is_commonly_repeated};
+use super::rounding::{is_fraction_rounded, is_rounded};
 use super::slots::split_slot;
 use super::table::{ColumnRole, DAY_MINUTES};
 use super::times::{TimeNotation, nanos_of_day, read_clock, read_time_of_day};
@@ -199,16 +200,10 @@ impl<'a> RowConverter<'a> {
         };
 
         match &plan.notations[at] {
-            Notation::Standard => {
-                cell.text.push_str(value);
-                self.row_changes.extend(is_rounded(value, column.data_type).then_some((Change::Rounding, at, ROUNDED)));
-            }
+            Notation::Standard => cell.text.push_str(value),
             Notation::EncodedText => cell.text = decode_text(value)?,
             Notation::Number(mark) => {
                 let number = read_number(value, *mark, plan.layout.dialect.delimiter)?;
-                if is_rounded(&number, column.data_type) {
-                    self.row_changes.push((Change::Rounding, at, ROUNDED));
-                }
                 if value.strip_prefix('0').is_some_and(is_digits) {
                     self.row_changes.push((Change::LeadingZeros, at, "loses its leading zeros"));
                 }
@@ -236,8 +231,11 @@ impl<'a> RowConverter<'a> {
         let cell = &mut self.cells[at];
         cell.validator.clear();
         cell.validator.append(Literal::Text(&cell.text), &self.context)?;
-        if matches!(plan.notations[at], Notation::Standard) && plan.options.exact && column.data_type.is_timestamp() {
-            self.note_rounding(at, TimeNotation::ISO.read(value).map_or(0, |time| time.nanos));
+        // `write_time` has checked its time, which need not be parsed again.
+        if !matches!(plan.notations[at], Notation::Time(_))
+            && is_rounded(&cell.text, column.data_type, plan.limits.precision)
+        {
+            self.row_changes.push((Change::Rounding, at, ROUNDED));
         }
         if column.role == ColumnRole::Key { self.check_retention(at) } else { Ok(()) }
     }
@@ -250,11 +248,7 @@ impl<'a> RowConverter<'a> {
         {
             fail!(InvalidParameterValue, "the times of day mix hours, like 15, with hours and minutes, like 0015");
         }
-        if matches!(column.data_type, DataType::Time(_)) {
-            if read_time_of_day(value).is_some_and(|time| time.nanos % 1000 != 0) {
-                self.row_changes.push((Change::Rounding, at, ROUNDED));
-            }
-        } else if value.is_empty() && column.role == ColumnRole::Tag && self.series_role == ColumnRole::Tag {
+        if value.is_empty() && column.role == ColumnRole::Tag && self.series_role == ColumnRole::Tag {
             self.row_changes.push((Change::EmptyTags, at, "becomes NULL, because the column is a tag"));
         } else if !self.plan.options.exact && column.data_type.is_text() {
             if is_any_of(value, &["PM", "p.m."]) {
@@ -320,15 +314,10 @@ impl<'a> RowConverter<'a> {
                 out.push('Z');
             }
         }
-        self.note_rounding(at, time.nanos);
-        Ok(())
-    }
-
-    fn note_rounding(&mut self, at: usize, nanos: i64) {
-        let data_type = self.plan.mapping[at].1.data_type;
-        if nanos % data_type.precision(self.plan.limits.precision).nanos_per_tick() != 0 {
+        if is_fraction_rounded(time.nanos, data_type, self.plan.limits.precision) {
             self.row_changes.push((Change::Rounding, at, ROUNDED));
         }
+        Ok(())
     }
 
     fn check_retention(&mut self, at: usize) -> Result<()> {

@@ -30,6 +30,7 @@ mod proposal;
 mod records;
 mod repeated_hours;
 mod resume;
+mod rounding;
 mod row_edits;
 mod slots;
 mod source;

@@ -73,7 +73,7 @@ pub(super) fn is_numeric_code(text: &str) -> bool {
 }
 
 /// Returns whether a column of this type loses digits of a normalized number.
-pub(super) fn is_rounded(number: &str, data_type: DataType) -> bool {
+pub(super) fn is_number_rounded(number: &str, data_type: DataType) -> bool {
     if !matches!(data_type, DataType::Decimal(..) | DataType::Double | DataType::Float | DataType::UnsizedFloat) {
         return false;
     }

@@ -212,7 +212,7 @@ pub(super) fn propose_limits(profile: &Profile, mapping: &ColumnMapping) -> Time
         times.map(|(source, _)| profile.columns[source.time_of_day.unwrap_or(source.index)].second_digits).max();
     let precision = match digits {
         Some(9) => Precision::Nano,
-        Some(6) => Precision::Micro,
+        Some(6) => Precision::Mixed,
         _ => Precision::Milli,
     };
     let key = mapping.iter().find(|(_, column)| column.role == ColumnRole::Key);
@@ -227,9 +227,13 @@ pub(super) fn propose_keep_minutes(earliest_day: Option<i64>) -> i64 {
 
 pub(super) fn format_create_database(name: &str, limits: TimeLimits) -> String {
     let name = quote_ident(name);
-    let precision = limits.precision.name();
+    // Every default holds milliseconds. Microseconds need a name, because the default is 'ms' during an upgrade.
+    let precision = match limits.precision {
+        Precision::Milli => String::new(),
+        finer => format!(" PRECISION '{}'", finer.name()),
+    };
     let days = limits.keep_minutes / DAY_MINUTES;
-    format!("CREATE DATABASE IF NOT EXISTS {name} PRECISION '{precision}' KEEP {days};")
+    format!("CREATE DATABASE IF NOT EXISTS {name}{precision} KEEP {days};")
 }
 
 pub(super) fn format_create_table(path: &TablePath, columns: &[TableColumn]) -> String {
