@@ -15,7 +15,9 @@ const NUMBERS: &str = "CREATE STABLE m (ts timestamptz, v int, seen timestamptz)
     UPDATE a SET seen = 1700000000007 WHERE ts = 1700000002006;
     DELETE FROM a WHERE ts = 1700000002005";
 
-const QUERIES: [&str; 12] = [
+const QUERIES: [&str; 14] = [
+    "SELECT last(seen) FROM a WHERE ts >= 1700000000000 AND ts < 1700000005000 INTERVAL(1s) FILL(VALUE, 1700000000123)",
+    "SELECT x.v, y.v FROM a x LEFT WINDOW JOIN a y WINDOW_OFFSET(-10, 10) ORDER BY 1, 2",
     "SELECT ts, v, seen, built FROM m ORDER BY ts",
     "SELECT ts::bigint, seen::bigint, built::bigint, ts + 1, ts - 1000 FROM m ORDER BY ts",
     "SELECT v FROM m WHERE ts > 1700000000000 AND ts <= '1700000001000' AND built = 1600000000000 ORDER BY ts",

@@ -467,6 +467,8 @@ pub struct FillSpec {
     /// The number of INTERP calls in the query, or 0 if it fills windows instead. Each call has four input columns: the
     /// time and value of the first and of the last row between two output times.
     pub calls: usize,
+    /// Whether a number that fills a timestamp counts milliseconds, even if the column is finer.
+    pub counts_millis: bool,
 }
 
 impl FillSpec {
@@ -495,13 +497,14 @@ impl FillSpec {
         for (at, field) in fields.iter().skip(self.groups + each).step_by(each).enumerate() {
             let null = || ScalarValue::try_from(field.data_type());
             let value = match given.get(at) {
-                Some(value) if !value.is_null() => convert_value(value, field.data_type()).map_err(|_| {
-                    let type_name = syntax::pgtype::PgType::from_field(field).name;
-                    to_datafusion(error!(
-                        InvalidTextRepresentation,
-                        "FILL value {value} is not valid for type {type_name}"
-                    ))
-                })?,
+                Some(value) if !value.is_null() => convert_value(value, field.data_type(), self.counts_millis)
+                    .map_err(|_| {
+                        let type_name = syntax::pgtype::PgType::from_field(field).name;
+                        to_datafusion(error!(
+                            InvalidTextRepresentation,
+                            "FILL value {value} is not valid for type {type_name}"
+                        ))
+                    })?,
                 _ => null()?,
             };
             values.push(value);
@@ -521,7 +524,14 @@ impl FillSpec {
 
 /// Casts a fill value to the type of its column. A fractional value is converted via a double, unless the column is a
 /// decimal or an integer.
-fn convert_value(value: &ScalarValue, to: &DataType) -> Result<ScalarValue> {
+fn convert_value(value: &ScalarValue, to: &DataType, counts_millis: bool) -> Result<ScalarValue> {
+    if let DataType::Timestamp(_, zone) = to
+        && counts_millis
+        && value.data_type().is_numeric()
+    {
+        let millis = DataType::Timestamp(TimeUnit::Millisecond, zone.clone());
+        return value.cast_to(&DataType::Int64)?.cast_to(&millis)?.cast_to(to);
+    }
     let double = floats::nearest_literal(value, &DataType::Float64).filter(|_| !to.is_decimal() && !to.is_integer());
     double.as_ref().unwrap_or(value).cast_to(to)
 }

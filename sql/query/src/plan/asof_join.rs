@@ -193,8 +193,9 @@ fn parse_match_range([_, _, from, to, limit, newest]: &[Expr; 6], time: &DataTyp
     let ticks = |length: &Expr| {
         let Some(length) = length.as_literal().and_then(|literal| literal.try_as_str()?) else { return Ok(None) };
         let ticks = match time {
-            DataType::Timestamp(unit, _) => parse_duration_ticks(length, *unit),
+            DataType::Timestamp(unit, _) => parse_duration_ticks(&length.replace(' ', ""), *unit),
             _ => length
+                .trim_end_matches(" a")
                 .parse()
                 .map_err(|_| error!(DatatypeMismatch, "join window bound {length} requires a timestamp join column")),
         };

@@ -15,7 +15,7 @@ use crate::lower::window::{apply_default_order, columns_in};
 use crate::lower::{Env, Lowering, has_group_by};
 use sql_functions::asof_marker::ASOF_MARKER;
 use syntax::build;
-use syntax::parser::markers::{JoinSyntax, TimeJoinClause, WindowClauses};
+use syntax::parser::markers::{Duration, JoinSyntax, TimeJoinClause, Unit, WindowClauses};
 
 /// The largest value allowed for JLIMIT, the clause that limits how many rows an ASOF or WINDOW join matches to one
 /// row.
@@ -91,18 +91,28 @@ impl Lowering<'_> {
         scope.asof_joins.push(AsofJoinInfo { preserved, window_keys: is_window_join.then(|| keys.collect()), matched });
 
         let second_key = scope.second_key(&inner);
-        let marker = build_marker(&join, (outer, op, inner), second_key).map_err(|error| at_expr(error, at))?;
+        let counts_millis = self.context.counts_millis_of_finer_times();
+        let marker =
+            build_marker(&join, (outer, op, inner), second_key, counts_millis).map_err(|error| at_expr(error, at))?;
         Ok(conditions.into_iter().fold(marker, |chain, condition| build::binary(chain, BinaryOperator::And, condition)))
     }
 }
 
-fn build_marker(join: &TimeJoinClause, (outer, op, inner): SideComparison, second_key: Option<Expr>) -> Result<Expr> {
+fn build_marker(
+    join: &TimeJoinClause,
+    (outer, op, inner): SideComparison,
+    second_key: Option<Expr>,
+    counts_millis: bool,
+) -> Result<Expr> {
     if join.limit > Some(JLIMIT_MAX) {
         fail!(InvalidParameterValue, "JLIMIT must be an integer from 0 to {JLIMIT_MAX}");
     }
     let asof = join.syntax != JoinSyntax::Window;
     let (from, to) = join.within.unzip();
-    let [mut from, mut to] = [from, to].map(|end| end.map_or_else(build::null, |end| build::text(&end.to_string())));
+    // A unit after a space applies only if the join's times are timestamps, which is not known yet.
+    let format_end =
+        |end: Duration| if counts_millis && end.unit == Unit::Tick { format!("{end} a") } else { end.to_string() };
+    let [mut from, mut to] = [from, to].map(|end| end.map_or_else(build::null, |end| build::text(&format_end(end))));
     match op {
         _ if !asof => {}
         BinaryOperator::Eq => [from, to] = ["0"; 2].map(build::text),

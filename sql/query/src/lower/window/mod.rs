@@ -178,6 +178,7 @@ impl Lowering<'_> {
             surround,
             needs_sample: self.context.tdengine_results,
             calls: 0,
+            counts_millis: self.context.counts_millis_of_finer_times(),
             gap_fills: None,
         })
     }
