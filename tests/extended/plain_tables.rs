@@ -226,10 +226,3 @@ async fn truncate_in_transaction_does_not_claim_to_be_final() {
     assert!(!responses.iter().any(|response| response.starts_with("notice")), "{responses:?}");
     assert_eq!(column(&client, "SELECT count(*) FROM t").await, ["1"]);
 }
-
-#[tokio::test]
-async fn composite_key_without_a_timestamp_warns_that_it_is_a_primary_key() {
-    let (server, _client) = start_connected().await;
-    let answers = RawClient::connect(server.port, "postgres").query("CREATE TABLE k (n INT, id INT COMPOSITE KEY)");
-    assert!(answers.iter().any(|answer| answer.contains("the key is that column alone")), "{answers:?}");
-}

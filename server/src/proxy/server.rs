@@ -163,8 +163,8 @@ impl ServerConnection {
         for (name, statement) in named {
             refused.extend(self.until_ready().await?.map(|error| (name, statement, error)));
         }
-        // Fall back to PREPARE, which does not resolve tables. If a table is missing here, the client gets the error
-        // when it runs the statement.
+        // Fall back to PREPARE with a name in backticks, which needs no tables. If a table is missing here, the client
+        // gets the error when it runs the statement.
         for (name, statement, error) in refused {
             frontend::query(&prepare_statement(name, statement), self.channel.buffer()).map_err(connection_error)?;
             if self.until_ready().await?.is_some() {

@@ -132,11 +132,13 @@ impl Session {
         }
         let types: Vec<u32> = types.iter().map(|name| type_oid(name)).collect::<Result<_>>()?;
         let command = Arc::clone(&self.context.text);
+        // The proxy restores statements in this form, on a server that may not have their tables yet.
+        let is_restored = command.starts_with("PREPARE `");
         let parsed = self.context.parse_one(&text)?;
         let parameters = match self.prepare(parsed, &types).await {
             Ok(prepared) if text.contains('$') => prepared.parameters,
             // As in PostgreSQL, privileges count when the statement is executed.
-            Err(error) if error.state() != model::SqlState::InsufficientPrivilege => return Err(error),
+            Err(error) if !is_restored && error.state() != model::SqlState::InsufficientPrivilege => return Err(error),
             _ => types.iter().map(|oid| PgType::from_oid(*oid).unwrap_or(PgType::UNKNOWN)).collect(),
         };
         self.statements.insert(&name, &text, &types, &parameters, Some(command))?;
