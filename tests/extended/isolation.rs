@@ -176,13 +176,31 @@ BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM p => 0
 SELECT sum(v) FROM s; SELECT last(v) FROM c1; SELECT sum(v) FROM recent WHERE k = 1; SELECT count(*) FROM c2 => 1 1 1 0
 INSERT INTO c2 VALUES ('2026-01-02', 8); INSERT INTO c3 USING s TAGS (3) VALUES ('2026-01-01', 16)
 SELECT sum(v) FROM s; SELECT sum(v) FROM s WHERE k > 1; SELECT max(k) FROM s WHERE v > 0; SELECT v FROM c3 => 25 24 3 16
-> CREATE TABLE later (ts timestamp, v int) WITH (kind = 'series')
+CREATE TABLE later (ts timestamp, v int) WITH (kind = 'series')
 SELECT count(*) FROM later => 0
 > INSERT INTO later VALUES ('2026-01-01', 1)
 SELECT count(*) FROM later => 0
 DELETE FROM c1; COMMIT; SELECT v FROM c1 => 2
 BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE c1 SET v = v + 1 => 0A000
 ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; ALTER TABLE c1 SET TAG k = 1 => 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM c1 WHERE v = 2 => 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM c1 WHERE ts < '2020-01-01'
+> CREATE TABLE newer (ts timestamp, v int) WITH (kind = 'series')
+SELECT count(*) FROM newer => 40001
+
+# A deferred drop takes nothing along that another session has created meanwhile.
+ROLLBACK; BEGIN; DROP TABLE c3
+> DROP TABLE c3
+> INSERT INTO c3 USING s TAGS (9) VALUES ('2026-01-01', 32)
+COMMIT => 40001
+SELECT v FROM c3 => 32
+BEGIN; DROP TABLE newer
+> CREATE VIEW reader AS SELECT v FROM newer
+COMMIT => 2BP01
+SELECT count(*) FROM reader => 0
+
+# A time series cannot take the name of a plain table that ROLLBACK must bring back.
+BEGIN; DROP TABLE p; CREATE STABLE p (ts timestamp, v int) TAGS (k int) => 42P07
 
 # Time series have no locks.
 ROLLBACK; SELECT * FROM s FOR UPDATE => 0A000

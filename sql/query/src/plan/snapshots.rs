@@ -55,6 +55,7 @@ pub struct TransactionSnapshot {
     time_series: SnapshotLease,
     catalog: Arc<Catalog>,
     has_own_ddl: AtomicBool,
+    may_have_own_series: AtomicBool,
 }
 
 impl TransactionSnapshot {
@@ -94,7 +95,13 @@ impl TransactionSnapshot {
             try_join_all(openings).await?;
             UsedDefinitions::from_plain_tables(database).check(&**plane).await?;
         }
-        Ok(Some(Arc::new(Self { plain_tables, time_series, catalog, has_own_ddl: AtomicBool::new(false) })))
+        Ok(Some(Arc::new(Self {
+            plain_tables,
+            time_series,
+            catalog,
+            has_own_ddl: false.into(),
+            may_have_own_series: false.into(),
+        })))
     }
 
     /// Returns whether a relation existed when the snapshot was taken.
@@ -105,6 +112,11 @@ impl TransactionSnapshot {
     /// Records that the transaction may have altered a table, whose newest rows it must then read.
     pub fn note_own_ddl(&self) {
         self.has_own_ddl.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that the transaction may have created a time series, which looks like that of another session.
+    pub fn note_own_creation(&self) {
+        self.may_have_own_series.store(true, Ordering::Relaxed);
     }
 
     /// Returns the clock at which each shard of `table` is read, or `None` if the snapshot does not have the table.
@@ -126,9 +138,9 @@ impl TransactionSnapshot {
         }
     }
 
-    /// Returns whether `table` is read from the snapshot. A newer time series joins it at its first read.
+    /// Returns whether `table` is read from the snapshot. An own new time series joins it at its first read.
     fn has_table(&self, table: &Relation) -> Result<bool> {
-        if table.is_time_series() {
+        if table.is_time_series() && (self.knows(table.suid) || self.may_have_own_series.load(Ordering::Relaxed)) {
             return Ok(true);
         }
         let Some((_, then)) = self.catalog.relation(table.suid).filter(|(_, then)| !then.is_hidden()) else {

@@ -477,12 +477,15 @@ pub(super) async fn drop_tables(
     }
 
     // Drop the other relations, and then the child tables whose super table stays.
-    let mut children = BTreeMap::<_, BTreeSet<&str>>::new();
+    let mut children = BTreeMap::<_, BTreeMap<String, u64>>::new();
     let mut parents = BTreeSet::new();
     for found in found.iter().flatten() {
         match &found.object {
             TableOrView::Table(Table::Child(child)) => {
-                children.entry((found.database.id, child.parent.suid)).or_default().insert(&child.name);
+                children
+                    .entry((found.database.id, child.parent.suid))
+                    .or_default()
+                    .insert(child.name.clone(), child.uid);
             }
             TableOrView::Table(Table::Relation(relation))
                 if plain.iter().all(|table| table.suid != relation.suid) && parents.insert(relation.suid) =>
@@ -493,8 +496,8 @@ pub(super) async fn drop_tables(
         }
     }
     children.retain(|(_, suid), _| !parents.contains(suid));
-    for (parent, names) in children {
-        drop_children(context, parent, names.into_iter().map(str::to_owned).collect(), if_exists).await?;
+    for (parent, uids) in children {
+        drop_children(context, parent, uids, if_exists).await?;
     }
     Ok(tag.to_owned())
 }

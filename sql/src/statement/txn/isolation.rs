@@ -28,6 +28,12 @@ pub(crate) async fn isolate_statement(context: &mut StatementContext, statement:
         context.snapshot = Box::pin(take_snapshot(context)).await?;
     }
 
+    if matches!(
+        statement,
+        Statement::CreateTable(_) | Statement::CreateTableAs(_) | Statement::Stream(_) | Statement::Object(_)
+    ) {
+        context.snapshot.iter().for_each(|snapshot| snapshot.note_own_creation());
+    }
     match statement {
         // These must see every row.
         Statement::AlterTable { changes, .. } => {
@@ -60,9 +66,12 @@ pub(crate) fn check_series_update(context: &StatementContext) -> Result<()> {
     if context.snapshot.is_none() || !context.transaction.is_block() {
         return Ok(());
     }
-    Err(error!(FeatureNotSupported, "a REPEATABLE READ transaction cannot update a time series")
-        .with_detail("Time series have no locks, so a concurrent update would be lost.")
-        .with_hint("Use a plain table or a hypertable, or READ COMMITTED."))
+    Err(error!(
+        FeatureNotSupported,
+        "a REPEATABLE READ transaction cannot update a time series, or delete by its values"
+    )
+    .with_detail("Time series have no locks, so a concurrent update would be lost.")
+    .with_hint("Use a plain table or a hypertable, or READ COMMITTED."))
 }
 
 async fn take_snapshot(context: &StatementContext) -> Result<Option<Arc<TransactionSnapshot>>> {

@@ -98,13 +98,15 @@ pub(crate) struct SchemaOverlay {
     plane: Arc<dyn DataPlane>,
     /// The session, at whose end the cluster drops the tables that are still hidden.
     owner: Owner,
+    /// The lowest id of a relation or view that was created after the transaction's first DDL.
+    pub(super) first_new_suid: Suid,
     state: Mutex<OverlayState>,
 }
 
 impl SchemaOverlay {
     /// Creates an overlay without changes.
     pub(crate) fn new(plane: Arc<dyn DataPlane>, owner: Owner) -> Self {
-        Self { plane, owner, state: Mutex::default() }
+        Self { first_new_suid: plane.catalog().next.suid, plane, owner, state: Mutex::default() }
     }
 
     /// Returns the number of uncommitted changes.

@@ -9,11 +9,19 @@ use model::schema::{ChildTable, Relation};
 use model::write::{Change, Overlay, Tables};
 use model::{Catalog, ColumnId, DatabaseId, Suid, TimeRange};
 
+/// A child table whose drop waits for COMMIT.
+#[derive(Clone, Copy)]
+pub(super) struct DroppedChild {
+    pub(super) parent: Suid,
+    /// Tells it from a later table of the same name.
+    pub(super) uid: u64,
+    pub(super) savepoints: usize,
+}
+
 /// The drops that wait for COMMIT, each with the number of savepoints that can undo it.
 #[derive(Clone, Default)]
 pub(crate) struct PendingDrops {
-    /// The child tables, each with its super table.
-    pub(super) children: BTreeMap<(DatabaseId, String), (Suid, usize)>,
+    pub(super) children: BTreeMap<(DatabaseId, String), DroppedChild>,
     /// The columns and tags.
     pub(super) columns: BTreeMap<(Suid, ColumnId), usize>,
     /// The descriptions of the changes that could not wait, and that ROLLBACK must therefore report.
@@ -24,13 +32,13 @@ pub(crate) struct PendingDrops {
 
 impl PendingDrops {
     pub(super) fn roll_back_to(&mut self, savepoints: usize) {
-        self.children.retain(|_, (_, level)| *level < savepoints);
+        self.children.retain(|_, child| child.savepoints < savepoints);
         self.columns.retain(|_, level| *level < savepoints);
         self.final_changes.retain(|(_, level)| *level < savepoints);
     }
 
     pub(super) fn release_to(&mut self, savepoints: usize) {
-        let children = self.children.values_mut().map(|(_, level)| level);
+        let children = self.children.values_mut().map(|child| &mut child.savepoints);
         let final_changes = self.final_changes.iter_mut().map(|(_, level)| level);
         for level in children.chain(self.columns.values_mut()).chain(final_changes) {
             *level = savepoints.min(*level);
@@ -40,8 +48,8 @@ impl PendingDrops {
     /// Returns the names of the child tables by super table.
     pub(super) fn group_children(&self) -> BTreeMap<(DatabaseId, Suid), Vec<String>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for ((database, name), (parent, _)) in &self.children {
-            groups.entry((*database, *parent)).or_default().push(name.clone());
+        for ((database, name), child) in &self.children {
+            groups.entry((*database, child.parent)).or_default().push(name.clone());
         }
         groups
     }

@@ -3,16 +3,22 @@
 //! So a statement that needs a dropped name must first make that drop *final*, and ROLLBACK then fails.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
-use model::catalog::{CatalogChange, RelationChange};
+use model::catalog::{CatalogChange, RelationChange, View};
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, Tables, WriteBatch};
 use model::{Catalog, ColumnId, DataPlane, DatabaseId, Result, SqlState, Suid, TimeRange, error, fail};
+use sqlparser::ast::ObjectName;
+use syntax::build::fold_name_parts;
+use syntax::visit::visit_relations;
 
 use super::overlay::SchemaOverlay;
+use super::pending_drops::DroppedChild;
 use crate::statement::StatementContext;
+use crate::statement::internal_queries::parse_internal_query;
 
 /// The number of child tables that one write drops. Their longest names fit in a log entry, and other writes get a
 /// turn between the parts.
@@ -20,20 +26,23 @@ const DROPS_PER_WRITE: usize = 20_000;
 /// The most final changes that the error of a ROLLBACK names.
 const REPORTED_CHANGES_MAX: usize = 10;
 
-/// Drops child tables of one super table, either now or at COMMIT. With `if_exists`, it skips those that another
-/// session drops first.
+/// Drops child tables of one super table, given with their uids, either now or at COMMIT. With `if_exists`, it skips
+/// those that another session drops first.
 pub(crate) async fn drop_children(
     context: &mut StatementContext,
     (database, parent): (DatabaseId, Suid),
-    names: Vec<String>,
+    uids: BTreeMap<String, u64>,
     if_exists: bool,
 ) -> Result<()> {
     if !context.defers_ddl() {
+        let names = Vec::from_iter(uids.into_keys());
         return store_child_drops(&*context.engine.plane, database, parent, &names, if_exists).await;
     }
     let savepoints = context.transaction.savepoint_count();
     context.open_overlay().await?.with_drops(|drops| {
-        drops.children.extend(names.into_iter().map(|name| ((database, name), (parent, savepoints))));
+        drops
+            .children
+            .extend(uids.into_iter().map(|(name, uid)| ((database, name), DroppedChild { parent, uid, savepoints })));
         drops.step_count += 1;
     });
     Ok(())
@@ -96,7 +105,10 @@ pub(crate) async fn free_names(context: &mut StatementContext, database: Databas
     let is_named = |table: &&Arc<Relation>| {
         wanted.contains(&table.name) || table.stream().is_some_and(|stream| wanted.contains(&stream.name))
     };
-    let tables = stored.relations.values().filter(is_named).map(|table| (table.suid, table.name.clone()));
+    // ROLLBACK must bring a plain table back, so its name stays taken.
+    let may_be_final = |table: &&Arc<Relation>| table.is_time_series() || table.topic().is_some();
+    let tables =
+        stored.relations.values().filter(is_named).filter(may_be_final).map(|table| (table.suid, table.name.clone()));
     let views = stored.views.values().filter(|view| wanted.contains(&view.name));
     let objects = tables.chain(views.map(|view| (view.suid, view.name.clone()))).collect();
     Box::pin(finalize_drops(&*context.engine.plane, &overlay, database, objects)).await?;
@@ -122,7 +134,11 @@ pub(crate) async fn free_child_names(
         let Table::Child(child) = table else { continue };
         parents.insert(child.parent.suid, child.parent.name.clone());
         let key = (database, child.name.clone());
-        let Some((suid, savepoints)) = overlay.with_drops(|drops| drops.children.get(&key).copied()) else { continue };
+        let dropped = overlay.with_drops(|drops| drops.children.get(&key).copied());
+        let Some(DroppedChild { parent: suid, uid, savepoints }) = dropped else { continue };
+        if uid != child.uid {
+            return Err(replaced_child_error(&child.name));
+        }
         store_child_drops(&*plane, database, suid, std::slice::from_ref(&child.name), true).await?;
         overlay.with_drops(|drops| {
             drops.children.remove(&key);
@@ -200,6 +216,64 @@ pub(crate) fn check_undoable(context: &StatementContext, savepoints: usize) -> R
     }
     Err(error!(ObjectNotInPrerequisiteState, "ROLLBACK cannot undo {}", changes.join(", "))
         .with_detail("That change had to take effect before COMMIT. The other uncommitted changes were rolled back."))
+}
+
+/// Fails if another session has meanwhile created something that the drops of a committing transaction would take
+/// along or break.
+pub(super) async fn check_drops(plane: &dyn DataPlane, overlay: &SchemaOverlay) -> Result<()> {
+    let drops = overlay.with_drops(|drops| drops.clone());
+    for ((database, _), names) in drops.group_children() {
+        for table in plane.lookup(database, &names).await?.into_iter().flatten() {
+            let Table::Child(child) = table else { continue };
+            if drops.children.get(&(database, child.name.clone())).is_some_and(|dropped| dropped.uid != child.uid) {
+                return Err(replaced_child_error(&child.name));
+            }
+        }
+    }
+
+    let (stored, dropped) = (plane.catalog(), overlay.list_dropped());
+    let is_newer = |suid: Suid| suid >= overlay.first_new_suid && !dropped.contains_key(&suid);
+    let columns = drops.columns.keys().map(|(suid, column)| (*suid, Some(*column)));
+    for (suid, column) in dropped.keys().map(|suid| (*suid, None)).chain(columns) {
+        let Some((database, table)) = stored.relation(suid).filter(|(_, table)| table.is_time_series()) else {
+            continue;
+        };
+        let column = table.columns.iter().chain(&table.tags).find(|known| Some(known.id) == column);
+        let views = database.views.values().filter(|view| is_newer(view.suid) && names_table(view, &table.name));
+        let views = views
+            .filter(|view| column.is_none_or(|column| view.query.to_lowercase().contains(&column.name.to_lowercase())));
+        let mut dependents: Vec<_> = views.map(|view| format!("view {}", view.name)).collect();
+
+        // The catalog itself protects the columns that streams and topics read.
+        if column.is_none() {
+            let (streams, topics) = stored.readers(suid);
+            let streams = streams.iter().filter(|stream| is_newer(stream.target.suid));
+            let topics = topics.iter().filter(|topic| is_newer(topic.record.suid));
+            dependents.extend(streams.map(model::stream::Stream::describe));
+            dependents.extend(topics.map(|topic| format!("topic {}", topic.record.name)));
+        }
+        if let Some(dependent) = dependents.first() {
+            fail!(
+                DependentObjectsStillExist,
+                "cannot commit a drop in table {}: {dependent} now depends on it",
+                table.name
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the query of a view has a table of this name, in any schema or database.
+fn names_table(view: &View, table: &str) -> bool {
+    let stop_at_table = |name: &ObjectName| match fold_name_parts(name).last() {
+        Some(last) if last == table => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    };
+    parse_internal_query(&view.query).is_ok_and(|query| visit_relations(&*query, stop_at_table).is_break())
+}
+
+fn replaced_child_error(name: &str) -> model::Error {
+    error!(SerializationFailure, "table \"{name}\" was dropped and created again by another session")
 }
 
 /// Drops the child tables, columns and tags of a committing transaction. It first writes the rows that `batches` have

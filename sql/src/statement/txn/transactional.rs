@@ -11,7 +11,7 @@ use model::write::{Change, WriteBatch};
 use model::{Result, Suid, fail};
 
 use super::overlay::SchemaOverlay;
-use super::series_drops::commit_drops;
+use super::series_drops::{check_drops, commit_drops};
 use crate::statement::StatementContext;
 use sql_context::plain_table::PlainTable;
 
@@ -29,6 +29,7 @@ impl PendingDdl {
     /// other rows in `batches`, so that a crash cannot keep the record of a migration without the migration.
     pub(crate) async fn commit(self, context: &mut StatementContext, batches: &mut Vec<WriteBatch>) -> Result<()> {
         let edits = self.0.prepare_commit().await?;
+        Box::pin(check_drops(&*context.engine.plane, &self.0)).await?;
         let catalog = context.plane().catalog();
         let is_edited = |suid| {
             edits.values().any(|edit| edit.dropped.contains(&suid) || edit.relations.iter().any(|new| new.suid == suid))
