@@ -90,8 +90,11 @@ async fn unusable_child_table_changes_nothing() {
     ] {
         assert_no_effect(&client, &statements, "42P07").await;
     }
-    let statements = "BEGIN; UPDATE account SET n = 1; INSERT INTO e.c1 VALUES (now, 'a'); DROP TABLE e.c1; COMMIT";
-    assert_no_effect(&client, statements, "42P01").await;
+    run_each(&client, "BEGIN; UPDATE account SET n = 1; INSERT INTO e.c1 VALUES (now, 'a')").await;
+    run(&server.connect("postgres").await, "DROP TABLE e.c1").await;
+    let (state, detail) = run_until_error(&client, "COMMIT").await;
+    assert!(state == "42P01" && !detail.contains("applied"), "{state} {detail}");
+    assert_eq!(column(&client, "SELECT n FROM account").await, ["0"]);
 }
 
 #[tokio::test]

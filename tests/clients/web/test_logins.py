@@ -3,7 +3,16 @@
 import subprocess
 
 import requests
-from harness import BINARY, PASSWORD, ROOT, WRITER, Server, ServerTest, make_folder, wait_until
+from harness import (
+    BINARY,
+    PASSWORD,
+    ROOT,
+    WRITER,
+    Server,
+    ServerTest,
+    make_folder,
+    wait_until,
+)
 
 
 class LoginTest(ServerTest):
