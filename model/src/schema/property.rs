@@ -62,8 +62,8 @@ pub enum Property {
     Total((ColumnId, Total)),
     /// The dialect of the session that defined this function or materialized view.
     Dialect(Dialect),
-    /// For each bucket of this continuous aggregate that has lost some of its rows, a time within it, in microseconds.
-    /// Only releases before 2.0 record these. They count as a lower limit of [`Self::FinalBefore`].
+    /// Lower limits of this continuous aggregate's [`Self::FinalBefore`]: its border before an import of results, or,
+    /// in releases before 2.0, a time within each bucket that has lost some of its rows.
     Cuts(Vec<i64>),
     /// The chunks and further options of a hypertable or continuous aggregate.
     HypertableOptions(crate::chunk::HypertableOptions),

@@ -101,6 +101,17 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
+    /// Returns whether the client has cleared the search path, as pg_dump and pg_dumpall do.
+    pub(crate) fn has_empty_search_path(&self) -> bool {
+        self.get("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
+    }
+
+    /// Returns whether these are the settings with which every dump starts.
+    #[must_use]
+    pub fn is_loading_dump(&self) -> bool {
+        self.get("check_function_bodies") == Some("off") && self.has_empty_search_path()
+    }
+
     /// Returns the stored value of a setting, without a unit suffix (a timeout of `1s` is `1000`), or `None` if there
     /// is no such setting. The name is case-insensitive.
     #[must_use]

@@ -1,8 +1,8 @@
 //! Keeps the results of a continuous aggregate whose rows are gone.
 //!
 //! The buckets that start before the *border*, a [position](super::positions), are final. Retention raises it before it
-//! deletes, and a forced refresh lowers it. An aggregate has none until it has computed results itself. Any earlier
-//! ones come from an import or an earlier release, and the border is found by comparing them with the rows.
+//! deletes, and a forced refresh lowers it. An aggregate has none while it holds results that it has not computed
+//! itself. Those come from an import or an earlier release, and the border is found by comparing them with the rows.
 
 use std::sync::Arc;
 
@@ -105,6 +105,9 @@ impl Buckets {
     pub(super) async fn find_border(&self, context: &mut StatementContext) -> Result<Option<i64>> {
         let relation = &self.view.relation;
         let border = match relation.final_before() {
+            Some(border) if context.transaction.imports.contains(&relation.suid) => {
+                border.max(self.compare_with_rows(context).await?)
+            }
             Some(border) => border,
             None if self.has_results(context).await? => self.compare_with_rows(context).await?,
             None => return Ok(None),

@@ -40,16 +40,12 @@ pub(crate) fn declare_hypertable(table: &mut Relation, time: Option<&str>) -> Re
     Ok(())
 }
 
-/// Returns whether the session has the settings with which every dump starts.
-fn is_loading_dump(context: &StatementContext) -> bool {
-    let settings = context.settings();
-    settings.get("check_function_bodies") == Some("off")
-        && settings.get("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
-}
-
 /// Fails if ONLY names a hypertable, which in TimescaleDB spares all its rows. pg_restore empties new tables so.
 pub(crate) fn check_not_only(context: &StatementContext, target: &TargetTable, found: &ResolvedObject) -> Result<()> {
-    if target.is_only && found.relation().is_ok_and(|table| table.hypertable().is_some()) && !is_loading_dump(context) {
+    if target.is_only
+        && found.relation().is_ok_and(|table| table.hypertable().is_some())
+        && !context.settings().is_loading_dump()
+    {
         return Err(error!(FeatureNotSupported, "cannot use ONLY with hypertable \"{}\"", target.name.name)
             .with_hint("Leave out ONLY to change the rows in its chunks."));
     }
@@ -58,7 +54,7 @@ pub(crate) fn check_not_only(context: &StatementContext, target: &TargetTable, f
 
 /// Fails if DROP TABLE or DROP VIEW names a continuous aggregate. Only a dump knows it as a table.
 pub(crate) fn check_not_aggregate(context: &StatementContext, table: &Relation) -> Result<()> {
-    if table.is_continuous_aggregate() && !is_loading_dump(context) {
+    if table.is_continuous_aggregate() && !context.settings().is_loading_dump() {
         return Err(error!(WrongObjectType, "\"{}\" is a continuous aggregate", table.local_name())
             .with_hint("Use DROP MATERIALIZED VIEW."));
     }

@@ -1,6 +1,7 @@
 //! The state of a transaction: the writes and DDL that wait for COMMIT, its locks, and read-only mode.
 
 mod coalesce;
+mod imported_results;
 pub(crate) mod isolation;
 mod locking;
 pub(crate) mod overlay;

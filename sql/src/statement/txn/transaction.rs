@@ -6,7 +6,7 @@
 //!
 //! [`Outcome::total`]: model::write::Outcome::total
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -38,6 +38,8 @@ pub(crate) struct Transaction {
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
     pub(crate) targets: WrittenTargets,
+    /// The continuous aggregates into which the client has written results.
+    pub(crate) imports: BTreeSet<Suid>,
 }
 
 /// The kind of transaction that is open.
@@ -87,6 +89,7 @@ impl Transaction {
             reserved,
             savepoints: Vec::new(),
             targets: WrittenTargets::default(),
+            imports: BTreeSet::new(),
         }
     }
 
@@ -176,6 +179,7 @@ impl Transaction {
     fn discard(&mut self) {
         self.buffered.clear();
         self.targets = WrittenTargets::default();
+        self.imports.clear();
         self.coalesced = 0;
         self.bytes = 0;
         self.reserved.free();

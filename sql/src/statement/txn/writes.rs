@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use model::write::{Change, Effect, NewTable, RowBatch, TableRef, WriteBatch};
 use model::{Catalog, Result, SqlState, fail};
 
+use super::imported_results::{record_imports, reopen_borders};
 use super::series_drops::free_names;
 use crate::statement::StatementContext;
 use crate::statement::constraints::CheckTime;
@@ -27,6 +28,7 @@ impl StatementContext {
         }
         let targets = std::mem::take(&mut self.transaction.targets);
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
+        let imports = std::mem::take(&mut self.transaction.imports);
         let (mut batches, _reserved) = self.transaction.finish()?;
 
         if let Some(pending) = &self.pending_ddl {
@@ -50,6 +52,9 @@ impl StatementContext {
 
         for batch in batches {
             self.store(batch).await?;
+        }
+        if !imports.is_empty() {
+            Box::pin(reopen_borders(&*self.engine.plane, imports)).await?;
         }
         Ok(())
     }
@@ -75,6 +80,7 @@ impl StatementContext {
             }
         }
 
+        record_imports(self, &catalog, &batch);
         if has_results(&catalog, &batch) {
             Box::pin(self.buffer_results(&catalog, batch)).await?;
         } else if self.transaction.is_open() {

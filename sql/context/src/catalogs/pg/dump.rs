@@ -32,12 +32,8 @@ const FINAL_WINDOW_COLUMN: usize = 6;
 
 /// Returns whether the client is pg_dump. Users can override its application name, but not these two settings.
 pub fn is_dumping(context: &CatalogContext) -> bool {
-    context.setting("synchronize_seqscans").as_deref() == Some("off") && has_empty_search_path(context)
-}
-
-/// Returns whether the client has cleared the search path, as pg_dump and pg_dumpall do.
-pub(crate) fn has_empty_search_path(context: &CatalogContext) -> bool {
-    context.setting("search_path").is_some_and(|path| path.trim_matches('"').is_empty())
+    context.setting("synchronize_seqscans").as_deref() == Some("off")
+        && context.settings.snapshot().has_empty_search_path()
 }
 
 /// Returns the condition of the constraint for each time series. An error is raised only if its table is dumped.
