@@ -94,7 +94,8 @@ pub fn issue_certificate(authority: &Path, hosts: &[String], days: u32, folder: 
 ///
 /// Any I/O error.
 pub fn ensure_self_signed(folder: &Path) -> io::Result<()> {
-    let (secret, public) = (folder.join(KEY), folder.join(CERTIFICATE));
+    let secret = folder.join(KEY);
+    let public = folder.join(CERTIFICATE);
     if secret.exists() && public.exists() {
         return Ok(());
     }

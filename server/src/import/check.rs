@@ -192,7 +192,8 @@ impl CheckReport {
             Ok(())
         })?;
         self.has_repeated_hour |= converter.has_repeated_hour();
-        let (changes, warnings) = (converter.list_changes(), converter.list_warnings());
+        let changes = converter.list_changes();
+        let warnings = converter.list_warnings();
         let plan = &mut self.plans[index];
         plan.changes.extend(changes);
         plan.warnings.extend(plan.changes.iter().map(|(_, example)| example.clone()).chain(warnings));

@@ -208,7 +208,8 @@ impl SessionLocks {
             if self.transaction.lock().commit_locks.contains_key(&(database, id)) {
                 continue;
             }
-            let (address, lock) = (LockAddress { database, hash: 0 }, Lock::single(COMMIT_LOCKS, mode, id));
+            let address = LockAddress { database, hash: 0 };
+            let lock = Lock::single(COMMIT_LOCKS, mode, id);
             let grant = self.holder(LockScope::Transaction)?.acquire(address, lock, WaitPolicy::Wait(None)).await?;
             self.transaction.lock().commit_locks.insert((database, id), grant.ok_or_else(lock_timeout)?.number);
         }

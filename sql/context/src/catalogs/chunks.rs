@@ -101,7 +101,8 @@ impl<'a> ChunkLister<'a> {
         for (vgroup, stored) in stored_chunks {
             let counts = self.count_rows(vgroup, stored, times).await?;
             // The intervals share the size by their numbers of rows.
-            let (mut rows_left, mut bytes_left) = (counts.values().sum::<u64>(), stored.bytes);
+            let mut rows_left = counts.values().sum::<u64>();
+            let mut bytes_left = stored.bytes;
             for (number, rows) in counts {
                 let bytes = (u128::from(bytes_left) * u128::from(rows) / u128::from(rows_left.max(1))) as u64;
                 (rows_left, bytes_left) = (rows_left - rows, bytes_left - bytes);

@@ -21,7 +21,7 @@ use super::{PlannedQuery, Planner, TransactionSnapshot};
 use crate::tables::table::RelationTable;
 use crate::tree::PlanTree;
 
-/// What a SERIALIZABLE transaction has done so far.
+/// The reads and writes of a SERIALIZABLE transaction so far.
 pub struct SerializableAccess {
     locks: Arc<SessionLocks>,
     is_read_only: bool,

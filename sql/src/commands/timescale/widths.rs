@@ -30,7 +30,8 @@ pub(crate) async fn check_source(
         return Ok(source.chunk_interval().map(|interval| interval.saturating_mul(AGGREGATE_INTERVAL_FACTOR)));
     };
 
-    let (outer, inner) = (parse_length(context, width).await?, parse_length(context, inner_width).await?);
+    let outer = parse_length(context, width).await?;
+    let inner = parse_length(context, inner_width).await?;
     let remainder = match (outer.months, inner.months) {
         (0, 0) => length_nanos(outer).checked_rem(length_nanos(inner)),
         // A month can start on any day.

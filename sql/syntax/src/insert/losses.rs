@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use arrow::util::display::array_value_to_string;
+use model::second_key::SecondKeys;
 use model::write::Keys;
 use model::{ColumnId, Error, Result, Value, error};
 
@@ -68,10 +68,10 @@ pub fn check_distinct_times(batches: &[InsertBatch]) -> Result<()> {
     let mut seen = HashMap::new();
     for InsertBatch { database, rows, losses } in batches {
         let Keys::Given(keys) = &rows.keys else { continue };
-        let second_keys = rows.columns.iter().find(|column| column.id == ColumnId::SECOND_KEY);
+        let second_keys = SecondKeys::find(&rows.columns);
         for (row, key) in keys.iter().enumerate() {
-            let table = rows.tables[rows.ordinals.get(row).map_or(0, |ordinal| *ordinal as usize)].name.as_str();
-            let second_key = second_keys.and_then(|column| array_value_to_string(&column.values, row).ok());
+            let table = rows.tables[rows.table_of(row)].name.as_str();
+            let second_key = second_keys.get(row).into_owned();
             let excess = losses.excess_nanos.get(row).copied().unwrap_or(0);
             if *seen.entry((database, table, key, second_key)).or_insert(excess) != excess {
                 return Err(merged_times_error(table));
