@@ -120,7 +120,7 @@ impl WalTopic {
         }
         let start = self.topic.find_offset(OffsetAt::Earliest).await?;
         let position = store.read_copy_position().await?;
-        let appended = self.appended.load(Ordering::Acquire);
+        let appended = self.appended.state();
         let end = self.topic.find_offset(OffsetAt::Latest).await?;
         let is_replaced = match position.last_record.filter(|(offset, _)| *offset >= start) {
             Some(last) => {
@@ -128,7 +128,7 @@ impl WalTopic {
             }
             None => false,
         };
-        if !(start..=end).contains(&position.offset) || end < appended || is_replaced {
+        if !(start..=end).contains(&position.offset) || appended.is_truncated_at(end) || is_replaced {
             return Err(error!(
                 ObjectNotInPrerequisiteState,
                 "{} has lost records that were not copied to {}",

@@ -4,13 +4,14 @@
 //! first complete object of a name wins, so fencing needs no Kafka transaction. A writer reads the topic up to its own
 //! segment to see that it has no rival. In any doubt, and for every read, it copies the topic and asks the store.
 
+mod appends;
 mod copy;
 mod pieces;
 mod topic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use model::{Result, error};
@@ -18,6 +19,7 @@ use rskafka::client::partition::OffsetAt;
 use tokio::sync::{Mutex, Notify, OnceCell};
 use tokio::time::Instant;
 
+use self::appends::Appends;
 use self::pieces::{PIECE_BYTES, PieceKey};
 use self::topic::Topic;
 use crate::{Archive, ArchiveSegment, fencing, timeline};
@@ -34,8 +36,7 @@ pub struct WalTopic {
     topic: Topic,
     store_id: OnceCell<u64>,
     tail: Mutex<Option<Tail>>,
-    /// The offset after the last record that this process has appended.
-    appended: AtomicI64,
+    appended: Appends,
     /// The highest number of an owner that was seen in the store or in the topic.
     newest_owner: AtomicU64,
     uncopied_bytes: AtomicU64,
@@ -117,9 +118,14 @@ impl WalTopic {
         let started = Instant::now();
         for (index, piece) in content.chunks(PIECE_BYTES).enumerate() {
             let key = PieceKey { store: self.store_id(store).await?, attempt, name: name.to_owned(), index, count };
+            let before = self.appended.state();
             let end =
                 self.topic.append(serde_json::to_vec(&key).expect("a key is serializable"), piece.to_vec()).await?;
-            self.appended.fetch_max(end, Ordering::AcqRel);
+            if !self.appended.record(before, end) {
+                // The next copy raises the alert.
+                self.copy_wanted.notify_one();
+                return Err(error!(IoError, "{} has lost its last records", self.url()));
+            }
             if started.elapsed() > APPEND_TIMEOUT {
                 return Err(error!(IoError, "{} accepts records too slowly", self.url()));
             }
