@@ -14,6 +14,7 @@ use crate::kv::{BlockStore, MetaBatch};
 use crate::vnode::aliases::Aliases;
 use crate::vnode::chunks::TableChunks;
 use crate::vnode::keys;
+use crate::vnode::pair::gaps::SkippedPositions;
 use crate::vnode::pair::histories::History;
 use crate::vnode::runs::header_cache::HeaderCache;
 use crate::vnode::series::Series;
@@ -120,7 +121,7 @@ pub(crate) struct Changes {
     retries: RetryChanges,
     bookmarks: Option<Bookmarks>,
     /// The active-active replication state, if any. The flag is true if it changed since the last flush.
-    pairing: (bool, Option<ReplicationState>),
+    pairing: (bool, Option<(ReplicationState, SkippedPositions)>),
     histories: Vec<(Arc<str>, Option<History>)>,
     /// The watchers, if they have changed.
     watchers: Option<Watchers>,
@@ -148,7 +149,7 @@ pub(crate) fn take_changes(
         gaps: dirty.gaps,
         retries: state.retries.take_changes(),
         bookmarks: dirty.bookmarks.then(|| state.bookmarks.clone()),
-        pairing: (dirty.pairing, state.pairing.clone()),
+        pairing: (dirty.pairing, state.pairing.clone().map(|pairing| (pairing, state.skipped_positions.clone()))),
         histories: state.histories.take_changes(),
         watchers: state.watchers.take_changes(),
         cold: state.cold.take_changes(),
@@ -614,7 +615,14 @@ fn load_record(state: &mut State, place: &str, key: &[u8], value: &[u8]) -> Resu
         }
         b'V' => state.histories.load(String::from_utf8_lossy(rest).into(), decode(place, key, value)?),
         b'X' => state.watchers = decode(place, key, value)?,
-        b'Y' => state.pairing = Some(decode(place, key, value)?),
+        // Releases before 2.0 neither write nor read the skipped positions after the replication state.
+        b'Y' => match postcard::take_from_bytes(value) {
+            Ok((pairing, [])) => state.pairing = Some(pairing),
+            _ => {
+                let (pairing, skipped) = decode(place, key, value)?;
+                (state.pairing, state.skipped_positions) = (Some(pairing), skipped);
+            }
+        },
         b'W' => {
             let watermark: LowWatermark = decode(place, key, value)?;
             state.retries.load_watermark(u128::from_be_bytes(fixed_bytes(place, rest)?), watermark);

@@ -47,6 +47,15 @@ async fn source_deletes_while_unlinked_are_reported() {
 
 #[tokio::test]
 async fn source_rollback_that_loses_only_rows_is_detected() {
+    check_source_rollback(false).await;
+}
+
+#[tokio::test]
+async fn source_rollback_is_detected_after_another_restart() {
+    check_source_rollback(true).await;
+}
+
+async fn check_source_rollback(restarts_again: bool) {
     let options = Options::default().dnode(tests::free_port(), None);
     let mut two = ClusterPair::start(&Options::default()).await;
     let [source, sink] = two.create_unlinked().await;
@@ -68,6 +77,10 @@ async fn source_rollback_that_loses_only_rows_is_detected() {
 
     // The source advances past the sink's position again before the sink reconnects.
     run(&two.restart(0, &options).await, "INSERT INTO c VALUES (4::timestamp, 4)").await;
+    if restarts_again {
+        two.servers[0].stop().await;
+        two.restart(0, &options).await;
+    }
     two.run_cli(1, "restart");
     wait_for_note(&sink, "interrupted", "the source has lost changes: its data directory was replaced").await;
     two.servers[0].stop().await;

@@ -7,14 +7,15 @@
 use std::ops::Range;
 
 use model::replication::pair::SITE_BITS;
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of skipped version ranges to remember. Only the widest are kept. That is enough to detect a
 /// rollback to a machine snapshot, which skips a wide range: all the time from the snapshot to the restart.
-const GAPS_MAX: usize = 16;
+const GAPS_MAX: usize = 256;
 
-/// The widest ranges of versions that this vnode has jumped over since it was opened. If the partner cluster's
-/// replication position lies in one, this vnode has lost changes that it once sent.
-#[derive(Default)]
+/// The widest ranges of versions that this vnode has jumped over since the partner cluster's last confirmation. If the
+/// partner's replication position lies in one, this vnode has lost changes that it once sent.
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct SkippedPositions {
     /// The ranges of versions that the vnode jumped over without assigning them to a change, widest first.
     gaps: Vec<Range<u64>>,
@@ -50,7 +51,7 @@ mod tests {
 
     #[test]
     fn widest_gaps_are_kept_and_exclude_exported_positions() {
-        let versions: Vec<u64> = [1].into_iter().chain((1_001..2_000).step_by(20)).collect();
+        let versions: Vec<u64> = [1].into_iter().chain((1_001..9_000).step_by(20)).collect();
         let mut skipped = SkippedPositions::default();
         versions.windows(2).for_each(|step| skipped.advance(step[0], step[1]));
         assert!(skipped.contains(503) && skipped.gaps.len() == GAPS_MAX);
