@@ -21,7 +21,8 @@ async fn format_day(host: &Host, days_ago: i32) -> String {
 
 /// Consumes as the manual's programs do, until no row is left. Returns the values, and the messages of the errors.
 async fn drain(host: &Host, group: &str) -> (Vec<String>, Vec<String>) {
-    let (mut values, mut errors) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut errors = Vec::new();
     let mut batch = "NULL".to_owned();
     loop {
         let sql = format!("CONSUME news GROUP '{group}' AFTER {batch} FROM EARLIEST LIMIT 2");
@@ -91,7 +92,8 @@ async fn paused_stream_raises_an_alert_that_outlasts_the_pause() {
     host.run("REFRESH STREAM paused; PAUSE STREAM paused").await;
     insert_days(&host, &[60, 55, 1]).await;
     host.run("REFRESH STREAM running; ALTER STABLE m KEEP 50d").await;
-    let [from, to] = [format_day(&host, 60).await, format_day(&host, 55).await];
+    let from = format_day(&host, 60).await;
+    let to = format_day(&host, 55).await;
     let gap = format!("paused in d has missed rows between {from}+00 and {to}+00");
     host.await_alert(&gap).await;
 
