@@ -78,7 +78,7 @@ pub use manifest::{
 pub use marker::{Marker, OwnerCheck};
 pub use objects::{MemoryObjectStore, ObjectStorage};
 pub use read_ahead::ReadAhead;
-pub use replay_target::{Replay, ReplayTarget};
+pub use replay_target::{ClockSetback, Replay, ReplayTarget};
 pub use restore_plan::{BackupCriteria, CatalogVersion, ReplayRange, RestorePlan, choose_base_backups};
 pub use timeline::{ArchiveSegment, LogRange};
 pub use verify::is_unreadable_object;

@@ -3,6 +3,9 @@
 //!
 //! The timestamps of a vgroup's entries never decrease. After its clock was ahead, they stay in the future until real
 //! time catches up, and do not tell when an entry was written. The times of segments can go back.
+//!
+//! The archive has no other clock to compare with. A clock that is always behind leaves no trace, and one that falls
+//! behind by less than the time between two segments looks like the correction of a clock that was ahead.
 
 use model::{Error, error};
 
@@ -21,7 +24,29 @@ pub struct ReplayTarget {
     pub(crate) earlier_ms: i64,
 }
 
-/// What a restore does with a log entry.
+/// The evidence that the clock went back before a segment was written, from a time that a restore is to include. That
+/// segment may have been written at any later time.
+#[derive(Clone, Copy, Debug)]
+pub struct ClockSetback {
+    /// The target of the restore.
+    pub time_ms: i64,
+    /// The latest time that was recorded before the clock went back.
+    pub(crate) latest_ms: i64,
+}
+
+impl ClockSetback {
+    /// Returns the error for a restore that may include writes after its target.
+    #[must_use]
+    pub fn refusal(self) -> Error {
+        let time = format_time_ms(self.time_ms);
+        let latest = format_time_ms(self.latest_ms);
+        error!(ObjectNotInPrerequisiteState, "cannot tell which writes were made by {time}")
+            .with_detail("A clock of the archived cluster went back, so later writes have earlier times.")
+            .with_hint(format!("Restore to '{latest}', before it went back, or to a time after it was corrected."))
+    }
+}
+
+/// The verdict of a restore on a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replay {
     /// The entry was written by the target time.

@@ -13,8 +13,8 @@ use model::{Error, Result, SqlState, error};
 
 use crate::manifest::sort_newest_first;
 use crate::{
-    Archive, ArchiveSegment, Blob, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, ReplayTarget, VgroupBackup,
-    format_time_ms,
+    Archive, ArchiveSegment, Blob, ClockSetback, ConsistentPoint, DatabaseBackup, ListedBackup, Manifest, ReplayTarget,
+    VgroupBackup, format_time_ms,
 };
 
 /// The criteria for choosing base backups.
@@ -35,6 +35,7 @@ pub struct BackupCriteria<'a> {
 /// # Errors
 ///
 /// 42704 if there is none. If a backup that may be newer is unreadable, returns the error from reading it.
+/// 55000 if a wrong clock hides whether the newest one precedes the target time.
 pub fn choose_base_backups<'a>(
     backups: &'a [ListedBackup],
     choice: BackupCriteria<'_>,
@@ -49,7 +50,7 @@ pub fn choose_base_backups<'a>(
     let mut cluster = choice.cluster;
     // A database that was renamed counts once, under its newest name.
     let mut seen = BTreeSet::new();
-    for manifest in usable {
+    for &manifest in &usable {
         for saved in &manifest.databases {
             if !is_requested(&saved) {
                 // With a target time, the name must be the one in use at that time. Do not choose an older backup of
@@ -66,6 +67,10 @@ pub fn choose_base_backups<'a>(
         if manifest.whole && cluster == Some(manifest.cluster) && choice.database.is_none() {
             break;
         }
+    }
+
+    if let Some(time_ms) = choice.time_ms {
+        chosen.values().try_for_each(|(manifest, saved)| check_clock_order(manifest, saved, &usable, time_ms))?;
     }
 
     // Backup ids sort by time, so this finds the unreadable backups that started after the oldest chosen one.
@@ -89,6 +94,21 @@ pub fn choose_base_backups<'a>(
             .with_hint("Run SHOW BACKUPS FROM 'url' to list the available backups"));
     }
     Ok(chosen.into_values().collect())
+}
+
+/// Fails if an older backup of the database among `usable` has a later time. The clock has then gone back, and `saved`
+/// may have been taken after `time_ms`.
+fn check_clock_order(manifest: &Manifest, saved: &DatabaseBackup, usable: &[&Manifest], time_ms: i64) -> Result<()> {
+    let is_older_but_later = |other: &&&Manifest| {
+        other.catalog_index < manifest.catalog_index
+            && manifest.moment.precedes(other.moment.began_ms)
+            && other.databases.iter().any(|theirs| other.database_key(theirs) == manifest.database_key(saved))
+    };
+    let Some(older) = usable.iter().find(is_older_but_later) else { return Ok(()) };
+    let time = format_time_ms(time_ms);
+    Err(error!(ObjectNotInPrerequisiteState, "cannot tell whether backup {} was made by {time}", manifest.id)
+        .with_detail("A clock of the archived cluster went back, so an older backup has a later time.")
+        .with_hint(format!("Name the backup to start from. The older one is WITH (BACKUP = '{}').", older.id)))
 }
 
 /// Orders the saved states of one cluster's catalog, whatever its clock has done.
@@ -141,6 +161,8 @@ pub struct ReplayRange<'a> {
     pub log: &'a [Blob],
     /// Where replay stops, unless the range is replayed in full.
     pub target: Option<ReplayTarget>,
+    /// Set if the clock was behind when the range was archived. An entry after the target time then fails the restore.
+    pub setback: Option<ClockSetback>,
     /// The time that the restore has reached before it replays this range. If the range is damaged, the writes after
     /// this time are reported as lost.
     pub since_ms: i64,
@@ -302,6 +324,29 @@ impl RestorePlan {
         Some(ReplayTarget { time_ms, moment: segment.moment, earlier_ms })
     }
 
+    /// Yields the segments that the target time has reached, each with its setback if the clock had gone back.
+    fn list_reached_segments(&self) -> impl Iterator<Item = (&ArchiveSegment, Option<ClockSetback>)> {
+        let mut latest_ms = 0;
+        self.segments.iter().filter_map(move |segment| {
+            let ConsistentPoint { began_ms, ended_ms } = segment.moment;
+            let time_ms = self.time_ms.filter(|time_ms| ended_ms <= *time_ms || began_ms == *time_ms)?;
+            // The first segments may be older than the base backup.
+            let base_ms = if segment.catalog_index > self.indexes.1 { self.moment.ended_ms } else { 0 };
+            latest_ms = latest_ms.max(base_ms).max(began_ms);
+            Some((segment, segment.moment.precedes(latest_ms).then_some(ClockSetback { time_ms, latest_ms })))
+        })
+    }
+
+    /// Fails if the clock was still behind in the last segment before the target time, or had passed that time before
+    /// it went back.
+    fn check_setbacks(&self) -> Result<()> {
+        let before_late_edit = self.list_reached_segments().find_map(|(segment, setback)| {
+            setback.filter(|setback| segment.edits.iter().any(|edit| edit.time_ms > setback.time_ms))
+        });
+        let last = self.list_reached_segments().last().and_then(|(_, setback)| setback);
+        before_late_edit.or(last).map_or(Ok(()), |setback| Err(setback.refusal()))
+    }
+
     /// Checks whether the last segment begins after the target time only because a clock was ahead. If so, adds the
     /// segments up to the one in which the clock has gone back, and returns `true`.
     ///
@@ -320,6 +365,10 @@ impl RestorePlan {
             };
             let moment = segment.moment;
             passed.push(segment);
+            if moment.precedes(target.earlier_ms) {
+                // The clock has gone back further than it can have jumped, so it is now behind.
+                break;
+            }
             if moment.precedes(began_ms) && moment.ended_ms >= target.earlier_ms {
                 if moment.began_ms > target.time_ms {
                     return Err(ReplayTarget { moment, ..target }.refusal());
@@ -407,7 +456,9 @@ impl RestorePlan {
         let (vgroup, part) =
             found.ok_or_else(|| error!(DataCorrupted, "a vgroup is missing from backup {}", self.backup))?;
         let mut since_ms = self.moment.began_ms;
-        let mut ranges = vec![ReplayRange { vgroup, log: &part.log, target: None, since_ms }];
+        let mut ranges = vec![ReplayRange { vgroup, log: &part.log, target: None, setback: None, since_ms }];
+        let setbacks: BTreeMap<_, _> =
+            self.list_reached_segments().filter_map(|(segment, setback)| Some((segment.number, setback?))).collect();
         let mut previous = None;
         for segment in &self.segments {
             let target = self.target_in(segment, previous.replace(segment));
@@ -416,6 +467,7 @@ impl RestorePlan {
                 vgroup: &stretch.vgroup,
                 log: &stretch.log,
                 target,
+                setback: setbacks.get(&segment.number).copied(),
                 since_ms,
             }));
             since_ms = since_ms.max(segment.moment.began_ms);
@@ -454,6 +506,7 @@ impl Archive {
         {
             return Err(target.refusal());
         }
+        plan.check_setbacks()?;
         plan.idle_ms =
             self.idle_until(link.timeline, plan.segments.last().map_or(link.cut, |segment| segment.number)).await?;
         Ok(())

@@ -67,7 +67,7 @@ impl BackupService {
         names: TableNames,
         options: BackupOptions,
     ) -> Result<Manifest> {
-        let began_ms = self.context.wall_clock_ms() - 1;
+        let began_ms = self.tasks.clock.archive_time_ms() - 1;
         let found = archive.list_backups(Vec::new()).await?;
         let catalog = self.router.refresh().await?;
 
@@ -105,7 +105,7 @@ impl BackupService {
         }
 
         let rank = BackupRank::after(&found, catalog.cluster_id);
-        let ended_ms = self.context.wall_clock_ms();
+        let ended_ms = self.tasks.clock.archive_time_ms();
         let manifest = Manifest {
             id: id.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -205,6 +205,18 @@ impl ClusterClock {
         if ahead.abs() > SKEW_MAX_MS { ahead } else { 0 }
     }
 
+    /// Returns the time for backups, archive segments and archived log entries: the local clock, unless a majority of
+    /// the dnodes contradicts it.
+    ///
+    /// An ignored jump is not corrected, because it may have been right. A restore to a time would then include later
+    /// entries.
+    pub(crate) fn archive_time_ms(&self) -> i64 {
+        let own_ms = self.context.world.clock.now_ms();
+        let contradicts =
+            |agreed_ms: &i64| (own_ms - agreed_ms).abs() > SKEW_MAX_MS && !self.peers.peer_clocks().is_empty();
+        self.agreed_ms().filter(contradicts).unwrap_or(own_ms)
+    }
+
     /// Returns how many milliseconds each other dnode's clock is ahead of the local clock.
     pub(crate) fn peer_clock_offsets(&self) -> Vec<(DnodeId, i64)> {
         let now = Instant::now();

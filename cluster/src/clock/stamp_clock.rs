@@ -24,24 +24,15 @@ impl StampClock {
     pub(crate) fn new(clock: &Arc<ClusterClock>, database: DatabaseId) -> Self {
         Self { system: Arc::clone(&clock.context.world.clock), clock: Arc::downgrade(clock), database }
     }
-
-    /// Returns the number of milliseconds to subtract from the machine's clock.
-    fn correction_ms(&self, clock: &ClusterClock) -> i64 {
-        match clock.ahead_ms() {
-            0 => 0,
-            // An ignored jump may have been right. A restore to a time would then include later entries.
-            _ if clock.agreed_ms().is_none()
-                && clock.context.catalog().recovery.archives.contains_key(&self.database) =>
-            {
-                0
-            }
-            ahead_ms => ahead_ms,
-        }
-    }
 }
 
 impl Clock for StampClock {
     fn now_ms(&self) -> i64 {
-        self.system.now_ms() - self.clock.upgrade().map_or(0, |clock| self.correction_ms(&clock))
+        let Some(clock) = self.clock.upgrade() else { return self.system.now_ms() };
+        match clock.ahead_ms() {
+            0 => self.system.now_ms(),
+            _ if clock.context.catalog().recovery.archives.contains_key(&self.database) => clock.archive_time_ms(),
+            ahead_ms => self.system.now_ms() - ahead_ms,
+        }
     }
 }

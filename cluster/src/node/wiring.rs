@@ -84,7 +84,7 @@ impl CoreServices {
         let vnodes = VnodeManager::new(&context, &storage, &clock, occupants);
         let router = Router::new(&context, &storage, &clock, &vnodes);
         let read_indexes = ReadIndexCache::new(&context, &router);
-        let tasks = TaskClient::new(&context, &vnodes, &router);
+        let tasks = TaskClient::new(&context, &clock, &vnodes, &router);
         let stores = ObjectStores::new(&context, &router, stores);
         let shipper = LogShipper::new(&context, &storage, &vnodes, &stores);
         let archiver = WalArchiver::new(&context, &vnodes, &router, &tasks, &stores, &shipper);

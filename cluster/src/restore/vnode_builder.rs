@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use archive::{
-    Archive, Replay, ReplayRange, ReplayTarget, RestorePlan, VgroupBackup, format_time_ms, total_blob_bytes,
+    Archive, ClockSetback, Replay, ReplayRange, ReplayTarget, RestorePlan, VgroupBackup, format_time_ms,
+    total_blob_bytes,
 };
 use bytes::Bytes;
 use model::catalog::Vgroup;
@@ -271,16 +272,18 @@ impl VnodeRestorer<'_> {
             let target = range
                 .target
                 .map(|target| (target, *last_full_ms.get_or_insert((draft.vnode.clock() >> COUNTER_BITS) as i64)));
+            let setback = range.setback;
             let outcome;
             (outcome, draft) = run_disk_io(move || {
                 let draft = draft.apply_split(&source)?;
-                Ok((draft.apply_log_blob(content, target)?, draft))
+                Ok((draft.apply_log_blob(content, target, setback)?, draft))
             })
             .await?;
             self.progress.add(blob.bytes);
-            match (outcome, range.target) {
-                (Replay::Apply, _) => {}
-                (Replay::Refuse, Some(target)) => return Err(target.refusal()),
+            match (outcome, setback, range.target) {
+                (Replay::Apply, ..) => {}
+                (Replay::Refuse, Some(setback), _) => return Err(setback.refusal()),
+                (Replay::Refuse, _, Some(target)) => return Err(target.refusal()),
                 _ => break,
             }
         }
@@ -304,7 +307,12 @@ pub(super) struct RestoringVnode {
 impl RestoringVnode {
     /// Applies the entries of a log blob up to a target, which comes with the last timestamp of the segments before it.
     /// Returns the verdict on the last entry.
-    fn apply_log_blob(&self, blob: Bytes, target: Option<(ReplayTarget, i64)>) -> Result<Replay, Halt> {
+    fn apply_log_blob(
+        &self,
+        blob: Bytes,
+        target: Option<(ReplayTarget, i64)>,
+        setback: Option<ClockSetback>,
+    ) -> Result<Replay, Halt> {
         #[cfg(test)]
         let target = target.filter(|_| !crate::tests::simulation::rules::SafetyRule::RestoresStopAtTarget.is_broken());
         for record in decode_log_blob(blob) {
@@ -322,6 +330,10 @@ impl RestoringVnode {
             match entry.filter(|entry| !entry.is_cold()) {
                 None => self.vnode.apply_blank(position)?,
                 Some(mut entry) => {
+                    if !entry.is_bookkeeping() && setback.is_some_and(|setback| entry.stamp.millis() > setback.time_ms)
+                    {
+                        return Ok(Replay::Refuse);
+                    }
                     if let Some((target, previous_ms)) = target.filter(|_| !entry.is_bookkeeping())
                         && let verdict @ (Replay::Stop | Replay::Refuse) =
                             target.judge(entry.stamp.millis(), previous_ms)

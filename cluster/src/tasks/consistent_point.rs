@@ -39,7 +39,7 @@ impl TaskClient {
         vgroups: Vec<(VgroupId, Option<Position>)>,
     ) -> Result<LogPositions> {
         // The current millisecond is not over yet, so later writes may still fall into it.
-        let began_ms = self.context.wall_clock_ms() - 1;
+        let began_ms = self.clock.archive_time_ms() - 1;
         let look = |(vgroup, after)| async move {
             match self.run_on_leader(vgroup, RecoveryTask::InspectLog(vgroup, after)).await? {
                 TaskResponse::Seen(seen) => Ok((vgroup, seen)),
@@ -54,7 +54,7 @@ impl TaskClient {
     /// `first` holds the log positions that the leaders reported earlier. This function asks them a second time, and
     /// each log is cut off between its two positions. Fails with 40001 if a vgroup no longer exists.
     pub(crate) async fn choose_consistent_point(&self, first: &LogPositions) -> Result<ConsistentBounds> {
-        let time_ms = self.context.wall_clock_ms();
+        let time_ms = self.clock.archive_time_ms();
         tokio::time::sleep(Duration::from_millis(2)).await;
         let second =
             self.collect_log_positions(first.positions.iter().map(|(vgroup, _)| (*vgroup, None)).collect()).await?;
@@ -65,7 +65,7 @@ impl TaskClient {
             reaches.push(LogBound { vgroup: *vgroup, lower: first.position.index, upper: second.position, time_ms });
         }
         Ok(ConsistentBounds {
-            point: ConsistentPoint { began_ms: first.began_ms, ended_ms: self.context.wall_clock_ms() },
+            point: ConsistentPoint { began_ms: first.began_ms, ended_ms: self.clock.archive_time_ms() },
             bounds: reaches,
             catalog,
         })

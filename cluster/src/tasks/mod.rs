@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use model::{DnodeId, Error, Result, SqlState, VgroupId, error};
 use tokio::time::Instant;
 
+use crate::clock::ClusterClock;
 use crate::context::DnodeContext;
 use crate::peers::recovery::{RecoveryTask, TaskResponse};
 use crate::peers::{Request, Response};
@@ -47,15 +48,22 @@ pub(crate) struct TaskClient {
     handler: OnceLock<Weak<dyn TaskHandler>>,
     router: Arc<Router>,
     vnodes: Arc<VnodeManager>,
+    pub(crate) clock: Arc<ClusterClock>,
     context: Arc<DnodeContext>,
 }
 
 impl TaskClient {
-    pub(crate) fn new(context: &Arc<DnodeContext>, vnodes: &Arc<VnodeManager>, router: &Arc<Router>) -> Arc<Self> {
+    pub(crate) fn new(
+        context: &Arc<DnodeContext>,
+        clock: &Arc<ClusterClock>,
+        vnodes: &Arc<VnodeManager>,
+        router: &Arc<Router>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             handler: OnceLock::default(),
             router: Arc::clone(router),
             vnodes: Arc::clone(vnodes),
+            clock: Arc::clone(clock),
             context: Arc::clone(context),
         })
     }

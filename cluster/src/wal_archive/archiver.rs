@@ -149,7 +149,7 @@ impl WalArchiver {
         let mut last = last.lock().await;
         loop {
             // The current millisecond is not over yet, so later writes may still fall into it.
-            let began_ms = self.context.wall_clock_ms() - 1;
+            let began_ms = self.tasks.clock.archive_time_ms() - 1;
             let catalog = self.router.refresh().await?;
             let Some(state) = catalog.recovery.archives.get(&database) else { return Ok(()) };
 
@@ -178,7 +178,7 @@ impl WalArchiver {
     /// Starts a base backup if one is due. `last` tracks the previous attempt.
     pub(super) async fn start_base_backup_if_due(&self, database: DatabaseId, last: &mut Option<BaseBackupAttempt>) {
         let catalog = self.context.catalog();
-        let now_ms = self.context.wall_clock_ms();
+        let now_ms = self.tasks.clock.archive_time_ms();
         let Some(state) = catalog.recovery.archives.get(&database) else { return };
 
         // A remote WAL has many more segments to replay, so it needs base backups more often.

@@ -185,7 +185,7 @@ impl FinalSegmentWriter<'_> {
         let began_ms = archive.idle_until(state.timeline, last.number).await?.unwrap_or(last.moment.began_ms);
         let offered = ArchiveSegment {
             author,
-            moment: ConsistentPoint { began_ms, ended_ms: self.archiver.context.wall_clock_ms() },
+            moment: ConsistentPoint { began_ms, ended_ms: self.archiver.tasks.clock.archive_time_ms() },
             ..next
         };
         if archive.create_segment(state.timeline, offered.clone()).await? == offered {

@@ -8,17 +8,20 @@ use tests::fixtures::statements::now;
 use super::*;
 
 const YEAR: u64 = 365 * 86_400;
+/// Listing the DDL writes a segment.
+const CUT: &str = "SHOW ARCHIVED DDL";
 const POLICY: &str = "CREATE TABLE h (time timestamptz NOT NULL) WITH (tsdb.hypertable); INSERT INTO h VALUES (now());
     SELECT add_retention_policy('h', interval '90 days', schedule_interval => interval '1 second')";
 
-/// Returns the options of a server that obeys [`shift_clock`].
+/// Returns the options of a server that obeys [`shift_clock`] and [`set_clock_back`].
 fn with_clock(site: &Site, settings: &[&str]) -> Options {
     let source = tests::root().join("tests/extended/rehearsals/shifted_clock.c");
     let library = site.path("clock.so");
     let offset = format!("-DOFFSET_FILE={:?}", site.path("offset"));
+    let lag = format!("-DLAG_FILE={:?}", site.path("lag"));
     assert!(
         Command::new("cc")
-            .args(["-shared", "-fPIC", &offset, "-o"])
+            .args(["-shared", "-fPIC", &offset, &lag, "-o"])
             .args([&library, &source])
             .status()
             .unwrap()
@@ -29,6 +32,10 @@ fn with_clock(site: &Site, settings: &[&str]) -> Options {
 
 fn shift_clock(site: &Site, seconds: u64) {
     std::fs::File::create(site.path("offset")).unwrap().set_len(seconds).unwrap();
+}
+
+fn set_clock_back(site: &Site, seconds: u64) {
+    std::fs::File::create(site.path("lag")).unwrap().set_len(seconds).unwrap();
 }
 
 /// Waits until the leader of `d` has noticed a jump of the clocks.
@@ -101,6 +108,12 @@ async fn keep_ignores_a_jump_of_all_clocks() {
     }
 }
 
+/// Returns the present time of the test's own clock.
+async fn format_real_time(host: &Host) -> String {
+    let seconds = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
+    column(&host.client, &format!("SELECT to_timestamp({seconds})")).await.remove(0)
+}
+
 /// Restores `d` to a time, and returns its values or the hint of the refusal.
 async fn restore_to(host: &Host, time: &str) -> Result<String, String> {
     let restore = format!("RESTORE DATABASE d FROM '{}/store' AS r TO TIMESTAMP '{time}'", host.url);
@@ -116,8 +129,6 @@ async fn restore_to(host: &Host, time: &str) -> Result<String, String> {
 
 #[tokio::test]
 async fn restore_leaves_out_no_rows_after_the_clock_was_ahead() {
-    // Listing the DDL writes a segment.
-    const CUT: &str = "SHOW ARCHIVED DDL";
     // A jump of less than a day causes no new base backup.
     for (seconds, has_segment_in_jump) in [(YEAR, false), (7200, true)] {
         let site = Site::new();
@@ -126,7 +137,7 @@ async fn restore_leaves_out_no_rows_after_the_clock_was_ahead() {
         shift_clock(&site, seconds);
         wait_for_doubt(&host.client).await;
         host.run("INSERT INTO d.t VALUES ('2026-01-01', 2)").await;
-        let during = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
+        let during = format_real_time(&host).await;
         if has_segment_in_jump {
             host.run(CUT).await;
         }
@@ -142,9 +153,62 @@ async fn restore_leaves_out_no_rows_after_the_clock_was_ahead() {
         let nearest: Vec<&str> = hint.split('\'').collect();
         assert_eq!(restore_to(&host, nearest[1]).await.unwrap(), "1 2 3");
         assert_eq!(restore_to(&host, nearest[3]).await.unwrap(), "1 2 3 4 5");
-        let during = column(&host.client, &format!("SELECT to_timestamp({during})")).await.remove(0);
         restore_to(&host, &during).await.unwrap_err();
     }
+}
+
+#[tokio::test]
+async fn restore_includes_no_later_rows_after_the_clock_was_behind() {
+    let site = Site::new();
+    let host = Host::start_with(&site, "production", &with_clock(&site, &[])).await.fill(ARCHIVE).await;
+    host.run(&format!("ALTER DATABASE d ARCHIVE_INTERVAL 3600; {CUT}")).await;
+    host.insert(2).await;
+    host.run(CUT).await;
+    set_clock_back(&site, 7200);
+    let during = format_real_time(&host).await;
+    host.insert(9).await;
+    host.run(CUT).await;
+    set_clock_back(&site, 0);
+    host.insert(4).await;
+    host.run(CUT).await;
+
+    let hint = restore_to(&host, &during).await.unwrap_err();
+    assert_eq!(restore_to(&host, hint.split('\'').nth(1).unwrap()).await.unwrap(), "1 2");
+    let after = format_real_time(&host).await;
+    host.insert(5).await;
+    assert_eq!(restore_to(&host, &after).await.unwrap(), "1 2 4 9");
+}
+
+#[tokio::test]
+async fn restore_takes_no_later_backup_for_an_earlier_one() {
+    let site = Site::new();
+    let host = Host::start_with(&site, "production", &with_clock(&site, &[])).await.fill(ARCHIVE).await;
+    let time = format_real_time(&host).await;
+    set_clock_back(&site, 7200);
+    host.insert(2).await;
+    host.run(BACKUP).await;
+
+    let hint = restore_to(&host, &time).await.unwrap_err();
+    let older = hint.split('\'').nth(1).unwrap();
+    host.run(&format!("DROP DATABASE d; RESTORE DATABASE d FROM '$/store' WITH (BACKUP = '{older}')")).await;
+    host.await_values("1").await;
+}
+
+#[tokio::test]
+async fn restore_ignores_the_clock_of_one_dnode_that_is_behind() {
+    let site = Site::new();
+    let settings = ["endpoint="];
+    let options = [with_clock(&site, &settings), configure(&site, &settings)];
+    let mut cluster = Cluster::start_with(3, |at| options[at.min(1)].clone()).await;
+    let server = cluster.servers.remove(2);
+    let host = Host { client: server.connect("postgres").await, server, url: locate(&site) }.fill(ARCHIVE).await;
+    set_clock_back(&site, 7200);
+    host.await_alert("dnode 1 is").await;
+    host.insert(2).await;
+    let time = now(&host.client).await;
+    host.insert(3).await;
+    host.run(CUT).await;
+    assert_eq!(restore_to(&host, &time).await.unwrap(), "1 2");
 }
 
 #[tokio::test]
