@@ -61,6 +61,31 @@ async fn lines_with_other_tags_for_a_named_child_are_rejected() {
     }
     let stored = query_lines(&client, "SELECT rack, v FROM cpu ORDER BY v").await;
     assert_eq!(stored, ["r1|1", "r1|4", "r1|5", "r1|8", "r1|9"]);
+
+    // Tags that were accepted before are compared again.
+    run(&client, "ALTER TABLE a SET TAG rack = 'r2'").await;
+    assert_eq!(write(&[("host=a,rack=r1", 1)]).0, 400);
+}
+
+#[tokio::test]
+async fn only_one_of_the_requests_that_create_a_named_child_succeeds() {
+    let (server, client) = start_connected().await;
+    let barrier = std::sync::Barrier::new(4);
+    let send_lines = |rack: u32| {
+        let write = |host: u32| {
+            let line = format!("cpu,host=h{host},rack={rack} v={rack} 179800000{rack}000000000");
+            barrier.wait();
+            send_request(&server, "POST", "/write?db=postgres&table_name_key=host", &line).map(|answer| answer.0).ok()
+        };
+        (0..30).map(write).collect::<Vec<_>>()
+    };
+    let statuses = std::thread::scope(|scope| {
+        [1, 2, 3, 4].map(|rack| scope.spawn(move || send_lines(rack))).map(|sender| sender.join().unwrap()).concat()
+    });
+    let count = |status| statuses.iter().filter(|found| **found == Some(status)).count();
+    assert_eq!((count(204), count(400)), (30, 90));
+    let stored = query_lines(&client, "SELECT count(*), count(*) FILTER (WHERE rack::int = v) FROM cpu").await;
+    assert_eq!(stored, ["30|30"]);
 }
 
 #[tokio::test]

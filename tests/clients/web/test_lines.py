@@ -85,15 +85,17 @@ class LinesTest(ServerTest):
         self.check_rows("SELECT f, n, id FROM d.typed", (1.1, Decimal("2.25"), 1))
 
     def test_cached_series_follow_drops(self):
+        child = "t_" + hashlib.md5(b"cached,host=h2").hexdigest()
         for change in [
             "SELECT 1",
-            "DROP TABLE d.h1",
+            f"DROP TABLE d.h1, d.{child}",
             "ALTER STABLE d.cached RENAME TO old; DROP STABLE d.old",
             "DROP DATABASE d",
         ]:
             self.server.sql(change)
             self.check(self.write("cached,host=h1 v=1", query="&table_name_key=host"), 204)
-            self.check_rows("SELECT tbname, host FROM d.cached", ("h1", "h1"))
+            self.check(self.write("cached,host=h2 v=1"), 204)
+            self.check_rows("SELECT tbname, host FROM d.cached ORDER BY host", ("h1", "h1"), (child, "h2"))
         response = self.write("second,tbname=h1 v=1", "h1 v=1", "second,tbname=h2 v=1")
         self.check(response, 400, 'line 1: table "h1" exists', "line 2: cannot create", "written=1")
 

@@ -1,5 +1,6 @@
 //! Checks the privileges for the tables of a round, and commits their drafts to the catalog.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::access::{Object, Permission, Privileges};
@@ -7,7 +8,7 @@ use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, Database};
 use model::schema::namespace::PUBLIC;
 use model::schema::{Relation, RelationKind, Table};
-use model::write::TableRef;
+use model::write::{NewTable, TableRef};
 use model::{ColumnId, DataType, Error, Result, SqlState, Suid, Value, error, fail};
 
 use super::stage::{Refusals, Round, foreign_child_error, has_other_tags};
@@ -23,6 +24,9 @@ use sql_context::access::{Need, tags};
 const DEFINITION_BYTES_MAX: usize = 12 << 20;
 /// The most child tables that are looked up at once.
 const LOOKUP_TABLES_MAX: usize = 1024;
+
+/// The child tables that do not exist yet and whose names a tag has given, by their super table.
+pub(super) type MissingChildren = BTreeMap<Suid, Vec<NewTable>>;
 
 impl Refusals {
     /// Records that a table cannot be created or extended.
@@ -103,8 +107,13 @@ impl Refusals {
     }
 
     /// Records the children that belong to other tables, have other tags, or are outside the user's conditions on tags.
-    /// Returns whether there is none.
-    pub(super) async fn check_children(&mut self, context: &StatementContext, round: &Round) -> Result<bool> {
+    /// Returns `None` if there are any.
+    pub(super) async fn check_children(
+        &mut self,
+        context: &StatementContext,
+        round: &Round,
+    ) -> Result<Option<MissingChildren>> {
+        let mut missing = MissingChildren::new();
         let checks_all = self.checks_children;
         let known = self.children.len() + self.stored_tags.len();
         // After an ALTER, an existing child may lack the tags that its name was derived from.
@@ -136,6 +145,10 @@ impl Refusals {
                             continue;
                         }
                     }
+                    if found.is_none() && table.named_children.contains(&child.name) {
+                        let tags = child.create.clone().unwrap_or_default();
+                        missing.entry(stable.suid).or_default().push(NewTable { name: child.name.to_string(), tags });
+                    }
                     let checked = match (&self.table_limit, &found) {
                         (Some((state, reason)), None) => {
                             Err(model::cardinality::refuse_table(*state, &child.name, reason))
@@ -148,7 +161,7 @@ impl Refusals {
                 }
             }
         }
-        Ok(self.children.len() + self.stored_tags.len() == known)
+        Ok((self.children.len() + self.stored_tags.len() == known).then_some(missing))
     }
 }
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use model::{Error, Result, SqlState, error, fail};
+use model::write::{Change, WriteBatch};
+use model::{DatabaseId, Error, Result, SqlState, error, fail};
 
 use super::convert::Converter;
+use super::schema::MissingChildren;
 use super::stage::{PointStage, Refusals, Round, StageContext};
 use super::{IngestOptions, IngestPermit, IngestReport, schema};
 use crate::statement::ingest::series_cache::CachedSeries;
@@ -141,13 +143,11 @@ impl PointWriter {
             if !round.narrow_columns.is_empty() && Box::pin(refusals.widen_columns(context, &round)).await? {
                 continue;
             }
-            if !refusals.check_children(context, &round).await? {
-                continue;
-            }
+            let Some(missing) = refusals.check_children(context, &round).await? else { continue };
 
             let end = round.end;
             let is_full = round.is_full;
-            match store_rows(context, round).await {
+            match store_rows(context, round, missing).await {
                 Ok(report) => {
                     for (measurement, (_, error)) in report.measurements.iter().zip(&report.errors) {
                         shared.rejections.record(format!("{measurement} in {}", self.options.database), error);
@@ -226,21 +226,44 @@ fn concerns_tables(error: &Error) -> bool {
 }
 
 /// Writes the rows of a round, and caches its new series.
-async fn store_rows(context: &StatementContext, round: Round) -> Result<IngestReport> {
+async fn store_rows(context: &StatementContext, round: Round, missing: MissingChildren) -> Result<IngestReport> {
     let mut batches = Vec::new();
     let mut new_series = Vec::new();
     for table in round.tables {
         let suid = table.draft.suid;
         let version = table.draft.version;
-        new_series.extend(table.new_series.iter().map(|(hash, child)| {
-            (*hash, CachedSeries { suid, version, child: table.children[*child as usize].name.clone() })
-        }));
+        for (hash, index) in &table.new_series {
+            let child = &table.children[*index as usize].name;
+            // A named child can get other tags at any time, so each request must compare them.
+            if !table.named_children.contains(child) {
+                new_series.push((*hash, CachedSeries { suid, version, child: child.clone() }));
+            }
+        }
         batches.push(InsertBatch { database: round.database.id, rows: table.into_rows(), losses: Default::default() });
     }
     context.authorizer().check_inserted_tags(&batches).await?;
+    if !missing.is_empty() {
+        Box::pin(create_named_children(context, round.database.id, missing)).await?;
+    }
     for batch in group_by_database(batches) {
         context.engine.plane.write(batch).await?.total()?;
     }
     new_series.into_iter().for_each(|(hash, series)| context.engine.ingest.series.insert(hash, series));
     Ok(round.report)
+}
+
+/// Creates child tables before their rows are written. Fails with 40001 if another session was first, so that the round
+/// is repeated and compares its tags with the stored ones.
+async fn create_named_children(
+    context: &StatementContext,
+    database: DatabaseId,
+    missing: MissingChildren,
+) -> Result<()> {
+    let count: usize = missing.values().map(Vec::len).sum();
+    let changes = missing.into_iter().map(|(suid, tables)| Change::CreateTables { suid, tables, if_not_exists: true });
+    let batch = WriteBatch { database, changes: changes.collect() };
+    if context.engine.plane.write(batch).await?.total()?.created < count as u64 {
+        fail!(SerializationFailure, "other sessions keep creating the child tables of this write");
+    }
+    Ok(())
 }
