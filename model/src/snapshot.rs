@@ -31,6 +31,13 @@ pub enum SnapshotAction {
     BeginCommit,
     /// Ends that commit.
     EndCommit,
+    /// Adds what a transaction has created or written to since it opened the snapshot. It needs `RELEASE_2_0`.
+    Extend {
+        /// The relation, which is kept in its present state if the snapshot lacks it.
+        relation: Suid,
+        /// The child tables to add, without their rows.
+        children: Vec<String>,
+    },
 }
 
 /// Returns the error for a snapshot that the replica does not have.

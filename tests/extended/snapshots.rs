@@ -5,10 +5,10 @@ use std::cell::Cell;
 use futures::future::join_all;
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::site::Site;
-use tests::fixtures::statements::{run, run_each};
+use tests::fixtures::statements::{check_two_sessions, run, run_each};
 use tests::postgres::{Postgres, find_program};
 use tests::raw::RawClient;
-use tests::{Server, cells, column, eventually};
+use tests::{Options, Server, cells, column, eventually};
 use tokio_postgres::Client;
 
 const ACCOUNTS: &str = "DROP TABLE IF EXISTS b, a;
@@ -120,4 +120,33 @@ async fn interleaved_transactions_behave_as_in_postgres() {
         });
         assert_eq!(ours, theirs, "{level}: {schedule}");
     }
+}
+
+const TIME_SERIES_SCRIPT: &str = "
+# A transaction reads the time series that it has created, and no others that are newer than its snapshot.
+BEGIN ISOLATION LEVEL REPEATABLE READ; CREATE STABLE own (ts timestamp, v int) TAGS (k int)
+> CREATE STABLE d (ts timestamp, v int) TAGS (k int)
+SELECT count(*) FROM own; SELECT count(*) FROM d => 0 40001
+
+# A name finds the child table of the snapshot, even if another session has dropped or replaced it.
+> INSERT INTO d1 USING d TAGS (1) VALUES ('2026-01-01', 1) d2 USING d TAGS (2) VALUES ('2026-01-01', 2)
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT sum(v) FROM d => 3
+> DROP TABLE d1, d2
+> INSERT INTO d2 USING d TAGS (4) VALUES ('2026-01-01', 4) d3 USING d TAGS (8) VALUES ('2026-01-01', 8)
+SELECT v FROM d WHERE tbname = 'd1'; SELECT sum(v) FROM d WHERE tbname IN ('d1', 'd2', 'd3') AND k > 0 => 1 3
+SELECT v FROM d2; SELECT k FROM d2; SELECT count(*) FROM d3 => 2 2 0
+
+# Of the newer child tables, only its own are listed.
+INSERT INTO d4 USING d TAGS (16) VALUES ('2026-01-01', 16); CREATE TABLE d5 USING d TAGS (32)
+SELECT TAGS k FROM d ORDER BY k; SELECT sum(v) FROM d => 1 2 16 32 19
+INSERT INTO d2 VALUES ('2026-01-02', 64); SELECT sum(v) FROM d => 40001
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM d3 => 1
+> DROP TABLE d3
+SELECT count(*) FROM d3 => 42P01
+";
+
+#[tokio::test]
+async fn repeatable_read_keeps_time_series_beside_ddl() {
+    let server = Server::start_temporary(&Options::default()).await;
+    check_two_sessions(server.port, TIME_SERIES_SCRIPT);
 }

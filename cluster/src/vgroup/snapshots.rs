@@ -31,17 +31,25 @@ impl SnapshotGate {
     /// one.
     pub(super) fn serve(self: Arc<Self>, shard: Arc<Shard>, id: SnapshotId, action: SnapshotAction) -> RowStream {
         Box::pin(futures::stream::once(async move {
-            let clock = self.execute(&shard, id, action).await.map_err(halt_to_error)?;
+            let clock = self.execute(&shard, id, action).await.map_err(halt_to_error)??;
             RecordBatch::try_from_iter([("clock", Arc::new(UInt64Array::from(vec![clock])) as ArrayRef)])
                 .map_err(model::Error::internal)
         }))
     }
 
-    async fn execute(self: Arc<Self>, shard: &Shard, id: SnapshotId, action: SnapshotAction) -> Result<u64, Halt> {
+    async fn execute(
+        self: Arc<Self>,
+        shard: &Shard,
+        id: SnapshotId,
+        action: SnapshotAction,
+    ) -> Result<model::Result<u64>, Halt> {
         match action {
             SnapshotAction::Open { relations, has_plain_tables } => {
                 let _between_commits = if has_plain_tables { Some(self.lock.write().await) } else { None };
-                return shard.vnode()?.open_snapshot(id, &relations, Instant::now().into_std());
+                return Ok(Ok(shard.vnode()?.open_snapshot(id, &relations, Instant::now().into_std())));
+            }
+            SnapshotAction::Extend { relation, children } => {
+                return Ok(shard.vnode()?.extend_snapshot(id, relation, &children)?.map(|()| 0));
             }
             SnapshotAction::Renew => drop(shard.vnode()?.snapshots().find(id, Instant::now().into_std())),
             SnapshotAction::Close => shard.vnode()?.snapshots().close(id),
@@ -55,6 +63,6 @@ impl SnapshotGate {
             }
             SnapshotAction::EndCommit => drop(self.commits.lock().remove(&id)),
         }
-        Ok(0)
+        Ok(Ok(0))
     }
 }

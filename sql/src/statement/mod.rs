@@ -221,8 +221,17 @@ impl StatementContext {
 
     /// Commits a catalog change at once. The objects that it creates belong to the current user.
     pub(crate) async fn create_objects(&self, change: CatalogChange) -> Result<CatalogOutcome> {
-        let plane = &self.engine.plane;
-        plane.change_catalog(change.with_creator(&self.current_user())).await
+        let count = match &change {
+            CatalogChange::PutRelations { edit, .. } => {
+                edit.relations.iter().filter(|relation| relation.suid == model::Suid::NEW).count()
+            }
+            _ => 1,
+        };
+        let outcome = self.engine.plane.change_catalog(change.with_creator(&self.current_user())).await?;
+        if let (CatalogOutcome::Relation(first), Some(snapshot)) = (&outcome, &self.snapshot) {
+            snapshot.note_own_relations((first.0..).take(count).map(model::Suid));
+        }
+        Ok(outcome)
     }
 
     /// Returns the identity under which the session owns its temporary and uncommitted tables.

@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use futures::future::{BoxFuture, join_all};
 use model::scan::{RowStream, ScanRequest};
 use model::snapshot::{SnapshotAction, SnapshotId, snapshot_lost};
-use model::{DataPlane, Result, Suid, VgroupId};
+use model::{DataPlane, Result, SqlState, Suid, VgroupId};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -46,20 +46,10 @@ impl SnapshotPlane {
         clock.get_or_try_init(open).await.copied()
     }
 
-    /// Adds `relation` to the snapshot of a vgroup if it is new, and the child tables that were created since.
-    pub(crate) async fn extend(&self, vgroup: VgroupId, relation: Suid) -> Result<()> {
-        let clock = self.open(vgroup).await?;
-        let action = self.opener.as_ref().and_then(|opener| opener(vgroup));
-        let Some(SnapshotAction::Open { mut relations, has_plain_tables }) = action else {
-            return Err(snapshot_lost(vgroup));
-        };
-        relations.push(relation);
-        if self.send(vgroup, SnapshotAction::Open { relations, has_plain_tables }).await? != clock {
-            // The replica had lost the snapshot, and has now taken another.
-            self.send(vgroup, SnapshotAction::Close).await?;
-            return Err(snapshot_lost(vgroup));
-        }
-        Ok(())
+    /// Adds `relation` to the snapshot of a vgroup if it is new, and those of `children` that were created since.
+    pub(crate) async fn extend(&self, vgroup: VgroupId, relation: Suid, children: Vec<String>) -> Result<()> {
+        self.open(vgroup).await?;
+        self.send(vgroup, SnapshotAction::Extend { relation, children }).await.map(drop)
     }
 
     /// Renews or closes the snapshot wherever it is open. Errors are left to the next scan, or to the lease.
@@ -71,6 +61,11 @@ impl SnapshotPlane {
     async fn send(&self, vgroup: VgroupId, action: SnapshotAction) -> Result<u64> {
         let reply =
             self.inner.scan(vgroup, ScanRequest::Snapshot(self.id, action)).await?.try_collect::<Vec<_>>().await;
+        if let Err(error) = &reply
+            && error.state() == SqlState::SerializationFailure
+        {
+            return Err(error.clone());
+        }
         let clock =
             reply.iter().flatten().find_map(|batch| batch.column(0).as_primitive::<UInt64Type>().values().first());
         clock.copied().ok_or_else(|| snapshot_lost(vgroup))

@@ -11,7 +11,9 @@ use futures::future::try_join_all;
 use model::scan::RowStream;
 use model::schema::{Relation, RelationKind};
 use model::snapshot::{SNAPSHOT_LEASE, SnapshotAction, SnapshotId};
+use model::write::{Change, WriteBatch};
 use model::{Catalog, DataPlane, Result, Suid, VgroupId, fail, feature_level};
+use parking_lot::Mutex;
 use sql_context::error::from_datafusion;
 use sql_context::plain_table::PlainTable;
 use tokio::sync::oneshot;
@@ -23,6 +25,9 @@ use crate::tables::PlanContext;
 use crate::tables::table::RelationTable;
 use crate::tables::used_definitions::UsedDefinitions;
 use crate::tree::PlanTree;
+
+/// The relations that the snapshot of a vgroup may lack, each with the names of such child tables.
+type Gaps = BTreeMap<(VgroupId, Suid), BTreeSet<String>>;
 
 /// Keeps a snapshot open until it is dropped. The data plane cannot do that, because cached plans hold on to it.
 struct SnapshotLease {
@@ -55,7 +60,10 @@ pub struct TransactionSnapshot {
     time_series: SnapshotLease,
     catalog: Arc<Catalog>,
     has_own_ddl: AtomicBool,
-    may_have_own_series: AtomicBool,
+    /// The relations that the transaction has created. Time series are committed at once, like those of other sessions.
+    own_relations: Mutex<BTreeSet<Suid>>,
+    /// The child tables that it has created, by their super table.
+    own_children: Mutex<BTreeMap<Suid, BTreeSet<String>>>,
 }
 
 impl TransactionSnapshot {
@@ -67,7 +75,8 @@ impl TransactionSnapshot {
     /// If a vgroup with tables has no leader, or if a plain table is altered meanwhile.
     pub async fn open(planner: &Planner, backend: i32, database: &str) -> Result<Option<Arc<Self>>> {
         let plane = &planner.plane;
-        let Some((plain_id, series_id)) = plane.new_snapshot_id().zip(plane.new_snapshot_id()) else { return Ok(None) };
+        let Some(plain_id) = plane.new_snapshot_id() else { return Ok(None) };
+        let Some(series_id) = plane.new_snapshot_id() else { return Ok(None) };
         let catalog = if plane.no_leader_error().is_some() { plane.catalog() } else { plane.refresh().await? };
         let start_lease = |id, has_plain_tables: bool| {
             let known = Arc::clone(&catalog);
@@ -78,7 +87,8 @@ impl TransactionSnapshot {
             });
             SnapshotLease::start(plane, id, Some(opener))
         };
-        let (plain_tables, time_series) = (start_lease(plain_id, true), start_lease(series_id, false));
+        let plain_tables = start_lease(plain_id, true);
+        let time_series = start_lease(series_id, false);
 
         if let Some(database) = catalog.database(database) {
             let tables = database.tables().filter_map(|table| PlainTable::new(database, table)).collect();
@@ -100,7 +110,8 @@ impl TransactionSnapshot {
             time_series,
             catalog,
             has_own_ddl: false.into(),
-            may_have_own_series: false.into(),
+            own_relations: Mutex::default(),
+            own_children: Mutex::default(),
         })))
     }
 
@@ -114,9 +125,19 @@ impl TransactionSnapshot {
         self.has_own_ddl.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the transaction may have created a time series, which looks like that of another session.
-    pub fn note_own_creation(&self) {
-        self.may_have_own_series.store(true, Ordering::Relaxed);
+    /// Records relations that the transaction has created.
+    pub fn note_own_relations(&self, relations: impl IntoIterator<Item = Suid>) {
+        self.own_relations.lock().extend(relations);
+    }
+
+    /// Records the child tables that the transaction creates with `batch`.
+    pub fn note_own_children(&self, batch: &WriteBatch) {
+        let mut children = self.own_children.lock();
+        for change in &batch.changes {
+            if let Change::CreateTables { suid, tables, .. } = change {
+                children.entry(*suid).or_default().extend(tables.iter().map(|table| table.name.clone()));
+            }
+        }
     }
 
     /// Returns the clock at which each shard of `table` is read, or `None` if the snapshot does not have the table.
@@ -140,7 +161,7 @@ impl TransactionSnapshot {
 
     /// Returns whether `table` is read from the snapshot. An own new time series joins it at its first read.
     fn has_table(&self, table: &Relation) -> Result<bool> {
-        if table.is_time_series() && (self.knows(table.suid) || self.may_have_own_series.load(Ordering::Relaxed)) {
+        if table.is_time_series() && (self.knows(table.suid) || self.own_relations.lock().contains(&table.suid)) {
             return Ok(true);
         }
         let Some((_, then)) = self.catalog.relation(table.suid).filter(|(_, then)| !then.is_hidden()) else {
@@ -167,24 +188,37 @@ impl TransactionSnapshot {
         Ok(is_readable)
     }
 
-    /// Returns the vgroups in which the snapshot may lack a time series, or a child table that the transaction has
-    /// written to.
-    fn list_gaps(&self, table: &RelationTable, context: &PlanContext) -> Vec<VgroupId> {
+    /// Adds to `gaps` what the snapshot may lack of `table`: the time series itself, or the child tables that the
+    /// transaction has created or written to.
+    fn find_gaps(&self, table: &RelationTable, context: &PlanContext, gaps: &mut Gaps) {
         let relation = table.relation();
-        let has_own_children = relation.kind == RelationKind::Super && context.overlay.contains_key(&relation.suid);
-        match relation.is_time_series() && (has_own_children || !self.knows(relation.suid)) {
-            true => context.catalog.list_vgroups(table.database(), relation),
-            false => Vec::new(),
+        if relation.is_time_series() && !self.knows(relation.suid) {
+            for vgroup in context.catalog.list_vgroups(table.database(), relation) {
+                gaps.entry((vgroup, relation.suid)).or_default();
+            }
+        }
+        if relation.kind != RelationKind::Super {
+            return;
+        }
+
+        let created = self.own_children.lock();
+        let mut names: BTreeSet<&str> = created.get(&relation.suid).into_iter().flatten().map(String::as_str).collect();
+        for change in context.overlay.get(&relation.suid).into_iter().flatten() {
+            if let Change::Rows(rows) = &**change {
+                names.extend(rows.tables.iter().map(|child| child.name.as_str()));
+            }
+        }
+        for name in names {
+            let vgroup = context.catalog.vgroup_of(table.database(), name).id;
+            gaps.entry((vgroup, relation.suid)).or_default().insert(name.to_owned());
         }
     }
 
-    async fn fill_gaps(&self, gaps: BTreeMap<Suid, Vec<VgroupId>>) -> Result<()> {
+    async fn fill_gaps(&self, gaps: Gaps) -> Result<()> {
         let plane = &self.time_series.plane;
         let mut extensions = Vec::new();
-        for (relation, vgroups) in gaps {
-            for vgroup in vgroups {
-                extensions.push(plane.extend(vgroup, relation));
-            }
+        for ((vgroup, relation), children) in gaps {
+            extensions.push(plane.extend(vgroup, relation, children.into_iter().collect()));
         }
         if !extensions.is_empty() && plane.catalog().level < feature_level::RELEASE_2_0 {
             return Err(feature_level::upgrade_required("cannot add a new time series to a snapshot"));
@@ -203,7 +237,7 @@ pub(super) struct QuerySnapshots {
 impl QuerySnapshots {
     pub(super) async fn choose(planner: &Planner, plan: &LogicalPlan, context: &PlanContext) -> Result<Self> {
         let mut chosen = Self::default();
-        let mut gaps = BTreeMap::new();
+        let mut gaps = Gaps::new();
         let mut relations = Vec::new();
         let mut source = None;
         let mut may_repeat = false;
@@ -216,7 +250,7 @@ impl QuerySnapshots {
                     if kept.has_table(table.relation()).map_err(sql_context::error::to_datafusion)? =>
                 {
                     chosen.transaction = Some(Arc::clone(kept));
-                    gaps.insert(table.suid(), kept.list_gaps(table, context));
+                    kept.find_gaps(table, context, &mut gaps);
                 }
                 (Some(table), _) => {
                     relations.push(table.suid());

@@ -28,12 +28,6 @@ pub(crate) async fn isolate_statement(context: &mut StatementContext, statement:
         context.snapshot = Box::pin(take_snapshot(context)).await?;
     }
 
-    if matches!(
-        statement,
-        Statement::CreateTable(_) | Statement::CreateTableAs(_) | Statement::Stream(_) | Statement::Object(_)
-    ) {
-        context.snapshot.iter().for_each(|snapshot| snapshot.note_own_creation());
-    }
     match statement {
         // These must see every row.
         Statement::AlterTable { changes, .. } => {

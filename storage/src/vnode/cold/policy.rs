@@ -91,10 +91,11 @@ impl Vnode {
         let input = match request {
             _ if !cold_keys.overlaps(rows.range) => return false,
             _ if rows.relation.is_time_series() => return true,
-            ScanRequest::Keyed(keyed) => self.prepare_keyed_scan(keyed, point).0,
+            ScanRequest::Keyed(keyed) => self.prepare_keyed_scan(keyed, point).map(|(input, _)| input),
             _ => self.prepare_scan(rows, point),
         };
-        input.view.runs.cold_keys.overlaps(rows.range)
+        // The scan itself reports an error.
+        input.is_ok_and(|input| input.view.runs.cold_keys.overlaps(rows.range))
     }
 
     /// Returns the cold runs of the applied state.

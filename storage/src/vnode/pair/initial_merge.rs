@@ -33,18 +33,18 @@ impl Vnode {
         };
         let floor = pairing.inbound.as_ref().map_or(0, |flow| flow.floor);
         let (mut view, tables) =
-            self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>(), &Default::default());
+            self.view_with_tables(chunk.suid, &table_names(chunk).collect::<Vec<_>>(), &Default::default())?;
         let second_keys = SecondKeys::find(&chunk.columns);
         let place = |row: usize| {
-            let table = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)].as_ref()?;
-            (versions[row] <= floor).then(|| (table.sid, keys[row], second_keys.get(row).into_owned()))
+            let sid = tables[chunk.ordinals.get(row).map_or(0, |at| *at as usize)]?;
+            (versions[row] <= floor).then(|| (sid, keys[row], second_keys.get(row).into_owned()))
         };
         let mut local_versions: HashMap<(u32, i64, SecondKey), u64> =
             (0..keys.len()).filter_map(place).map(|place| (place, 0)).collect();
         if local_versions.is_empty() {
             return Ok(None);
         }
-        let mut sids: Vec<u32> = tables.iter().flatten().map(|series| series.sid).collect();
+        let mut sids: Vec<u32> = tables.iter().flatten().copied().collect();
         sids.sort_unstable();
         sids.dedup();
         let series = SeriesFilter::Set(sids.into());

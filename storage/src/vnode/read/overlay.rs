@@ -12,7 +12,7 @@ use model::write::WriteColumn;
 use model::write::{Change, Keys, Overlay, RowBatch, Tables, UNCOMMITTED_ROW_ID};
 
 use crate::vnode::read::view::View;
-use crate::vnode::series::{Series, SeriesId};
+use crate::vnode::series::Series;
 use crate::vnode::tombstones::{DeletedRow, Tombstones};
 use crate::vnode::write::memtable::MemChunk;
 
@@ -68,18 +68,15 @@ struct Builder<'a> {
 }
 
 /// Converts a transaction's uncommitted changes (`overlay`) into rows and tombstones for a scan of `view`. `named` has
-/// the existing table, if any, for each name that [`names`] returns. A table that the transaction creates is included
+/// the existing sid, if any, for each name that [`names`] returns. A table that the transaction creates is included
 /// only if `is_ours` says that it belongs to this vnode.
 pub(crate) fn build(
     view: &View,
     overlay: &Overlay,
-    named: &[Option<SeriesId>],
+    named: &[Option<u32>],
     is_ours: &dyn Fn(&str) -> bool,
 ) -> OverlayData {
-    let known = names(overlay, view.suid).into_iter().zip(named).filter_map(|(name, series)| {
-        let series = series.as_ref().filter(|series| series.suid == view.suid)?;
-        Some((name, series.sid))
-    });
+    let known = names(overlay, view.suid).into_iter().zip(named).filter_map(|(name, sid)| Some((name, (*sid)?)));
     let mut builder =
         Builder { view, is_ours, sids: known.collect(), next_row_id: UNCOMMITTED_ROW_ID, out: OverlayData::default() };
     let first = u64::MAX - overlay.len() as u64;

@@ -67,13 +67,15 @@ impl Vnode {
             ScanRequest::Top(request, ranking) => {
                 top::start_scan(self.prepare_indexed_scan(&request, point)?, request, ranking)?
             }
-            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])),
-            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)),
-            ScanRequest::Statistics(request) => Box::new(std::iter::once(Ok(self.statistics(&request)))),
+            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])?),
+            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)?),
+            ScanRequest::Statistics(request) => {
+                Box::new(std::iter::once(Ok(read_statistics(&self.view(request.relation.suid), &request))))
+            }
             ScanRequest::Aggregate(request) => self.aggregate(request, point)?,
             ScanRequest::Keyed(request) => Box::new(self.scan_keys(request, point)?),
             ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query)?.into_iter().map(Ok)),
-            ScanRequest::Taken(request) => Box::new(self.scan_taken(request, point)),
+            ScanRequest::Taken(request) => Box::new(self.scan_taken(request, point)?),
             ScanRequest::Snapshot(..) | ScanRequest::AtSnapshot(..) => unreachable!("the replica resolves snapshots"),
         };
         Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
@@ -81,7 +83,7 @@ impl Vnode {
 
     /// Gathers the inputs of a scan: a snapshot of the relation, the uncommitted changes of the requesting transaction,
     /// and the ids of the series to read.
-    pub(crate) fn prepare_scan(&self, request: &RowsRequest, point: &ReadPoint) -> ScanInput {
+    pub(crate) fn prepare_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
         let suid = request.relation.suid;
         let changes = overlay::divide_by_shard(request);
 
@@ -91,7 +93,7 @@ impl Vnode {
         if let Series::Named(list) = &request.series {
             names.extend(list.iter().map(String::as_str));
         }
-        let (view, named_tables) = self.view_with_tables(suid, &names, point);
+        let (view, named_tables) = self.view_with_tables(suid, &names, point)?;
         let is_ours = |name: &str| self.options.owns(name);
         let overlay_data = overlay::build(&view, &changes, &named_tables[..overlay_name_count], &is_ours);
 
@@ -110,23 +112,11 @@ impl Vnode {
                 let is_every_series = known.len() == view.list.len() && overlay_data.tables.is_empty();
                 if is_every_series { view.all_series() } else { SeriesFilter::Set(known.into()) }
             }
-            // The shards of a table that was dropped after the snapshot are only in the view. Conditions choose the
-            // same rows.
-            Series::Named(_) if request.relation.is_sharded() && point.view(suid).is_some() => view.all_series(),
-            // The name of a table that was dropped after the snapshot is gone, but its only series is in the view.
-            Series::Named(list)
-                if point.view(suid).is_some()
-                    && request.relation.tags.is_empty()
-                    && view.list.len() == 1
-                    && **list == [request.relation.series()] =>
-            {
-                SeriesFilter::Set(view.list.sids())
-            }
             Series::Named(list) => {
-                let stored = named_tables[overlay_name_count..].iter().flatten().filter(|series| series.suid == suid);
+                let stored = named_tables[overlay_name_count..].iter().flatten().copied();
                 let uncommitted =
                     overlay_data.tables.iter().filter(|table| list.iter().any(|name| **name == *table.name));
-                let mut sids: Vec<u32> = stored.map(|id| id.sid).chain(uncommitted.map(|series| series.sid)).collect();
+                let mut sids: Vec<u32> = stored.chain(uncommitted.map(|series| series.sid)).collect();
                 sids.sort_unstable();
                 sids.dedup();
                 SeriesFilter::Set(sids.into())
@@ -135,20 +125,24 @@ impl Vnode {
 
         let mut input = ScanInput { view, overlay: overlay_data, series, ranges: None };
         input.prune(request);
-        input
+        Ok(input)
     }
 
     /// Like [`Self::prepare_scan`], but also skips what lies outside the bounds of the keys.
-    pub(crate) fn prepare_keyed_scan(&self, request: &KeyedRequest, point: &ReadPoint) -> (ScanInput, KeySet) {
-        let mut input = self.prepare_scan(&request.rows, point);
+    pub(crate) fn prepare_keyed_scan(
+        &self,
+        request: &KeyedRequest,
+        point: &ReadPoint,
+    ) -> Result<(ScanInput, KeySet), Halt> {
+        let mut input = self.prepare_scan(&request.rows, point)?;
         let keys = KeySet::new(request);
         input.skip_excluded(&request.rows.relation, &keys.bounds(), true);
-        (input, keys)
+        Ok((input, keys))
     }
 
     /// Like [`Self::prepare_scan`], but skips rows by an index if few have the keys or the range that are wanted.
     pub(super) fn prepare_indexed_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
-        let mut input = self.prepare_scan(request, point);
+        let mut input = self.prepare_scan(request, point)?;
         if let Some((columns, keys)) = request.list_indexed_keys() {
             let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: keys.into() });
             input.ranges = Some(find_candidates(&input, &keys, &request.conditions)?.ranges.into());
@@ -160,33 +154,28 @@ impl Vnode {
 
     /// Starts a scan of only those rows that may have one of the requested keys.
     fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
-        let (input, keys) = self.prepare_keyed_scan(&request, point);
+        let (input, keys) = self.prepare_keyed_scan(&request, point)?;
         let candidates = find_candidates(&input, &keys, &[])?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
         Ok(RowsScan::new(ScanInput { ranges: Some(candidates.ranges.into()), ..input }, request.rows, Some(keys), &[]))
     }
 
     /// Starts a scan of the rows that a round of a consumer group has taken.
-    fn scan_taken(&self, request: model::watch::TakenRowsRequest, point: &ReadPoint) -> RowsScan {
+    fn scan_taken(&self, request: model::watch::TakenRowsRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
         let taken = self.inner.read().state.watchers.taken(&request.watcher, request.round).unwrap_or_default();
-        let mut input = self.prepare_scan(&request.rows, point);
+        let mut input = self.prepare_scan(&request.rows, point)?;
         input.series = SeriesFilter::Set(input.sids().into_iter().filter(|sid| taken.has_table(*sid)).collect());
         input.ranges = Some(merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect());
-        RowsScan { taken: Some(taken), ..RowsScan::new(input, request.rows, None, &[]) }
+        Ok(RowsScan { taken: Some(taken), ..RowsScan::new(input, request.rows, None, &[]) })
     }
+}
 
-    /// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
-    fn statistics(&self, request: &StatisticsRequest) -> RecordBatch {
-        let view = self.view(request.relation.suid);
-        let rows =
-            view.estimate_stored_rows(request.range) + view.chunks.iter().map(|chunk| chunk.rows() as u64).sum::<u64>();
-        let to_array = |number: u64| Arc::new(Int64Array::from(vec![number as i64])) as ArrayRef;
-        batch(
-            &statistics_schema(),
-            vec![to_array(view.list.len() as u64), to_array(rows), to_array(view.runs.bytes)],
-            1,
-        )
-    }
+/// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
+fn read_statistics(view: &View, request: &StatisticsRequest) -> RecordBatch {
+    let rows =
+        view.estimate_stored_rows(request.range) + view.chunks.iter().map(|chunk| chunk.rows() as u64).sum::<u64>();
+    let to_array = |number: u64| Arc::new(Int64Array::from(vec![number as i64])) as ArrayRef;
+    batch(&statistics_schema(), vec![to_array(view.list.len() as u64), to_array(rows), to_array(view.runs.bytes)], 1)
 }
 
 /// A scan that keeps its vnode alive. Code that waits until all references to the vnode are gone therefore also waits

@@ -1,12 +1,11 @@
 //! Keeps the views of several relations from one moment, for statements and transactions that scan more than once.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use model::Suid;
 use model::snapshot::{SNAPSHOT_LEASE, SnapshotId};
+use model::{Suid, error};
 use parking_lot::Mutex;
 
 use crate::halt::Halt;
@@ -76,30 +75,45 @@ impl Vnode {
         &self.snapshots
     }
 
-    /// Keeps the present state of `relations`, and returns the clock of its moment. A snapshot that is already open
-    /// keeps its rows, and gets the relations and tables that it lacks, so that a transaction can read its own rows.
+    /// Keeps the present state of `relations`, unless the snapshot is already open. Returns the clock of its moment.
+    pub fn open_snapshot(&self, id: SnapshotId, relations: &[Suid], now: Instant) -> u64 {
+        let inner = self.inner.read();
+        let views = Arc::new(relations.iter().map(|suid| (*suid, inner.view(*suid))).collect());
+        let snapshot = KeptSnapshot { views, clock: inner.state.clock, opened_at: now, used_at: now };
+        drop(inner);
+        self.snapshots.open.lock().entry(id).or_insert(snapshot).clock
+    }
+
+    /// Adds a relation to a snapshot that lacks it, and its tables `names` without their rows, so that a transaction
+    /// can read its own rows. A lost snapshot is left for the next scan to report.
     ///
     /// # Errors
     ///
-    /// If the page of such a table cannot be read.
-    pub fn open_snapshot(&self, id: SnapshotId, relations: &[Suid], now: Instant) -> Result<u64, Halt> {
-        let inner = self.inner.read();
-        let views: BTreeMap<_, _> = relations.iter().map(|suid| (*suid, inner.view(*suid))).collect();
-        let clock = inner.state.clock;
-        drop(inner);
-
+    /// If a page cannot be read. The inner error is 40001 if the snapshot has another table of one of these names.
+    pub fn extend_snapshot(&self, id: SnapshotId, suid: Suid, names: &[String]) -> Result<model::Result<()>, Halt> {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let (newest, sids) = self.view_with_tables(suid, &names, &ReadPoint::default())?;
         let mut open = self.snapshots.open.lock();
-        let empty = || KeptSnapshot { views: Arc::default(), clock, opened_at: now, used_at: now };
-        let snapshot = open.entry(id).or_insert_with(empty);
-        for (suid, newest) in views {
-            match Arc::make_mut(&mut snapshot.views).entry(suid) {
-                Entry::Vacant(place) => {
-                    place.insert(newest);
-                }
-                Entry::Occupied(kept) => add_new_tables(kept.into_mut(), &newest)?,
-            }
+        let Some(snapshot) = open.get_mut(&id) else { return Ok(Ok(())) };
+        let kept = Arc::make_mut(&mut snapshot.views).entry(suid).or_insert_with(|| newest.clone());
+        let missing = sids.into_iter().flatten().filter(|sid| kept.list.get(*sid).is_none());
+        let created = read_tables(missing.filter_map(|sid| newest.list.get(sid)))?;
+        if created.is_empty() {
+            return Ok(Ok(()));
         }
-        Ok(snapshot.clock)
+
+        let dropped = kept.list.find_dropped(&newest.list)?;
+        kept.next_sid = kept.next_sid.max(newest.next_sid);
+        for table in created {
+            if dropped.contains_key(&table.name) {
+                return Ok(Err(error!(
+                    SerializationFailure,
+                    "table \"{}\" was dropped and created again after the transaction took its snapshot", table.name
+                )));
+            }
+            kept.list.put(table);
+        }
+        Ok(Ok(()))
     }
 
     /// Closes the snapshots that have expired, and the oldest ones that exceed the memory budget.
@@ -127,15 +141,4 @@ impl Vnode {
         }
         self.snapshots.budget.change_retained(std::mem::replace(&mut *reported, bytes), bytes);
     }
-}
-
-/// Adds the tables that were created after `kept`, without their rows.
-fn add_new_tables(kept: &mut View, newest: &View) -> Result<(), Halt> {
-    let sids = newest.list.sids();
-    let created = &sids[sids.partition_point(|sid| *sid < kept.next_sid)..];
-    for table in read_tables(created.iter().filter_map(|sid| newest.list.get(*sid)))? {
-        kept.list.put(table);
-    }
-    kept.next_sid = kept.next_sid.max(newest.next_sid);
-    Ok(())
 }

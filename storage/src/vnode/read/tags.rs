@@ -24,13 +24,13 @@ impl Vnode {
         request: TagsRequest,
         point: &crate::vnode::ReadPoint,
         filters: &[TagFilter],
-    ) -> impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<> {
+    ) -> Result<impl Iterator<Item = Result<RecordBatch, Halt>> + Send + use<>, Halt> {
         let suid = request.relation.suid;
         let names: Vec<&str> = match &request.series {
             Series::Named(names) => names.iter().map(String::as_str).collect(),
             _ => Vec::new(),
         };
-        let (view, named_tables) = self.view_with_tables(suid, &names, point);
+        let (view, named_tables) = self.view_with_tables(suid, &names, point)?;
 
         let select =
             |sids: &[Sid]| view.list.locate(sids).map(|(part, places)| TagsBatch::select(part, places)).collect();
@@ -38,7 +38,7 @@ impl Vnode {
             Series::All => view.list.parts().iter().map(TagsBatch::whole).collect(),
             Series::Sids(sids) => select(sids),
             Series::Named(_) => {
-                let mut sids: Vec<Sid> = named_tables.into_iter().flatten().map(|id| Sid(id.sid)).collect();
+                let mut sids: Vec<Sid> = named_tables.into_iter().flatten().map(Sid).collect();
                 sids.sort_unstable();
                 sids.dedup();
                 select(&sids)
@@ -62,7 +62,7 @@ impl Vnode {
                 columns.iter().map(|attribute| tables.column(attribute, &memory)).collect::<Result<_, Halt>>()?;
             Ok(Some(batch(&schema, arrays, tables.len())))
         };
-        batches.into_iter().map(read).filter_map(Result::transpose)
+        Ok(batches.into_iter().map(read).filter_map(Result::transpose))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::vnode::runs::flush::chunk_sources;
 use crate::vnode::runs::headers::HeaderReader;
 use crate::vnode::runs::index::{RunIndex, TimeSlice};
 use crate::vnode::runs::run::{Block, Run, RunSource};
-use crate::vnode::series::{SeriesId, SeriesList};
+use crate::vnode::series::SeriesList;
 use crate::vnode::tombstones::Tombstones;
 use crate::vnode::write::memtable::MemChunk;
 use crate::vnode::{Inner, ReadPoint};
@@ -53,19 +53,31 @@ impl Vnode {
         self.inner.read().view(suid)
     }
 
-    /// Returns the view of a relation at `point`, and those of its tables that have the given `names` now.
+    /// Returns the view of a relation at `point`, and the sid of each of `names` that is a table in it.
     pub(crate) fn view_with_tables(
         &self,
         suid: Suid,
         names: &[&str],
         point: &ReadPoint,
-    ) -> (View, Vec<Option<SeriesId>>) {
+    ) -> Result<(View, Vec<Option<u32>>), Halt> {
         let inner = self.inner.read();
-        let view =
-            point.view(suid).map_or_else(|| inner.view(suid), |kept| View { headers: Arc::default(), ..kept.clone() });
-        let find = |name: &&str| inner.state.by_name(name).copied().filter(|table| table.sid < view.next_sid);
-        let tables = names.iter().map(find).collect();
-        (view, tables)
+        let find = |name: &&str| inner.state.by_name(name).filter(|table| table.suid == suid).map(|table| table.sid);
+        let mut sids: Vec<_> = names.iter().map(find).collect();
+        let Some(kept) = point.view(suid) else { return Ok((inner.view(suid), sids)) };
+        let newest = inner.state.relation(suid);
+        drop(inner);
+
+        // The index has the tables of today, so it has some that the view lacks, and lacks those that were dropped.
+        for sid in &mut sids {
+            *sid = sid.filter(|sid| kept.list.get(*sid).is_some());
+        }
+        if sids.contains(&None) {
+            let dropped = kept.list.find_dropped(&newest)?;
+            for (sid, name) in sids.iter_mut().zip(names) {
+                *sid = sid.or_else(|| dropped.get(*name).copied());
+            }
+        }
+        Ok((View { headers: Arc::default(), ..kept.clone() }, sids))
     }
 }
 

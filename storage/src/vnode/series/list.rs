@@ -1,5 +1,6 @@
 //! The list of each relation's tables, ordered by sid. Taking a snapshot of it is cheap.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{ArrayRef, UInt32Array};
@@ -7,7 +8,7 @@ use model::Sid;
 
 use super::memory::SeriesMemory;
 use super::page::Page;
-use super::source::{TableSource, read_column};
+use super::source::{TableSource, read_column, read_tables};
 use super::tag_cache::PartCache;
 use super::{Series, TableAttribute};
 use crate::halt::Halt;
@@ -132,6 +133,18 @@ impl SeriesList {
     pub(crate) fn get(&self, sid: u32) -> Option<TableSource<'_>> {
         let part = &self.parts[self.find_part(sid)?];
         Some(part.source(find_sid(&part.sids, sid)?))
+    }
+
+    /// Returns the names and sids of the tables that the later list `newest` no longer has.
+    pub(crate) fn find_dropped(&self, newest: &Self) -> Result<HashMap<Arc<str>, u32>, Halt> {
+        let mut dropped = Vec::new();
+        for part in self.parts.iter() {
+            if newest.find_part(part.start).is_none_or(|at| !newest.parts[at].sids.starts_with(&part.sids)) {
+                let places = (0..part.sids.len()).filter(|at| newest.get(part.sids[*at]).is_none());
+                dropped.extend(places.map(|at| part.source(at)));
+            }
+        }
+        Ok(read_tables(dropped.into_iter())?.iter().map(|table| (Arc::clone(&table.name), table.sid)).collect())
     }
 
     /// Returns the index of the only part that can have `sid`.

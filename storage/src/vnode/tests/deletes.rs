@@ -150,7 +150,7 @@ fn a_scan_keeps_its_pages_and_the_next_flush_after_it_deletes_them() {
     let scan = ScanRequest::Rows(request(&relation(SUID, RelationKind::Super), Order::SeriesTime));
     let id = model::snapshot::SnapshotId(1, 1);
     let now = std::time::Instant::now();
-    bench.vnode().open_snapshot(id, &[Suid(SUID)], now).unwrap();
+    bench.vnode().open_snapshot(id, &[Suid(SUID)], now);
     bench.vnode().compact().unwrap();
     write_run(&mut bench, 100..101);
     write_run(&mut bench, 101..102);

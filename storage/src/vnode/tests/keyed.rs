@@ -202,9 +202,12 @@ fn large_table(env: Arc<StorageEnv>, dir: &Path) -> TestVnode {
 /// Looks up one numbered row. Returns how many rows were hashed, proposed and found.
 fn measure(bench: &TestVnode, column_ids: &[u16], number: usize) -> (usize, i64, usize) {
     let request = lookup(column_ids, &[numbered_row(number)]);
-    let candidates =
-        find_candidates(&bench.vnode().prepare_scan(&request.rows, &Default::default()), &KeySet::new(&request), &[])
-            .expect("search");
+    let candidates = find_candidates(
+        &bench.vnode().prepare_scan(&request.rows, &Default::default()).unwrap(),
+        &KeySet::new(&request),
+        &[],
+    )
+    .expect("search");
     let proposed = candidates.ranges.iter().map(|range| range.max - range.min + 1).sum();
     (candidates.rows_hashed, proposed, compare_with_scan(bench, &request))
 }

@@ -111,7 +111,7 @@ fn uncommitted_deletes_are_indexed_by_row() {
         second_keys: Vec::new(),
     })];
     let vnode = bench.vnode();
-    let table = vnode.inner.read().state.by_name("t").cloned();
+    let table = vnode.inner.read().state.by_name("t").map(|table| table.sid);
     let overlaid = overlay::build(&vnode.view(suid), &held.into_iter().collect(), &[table], &|_| true);
     let deleted = overlaid.tombstones.list_from(None, 0).map(|tombstone| tombstone.unwrap().range);
     assert_eq!(deleted.collect::<Vec<_>>(), [1, 3, 7].map(|key| TimeRange { min: key, max: key }));
