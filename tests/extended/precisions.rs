@@ -122,3 +122,22 @@ async fn different_times_never_become_one_key() {
     assert!(status == 400 && body.contains("cannot tell apart"), "{status} {body}");
     assert_eq!(column(&client, "SELECT v FROM m ORDER BY v").await, ["2", "3", "4", "6"]);
 }
+
+#[tokio::test]
+async fn bare_durations_of_streams_count_milliseconds() {
+    let (_server, client) = tests::start_connected().await;
+    run(&client, "CREATE STABLE s (ts timestamptz, v int) TAGS (g int)").await;
+    let windows = ["INTERVAL(2000)", "INTERVAL(2s, 500)", "INTERVAL(2s) SLIDING(1000)", "SESSION(ts, 1500)"];
+    let queries = windows.map(|window| format!("SELECT _wstart, count(*) n FROM s PARTITION BY tbname {window}"));
+    for (at, query) in queries.iter().enumerate() {
+        run(&client, &format!("CREATE STREAM st{at} TRIGGER AT_ONCE INTO o{at} AS {query}")).await;
+    }
+    for seconds in ["03.001", "00.2", "01.7"] {
+        run(&client, &format!("INSERT INTO c USING s TAGS (1) VALUES ('2026-01-01 00:00:{seconds}', 1)")).await;
+        for (at, query) in queries.iter().enumerate() {
+            run(&client, &format!("REFRESH STREAM st{at}")).await;
+            let stored = query_lines(&client, &format!("SELECT _c0, n FROM o{at} ORDER BY 1")).await;
+            assert_eq!(stored, query_lines(&client, &format!("{query} ORDER BY 1")).await, "{query}");
+        }
+    }
+}

@@ -13,7 +13,7 @@ use super::{cast_to_time, evaluate, evaluate_time};
 use crate::statement::StatementContext;
 use sql_functions::grid::IntervalWindows;
 use syntax::build;
-use syntax::parser::markers::{Duration, Unit, WindowClauses};
+use syntax::parser::markers::{Duration, Markers, Unit, WindowClauses};
 use syntax::pgvalue::TimeZone;
 
 /// The most windows that contain one row.
@@ -96,8 +96,7 @@ impl Grid {
     /// Returns the grid of a stream whose query has INTERVAL.
     pub(super) fn of_stream(stream: &model::stream::Stream) -> Result<Self> {
         let query = &stream.definition.query;
-        let clauses =
-            syntax::parser::markers::Markers::take(&mut super::source::parse_select(&query.text)?).unwrap_or_default();
+        let clauses = take_clauses(&mut super::source::parse_select(&query.text)?, stream.database.options.precision);
         let mut settings = sql_context::settings::Settings::default();
         settings.apply_startup_values(query.settings.iter().map(|(name, value)| (name, value)))?;
         if let Some(window) = &clauses.row_window {
@@ -259,6 +258,17 @@ impl Grid {
             first_open.ok_or_else(|| error!(FeatureNotSupported, "this trigger needs a query with INTERVAL"))?;
         Ok(TimeRange { min: i64::MIN, max: first_open - 1 })
     }
+}
+
+/// Removes the window clauses from a query, and gives each bare duration in them its unit, which need not be a tick.
+pub(super) fn take_clauses(select: &mut ast::Select, precision: Precision) -> WindowClauses {
+    let mut clauses = Markers::take(select).unwrap_or_default();
+    clauses.assume_unit(match precision {
+        Precision::Milli | Precision::Mixed => Unit::Millisecond,
+        Precision::Micro => Unit::Microsecond,
+        Precision::Nano => Unit::Nanosecond,
+    });
+    clauses
 }
 
 /// Returns the values of a call's arguments, named or not.

@@ -9,13 +9,12 @@ use syntax::parser::markers::RowWindowClause;
 
 use super::border::format_ticks;
 use super::buckets::{as_bucket, derive_bucket, is_time};
-use super::grid::{Grid, list_arguments};
+use super::grid::{Grid, list_arguments, take_clauses};
 use super::source::{column_name, is_wildcard, load_select, refuse};
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::to_ticks;
 use crate::statement::row_query::numbered_items;
 use syntax::build::{self, fold_ident, fold_name_parts, item_expr};
-use syntax::parser::markers::Markers;
 use syntax::visit::visit_expressions_mut;
 
 /// The only tag of a target whose query has no grouping keys.
@@ -65,7 +64,7 @@ impl QueryShape {
 
         // Collect the grouping keys from PARTITION BY and GROUP BY.
         let mut unmarked = select.clone();
-        let clauses = Markers::take(&mut unmarked).unwrap_or_default();
+        let clauses = take_clauses(&mut unmarked, precision);
         let GroupByExpr::Expressions(grouped, _) = &unmarked.group_by else { return Err(refuse("GROUP BY ALL")) };
         let mut keys: Vec<Expr> = clauses
             .partition
