@@ -25,6 +25,8 @@ const COMMIT_LOCKS: LockTarget = LockTarget::Keys(Suid::NEW, 1);
 const COMMIT_GATE: i64 = 0;
 /// The one that puts the SERIALIZABLE commits to time series into the same order in all vgroups.
 const SERIES_TURN: i64 = 1;
+/// The locks that keep retention apart from the creation of continuous aggregates. Their ids are those of the tables.
+const RETENTION_LOCKS: LockTarget = LockTarget::Keys(Suid::NEW, 2);
 
 /// A release of locks. It proceeds whether or not it is awaited.
 pub type Release = OptionFuture<BoxFuture<'static, ()>>;
@@ -128,6 +130,27 @@ impl SessionLocks {
     pub async fn lock_target(&self, stream: &model::stream::Stream) -> Result<()> {
         let table = PlainTable { database: Arc::clone(&stream.database), relation: Arc::clone(&stream.target) };
         self.lock_table(&table, LockMode::Exclusive, true).await.map(drop)
+    }
+
+    /// Waits for the retention that is deleting rows of a table, and keeps any other out until the transaction ends.
+    pub async fn exclude_retention(&self, table: &PlainTable) -> Result<()> {
+        self.lock_retention(&*self.holder(LockScope::Transaction)?, table, LockMode::Shared).await
+    }
+
+    /// Keeps [`Self::exclude_retention`] waiting until the transaction ends. If the retention commits in batches, the
+    /// lock instead lasts as long as the result.
+    pub async fn begin_retention(&self, table: &PlainTable, commits_batches: bool) -> Result<Arc<dyn LockHolder>> {
+        let holder = match commits_batches {
+            true => self.plane.lock_holder(self.backend, LockScope::Transaction).ok_or_else(missing_locks)?,
+            false => self.holder(LockScope::Transaction)?,
+        };
+        self.lock_retention(&*holder, table, LockMode::Intent).await?;
+        Ok(holder)
+    }
+
+    async fn lock_retention(&self, holder: &dyn LockHolder, table: &PlainTable, mode: LockMode) -> Result<()> {
+        let lock = Lock::single(RETENTION_LOCKS, mode, table.relation.suid.0.into());
+        holder.acquire(table.address(), lock, self.policy(true)).await?.map(drop).ok_or_else(lock_timeout)
     }
 
     /// Returns whether the transaction has locked a table exclusively.

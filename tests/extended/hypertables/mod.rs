@@ -1,5 +1,6 @@
 //! Tests hypertables with concurrent sessions, crashes, cold storage and dumps.
 
+mod retention;
 mod shards;
 mod upgrade;
 

@@ -1,14 +1,17 @@
 //! Materialized views of any query. Each is a plain table that REFRESH rewrites.
 
+use std::sync::Arc;
+
 use model::access::Object;
 use model::catalog::relations::RelationEdit;
+use model::catalog::{Database, View};
 use model::chunk::HypertableOptions;
 use model::lock::LockMode;
 use model::quote::double_quote;
 use model::schema::definition::{DIALECT_SETTINGS, Hypertable, MaterializedQuery};
 use model::schema::property::Property;
 use model::write::{Change, Tables, WriteBatch};
-use model::{DataType, Result, TimeRange, error, fail};
+use model::{DataType, Result, Suid, TimeRange, error, fail};
 use sql_context::plain_table::PlainTable;
 use sql_query::tables::SqlOrigin;
 use syntax::statement::streams::{CreateStream, StreamAction};
@@ -16,7 +19,7 @@ use syntax::statement::{
     ChunkOption, ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName,
 };
 
-use super::dependents::DropSet;
+use super::dependents::{DropSet, reads_table};
 use super::{SchemaObject, apply_edit, edited};
 use crate::commands::completion::finish_statement;
 use crate::commands::ddl::create_as::{create_table_as, output_column_type};
@@ -47,6 +50,7 @@ pub(crate) async fn create(
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &text)).await? } else { None };
     let mut options = HypertableOptions::default();
     if let Some(buckets) = &buckets {
+        Box::pin(exclude_retention(context, &database, &stored, &text)).await?;
         options.is_real_time = view.is_real_time;
         options.interval = Box::pin(widths::check_source(context, &database, &text, buckets)).await?;
     }
@@ -82,6 +86,22 @@ pub(crate) async fn create(
         start.record_undo();
     }
     outcome
+}
+
+/// Keeps retention out of the sources of a new aggregate, because it spares only the results of those that it sees.
+async fn exclude_retention(
+    context: &StatementContext,
+    database: &Arc<Database>,
+    name: &str,
+    query: &str,
+) -> Result<()> {
+    let view = View { suid: Suid::NEW, name: name.to_owned(), query: query.to_owned(), created_ms: 0 };
+    let hypertables = database.tables().filter(|table| table.hypertable().is_some());
+    let sources = hypertables.filter(|table| reads_table(database, &view, &table.name));
+    for source in sources.filter_map(|table| PlainTable::new(database, table)).collect::<Vec<_>>() {
+        context.locks.exclude_retention(&source).await?;
+    }
+    Ok(())
 }
 
 async fn refresh_all(context: &mut StatementContext, view: &PlainTable) -> Result<()> {

@@ -7,6 +7,7 @@ use model::policy::{JobKind, PolicyJob};
 use model::quote::{double_quote, quote_standard_literal};
 use model::schema::Relation;
 use model::{ColumnId, Result, error, fail};
+use sql_context::plain_table::PlainTable;
 use syntax::parser::parse_expression;
 
 use super::buckets::Buckets;
@@ -87,7 +88,17 @@ pub(super) async fn delete_rows(
     else {
         fail!(InvalidParameterValue, "older_than or newer_than must be given");
     };
+    let _lock = match PlainTable::find(&context.plane().catalog(), table.suid) {
+        Some(table) => {
+            let commits_batches = !context.transaction.is_open() || context.transaction.is_single_statement();
+            Some(context.locks.begin_retention(&table, commits_batches).await?)
+        }
+        None => None,
+    };
     if bounds[0].is_none() {
+        // An aggregate may have been created during the wait.
+        let catalog = context.plane().refresh().await?;
+        let database = catalog.database_by_id(database.id).map_or(database, |newest| &**newest);
         Box::pin(border::raise_borders(context, database, table, column, &condition)).await?;
     }
 
