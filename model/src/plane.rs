@@ -83,6 +83,15 @@ pub trait DataPlane: Send + Sync {
         require(self.inner()).change_catalog(change)
     }
 
+    /// Tries a change on a copy of `catalog`.
+    ///
+    /// # Errors
+    ///
+    /// The error with which that catalog would reject it.
+    fn check_change(&self, catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+        self.inner().map_or(Ok(()), |inner| inner.check_change(catalog, change))
+    }
+
     /// Finds the reasons for which a write would be refused, as far as they are known in advance. Call it for all parts
     /// of a write that is not atomic, before the first one is sent.
     ///

@@ -42,7 +42,7 @@ async fn try_query(client: &Client, sql: &str) -> Option<Vec<usize>> {
     }
 }
 
-/// What a committed transaction did. Each row that it inserts has its id.
+/// The reads and writes of a committed transaction. Each row that it inserts has its id.
 #[derive(Debug, Default)]
 struct Observations {
     is_read_only: bool,

@@ -102,6 +102,10 @@ impl DataPlane for Plane {
         self.context.definitions.is_newer_than(self.context.catalog().index)
     }
 
+    fn check_change(&self, catalog: &Catalog, change: &CatalogChange) -> Result<()> {
+        crate::catalog::apply(catalog, change, 0).map(drop)
+    }
+
     fn change_catalog(&self, change: CatalogChange) -> BoxFuture<'_, Result<CatalogOutcome>> {
         if is_definition(&change) {
             Box::pin(self.define_everywhere(self.links.define(change)))

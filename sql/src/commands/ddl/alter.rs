@@ -17,7 +17,9 @@ use super::undefined_column;
 use crate::commands::objects::view_updates::ViewUpdates;
 use crate::commands::streams::tag_changes::plan_tag_change;
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
-use crate::statement::txn::series_drops::{defer_column_drop, free_column_name, free_names, with_dropped_columns};
+use crate::statement::txn::series_drops::{
+    check_after_drops, defer_column_drop, free_column_name, free_names, with_dropped_columns,
+};
 use crate::statement::{StatementContext, notice_skipped};
 use sql_context::access::Need;
 use syntax::statement::{AlterColumn, AlterTable, TableName, Using};
@@ -110,15 +112,42 @@ pub(crate) async fn alter_table(
 /// Makes the transaction's drop final if an action needs the dropped name.
 async fn free_new_name(context: &mut StatementContext, found: &ResolvedObject, action: &AlterTable) -> Result<()> {
     let TableOrView::Table(Table::Relation(table)) = &found.object else { return Ok(()) };
-    match action {
-        AlterTable::AddColumn { column, .. } | AlterTable::AddTag(column) => {
-            free_column_name(context, table.suid, &column.name).await
+    let catalog = context.plane().catalog();
+    let Some((_, table)) = catalog.relation(table.suid) else { return Ok(()) };
+    let name = match action {
+        AlterTable::AddColumn { column, .. } | AlterTable::AddTag(column) => &column.name,
+        AlterTable::RenameColumn(_, name) | AlterTable::RenameTag(_, name) | AlterTable::Rename(name) => name,
+        _ => return Ok(()),
+    };
+    let renames_table = matches!(action, AlterTable::Rename(_));
+    let has_name = |table: &Relation| table.column(name).or(table.tag(name)).is_some();
+    if !renames_table && (has_name(table) || !has_name(&with_dropped_columns(context, table))) {
+        return Ok(());
+    }
+
+    let Some(change) = relation_change(context, table, action.clone())? else { return Ok(()) };
+    let change = plan_change(context, &found.database, table, change).await?;
+    check_after_drops(context, &change)?;
+    match renames_table {
+        true => free_names(context, found.database.id, vec![name.clone()]).await,
+        false => free_column_name(context, table.suid, name).await,
+    }
+}
+
+async fn plan_change(
+    context: &StatementContext,
+    database: &Database,
+    table: &Relation,
+    change: RelationChange,
+) -> Result<CatalogChange> {
+    match change {
+        RelationChange::RenameColumn(id, name)
+            if table.is_time_series()
+                && let Some(column) = table.column_by_id(id) =>
+        {
+            Box::pin(plan_rename(context, database, table, column, &name)).await
         }
-        AlterTable::RenameColumn(_, name) | AlterTable::RenameTag(_, name) => {
-            free_column_name(context, table.suid, name).await
-        }
-        AlterTable::Rename(name) => free_names(context, found.database.id, vec![name.clone()]).await,
-        _ => Ok(()),
+        change => Ok(CatalogChange::AlterRelation { suid: table.suid, version: table.version, change }),
     }
 }
 
@@ -165,22 +194,15 @@ async fn alter_one(
     }
 
     let views = ViewUpdates::prepare_change(context, &found.database, &relation, &change, &cascaded).await?;
-    let change = match change {
-        RelationChange::DropColumn(id) | RelationChange::DropTag(id)
-            if relation.is_time_series() && context.defers_ddl() =>
-        {
-            defer_column_drop(context, &relation, id).await?;
-            return Box::pin(views.finish(context, &found.database, true)).await;
-        }
-        RelationChange::RenameColumn(id, name)
-            if relation.is_time_series()
-                && let Some(column) = relation.column_by_id(id) =>
-        {
-            let stored = with_dropped_columns(context, &relation);
-            Box::pin(plan_rename(context, &found.database, &stored, column, &name)).await?
-        }
-        change => CatalogChange::AlterRelation { suid: relation.suid, version: relation.version, change },
-    };
+    if let RelationChange::DropColumn(id) | RelationChange::DropTag(id) = change
+        && relation.is_time_series()
+        && context.defers_ddl()
+    {
+        defer_column_drop(context, &relation, id).await?;
+        return Box::pin(views.finish(context, &found.database, true)).await;
+    }
+    let stored = with_dropped_columns(context, &relation);
+    let change = plan_change(context, &found.database, &stored, change).await?;
     context.engine.plane.change_catalog(change).await?;
     Box::pin(views.finish(context, &found.database, false)).await
 }

@@ -27,7 +27,7 @@ use super::objects::dependents::{DropSet, drop_relation};
 use super::objects::{self, SchemaObject};
 use crate::statement::resolve::{self, ResolvedObject, TableOrView};
 use crate::statement::stream_checks::{check_database_drop, check_final_windows};
-use crate::statement::txn::series_drops::{drop_children, free_names};
+use crate::statement::txn::series_drops::{check_after_drops, drop_children, free_names};
 use crate::statement::txn::writes::free_child_names_of;
 use crate::statement::{StatementContext, notice_skipped};
 use crate::values::Notice;
@@ -304,6 +304,7 @@ async fn create_relation(
         comment: create.comment,
         if_not_exists: create.if_not_exists,
     };
+    check_after_drops(context, &change)?;
     free_names(context, database.id, vec![name.clone()]).await?;
     let start = supervisor::UndoPoint::now();
     let defined = context.create_objects(change).await?;
@@ -394,6 +395,7 @@ pub(super) async fn create_children(context: &mut StatementContext, children: Ve
 
     for batch in batches {
         free_child_names_of(context, &batch).await?;
+        context.snapshot.iter().for_each(|snapshot| snapshot.note_own_children(&batch));
         context.engine.plane.write(batch).await?.total()?;
     }
     Ok("CREATE TABLE".to_owned())

@@ -16,7 +16,7 @@ use super::{control, evaluate_time, now_ms, topics, whole_rows};
 use crate::commands::objects;
 use crate::statement::StatementContext;
 use crate::statement::internal_queries::quote_table_name;
-use crate::statement::txn::series_drops::free_names;
+use crate::statement::txn::series_drops::{check_after_drops, free_names};
 use syntax::statement::streams::CreateStream;
 
 pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream) -> Result<()> {
@@ -78,9 +78,11 @@ pub(super) async fn run(context: &mut StatementContext, mut create: CreateStream
     let names = vec![definition.name.clone(), table.clone()];
     let edit =
         Box::pin(Adoption { context, database: &database, shape: &shape, schema, definition }.plan_edit()).await?;
-    free_names(context, database.id, names).await?;
     let is_new = edit.relations[0].suid == Suid::NEW;
-    context.create_objects(CatalogChange::PutRelations { database: database.id, edit }).await?;
+    let change = CatalogChange::PutRelations { database: database.id, edit };
+    check_after_drops(context, &change)?;
+    free_names(context, database.id, names).await?;
+    context.create_objects(change).await?;
 
     let mut streams = context.engine.plane.catalog().streams().into_iter();
     let stream = streams.find(|stream| stream.database.id == database.id && stream.target.name == table);

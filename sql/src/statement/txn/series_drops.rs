@@ -10,7 +10,7 @@ use model::catalog::relations::RelationEdit;
 use model::catalog::{CatalogChange, RelationChange, View};
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, Tables, WriteBatch};
-use model::{Catalog, ColumnId, DataPlane, DatabaseId, Result, SqlState, Suid, TimeRange, error, fail};
+use model::{ColumnId, DataPlane, DatabaseId, Result, SqlState, Suid, TimeRange, error, fail};
 use sqlparser::ast::ObjectName;
 use syntax::build::fold_name_parts;
 use syntax::visit::visit_relations;
@@ -54,7 +54,7 @@ pub(crate) async fn defer_column_drop(
     table: &Relation,
     column: ColumnId,
 ) -> Result<()> {
-    check_column_drop(&context.plane().catalog(), table, column)?;
+    context.engine.plane.check_change(&context.plane().catalog(), &plan_column_drop(table, column))?;
     let savepoints = context.transaction.savepoint_count();
     let overlay = context.open_overlay().await?;
     overlay.with_drops(|drops| {
@@ -65,25 +65,13 @@ pub(crate) async fn defer_column_drop(
     Ok(())
 }
 
-/// Refuses now what the catalog would refuse at COMMIT.
-fn check_column_drop(catalog: &Catalog, table: &Relation, id: ColumnId) -> Result<()> {
-    let is_tag = table.column_by_id(id).is_none();
-    let Some(column) = table.columns.iter().chain(&table.tags).find(|column| column.id == id) else { return Ok(()) };
-    let is_last = if is_tag { table.tags.len() == 1 } else { table.columns.len() <= 2 };
-    if is_last || [ColumnId::KEY, ColumnId::SECOND_KEY].contains(&id) {
-        return Err(error!(InvalidTableDefinition, "cannot drop \"{}\" from \"{}\"", column.name, table.name)
-            .with_detail("A time series needs its key and another column, and a super table needs a tag."));
+/// Fails if the catalog would reject `change` after the transaction's drops. Call it before a drop becomes final.
+pub(crate) fn check_after_drops(context: &StatementContext, change: &CatalogChange) -> Result<()> {
+    let Some(overlay) = context.pending_ddl.as_ref().map(|pending| &pending.0) else { return Ok(()) };
+    if overlay.with_drops(|drops| drops.step_count == 0) && overlay.list_dropped().is_empty() {
+        return Ok(());
     }
-
-    let (mut streams, mut topics) = catalog.readers(table.suid);
-    streams.retain(|stream| stream.definition.query.columns.contains(&column.name));
-    streams.extend(catalog.stream(table.suid));
-    topics.retain(|topic| topic.query.columns.contains(&column.name));
-    let topic = topics.first().map(|topic| format!("topic {}", topic.record.name));
-    if let Some(dependent) = streams.first().map(model::stream::Stream::describe).or(topic) {
-        fail!(DependentObjectsStillExist, "cannot alter table {} because {dependent} depends on it", table.name);
-    }
-    Ok(())
+    overlay.check_change(&overlay.catalog(), change)
 }
 
 /// Returns a time series with the columns whose drop waits for COMMIT. DDL that replaces its definition at once must
@@ -97,7 +85,8 @@ pub(crate) fn with_dropped_columns(context: &StatementContext, table: &Arc<Relat
 /// Makes the drops final that keep DDL from using `names` at once.
 pub(crate) async fn free_names(context: &mut StatementContext, database: DatabaseId, names: Vec<String>) -> Result<()> {
     let Some(overlay) = context.pending_ddl.as_ref().map(|pending| Arc::clone(&pending.0)) else { return Ok(()) };
-    let (stored, overlaid) = (context.engine.plane.catalog(), overlay.catalog());
+    let stored = context.engine.plane.catalog();
+    let overlaid = overlay.catalog();
     let Some((stored, overlaid)) = stored.database_by_id(database).zip(overlaid.database_by_id(database)) else {
         return Ok(());
     };
@@ -105,12 +94,15 @@ pub(crate) async fn free_names(context: &mut StatementContext, database: Databas
     let is_named = |table: &&Arc<Relation>| {
         wanted.contains(&table.name) || table.stream().is_some_and(|stream| wanted.contains(&stream.name))
     };
-    // ROLLBACK must bring a plain table back, so its name stays taken.
+    // ROLLBACK must bring a plain table or an ordinary view back, so its name stays taken.
     let may_be_final = |table: &&Arc<Relation>| table.is_time_series() || table.topic().is_some();
-    let tables =
-        stored.relations.values().filter(is_named).filter(may_be_final).map(|table| (table.suid, table.name.clone()));
-    let views = stored.views.values().filter(|view| wanted.contains(&view.name));
-    let objects = tables.chain(views.map(|view| (view.suid, view.name.clone()))).collect();
+    let tables = stored.relations.values().filter(is_named).filter(may_be_final);
+    let mut objects = BTreeMap::new();
+    for table in tables {
+        let view = table.stream().and_then(|stream| stored.views.get(&stream.name));
+        objects.insert(table.suid, table.name.clone());
+        objects.extend(view.map(|view| (view.suid, view.name.clone())));
+    }
     Box::pin(finalize_drops(&*context.engine.plane, &overlay, database, objects)).await?;
     Box::pin(free_child_names(context, database, names)).await
 }
@@ -231,7 +223,8 @@ pub(super) async fn check_drops(plane: &dyn DataPlane, overlay: &SchemaOverlay) 
         }
     }
 
-    let (stored, dropped) = (plane.catalog(), overlay.list_dropped());
+    let stored = plane.catalog();
+    let dropped = overlay.list_dropped();
     let is_newer = |suid: Suid| suid >= overlay.first_new_suid && !dropped.contains_key(&suid);
     let columns = drops.columns.keys().map(|(suid, column)| (*suid, Some(*column)));
     for (suid, column) in dropped.keys().map(|suid| (*suid, None)).chain(columns) {
@@ -312,17 +305,21 @@ async fn store_column_drop(plane: &dyn DataPlane, suid: Suid, id: ColumnId) -> R
     loop {
         let catalog = plane.refresh().await?;
         let Some((_, table)) = catalog.relation(suid) else { return Ok(()) };
-        let change = match table.column_by_id(id) {
-            Some(_) => RelationChange::DropColumn(id),
-            None if table.tags.iter().any(|tag| tag.id == id) => RelationChange::DropTag(id),
-            None => return Ok(()),
-        };
-        match plane.change_catalog(CatalogChange::AlterRelation { suid, version: table.version, change }).await {
+        if !table.columns.iter().chain(&table.tags).any(|column| column.id == id) {
+            return Ok(());
+        }
+        match plane.change_catalog(plan_column_drop(table, id)).await {
             // Another session has altered the table.
             Err(error) if error.state() == SqlState::SerializationFailure => {}
             outcome => return outcome.map(drop),
         }
     }
+}
+
+fn plan_column_drop(table: &Relation, id: ColumnId) -> CatalogChange {
+    let is_column = table.column_by_id(id).is_some();
+    let change = if is_column { RelationChange::DropColumn(id) } else { RelationChange::DropTag(id) };
+    CatalogChange::AlterRelation { suid: table.suid, version: table.version, change }
 }
 
 /// Drops child tables at once.
