@@ -161,7 +161,7 @@ impl TransactionSnapshot {
 
     /// Returns whether `table` is read from the snapshot. An own new time series joins it at its first read.
     fn has_table(&self, table: &Relation) -> Result<bool> {
-        if table.is_time_series() && (self.knows(table.suid) || self.own_relations.lock().contains(&table.suid)) {
+        if table.is_time_series() && !self.knows(table.suid) && self.own_relations.lock().contains(&table.suid) {
             return Ok(true);
         }
         let Some((_, then)) = self.catalog.relation(table.suid).filter(|(_, then)| !then.is_hidden()) else {
@@ -177,15 +177,19 @@ impl TransactionSnapshot {
             }
             return Ok(false);
         };
-        // ALTER TABLE has filled or checked the other columns in rows that the snapshot lacks.
-        let is_readable = table
-            .columns
-            .iter()
-            .all(|column| then.column_by_id(column.id).is_some_and(|old| column.nullable || !old.nullable));
+        let is_readable = if table.is_time_series() {
+            // Collectors keep adding columns, so only one that has taken the name of another counts.
+            let mut columns = table.columns.iter().chain(&table.tags);
+            columns.all(|new| then.column(&new.name).or(then.tag(&new.name)).is_none_or(|old| old.id == new.id))
+        } else {
+            // ALTER TABLE has filled or checked the other columns in rows that the snapshot lacks.
+            let mut columns = table.columns.iter();
+            columns.all(|new| then.column_by_id(new.id).is_some_and(|old| new.nullable || !old.nullable))
+        };
         if !is_readable && !self.has_own_ddl.load(Ordering::Relaxed) {
             fail!(SerializationFailure, "table \"{}\" was altered after the transaction took its snapshot", table.name);
         }
-        Ok(is_readable)
+        Ok(is_readable || table.is_time_series())
     }
 
     /// Adds to `gaps` what the snapshot may lack of `table`: the time series itself, or the child tables that the
