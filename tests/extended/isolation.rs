@@ -180,11 +180,11 @@ CREATE TABLE later (ts timestamp, v int) WITH (kind = 'series')
 SELECT count(*) FROM later => 0
 > INSERT INTO later VALUES ('2026-01-01', 1)
 SELECT count(*) FROM later => 0
-DELETE FROM c1; COMMIT; SELECT v FROM c1 => 2
+COMMIT; DELETE FROM c1 WHERE v = 1; SELECT v FROM c1 => 2
 BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE c1 SET v = v + 1 => 0A000
 ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; ALTER TABLE c1 SET TAG k = 1 => 0A000
 ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM c1 WHERE v = 2 => 0A000
-ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM c1 WHERE ts < '2020-01-01'
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM p => 0
 > CREATE TABLE newer (ts timestamp, v int) WITH (kind = 'series')
 SELECT count(*) FROM newer => 40001
 
@@ -225,11 +225,75 @@ SELECT count(*) FROM p => 2
 > DELETE FROM p
 ";
 
+/// Like [`SCRIPT`], for the writes to time series that a transaction buffers.
+const BUFFERED_WRITES: &str = "
+CREATE STABLE s (ts timestamp, v int) TAGS (g int); CREATE TABLE n (ts timestamp, v int) WITH (kind = 'series')
+INSERT INTO c1 USING s TAGS (1) VALUES ('2026-01-05', 1); INSERT INTO n VALUES ('2026-01-05', 1)
+
+# A DELETE or TRUNCATE leaves the rows that follow it.
+BEGIN; DELETE FROM s WHERE ts < '2027-01-01'; TRUNCATE n
+> INSERT INTO c1 VALUES ('2026-01-01', 2) ('2026-01-09', 4); INSERT INTO c2 USING s TAGS (2) VALUES ('2026-01-05', 8)
+> INSERT INTO n VALUES ('2026-01-01', 2)
+SELECT sum(v) FROM s; COMMIT; SELECT sum(v) FROM s; SELECT v FROM n => 14 14 2
+
+# A large one leaves newer rows, and does not commit if its range has gained rows.
+INSERT INTO c2 SELECT '2026-02-01'::timestamptz + i * interval '1 second', 0 FROM generate_series(1, 100001) i
+BEGIN; DELETE FROM c2
+> INSERT INTO c2 VALUES ('2026-01-01', 16)
+COMMIT => 40001
+BEGIN; SAVEPOINT a; DELETE FROM c2; ROLLBACK TO a
+> INSERT INTO c2 VALUES ('2026-01-02', 16)
+COMMIT; SELECT sum(v) FROM c2 => 40
+BEGIN; DELETE FROM s WHERE g = 2
+> INSERT INTO c2 VALUES ('2026-03-01', 32)
+COMMIT; SELECT v FROM c2 => 32
+
+# REPEATABLE READ appends, but it neither deletes rows nor replaces them.
+BEGIN ISOLATION LEVEL REPEATABLE READ; DELETE FROM c1 WHERE ts = '2026-01-01' => 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO c1 SELECT ts, v + 1 FROM c1 => 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT v FROM n; INSERT INTO n VALUES ('2026-01-01', 3) => 2 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; TRUNCATE n; INSERT INTO n VALUES ('2026-01-01', 3)
+SELECT sum(v) FROM s => 38
+INSERT INTO c1 VALUES ('2025-12-01', 1) ('2026-03-01', 1) c2 VALUES ('2026-01-01', 1)
+INSERT INTO c3 USING s TAGS (3) VALUES ('2026-01-01', 1); COMMIT; SELECT sum(v) FROM s; SELECT v FROM n => 42 3
+CREATE TABLE keyed (ts timestamp, k int COMPOSITE KEY, v int); INSERT INTO keyed VALUES ('2026-01-01', 1, 1)
+BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO keyed SELECT ts, k + 1, v FROM keyed
+INSERT INTO keyed VALUES ('2026-01-01', 1, 2) => 0A000
+
+# A drop is a write for SERIALIZABLE.
+ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT v FROM c3; DROP TABLE c3 => 1 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT v FROM c3; DROP STABLE s => 1 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT v FROM keyed; ALTER TABLE keyed DROP COLUMN v => 1 0A000
+ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE; DROP TABLE n; SELECT v FROM c3 => 0A000
+
+# A change does not reach the successor of its child table, unless the transaction itself has created that.
+ROLLBACK; BEGIN; INSERT INTO c3 USING s TAGS (3) VALUES ('2026-01-02', 1)
+> DROP TABLE c3
+> INSERT INTO c3 USING s TAGS (77) VALUES ('2026-01-01', 5)
+COMMIT => 40001
+BEGIN; DELETE FROM c3
+> DROP TABLE c3
+> INSERT INTO c3 USING s TAGS (78) VALUES ('2026-01-01', 6)
+COMMIT => 40001
+SELECT v FROM c3 => 6
+BEGIN; INSERT INTO c3 VALUES ('2026-01-02', 1); DROP TABLE c3; INSERT INTO c3 USING s TAGS (4) VALUES ('2026-01-03', 7)
+COMMIT; SELECT v FROM c3 => 7
+";
+
 #[tokio::test]
 async fn each_level_keeps_its_promise_or_refuses() {
+    run_in_two_sessions(SCRIPT).await;
+}
+
+#[tokio::test]
+async fn buffered_writes_spare_those_of_other_sessions() {
+    run_in_two_sessions(BUFFERED_WRITES).await;
+}
+
+async fn run_in_two_sessions(script: &str) {
     let server = Server::start_temporary(&Options::default()).await;
     let mut sessions = [(); 2].map(|()| RawClient::connect(server.port, "postgres"));
-    check_script(SCRIPT, |sql, expected| {
+    check_script(script, |sql, expected| {
         let responses = sessions[usize::from(sql.starts_with('>'))].query(sql.trim_start_matches('>'));
         let results = responses
             .iter()

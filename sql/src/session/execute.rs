@@ -274,6 +274,7 @@ impl Session {
         self.context.locks.take_last_release().await;
         let had_snapshot = self.context.snapshot.is_some();
         isolate_statement(&mut self.context, &prepared.parsed.statement).await?;
+        self.context.check_serializable_ddl(&prepared.parsed.statement)?;
         // A plan must not be older than the snapshot that it reads.
         is_fresh &= had_snapshot || self.context.snapshot.is_none();
 

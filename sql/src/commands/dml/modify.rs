@@ -9,11 +9,9 @@ use datafusion::arrow::compute::filter_record_batch;
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::TryStreamExt;
 use model::lock::LockMode;
-use model::schema::Relation;
 use model::second_key::{SecondKey, SecondKeys};
 use model::write::{Change, Keys, RowBatch, TableRef, WriteBatch, WriteColumn};
 use model::{Result, error};
-use sqlparser::ast::{Expr, Ident};
 
 use super::bulk_write::{staging_buffer, write_staged};
 use super::range_delete::{is_simple_delete, try_range_delete};
@@ -33,10 +31,8 @@ use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
 use sql_context::error::from_datafusion;
 use sql_context::plain_table::row_values;
-use syntax::build::fold_ident;
 use syntax::insert::InsertBatch;
 use syntax::statement::{Modification, RowAction};
-use syntax::visit::collect_own;
 
 /// The most rows that one DELETE may remove if it must list each row's key. A DELETE that selects only by time range
 /// and tags has no limit.
@@ -46,19 +42,6 @@ const KEYS_MAX: usize = 10_000_000;
 pub(super) const DELETE_BYTES: usize = 32;
 /// The bytes of memory reserved for each entry of `RowChanges::seen`.
 const SEEN_BYTES: usize = 64;
-
-/// Returns whether the effect of a statement on a time series may depend on values that another session can overwrite.
-fn depends_on_values(statement: &Modification, table: &Relation) -> bool {
-    let is_value = |name: &Ident| table.columns[1..].iter().any(|column| column.name == fold_ident(name));
-    let find_value = |expr: &Expr| match expr {
-        Expr::Identifier(name) => is_value(name).then_some(()),
-        Expr::CompoundIdentifier(parts) => parts.last().is_some_and(is_value).then_some(()),
-        Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. } => Some(()),
-        _ => None,
-    };
-    matches!(statement.action, RowAction::Update(_))
-        || statement.condition.as_ref().is_some_and(|condition| !collect_own(condition, find_value).is_empty())
-}
 
 /// Runs UPDATE or DELETE. `cell` keeps the plan between the executions of a prepared statement.
 pub(crate) async fn run_modification(
@@ -77,8 +60,7 @@ pub(crate) async fn run_modification(
     context.authorizer().check_modification(statement, &mut table).await?;
     let target = TargetQuery::build(context, statement, table)?;
     let command = statement.command();
-    if target.relation.is_time_series() && context.snapshot.is_some() && depends_on_values(statement, &target.relation)
-    {
+    if target.relation.is_time_series() && context.planner.snapshot.is_some() {
         crate::statement::txn::isolation::check_series_update(context)?;
     }
 

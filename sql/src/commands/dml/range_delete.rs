@@ -2,9 +2,9 @@
 //! tags.
 
 use futures::TryStreamExt;
-use model::Result;
 use model::schema::Relation;
 use model::write::{Change, Tables, WriteBatch};
+use model::{Result, TimeRange};
 use sqlparser::ast::{self, Expr};
 
 use super::target_query::TargetQuery;
@@ -42,30 +42,41 @@ pub(super) async fn try_range_delete(
     context.lock_table_exclusive(&target.relation).await?;
     let planned = &Box::pin(reuse_or_plan(context, cell, &target.query, target.context(context), bound.types)).await?;
     let values = context.parameter_values(bound)?;
-    let Some((tables, range)) = context.planner.plan_range_delete(planned, values).await? else {
+    let Some((tables, mut range)) = context.planner.plan_range_delete(planned, values).await? else {
         return Ok(None);
     };
-    let change = Change::DeleteRange { suid: target.relation.suid, tables, range };
-    // A buffered DELETE cannot know how many rows it will delete at COMMIT, so it reports how many match now.
-    let matching = match context.transaction.is_open() {
-        true => Some(count_rows(context, table, &target.relation, &change).await?),
-        false => None,
-    };
+    let suid = target.relation.suid;
+    let mut matching = None;
+    if context.transaction.is_open() {
+        let (rows, newest) = count_rows(context, table, &target.relation, &tables, range).await?;
+        matching = Some(rows);
+        // No lock keeps other sessions from writing to the range before COMMIT, and their rows must stay.
+        if context.transaction.is_block() && target.relation.is_time_series() {
+            if context.transaction.series.try_list_rows(rows) {
+                return Ok(None);
+            }
+            range.max = newest;
+            let selection = (suid, tables.clone(), range);
+            Box::pin(context.transaction.series.record_range(&*context.engine.plane, selection)).await?;
+        }
+    }
+    let change = Change::DeleteRange { suid, tables, range };
     let effect = context.write(WriteBatch { database: target.table.database.id, changes: vec![change] }).await?;
     Ok(Some(matching.unwrap_or(effect.deleted)))
 }
 
-/// Counts the rows that the range delete `change` covers now. A DELETE in a transaction reports this count, because
-/// it is not applied until COMMIT.
+/// Returns the number of rows that a range delete covers now, and the highest of their keys. A DELETE in a transaction
+/// reports this count, because it is not applied until COMMIT.
 async fn count_rows(
     context: &StatementContext,
     table: &TargetTable,
     relation: &Relation,
-    change: &Change,
-) -> Result<u64> {
-    let Change::DeleteRange { tables, range, .. } = change else { return Ok(0) };
+    tables: &Tables,
+    range: TimeRange,
+) -> Result<(u64, i64)> {
+    let mut newest = i64::MIN;
     if *tables == Tables::Named(Vec::new()) {
-        return Ok(0);
+        return Ok((0, newest));
     }
     let key = if relation.is_time_series() { "_c0" } else { "_rowid" };
     let mut select = internal_select(&format!("SELECT {key} FROM {}", format_target_table(table)))?;
@@ -78,7 +89,10 @@ async fn count_rows(
     let planning = context.plan_context().with_read_access(ReadAccess::Unchecked);
     let mut found = context.stream_in_context(select, Vec::new(), planning).await?;
     while let Some(batch) = found.try_next().await? {
-        rows += to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)).count();
+        for key in to_ticks(batch.column(0))?.values().iter().filter(|key| range.contains(**key)) {
+            rows += 1;
+            newest = newest.max(*key);
+        }
     }
-    Ok(rows as u64)
+    Ok((rows, newest))
 }

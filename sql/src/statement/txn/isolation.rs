@@ -55,14 +55,14 @@ pub(crate) fn has_level(context: &StatementContext, level: &str) -> bool {
     context.settings().get("transaction_isolation").is_some_and(|current| current.eq_ignore_ascii_case(level))
 }
 
-/// Refuses to update a time series in a REPEATABLE READ block, which could overwrite a change that it has not seen.
+/// Refuses to change a time series in a REPEATABLE READ block, which could destroy a write that it has not seen.
 pub(crate) fn check_series_update(context: &StatementContext) -> Result<()> {
     if context.snapshot.is_none() || !context.transaction.is_block() {
         return Ok(());
     }
     Err(error!(
         FeatureNotSupported,
-        "a REPEATABLE READ transaction cannot update a time series, or delete by its values"
+        "a REPEATABLE READ transaction cannot update, replace or delete rows of a time series"
     )
     .with_detail("Time series have no locks, so a concurrent update would be lost.")
     .with_hint("Use a plain table or a hypertable, or READ COMMITTED."))

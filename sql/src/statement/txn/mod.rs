@@ -9,6 +9,7 @@ pub(crate) mod pending_access;
 mod pending_drops;
 pub(crate) mod read_only;
 pub(crate) mod row_locks;
+mod series_conflicts;
 pub(crate) mod series_drops;
 pub(crate) mod transaction;
 pub(crate) mod transactional;

@@ -34,6 +34,16 @@ impl StatementContext {
         Ok(())
     }
 
+    /// Counts DROP and ALTER as writes of a SERIALIZABLE transaction, because they can destroy rows that its snapshot
+    /// of a time series lacks.
+    pub(crate) fn check_serializable_ddl(&self, statement: &Statement) -> Result<()> {
+        let may_destroy = |command: &str| command.starts_with("DROP") || command.starts_with("ALTER");
+        match &self.serializable {
+            Some(serializable) if write_command_name(statement).is_some_and(may_destroy) => serializable.begin_write(),
+            _ => Ok(()),
+        }
+    }
+
     /// Updates the session's read-only state after the cluster has become a standby, has been promoted, or has an mnode
     /// leader again.
     pub(crate) fn refresh_read_only(&self) {

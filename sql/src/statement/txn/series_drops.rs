@@ -265,7 +265,7 @@ fn names_table(view: &View, table: &str) -> bool {
     parse_internal_query(&view.query).is_ok_and(|query| visit_relations(&*query, stop_at_table).is_break())
 }
 
-fn replaced_child_error(name: &str) -> model::Error {
+pub(super) fn replaced_child_error(name: &str) -> model::Error {
     error!(SerializationFailure, "table \"{name}\" was dropped and created again by another session")
 }
 

@@ -13,6 +13,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use model::write::{Change, Overlay, WriteBatch};
 use model::{DatabaseId, Result, Suid, error, fail};
 
+use super::series_conflicts::SeriesAssumptions;
 use super::uncommitted_rows;
 use crate::statement::constraints::TrackerMark;
 use crate::statement::stream_checks::WrittenTargets;
@@ -38,6 +39,7 @@ pub(crate) struct Transaction {
     reserved: MemoryReservation,
     savepoints: Vec<Savepoint>,
     pub(crate) targets: WrittenTargets,
+    pub(crate) series: SeriesAssumptions,
     /// The continuous aggregates into which the client has written results.
     pub(crate) imports: BTreeSet<Suid>,
 }
@@ -89,6 +91,7 @@ impl Transaction {
             reserved,
             savepoints: Vec::new(),
             targets: WrittenTargets::default(),
+            series: SeriesAssumptions::default(),
             imports: BTreeSet::new(),
         }
     }
@@ -179,6 +182,7 @@ impl Transaction {
     fn discard(&mut self) {
         self.buffered.clear();
         self.targets = WrittenTargets::default();
+        self.series = SeriesAssumptions::default();
         self.imports.clear();
         self.coalesced = 0;
         self.bytes = 0;

@@ -5,6 +5,7 @@ use model::write::{Change, Effect, NewTable, RowBatch, TableRef, WriteBatch};
 use model::{Catalog, Result, SqlState, fail};
 
 use super::imported_results::{record_imports, reopen_borders};
+use super::series_conflicts::check_replaced_rows;
 use super::series_drops::free_names;
 use crate::statement::StatementContext;
 use crate::statement::constraints::CheckTime;
@@ -29,6 +30,7 @@ impl StatementContext {
         let targets = std::mem::take(&mut self.transaction.targets);
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let imports = std::mem::take(&mut self.transaction.imports);
+        let series = std::mem::take(&mut self.transaction.series);
         let (mut batches, _reserved) = self.transaction.finish()?;
 
         if let Some(pending) = &self.pending_ddl {
@@ -41,6 +43,10 @@ impl StatementContext {
         batches.iter().flat_map(WriteBatch::row_batches).try_for_each(RowBatch::check_row_sizes)?;
         if batches.len() > 1 || self.pending_ddl.is_some() {
             check_writes(self, &batches).await?;
+        }
+
+        for batch in &batches {
+            Box::pin(series.check(&*self.engine.plane, batch)).await?;
         }
 
         begin_commit(self, &batches).await?;
@@ -106,6 +112,14 @@ impl StatementContext {
     async fn buffer(&mut self, catalog: &Catalog, mut batch: WriteBatch) -> Result<()> {
         batch.changes.iter().for_each(|change| self.transaction.targets.record(catalog, change.suid()));
         self.create_buffered_children(&mut batch).await?;
+        if self.transaction.is_block() {
+            for change in &batch.changes {
+                if let Change::Rows(rows) = change {
+                    Box::pin(check_replaced_rows(self, rows)).await?;
+                }
+            }
+            Box::pin(self.transaction.series.record_children(&*self.engine.plane, &batch)).await?;
+        }
         self.transaction.buffer_write(batch)
     }
 
@@ -231,8 +245,13 @@ pub(crate) async fn create_children(context: &mut StatementContext, batch: Write
 pub(crate) async fn free_child_names_of(context: &mut StatementContext, batch: &WriteBatch) -> Result<()> {
     let mut names = Vec::new();
     for change in &batch.changes {
-        if let (Change::CreateTables { tables, .. }, Some(_)) = (change, &context.pending_ddl) {
-            names.extend(tables.iter().map(|table| table.name.clone()));
+        let (Change::CreateTables { tables, .. }, Some(pending)) = (change, &context.pending_ddl) else { continue };
+        for NewTable { name, .. } in tables {
+            let key = (batch.database, name.clone());
+            if let Some(dropped) = pending.0.with_drops(|drops| drops.children.get(&key).copied()) {
+                context.transaction.series.forget_child(dropped.parent, name);
+            }
+            names.push(key.1);
         }
     }
     free_names(context, batch.database, names).await
