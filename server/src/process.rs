@@ -156,6 +156,7 @@ pub(crate) async fn run_with_task(
     let node = tokio::select! {
         node = Node::start_with_status(environment, settings, site.startup.clone()) => node?,
         never = wire::reject_during_startup(&ports.pg, &site.startup) => never,
+        never = report_wait_for_peers(&site.startup) => never,
         () = signals.receive() => return Ok(()),
     };
 
@@ -461,8 +462,19 @@ fn announce_ready(config: &Config, pg: SocketAddr, http: SocketAddr, took: Durat
         let address = connectable_address(http);
         stdio::print_status(format_args!("the console is at http://{address}/"));
     }
-    // systemd waits for this notification if it started the process.
-    if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+    notify_service_manager("accepting clients");
+}
+
+/// Ends the start of the service while this dnode only waits for others, because a script may start those afterwards.
+async fn report_wait_for_peers(startup: &cluster::StartupStatus) -> ! {
+    loop {
+        notify_service_manager(&startup.next_wait_for_peers().await.replace('\n', " "));
+    }
+}
+
+/// Sends the notification for which systemd waits if it started the process.
+fn notify_service_manager(status: &str) {
+    if let Err(fault) = sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status(status)]) {
         tracing::warn!(%fault, "could not notify the service manager that the server is ready");
     }
 }

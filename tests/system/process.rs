@@ -125,3 +125,29 @@ async fn sigterm_cancels_statements_and_exits() {
     let state = long.await.expect("the statement ends");
     assert!(["57P01", "57014"].contains(&state.as_str()), "{state}");
 }
+
+#[tokio::test]
+async fn the_service_manager_is_told_when_a_dnode_only_waits_for_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("notify");
+    let manager = tokio::net::UnixDatagram::bind(&path).unwrap();
+    let receive = async || {
+        let mut message = [0; 4096];
+        let length = manager.recv(&mut message).await.unwrap();
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    };
+
+    let first_port = free_port();
+    let first_options = Options::default().dnode(first_port, None);
+    let options = Options::default().dnode(free_port(), Some(first_port)).env("NOTIFY_SOCKET", path.to_str().unwrap());
+    let mut second = Server::spawn(&folder.path().join("2"), &options);
+    assert!(receive().await.starts_with("READY=1\nSTATUS=waiting to join"));
+    let mut first = Server::start(&folder.path().join("1"), &first_options).await;
+    while !receive().await.contains("STATUS=accepting clients") {}
+
+    first.kill();
+    second.kill();
+    let _second = Server::spawn(&folder.path().join("2"), &options);
+    let message = receive().await;
+    assert!(message.starts_with("READY=1\nSTATUS=") && message.contains("leader"), "{message}");
+}

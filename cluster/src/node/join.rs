@@ -121,7 +121,7 @@ async fn request_join(
         };
 
         // Start over at `first_ep`, because the leader may have changed.
-        status.set_reason(format!("waiting to join through first_ep {first_ep}: {why}"));
+        status.set_awaited_peers(format!("waiting to join through first_ep {first_ep}: {why}"));
         was_redirected = false;
         first_ep.clone_into(&mut endpoint);
         tokio::time::sleep(RETRY_DELAY).await;

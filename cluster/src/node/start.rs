@@ -208,7 +208,12 @@ impl Node {
     async fn report_startup_wait(&self, waiting: &StartupStatus) -> ! {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
-            waiting.set_reason(self.router.no_leader_error(VgroupId::MNODE).await.to_string());
+            let why = self.router.no_leader_error(VgroupId::MNODE).await.to_string();
+            if self.context.catalog().dnodes.len() > 1 {
+                waiting.set_awaited_peers(why)
+            } else {
+                waiting.set_reason(why)
+            }
         }
     }
 
