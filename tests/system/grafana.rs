@@ -45,9 +45,9 @@ fn expand_query(query: &str, stations: &[Station], hours: usize) -> String {
     let time_group = format!("floor(extract(epoch from ts)/{seconds})*{seconds} AS \"time\"");
     let sql = query
         .replace("$station", &names.join(","))
-        .replace("${__interval_ms}", &(seconds * 1000).to_string())
         .replace("$__timeFilter(ts)", &format!("ts BETWEEN '{from}' AND '{to}'"))
-        .replace("$__timeGroupAlias(ts, $__interval)", &time_group);
+        .replace("$__timeGroupAlias(ts, $__interval)", &time_group)
+        .replace("$__interval", &format!("{}ms", seconds * 1000));
     assert!(!sql.contains('$'), "unknown macro or variable in: {sql}");
     sql
 }

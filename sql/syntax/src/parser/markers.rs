@@ -88,13 +88,13 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// Returns the unit that a letter denotes, ignoring case.
+    /// Returns the unit that a letter denotes, ignoring case. Grafana writes milliseconds as `ms`.
     #[must_use]
     pub fn from_letter(letter: &str) -> Option<Self> {
         Some(match letter {
             "b" | "B" => Self::Nanosecond,
             "u" | "U" => Self::Microsecond,
-            "a" | "A" => Self::Millisecond,
+            "a" | "A" | "ms" => Self::Millisecond,
             "s" | "S" => Self::Second,
             "m" | "M" => Self::Minute,
             "h" | "H" => Self::Hour,
