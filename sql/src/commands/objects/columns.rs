@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::catalog::Database;
-use model::schema::namespace::{is_temporary_schema, stored_name};
+use model::schema::namespace::{is_temporary_schema, split_name, stored_name};
 use model::schema::sequence::{Identity, Sequence, SequenceDefinition, sequence_reference, serial_default};
 use model::schema::{Column, Relation};
 use model::{Result, error, fail};
@@ -11,6 +11,7 @@ use model::{Result, error, fail};
 use super::sequences::{alter_options, resolve_options, restart};
 use super::{check_name_free, qualify_new_name};
 use crate::statement::{StatementContext, notice_skipped};
+use sql_context::catalogs::names::parse_ident;
 use sql_context::catalogs::namespaces::{SequenceValues, find_sequence};
 use syntax::parser::map_sequence_names;
 use syntax::pgtype::PgType;
@@ -57,7 +58,8 @@ impl SequenceBinder<'_> {
         let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
         self.table.columns[self.at].default.clone_from(&default);
         let Some(default) = default else { return Ok(()) };
-        let bound = bind_sequences(self.context, self.database, self.table.schema_name(), &default)?;
+        let own: Vec<_> = Arc::new(self.table.clone()).sequences().map(|sequence| sequence.name).collect();
+        let bound = bind_sequences(self.context, self.database, self.table.schema_name(), &own, &default)?;
         self.table.columns[self.at].default = Some(bound);
         Ok(())
     }
@@ -174,17 +176,27 @@ impl SequenceBinder<'_> {
     }
 }
 
-/// Qualifies the sequences in the default or view `text`, which will be stored in `schema`.
+/// Qualifies the sequences in the default or view `text`, which will be stored in `schema`. `own` has the stored names
+/// of the sequences that the same statement may be creating.
 pub(super) fn bind_sequences(
     context: &StatementContext,
     database: &Database,
     schema: &str,
+    own: &[String],
     text: &str,
 ) -> Result<String> {
     let mut catalogs = context.catalog_context();
     catalogs.database.clone_from(&database.name);
     map_sequence_names(text, |name| {
-        let sequence = find_sequence(&catalogs, name)?;
+        let found = find_sequence(&catalogs, name);
+        let is_named = |stored: &&String| {
+            parse_ident(name)
+                .is_some_and(|parts| parts == [split_name(stored).1] || parts == <[_; 2]>::from(split_name(stored)))
+        };
+        if let Some(stored) = own.iter().find(is_named).filter(|_| found.is_err()) {
+            return Ok(Some(sequence_reference(stored)));
+        }
+        let sequence = found?;
         if catalogs.catalog.relation(sequence.relation.suid).is_some_and(|(owner, _)| owner.id != database.id) {
             fail!(FeatureNotSupported, "a default or view cannot use a sequence of another database");
         }

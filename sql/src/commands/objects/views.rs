@@ -46,7 +46,7 @@ pub(crate) async fn create(
     if reads_temporary && !is_temporary_schema(split_name(&name).0) {
         fail!(InvalidTableDefinition, "cannot create temporary relation in non-temporary schema");
     }
-    let query = bind_sequences(context, &database, split_name(&name).0, &query)?;
+    let query = bind_sequences(context, &database, split_name(&name).0, &[], &query)?;
     let replaced = database.views.get(&name).filter(|_| or_replace);
     let catalog = context.plane().catalog();
     let user = context.current_user();
