@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::StreamExt;
 use model::catalog::{Catalog, Database, Replica as Place, Vgroup, is_recovered_from};
 use model::options::FsyncPolicy;
 use model::{DatabaseId, VgroupId};
@@ -32,6 +33,9 @@ const SCAN_WARNING_DELAY: Duration = Duration::from_secs(60);
 
 /// The timeout for a halted vnode's leader transfer to another voter.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most vnodes that open at once. Each takes a thread.
+const CONCURRENT_OPENS_MAX: usize = 32;
 
 impl VnodeManager {
     /// Opens and deletes vnodes and witnesses until those on this dnode match the catalog.
@@ -67,7 +71,7 @@ impl VnodeManager {
             let database = catalog.database_by_id(vgroup.database)?;
             Some(self.open_or_record_fault(&catalog, database, vgroup, assigned.id))
         });
-        futures::future::join_all(opening.collect::<Vec<_>>()).await;
+        futures::stream::iter(opening.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_OPENS_MAX).count().await;
 
         self.erase_unassigned_broken(&catalog).await;
         self.erase_abandoned_vnodes(&catalog).await;

@@ -22,8 +22,8 @@ use syntax::budget::{Budget, spend};
 use syntax::stack::with_large_stack;
 
 /// The maximum number of large queries that are planned at the same time. They use the same blocking threads as scans,
-/// so some threads must remain free.
-const CONCURRENT_PLANS_MAX: usize = 32;
+/// so some threads must remain free. Each also reserves a large stack, which counts against `ulimit -d`.
+const CONCURRENT_PLANS_MAX: usize = 8;
 
 /// The nodes that planning may visit on a thread that serves clients. That takes a few milliseconds.
 const INLINE_NODES_MAX: u64 = 100_000;
