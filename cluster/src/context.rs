@@ -104,6 +104,10 @@ pub(crate) struct DnodeContext {
     /// Set from the stop signal on. Requests are served until `stopping` is set too.
     pub(crate) draining: AtomicBool,
     pub(crate) stalled: AtomicBool,
+    /// Whether writes to the WAL have recently taken seconds.
+    pub(crate) has_slow_disk: AtomicBool,
+    /// Whether the process has recently been paused for most of the time.
+    pub(crate) is_often_paused: AtomicBool,
     /// The last time at which this dnode was unfit to lead.
     gave_way_at: Mutex<Option<Instant>>,
     pub(crate) stopping: AtomicBool,
@@ -144,6 +148,8 @@ impl DnodeContext {
             uids: RwLock::new(Arc::new(UidGenerator::new(0))),
             draining: AtomicBool::default(),
             stalled: AtomicBool::default(),
+            has_slow_disk: AtomicBool::default(),
+            is_often_paused: AtomicBool::default(),
             gave_way_at: Mutex::default(),
             stopping: AtomicBool::default(),
             stop: watch::Sender::new(false),
@@ -230,6 +236,27 @@ impl DnodeContext {
             Ok(Response::Failed(refusal)) => Err(refusal.into()),
             Ok(other) => Err(Error::internal(format!("unexpected response from {endpoint}: {other:?}"))),
             Err(unreachable) => Err(error!(CannotConnectNow, "{unreachable}")),
+        }
+    }
+
+    /// Returns whether this dnode is an arbitrator, which has no access to object stores and other clusters.
+    pub(crate) fn is_arbitrator(&self) -> bool {
+        self.catalog().dnodes.get(&self.dnode).is_some_and(|dnode| dnode.is_arbitrator())
+    }
+
+    /// Returns whether this dnode runs the jobs of the whole cluster. They wait while an arbitrator leads the mnodes.
+    pub(crate) fn runs_cluster_jobs(&self) -> bool {
+        self.mnode.is_leader() && !self.is_arbitrator()
+    }
+
+    /// Returns the message of an alert if this dnode works, but too slowly to lead.
+    pub(crate) fn describe_slowness(&self) -> Option<&'static str> {
+        if self.is_often_paused.load(Ordering::Acquire) {
+            Some("the process is paused for most of the time. Check its share of the processors, and whether it swaps")
+        } else {
+            self.has_slow_disk
+                .load(Ordering::Acquire)
+                .then_some("the disk takes seconds for a write. Check or replace it")
         }
     }
 

@@ -1,4 +1,4 @@
-//! Moves all leaders away from a dnode that is about to stop, or whose disk is full or has stalled.
+//! Moves all leaders away from a dnode that is about to stop, is too slow or has a full disk, and from an arbitrator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +18,8 @@ use crate::vnodes::VnodeManager;
 
 /// The time after which a dnode that has not reported its status becomes the last choice for a leader.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+/// The same for a dnode that is slow itself, and may be late to read the responses.
+const SLOW_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for transferring one group and its locks. After it, the group elects a leader as usual.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -29,6 +31,19 @@ pub(crate) struct LeaderHandoff {
     pub(crate) context: Arc<DnodeContext>,
 }
 
+/// Why a dnode hands over its groups, which decides who may take them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// It stops or has stalled, so even an arbitrator or a dnode that is slow to respond is better.
+    Leaving,
+    /// It still serves reads and deletes, so it yields only to a dnode that is known to have space.
+    FullDisk,
+    /// It yields only to a dnode that is sound, because all of them may be overloaded.
+    Slow,
+    /// It cannot run the jobs of the mnodes' leader, which even a dnode with a full disk can.
+    Arbitrator,
+}
+
 /// A dnode that could take over groups.
 struct Successor {
     response: Result<(PeerStatus, DnodeReport)>,
@@ -38,28 +53,29 @@ struct Successor {
 impl LeaderHandoff {
     /// Transfers every group that this dnode leads and that has a caught-up voter elsewhere.
     pub(crate) async fn transfer_all(&self) {
-        self.transfer_to_dnodes(Fitness::Unknown).await;
+        self.transfer_groups(Reason::Leaving).await;
     }
 
-    /// Transfers every group that has a caught-up voter on a dnode whose fitness is `worst` or better.
-    async fn transfer_to_dnodes(&self, worst: Fitness) {
+    /// Transfers every group that has a caught-up voter on a dnode that `reason` accepts.
+    async fn transfer_groups(&self, reason: Reason) {
         let vgroups = self.vnodes.replicas().into_iter().map(|replica| replica.group.clone());
         let groups: Vec<Arc<Group>> = vgroups.chain([self.context.mnode.clone()]).collect();
         let candidates = groups.iter().flat_map(|group| group.list_successors().into_values());
         let candidates: BTreeMap<DnodeId, Member> = candidates.map(|member| (member.dnode, member)).collect();
-        let requests: Vec<_> = candidates.values().map(|member| self.ask_successor(member)).collect();
+        let requests: Vec<_> = candidates.values().map(|member| self.ask_successor(member, reason)).collect();
         let mut successors = join_all(requests).await.into_iter().collect();
 
         let mut transfers = Vec::new();
         for group in &groups {
-            let chosen = self.choose_successor(group, worst, &mut successors);
+            let chosen = self.choose_successor(group, reason, &mut successors);
             transfers.extend(chosen.map(|replica| timeout(TRANSFER_TIMEOUT, self.transfer(group, replica))));
         }
         join_all(transfers).await;
     }
 
-    async fn ask_successor(&self, member: &Member) -> (DnodeId, Successor) {
-        let response = timeout(STATUS_TIMEOUT, self.context.fetch_report(&member.endpoint)).await;
+    async fn ask_successor(&self, member: &Member, reason: Reason) -> (DnodeId, Successor) {
+        let limit = if reason == Reason::Slow { SLOW_STATUS_TIMEOUT } else { STATUS_TIMEOUT };
+        let response = timeout(limit, self.context.fetch_report(&member.endpoint)).await;
         let response = response.unwrap_or_else(|_| Err(error!(CannotConnectNow, "{member} is slow to respond")));
         let vnodes = response.iter().flat_map(|(status, _)| &status.vnodes);
         let leaders = vnodes.filter(|vnode| vnode.role == "leader").count();
@@ -70,7 +86,7 @@ impl LeaderHandoff {
     fn choose_successor(
         &self,
         group: &Group,
-        worst: Fitness,
+        reason: Reason,
         successors: &mut BTreeMap<DnodeId, Successor>,
     ) -> Option<u64> {
         let catalog = self.context.catalog();
@@ -79,7 +95,15 @@ impl LeaderHandoff {
             let Successor { response, leaders } = successors.get(&dnode)?;
             let is_remote = database.is_some_and(|database| catalog.is_outside_leader_zone(database, dnode));
             let fitness = Fitness::assess(response, group.id);
-            (fitness <= worst).then_some((fitness, is_remote, *leaders, dnode, replica))
+            let is_arbitrator = catalog.dnodes.get(&dnode).is_some_and(|dnode| dnode.is_arbitrator());
+            let is_accepted = match reason {
+                Reason::Leaving => fitness <= Fitness::Unknown,
+                _ if is_arbitrator => false,
+                Reason::FullDisk => fitness <= Fitness::Recovering,
+                Reason::Slow => fitness == Fitness::Fit,
+                Reason::Arbitrator => response.as_ref().is_ok_and(|(status, _)| status.can_lead(group.id)),
+            };
+            is_accepted.then_some((fitness, is_arbitrator, is_remote, *leaders, dnode, replica))
         };
         let (.., dnode, replica) = group.list_successors().into_iter().filter_map(rank).min()?;
         successors.get_mut(&dnode)?.leaders += 1;
@@ -95,17 +119,20 @@ impl LeaderHandoff {
         }
     }
 
-    /// Keeps leaders away from this dnode whenever its disk is full or has stalled, until shutdown.
+    /// Keeps leaders away from this dnode whenever another is better suited to lead, until shutdown.
     pub(crate) async fn step_down_while_unfit(self: Arc<Self>) {
         while self.context.sleep_unless_stopping(self.context.job_interval() / 2).await {
-            if self.context.state() == DnodeState::Stalled {
+            let reason = match () {
+                () if self.context.state() == DnodeState::Stalled => Reason::Leaving,
+                () if self.context.is_arbitrator() => Reason::Arbitrator,
+                () if self.storage.space.is_full() => Reason::FullDisk,
+                () if self.context.describe_slowness().is_some() => Reason::Slow,
+                () => continue,
+            };
+            if reason != Reason::Arbitrator {
                 self.context.give_way();
-                self.transfer_all().await;
-            } else if self.storage.space.is_full() {
-                // A full dnode still serves reads and deletes, so it yields only to one that is known to have space.
-                self.context.give_way();
-                self.transfer_to_dnodes(Fitness::Recovering).await;
             }
+            self.transfer_groups(reason).await;
         }
     }
 }

@@ -214,12 +214,6 @@ impl PeerService {
 
     async fn handle_raft(&self, group: VgroupId, replica: u64, call: RaftCall) -> Response {
         let refused = |why: String| Response::Failed(Error::internal(why).into());
-        // A copy must not use up the space that is reserved for deletes and drops.
-        let is_copy = matches!(call, RaftCall::SnapshotOffer { .. } | RaftCall::SnapshotPart(_));
-        if is_copy && group != VgroupId::MNODE && self.storage.space.is_full() {
-            return Response::Failed(self.storage.disk_full_error().into());
-        }
-
         let response = if group == VgroupId::MNODE {
             if self.context.mnode.replica != replica {
                 return refused(format!(
@@ -237,6 +231,9 @@ impl PeerService {
         };
         match response {
             Ok(bytes) => Response::Raft(bytes),
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                Response::Failed(error!(DiskFull, "{error}").into())
+            }
             Err(error) => refused(error.to_string()),
         }
     }

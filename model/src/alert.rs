@@ -66,7 +66,7 @@ alert_kinds! {
         "Within the last day, options or privileges of an earlier release were converted.",
         "Run the statements in the message to undo what you do not want. See [Upgrades](upgrades.md).";
     Copy "copy":
-        "The copy of a vnode to another dnode has had to start again.",
+        "The copy of a vnode to another dnode was refused, or has had to start again.",
         "Remove the cause that the message names, such as a full disk.";
     Disk "disk":
         "Less than 2% of the disk is free, or less than both 10% and 5 GiB.",
@@ -80,6 +80,9 @@ alert_kinds! {
     Fenced "fenced":
         "Another cluster has taken over from this one.",
         "Send the clients [there](standby.md#fail-over-to-the-standby).";
+    Files "files":
+        "Three quarters of the open file limit are in use, or the limit is too low for the vnodes.",
+        "[Raise the limit](operations.md#set-connection-and-open-file-limits), or close sessions.";
     Foreign "foreign":
         "A dnode has lost its data and has founded a cluster of its own.",
         "Treat it like a [replaced disk](repair.md#recover-from-a-dnode-failure), and set `may_found = \
@@ -153,6 +156,9 @@ alert_kinds! {
     Series "series":
         "The number of child tables is near a limit.",
         "See [Many series](sizing.md#many-series).";
+    Slow "slow":
+        "A dnode is paused for most of the time, or its disk takes seconds for a write.",
+        "Check its disk, its share of the processors, and whether its machine swaps.";
     Staging "staging":
         "The memory for uncommitted rows is nearly full.",
         "End large transactions, or raise `memory`.";

@@ -208,7 +208,7 @@ impl Config {
             remote_base_s: self.remote_base_interval,
             promotion_fences: self.promotion_fences != 0,
             recover_from: self.recover_from.clone(),
-            support_vnodes: self.support_vnodes,
+            support_vnodes: u64::from(self.support_vnodes).min(storage::files::vnodes_max()) as u32,
             heartbeat_ms: self.heartbeat_ms,
             election_min_ms: self.election_min_ms,
             election_max_ms: self.election_max_ms,

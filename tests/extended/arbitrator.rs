@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use tests::fixtures::statements::run;
 use tests::{Options, Server, column, eventually, free_port, wait_for};
 
 /// Returns the roles of the database's vnodes, which show whether either of them can take over.
@@ -27,6 +28,7 @@ impl ArbitratedCluster {
         let port = free_port();
         let first = free_port();
         let named = Options::default().set(&format!("arbitrator=127.0.0.1:{port}")).set("leader_wait_ms=3000");
+        let named = named.set(&format!("backup_dir={}", data.path().join("backups").display()));
         let options = vec![named.clone().dnode(first, None), named.dnode(free_port(), Some(first))];
         // The arbitrator need not start last, and needs no addresses of the others.
         let arbitrator = Server::spawn_arbitrator(&data.path().join("arbitrator"), port);
@@ -151,4 +153,35 @@ async fn two_replicas_with_arbitrator_survive_any_single_failure() {
     // Its last log lines may arrive after it has exited.
     trio.arbitrator.wait_for_log("with a different data directory").await;
     trio.insert(1).await;
+}
+
+#[tokio::test]
+async fn backups_run_after_the_arbitrator_has_led_the_mnodes() {
+    let mut trio = ArbitratedCluster::start().await;
+    let client = trio.dnodes[0].connect("d").await;
+    let dnodes = column(&client, "SELECT id FROM information_schema.ins_dnodes WHERE role = 'any' ORDER BY id").await;
+    // The second statement would leave the only mnode on the arbitrator.
+    for dnode in dnodes.iter().rev() {
+        run(&client, &format!("DROP MNODE ON DNODE {dnode}")).await;
+    }
+    run(&client, "BACKUP DATABASE d TO ''").await;
+
+    let leader = "SELECT d.role FROM information_schema.ins_mnodes m JOIN information_schema.ins_dnodes d USING (id) \
+        WHERE m.role = 'leader'";
+    wait_for(&client, leader, "any").await;
+    let free = "SELECT id FROM information_schema.ins_dnodes \
+        EXCEPT SELECT id FROM information_schema.ins_mnodes WHERE status <> 'exempt'";
+    run(&client, &format!("CREATE MNODE ON DNODE {}", column(&client, free).await[0])).await;
+    wait_for(&client, "SELECT count(*) FROM information_schema.ins_mnodes WHERE role = 'follower'", 2).await;
+
+    // Only the arbitrator has the newest change, so it wins the next election.
+    trio.dnodes[1].kill();
+    run(&client, "CREATE USER u").await;
+    trio.dnodes[0].kill();
+    trio.dnodes[1] = trio.start_dnode(1).await;
+    trio.dnodes[0] = trio.start_dnode(0).await;
+    trio.wait_for_sync(0).await;
+    let client = trio.dnodes[0].connect("d").await;
+    wait_for(&client, leader, "any").await;
+    run(&client, "BACKUP DATABASE d TO ''").await;
 }

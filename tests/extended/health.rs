@@ -184,3 +184,45 @@ async fn metrics_of_a_dropped_vgroup_disappear() {
     let count = || tests::fixtures::http::http_get(&server, "/metrics").unwrap().1.matches("storage_runs{").count();
     tests::wait_until("one vgroup is left", async || count() == 1).await;
 }
+
+#[tokio::test]
+async fn leader_that_is_paused_most_of_the_time_gives_way() {
+    // No pause is long enough for an election.
+    let options = Options::default().set("election_min_ms=2000").set("election_max_ms=3000");
+    let cluster = Cluster::start_with(3, |_| options.clone()).await;
+    let leader = find_leader(&cluster).await;
+    let other = cluster.servers[(leader + 1) % 3].connect("postgres").await;
+    let stutter = async {
+        loop {
+            cluster.servers[leader].signal("STOP");
+            tokio::time::sleep(std::time::Duration::from_millis(600)).await;
+            cluster.servers[leader].signal("CONT");
+            tokio::time::sleep(std::time::Duration::from_millis(60)).await;
+        }
+    };
+    let noticed = async {
+        wait_for(&other, &format!("SELECT count(*) FROM ({LEADER} AND dnode_id <> {}) l", leader + 1), 1).await;
+        wait_for_alerts(&other, "slow", 1).await;
+    };
+    tokio::select! {
+        () = stutter => {}
+        () = noticed => {}
+    }
+}
+
+#[tokio::test]
+async fn slow_disk_has_an_alert_long_before_it_stalls() {
+    let folder = tempfile::tempdir().unwrap();
+    let switch = folder.path().join("stall");
+    let options = Options::default().env("FAILPOINTS", &format!("wal_stall=return({})", switch.display()));
+    let server = Server::start_temporary(&options.set("disk_stall_ms=10000")).await;
+    let client = server.connect("postgres").await;
+    std::fs::write(&switch, "").unwrap();
+    let release = async {
+        server.wait_for_log("the disk takes seconds for a write").await;
+        std::fs::remove_file(&switch).unwrap();
+    };
+    tokio::join!(run(&client, "CREATE USER u"), release);
+    wait_for_alerts(&client, "slow", 1).await;
+    assert!(!server.log().contains("has not completed a write"), "{}", server.log());
+}

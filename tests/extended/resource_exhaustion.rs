@@ -1,11 +1,14 @@
 //! Tests resource exhaustion: a full disk, and the limit on open files.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use tests::fixtures::cluster::Cluster;
+use tests::fixtures::statements::{run, run_each, wait_for_row};
 use tests::raw::RawClient;
-use tests::{Options, Server, column, eventually, sqlstate, wait_for, wait_timeout, wait_until};
+use tests::{Options, Server, column, eventually, free_port, sqlstate, wait_for, wait_timeout, wait_until};
 
 /// A small tmpfs file system, which is unmounted on drop.
 struct SmallDisk {
@@ -194,6 +197,37 @@ async fn full_disk_delays_backup_and_rejects_restore() {
 }
 
 #[tokio::test]
+async fn copy_that_does_not_fit_is_refused_until_there_is_room() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(&folder.path().join("disk"), 200);
+    let port = free_port();
+    let options = Options::default().set("balance=0");
+    let first = Server::start(&folder.path().join("first"), &options.clone().dnode(port, None)).await;
+    let client = first.connect("postgres").await;
+    let rows: String = (0..5000).map(|n| format!("(now + {n}s, '{}')", incompressible_text(n))).collect();
+    run(&client, "CREATE DATABASE d VGROUPS 1 REPLICA 1").await;
+    run(&client, "CREATE TABLE d.t (ts TIMESTAMP, pad VARCHAR(4000)) WITH (kind = 'series')").await;
+    run_each(&client, &format!("INSERT INTO d.t VALUES {rows}; FLUSH DATABASE d")).await;
+    let second = Server::start(&disk.path.join("data"), &options.dnode(free_port(), Some(port))).await;
+    run_each(&client, "CREATE DATABASE e VGROUPS 1 REPLICA 1; CREATE TABLE e.t (n int)").await;
+    let hosts = "SELECT string_agg(db_name || dnode_id, ' ' ORDER BY db_name) FROM information_schema.ins_vnodes";
+    wait_for(&client, hosts, "d1 e2 postgres1").await;
+
+    // The rows take 9 MiB, and the disk counts as full with 3 MiB left.
+    let ballast = disk.fill(11 << 10);
+    let vgroup = column(&client, "SELECT vgroup_id FROM information_schema.ins_vgroups WHERE db_name = 'd'").await;
+    run(&client, &format!("REDISTRIBUTE VGROUP {} DNODE 2", vgroup[0])).await;
+    wait_for_row(&client, "SHOW ALERTS", "MiB for the incoming files").await;
+    assert!(!disk.path.join(format!("data/vnode/{}.incoming", vgroup[0])).exists());
+    run(&client, "INSERT INTO e.t VALUES (1)").await;
+    assert!(!second.log().contains("the disk is full"), "{}", second.log());
+
+    std::fs::remove_file(ballast).unwrap();
+    wait_for(&client, hosts, "d2 e2 postgres1").await;
+    assert_eq!(column(&client, "SELECT count(*) FROM d.t").await, ["5000"]);
+}
+
+#[tokio::test]
 async fn a_database_whose_vnodes_do_not_open_is_reported_as_created() {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(folder.path(), &Options::default()).await;
@@ -213,4 +247,68 @@ async fn open_file_limit_is_raised_at_startup() {
     let line = limits.lines().find(|line| line.starts_with("Max open files")).expect("it has this limit");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[3], words[4], "the limit is as high as it may be: {line}");
+}
+
+/// Makes a server run with a limit of open files, through a script in `folder`.
+fn limit_open_files(options: Options, folder: &Path, limit: u32) -> Options {
+    let script = folder.join(format!("limit-{limit}"));
+    let text = format!("#!/bin/sh\nulimit -n {limit}\nexec '{}' \"$@\"\n", tests::binary().display());
+    std::fs::write(&script, text).unwrap();
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    Options { binary: Some(script), ..options }
+}
+
+#[tokio::test]
+async fn vnodes_with_many_runs_stay_within_the_open_file_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let options = |limit| limit_open_files(Options::default(), folder.path(), limit);
+    let mut server = Server::start(&data, &options(256)).await;
+    let client = server.connect("postgres").await;
+    run(&client, "CREATE DATABASE d VGROUPS 15 DURATION 1d KEEP 36500d").await;
+    run(&client, "CREATE STABLE d.m (ts TIMESTAMP, v INT) TAGS (g INT)").await;
+    let rows: String = (1..=12).map(|day| format!("('2026-01-{day:02} 12:00', {day})")).collect();
+    let tables: String = (0..100).map(|table| format!(" d.t{table} USING d.m TAGS (1) VALUES {rows}")).collect();
+    run_each(&client, &format!("INSERT INTO {tables}; FLUSH DATABASE d")).await;
+    let total = "SELECT count(DISTINCT (tbname || ' ' || v)) FROM d.m";
+    assert_eq!(column(&client, total).await, ["1200"]);
+    assert_eq!(sqlstate(&client, "CREATE DATABASE e VGROUPS 1").await, "53400");
+
+    server.kill();
+    let mut server = Server::start(&data, &options(256)).await;
+    let client = server.connect("postgres").await;
+    assert_eq!(column(&client, total).await, ["1200"]);
+    let alerts = "SELECT count(*) FROM information_schema.ins_alerts WHERE name = 'files'";
+    assert_eq!(column(&client, alerts).await, ["0"]);
+    let mut sessions = Vec::new();
+    while let Ok(session) = server.try_connect("postgres").await {
+        sessions.push(session);
+    }
+    wait_for(&client, alerts, 1).await;
+    assert_eq!(column(&client, total).await, ["1200"]);
+
+    // With half the limit, some vnodes stay closed so that clients can log in.
+    server.kill();
+    let server = Server::start(&data, &options(128)).await;
+    let client = server.connect("postgres").await;
+    wait_for(&client, alerts, 1).await;
+    run_each(&client, "DROP DATABASE d; CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await;
+    wait_for(&client, alerts, 0).await;
+}
+
+#[tokio::test]
+async fn no_dnode_gets_more_vnodes_than_its_open_file_limit_allows() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = |at| match at {
+        0 => Options::default().set("support_vnodes=1"),
+        _ => limit_open_files(Options::default(), folder.path(), 256),
+    };
+    let mut cluster = Cluster::start_with(2, options).await;
+    let client = cluster.servers[0].connect("postgres").await;
+    assert_eq!(sqlstate(&client, "CREATE DATABASE d VGROUPS 17 REPLICA 1").await, "53400");
+
+    cluster.servers[1].kill();
+    cluster.options[1] = limit_open_files(cluster.options[1].clone(), folder.path(), 512);
+    cluster.servers[1] = cluster.start_dnode(1).await;
+    wait_for(&client, "SELECT support_vnodes FROM information_schema.ins_dnodes WHERE id = 2", 32).await;
 }

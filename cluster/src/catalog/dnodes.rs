@@ -92,6 +92,12 @@ pub(super) fn join(
     Ok(CatalogOutcome::Dnode(id))
 }
 
+/// Records how many vnodes a dnode may host. It keeps those that it has.
+pub(super) fn set_capacity(catalog: &mut Catalog, id: DnodeId, support_vnodes: u32) -> Result<CatalogOutcome> {
+    catalog.dnodes.get_mut(&id).ok_or_else(|| unknown_dnode_error(id))?.support_vnodes = support_vnodes;
+    Ok(CatalogOutcome::Done)
+}
+
 /// Records new addresses of dnodes. A copy of a cluster also stops replicating, since the original may still do so.
 pub(crate) fn set_endpoints(
     catalog: &mut Catalog,
@@ -279,7 +285,7 @@ fn hosts_after_drop(catalog: &Catalog, vgroup: &Vgroup, id: DnodeId, fewer: bool
             None if fewer && dnodes.len() > 1 => {
                 dnodes.remove(at);
             }
-            None => return Err(no_room()),
+            None => return Err(placement::unreachable_host_error(catalog, vgroup, &dnodes).unwrap_or_else(no_room)),
         }
     }
     if dnodes.len().is_multiple_of(2) && !fewer && placement::choose_witness_host(catalog, vgroup.id, &dnodes).is_none()

@@ -112,6 +112,7 @@ fn dispatch_change(next: &mut Catalog, change: &CatalogChange, stamp_ms: i64) ->
         CatalogChange::DnodeSilent(dnode) => dnodes::mark_unreachable(next, *dnode, stamp_ms),
         CatalogChange::DnodeHeard(dnode) => dnodes::mark_reachable(next, *dnode, stamp_ms),
         CatalogChange::SetZone { dnode, zone } => dnodes::set_zone(next, *dnode, zone)?,
+        CatalogChange::SetCapacity { dnode, support_vnodes } => dnodes::set_capacity(next, *dnode, *support_vnodes)?,
         CatalogChange::AcceptLoss(vgroup) => moves::accept_loss(next, *vgroup, stamp_ms)?,
         CatalogChange::LeaderZone { database, zone } => dnodes::set_leader_zone(next, *database, zone)?,
         CatalogChange::Split(vgroup) => split::begin(next, *vgroup, stamp_ms)?,

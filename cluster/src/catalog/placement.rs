@@ -74,6 +74,17 @@ pub(super) fn choose_witness_host(catalog: &Catalog, id: VgroupId, dnodes: &[Dno
 
 fn vnodes_exhausted_error() -> Error {
     error!(ConfigurationLimitExceeded, "Vnodes exhausted: no dnode can host another vnode, more dnodes are needed")
+        .with_hint("SHOW DNODES lists support_vnodes, which is at most a sixteenth of a dnode's open file limit")
+}
+
+/// Returns error 55000 if [`choose_new_host`] has passed over a dnode only because it is unreachable.
+pub(super) fn unreachable_host_error(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<Error> {
+    let (_, dnode) = list_free_hosts(catalog, vgroup, besides).next()?;
+    let error = error!(
+        ObjectNotInPrerequisiteState,
+        "cannot give vgroup {} a new replica: dnode {} is unreachable", vgroup.id.0, dnode.0
+    );
+    Some(error.with_hint("Start that dnode first, or add another"))
 }
 
 /// Counts the dnodes in `others` that could fail together with `dnode`. Returns the number in its zone and the number
@@ -159,12 +170,17 @@ pub(super) fn check_capacity(catalog: &Catalog, id: DnodeId) -> Result<()> {
     Ok(())
 }
 
+/// Returns the dnodes with capacity that neither host a vgroup nor are in `besides`, each with its number of vnodes.
+fn list_free_hosts(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> impl Iterator<Item = (usize, DnodeId)> {
+    let is_free = move |dnode: DnodeId| !besides.contains(&dnode) && catalog.replica_at(vgroup, dnode).is_none();
+    hosts_with_capacity(catalog).into_iter().filter(move |(_, dnode)| is_free(*dnode))
+}
+
 /// Chooses a dnode for an additional replica of a vgroup whose other replicas will be on `besides`. The dnode must be
 /// reachable and not host the vgroup yet. A separate zone and machine are preferred, then the fewest vnodes.
 pub(super) fn choose_new_host(catalog: &Catalog, vgroup: &Vgroup, besides: &[DnodeId]) -> Option<DnodeId> {
-    let has_part = |dnode: DnodeId| besides.contains(&dnode) || catalog.replica_at(vgroup, dnode).is_some();
     let answers = |dnode: &DnodeId| !catalog.work.unreachable.contains_key(dnode);
-    let others = hosts_with_capacity(catalog).into_iter().filter(|(_, dnode)| answers(dnode) && !has_part(*dnode));
+    let others = list_free_hosts(catalog, vgroup, besides).filter(|(_, dnode)| answers(dnode));
     let stay: Vec<DnodeId> =
         besides.iter().filter(|dnode| catalog.work.drain_transaction(**dnode).is_none()).copied().collect();
     others.min_by_key(|other| (count_colocated(catalog, other.1, &stay), *other)).map(|(_, dnode)| dnode)
@@ -192,7 +208,9 @@ pub(super) fn plan_resize(catalog: &Catalog, id: VgroupId, replica: usize) -> Re
     let vgroup = super::vgroup(catalog, id)?;
     let mut dnodes: Vec<DnodeId> = vgroup.vnodes().map(|replica| replica.dnode).collect();
     while dnodes.len() < replica {
-        dnodes.push(choose_new_host(catalog, vgroup, &dnodes).ok_or_else(vnodes_exhausted_error)?);
+        let no_host = || unreachable_host_error(catalog, vgroup, &dnodes).unwrap_or_else(vnodes_exhausted_error);
+        let host = choose_new_host(catalog, vgroup, &dnodes).ok_or_else(no_host)?;
+        dnodes.push(host);
     }
     while dnodes.len() > replica {
         let weight = |dnode: DnodeId| {
@@ -284,7 +302,7 @@ fn count_initial_leaders(catalog: &Catalog, dnode: DnodeId) -> usize {
 }
 
 /// Counts the vnodes on a dnode, including those that are moving to or from it.
-pub(super) fn count_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
+pub(crate) fn count_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
     catalog.vgroups.values().filter(|vgroup| catalog.replica_at(vgroup, dnode).is_some()).count()
 }
 

@@ -12,6 +12,8 @@
 //! | cold storage | collects garbage | upload and download cold runs |
 //! | remote WAL | as for a WAL archive | as for a WAL archive |
 //!
+//! An arbitrator that leads the mnode group runs none of them, and hands that group to a dnode (`handoff.rs`).
+//!
 //! Start reading at [`JobRunner::run`].
 
 mod commands;
@@ -163,7 +165,7 @@ impl JobRunner {
             );
         }
 
-        if self.context.mnode.is_leader() {
+        if self.context.runs_cluster_jobs() {
             jobs.extend(backups(catalog).map(|(id, _)| RecoveryJob::Backup(id)));
             jobs.extend(restores(catalog).map(|(id, _)| RecoveryJob::RestoreDeadline(id)));
             // A restore prefers the cluster with the newest backup, which must not be a replaced one.

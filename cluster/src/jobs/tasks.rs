@@ -25,7 +25,7 @@ impl TaskHandler for JobRunner {
     fn perform(&self, task: RecoveryTask) -> BoxFuture<'_, Result<TaskResponse>> {
         let done = |()| TaskResponse::Done;
         Box::pin(async move {
-            if needs_mnode_leader(&task) && !self.context.mnode.is_leader() {
+            if needs_mnode_leader(&task) && !self.context.runs_cluster_jobs() {
                 return Err(not_leader_error(()));
             }
 

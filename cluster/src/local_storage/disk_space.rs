@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use model::command::Operation;
 use model::{Error, Result, error};
-use storage::files::open_files;
 
 use super::LocalStorage;
 use crate::vgroup::entry_batch::BatchStep;
@@ -14,9 +13,6 @@ use crate::world::run_blocking;
 
 /// The interval between two checks of the free disk space.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The approximate number of files that an empty vnode keeps open.
-const FILES_PER_VNODE: u64 = 8;
 
 /// Returns the free space below which a disk of this size raises an alert.
 fn low_space_bytes(total: u64) -> u64 {
@@ -78,25 +74,19 @@ impl LocalStorage {
         if self.space.is_full() && steps.iter().any(adds) { Err(self.disk_full_error()) } else { Ok(()) }
     }
 
+    /// Fails with 53100 if the disk is full.
+    pub(crate) fn check_not_full(&self) -> Result<()> {
+        if self.space.is_full() { Err(self.disk_full_error()) } else { Ok(()) }
+    }
+
     /// Checks that there are enough disk space and file descriptors for the given number of new vnodes.
     ///
     /// # Errors
     ///
     /// 53100 if the disk is full, and 53400 if the open file limit is too low.
     pub(crate) fn check_vnode_capacity(&self, vnodes: u32) -> Result<()> {
-        if self.space.is_full() {
-            return Err(self.disk_full_error());
-        }
-        let needed = u64::from(vnodes) * FILES_PER_VNODE;
-        match open_files() {
-            // Leave an eighth of the limit for clients and for future runs.
-            Some((open, limit)) if open + needed > limit - limit / 8 => Err(error!(
-                ConfigurationLimitExceeded,
-                "open file limit too low for this database: {open} of {limit} in use, about {needed} more needed"
-            )
-            .with_hint("Raise the limit (ulimit -n, LimitNOFILE) and restart the server, or drop a database.")),
-            _ => Ok(()),
-        }
+        self.check_not_full()?;
+        super::open_files::check_open_files(vnodes)
     }
 
     /// Returns the 53100 error of this dnode.

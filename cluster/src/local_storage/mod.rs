@@ -1,14 +1,16 @@
-//! The storage that all vnodes of a dnode share, with its limits on memory and disk space.
+//! The storage that all vnodes of a dnode share, with its limits on memory, disk space and open files.
 
 mod admission;
 pub(crate) mod boot;
 mod disk_space;
+pub(crate) mod open_files;
 mod stall;
 
 use std::sync::Arc;
 
 use model::Result;
-use storage::files::{DiskSpace, LogFiles};
+use parking_lot::Mutex;
+use storage::files::{DiskSpace, LogFiles, OpenFiles};
 use storage::vnode::StorageEnv;
 use storage::wal::Wal;
 use tokio::sync::SemaphorePermit;
@@ -41,6 +43,8 @@ pub(crate) struct LocalStorage {
     pub(crate) series: SeriesLimits,
     pub(crate) env: Arc<StorageEnv>,
     pub(crate) space: Arc<DiskSpace>,
+    /// The last count of the open files.
+    open_files: Mutex<Option<OpenFiles>>,
     pub(crate) boot: BootState,
     pub(crate) boot_files: Arc<dyn LogFiles>,
     context: Arc<DnodeContext>,
@@ -61,6 +65,7 @@ impl LocalStorage {
             series: SeriesLimits::new(context.dnode(), env.series(), &context.settings),
             env,
             space,
+            open_files: Mutex::default(),
             boot,
             boot_files: marks,
             context: Arc::clone(context),

@@ -244,18 +244,20 @@ impl MembershipService {
             if catalog.mnodes.contains_key(&dnode) {
                 if catalog.mnodes.len() > 1 {
                     changes.push(CatalogChange::DropMnode(dnode));
-                } else if let Some(heir) = catalog.dnodes.keys().find(|other| {
-                    **other != dnode
-                        && ready.contains(&mnode_replica(**other))
-                        && catalog.work.drain_transaction(**other).is_none()
-                }) {
-                    changes.push(CatalogChange::CreateMnode { dnode: *heir });
+                } else if let Some(heir) = choose_heir(catalog, ready) {
+                    changes.push(CatalogChange::CreateMnode { dnode: heir.id });
                 }
             } else if moves::is_drained(catalog, dnode) && !members.voters.contains(&mnode_replica(dnode)) {
                 changes.push(CatalogChange::DnodeGone(dnode));
             }
         }
         changes.extend(grown.into_iter().map(|dnode| CatalogChange::CreateMnode { dnode }));
+        // The jobs of the cluster need an mnode that is not on an arbitrator.
+        let is_arbitrator = |dnode: &DnodeId| catalog.dnodes.get(dnode).is_some_and(Dnode::is_arbitrator);
+        if changes.is_empty() && catalog.mnodes.keys().all(is_arbitrator) {
+            let heir = choose_heir(catalog, ready).filter(|heir| !heir.is_arbitrator());
+            changes.extend(heir.map(|heir| CatalogChange::CreateMnode { dnode: heir.id }));
+        }
         let at_rest = changes.is_empty() && members.voters == mnode_replicas(catalog.mnodes.keys());
         if self.context.settings.balance && at_rest {
             let better =
@@ -405,14 +407,25 @@ fn mnode_replicas<'a>(dnodes: impl IntoIterator<Item = &'a DnodeId>) -> BTreeSet
     dnodes.into_iter().map(|dnode| mnode_replica(*dnode)).collect()
 }
 
-/// Returns the replicas that should vote in the mnode group: normally all mnodes. Of exactly two mnodes only the leader
-/// votes, because two voters would lose their quorum if either failed.
+/// Returns the replicas that should vote in the mnode group: normally all mnodes. Of exactly two mnodes only one votes,
+/// because two voters would lose their quorum if either failed. That is the leader, unless it is an arbitrator.
 fn target_voters(catalog: &Catalog, leader: u64) -> BTreeSet<u64> {
     let mnodes = mnode_replicas(catalog.mnodes.keys());
-    match mnodes.contains(&leader) && mnodes.len() == 2 {
-        true => BTreeSet::from([leader]),
-        false => mnodes,
+    if !mnodes.contains(&leader) || mnodes.len() != 2 {
+        return mnodes;
     }
+    let rank = |dnode: &&DnodeId| {
+        (catalog.dnodes.get(*dnode).is_none_or(Dnode::is_arbitrator), mnode_replica(**dnode) != leader)
+    };
+    mnode_replicas(catalog.mnodes.keys().min_by_key(rank))
+}
+
+/// Chooses a caught-up dnode for an mnode that the cluster cannot do without. Arbitrators come last.
+fn choose_heir<'a>(catalog: &'a Catalog, ready: &BTreeSet<u64>) -> Option<&'a Dnode> {
+    let is_able =
+        |dnode: &&Dnode| ready.contains(&mnode_replica(dnode.id)) && catalog.work.drain_transaction(dnode.id).is_none();
+    let rank = |dnode: &&Dnode| (dnode.is_arbitrator(), catalog.work.without_mnode.contains(&dnode.id));
+    catalog.dnodes.values().filter(is_able).min_by_key(rank)
 }
 
 /// Chooses the dnodes that get an mnode now, so that the number of mnodes grows towards `target` and stays odd. A

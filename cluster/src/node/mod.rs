@@ -4,6 +4,7 @@
 //! The work itself is done by the services, which [`wiring`] connects. Sessions reach them through the [`DataPlane`]
 //! interface, and other dnodes through peer requests.
 
+mod capacity;
 mod copy_detection;
 mod force_membership;
 mod join;

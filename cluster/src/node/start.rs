@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::open::{check_feature_level, io_context};
 use super::startup_status::StartupStatus;
-use super::{Node, StartError};
+use super::{Node, StartError, capacity};
 use crate::catalog::{FIRST_DATABASE, mnode_replica};
 use crate::context;
 use crate::context::format_with_hint;
@@ -93,7 +93,7 @@ impl Node {
         self.leave_old_level(waiting).await?;
         self.context.startup_index.store(self.context.catalog().index, std::sync::atomic::Ordering::Release);
         self.allocate_writer_id(waiting).await?;
-        self.register_zone(waiting).await
+        self.register_placement(waiting).await
     }
 
     /// Fails if a running dnode is too old to work with this one, before this one has taken part in an election.
@@ -330,13 +330,16 @@ impl Node {
         })
     }
 
-    /// Records this dnode's zone in the catalog if it has changed.
-    async fn register_zone(&self, waiting: &StartupStatus) -> Result<(), StartError> {
+    /// Records this dnode's zone and capacity in the catalog if they have changed.
+    async fn register_placement(&self, waiting: &StartupStatus) -> Result<(), StartError> {
         let dnode = self.context.dnode();
         let zone = self.context.settings.zone.clone();
         let known = self.context.catalog().work.zones.get(&dnode).cloned().unwrap_or_default();
         if known != zone {
             self.define_with_retry(CatalogChange::SetZone { dnode, zone }, waiting).await?;
+        }
+        if let Some(change) = capacity::pending_change(&self.context) {
+            self.define_with_retry(change, waiting).await?;
         }
         Ok(())
     }
@@ -392,6 +395,10 @@ impl Node {
     fn spawn_services(&self) {
         self.storage.space.set_retry_when_full(true);
         self.context.spawn_to_completion("disk space", self.storage.clone().monitor_space());
+        self.context.spawn_to_completion("open files", self.storage.clone().share_open_files());
+        self.context
+            .spawn_service("capacity", capacity::register_after_upgrade(self.changes.clone(), self.context.clone()));
+        self.context.spawn_service("pauses", crate::status::pauses::watch_for_pauses(self.context.clone()));
         self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_unfit());
         self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
         self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());

@@ -210,7 +210,7 @@ impl ObjectStores {
         loop {
             let catalog = self.context.catalog();
             let mut failure = None;
-            for url in stores_in_use(&catalog) {
+            for url in stores_in_use(&catalog).into_iter().filter(|_| !self.context.is_arbitrator()) {
                 let checked =
                     self.with_timeout(url, async { self.open_store(url)?.as_guest().check_writable().await }).await;
                 failure = failure.or(checked.err().map(|error| error.to_string()));

@@ -5,9 +5,11 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use storage::files::{DiskSpace, SpaceClaim};
 use tokio::time::Instant;
 
 use crate::peers::{SnapshotFile, SnapshotPart};
@@ -35,6 +37,7 @@ impl Drop for TemporaryDirectory {
 /// no gaps. A new transfer discards the previous one, except for the files that both have in common.
 pub(crate) struct SnapshotInbox {
     directory: PathBuf,
+    space: Arc<DiskSpace>,
     state: Mutex<InboxState>,
 }
 
@@ -44,6 +47,8 @@ struct InboxState {
     transfer: Option<(u64, u64)>,
     /// The replica that has offered the files in the directory, and those files.
     offer: Option<(u64, Vec<SnapshotFile>)>,
+    /// The disk space for the offered bytes that have not arrived yet.
+    claim: Option<SpaceClaim>,
     /// The time at which the directory was last written, if it exists.
     written_at: Option<Instant>,
     is_closed: bool,
@@ -53,15 +58,21 @@ impl SnapshotInbox {
     /// Creates an inbox that stores parts in `directory`, and deletes any previous contents.
     pub(crate) fn new(directory: PathBuf) -> io::Result<Self> {
         remove_directory(&directory)?;
-        Ok(Self { directory, state: Mutex::default() })
+        Ok(Self { directory, space: Arc::default(), state: Mutex::default() })
+    }
+
+    /// Makes the inbox refuse the offers that do not fit in `space`.
+    pub(crate) fn with_space(self, space: Arc<DiskSpace>) -> Self {
+        Self { space, ..self }
     }
 
     /// Begins transfer `id` of `files` from the replica `sender`. Returns how many bytes of each are here already.
+    /// Fails with `StorageFull`, and keeps no files, if the rest does not fit.
     pub(crate) fn accept_offer(&self, id: u64, sender: u64, files: Vec<SnapshotFile>) -> io::Result<Vec<u64>> {
         let paths = files.iter().map(|file| self.resolve_name(&file.name)).collect::<io::Result<Vec<_>>>()?;
         let mut state = self.state.lock();
         state.begin_write()?;
-        state.transfer = None;
+        (state.transfer, state.claim) = (None, None);
 
         match state.offer.take().filter(|(previous, _)| *previous == sender) {
             None => remove_directory(&self.directory)?,
@@ -73,9 +84,13 @@ impl SnapshotInbox {
             }
         }
 
+        let received: Vec<u64> = paths.iter().map(|path| path.metadata().map_or(0, |file| file.len())).collect();
+        let missing = files.iter().zip(&received).map(|(file, received)| file.bytes.saturating_sub(*received));
+        let claim = self.space.claim(missing.fold(0, u64::saturating_add)).inspect_err(|_| self.discard(&mut state))?;
+        state.claim = Some(claim);
         state.transfer = Some((id, 1));
         state.offer = Some((sender, files));
-        Ok(paths.iter().map(|path| path.metadata().map_or(0, |file| file.len())).collect())
+        Ok(received)
     }
 
     /// Verifies a snapshot part and writes it to its file.
@@ -90,22 +105,18 @@ impl SnapshotInbox {
         state.begin_write()?;
         if part.number == 0 {
             // Accept no further parts until the first one is written.
-            (state.transfer, state.offer) = (None, None);
+            (state.transfer, state.offer, state.claim) = (None, None, None);
             remove_directory(&self.directory)?;
         } else if state.transfer != Some((part.transfer, part.number)) {
             let message = format!("snapshot part {} arrived out of order", part.number);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
 
+        let spend = |claim: &mut SpaceClaim| claim.spend(part.bytes.len() as u64);
+        let written = write_part(&path, part).and_then(|()| state.claim.as_mut().map_or(Ok(()), spend));
         // After a failed write or sync the contents are unknown, so no later transfer may build on them.
-        let offer = state.offer.take();
-        fs::create_dir_all(path.parent().unwrap_or(&self.directory))?;
-        let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(&path)?;
-        file.write_all_at(&part.bytes, part.offset)?;
-        if (part.number + 1).is_multiple_of(SYNC_PARTS) {
-            file.sync_data()?;
-        }
-        (state.transfer, state.offer) = (Some((part.transfer, part.number + 1)), offer);
+        written.inspect_err(|_| self.discard(&mut state))?;
+        state.transfer = Some((part.transfer, part.number + 1));
         Ok(())
     }
 
@@ -128,9 +139,14 @@ impl SnapshotInbox {
         // Whoever holds the lock is writing.
         let Some(mut state) = self.state.try_lock() else { return };
         if state.written_at.is_some_and(|time| time.elapsed() >= idle) {
-            *state = InboxState::default();
-            discard_directory(&self.directory);
+            self.discard(&mut state);
         }
+    }
+
+    /// Ends the current transfer, and deletes its files.
+    fn discard(&self, state: &mut InboxState) {
+        *state = InboxState::default();
+        discard_directory(&self.directory);
     }
 
     /// Deletes the files of an unfinished transfer, and refuses further parts.
@@ -158,6 +174,13 @@ impl InboxState {
         self.written_at = Some(Instant::now());
         Ok(())
     }
+}
+
+fn write_part(path: &Path, part: &SnapshotPart) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let file = fs::OpenOptions::new().create(true).write(true).truncate(false).open(path)?;
+    file.write_all_at(&part.bytes, part.offset)?;
+    if (part.number + 1).is_multiple_of(SYNC_PARTS) { file.sync_data() } else { Ok(()) }
 }
 
 /// Removes a directory. If that fails, the next start of the dnode tries again.
@@ -229,6 +252,25 @@ mod tests {
             assert_eq!(inbox.accept_offer(id, sender, files(origin)).unwrap(), [kept], "transfer {id}");
             inbox.receive_part(&part(id, 1)).unwrap();
         }
+    }
+
+    #[test]
+    fn transfers_share_the_disk_and_keep_no_files_when_it_fills() {
+        let directory = tempfile::tempdir().unwrap();
+        let space = DiskSpace::new(directory.path());
+        let open = |name| SnapshotInbox::new(directory.path().join(name)).unwrap().with_space(Arc::clone(&space));
+        let [first, second] = ["2.incoming", "3.incoming"].map(open);
+        let bytes = space.free_bytes().unwrap() / 5 * 3;
+        let files = || vec![SnapshotFile { name: "a/b".to_owned(), bytes, origin: None }];
+        first.accept_offer(1, 1, files()).unwrap();
+        first.receive_part(&part(1, 1)).unwrap();
+        assert_eq!(second.accept_offer(2, 1, files()).unwrap_err().kind(), io::ErrorKind::StorageFull);
+
+        space.simulate_full(true);
+        assert_eq!(first.receive_part(&part(1, 2)).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert!(!directory.path().join("2.incoming").exists());
+        space.simulate_full(false);
+        second.accept_offer(3, 1, files()).expect("the first has released its space");
     }
 
     #[test]

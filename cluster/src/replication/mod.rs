@@ -127,7 +127,7 @@ impl ReplicationService {
             jobs.extend(running_link(vgroup.database).map(|link| ReplicationJob::PullChanges(vgroup.id, link)));
         }
 
-        if self.context.mnode.is_leader() {
+        if self.context.runs_cluster_jobs() {
             let replication = &catalog.replication;
             jobs.extend(
                 replication.pairs.keys().filter_map(|id| Some(ReplicationJob::PullSchema(*id, running_link(*id)?))),

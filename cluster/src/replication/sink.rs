@@ -316,7 +316,7 @@ impl ChangePuller<'_> {
         };
 
         if !rows.is_empty() {
-            sink.storage.check_vnode_capacity(0)?;
+            sink.storage.check_not_full()?;
         }
         for (change, origin_ms) in extract_erasures(&vnode, &page, state) {
             Box::pin(sink.changes.record_replicated_change(self.database, &change, origin_ms)).await;

@@ -195,18 +195,10 @@ impl VnodeRestorer<'_> {
         damaged: &mut Vec<String>,
     ) -> Result<RestoringVnode> {
         let Self { service, archive, progress, .. } = self;
-        let needed = total_blob_bytes(part.blobs());
-        let free = service.storage.space.free_bytes().unwrap_or(u64::MAX);
-        // Leave an eighth of the free space for the other databases.
-        if needed > free - free / 8 {
-            let dnode = service.context.dnode().0;
-            let free = free >> 20;
-            let needed = needed >> 20;
-            return Err(error!(
-                DiskFull,
-                "dnode {dnode} has {free} MiB free, but restoring a vgroup needs {needed} MiB"
-            ));
-        }
+        let to_error = |why: std::io::Error| {
+            error!(DiskFull, "cannot restore a vgroup on dnode {}: {why}", service.context.dnode().0)
+        };
+        let mut claim = service.storage.space.claim(total_blob_bytes(part.blobs())).map_err(to_error)?;
 
         let folder = service.vnodes.create_scratch_dir(id, "restore")?;
         let blobs: Vec<_> = part.meta.iter().chain(part.runs.iter().flat_map(|run| &run.pieces)).collect();
@@ -228,6 +220,7 @@ impl VnodeRestorer<'_> {
                 Ok(()) => runs.push(path),
                 Err(error) => self.skip_damaged(error, lost, damaged)?,
             }
+            claim.spend(total_blob_bytes(&run.pieces)).map_err(to_error)?;
         }
 
         let options = VnodeOptions {
@@ -260,6 +253,8 @@ impl VnodeRestorer<'_> {
         let mut contents = self.archive.read_ahead(ranges.iter().flat_map(|range| range.log), bytes_max);
         let mut last_full_ms = None;
         for (range, blob) in blobs {
+            // How much space the log takes as rows is not known in advance.
+            self.service.storage.check_not_full()?;
             let content = match contents.next_blob().await {
                 Ok(content) => content,
                 Err(error) => {

@@ -59,7 +59,7 @@ impl StandbyFollower {
             // The standby may have been promoted in the meantime.
             catalog.recovery.standby.as_ref().ok_or_else(standby::not_standby_error)?;
             let database = catalog.vgroups.get(&vgroup).ok_or_else(|| vgroup_gone_error(vgroup))?.database;
-            self.storage.check_vnode_capacity(0)?;
+            self.storage.check_not_full()?;
 
             let content = contents.next_blob().await?;
             let mut last = last_replayed_index(&replica, source)?;

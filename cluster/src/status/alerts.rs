@@ -130,6 +130,16 @@ impl StatusReporter {
         messages.into_iter().filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))).collect()
     }
 
+    /// Returns the alerts for a machine that runs short of something, or is too slow.
+    fn machine_alerts(&self) -> Vec<AlertCondition> {
+        let messages = [
+            (AlertKind::Disk, self.storage.describe_low_space()),
+            (AlertKind::Files, self.storage.describe_file_shortage()),
+            (AlertKind::Slow, self.context.describe_slowness().map(str::to_owned)),
+        ];
+        messages.into_iter().filter_map(|(kind, message)| Some((self.context.dnode(), kind, message?))).collect()
+    }
+
     /// Recomputes the alerts after each poll of the other dnodes, until shutdown.
     pub(crate) async fn update_alerts(self: Arc<Self>) {
         loop {
@@ -151,9 +161,7 @@ impl StatusReporter {
             problems.extend(self.lock_alert());
             problems.extend(self.healing_alerts());
             problems.extend(self.backpressure_alert());
-            problems.extend(
-                self.storage.describe_low_space().map(|message| (self.context.dnode(), AlertKind::Disk, message)),
-            );
+            problems.extend(self.machine_alerts());
             problems.extend(
                 catalog
                     .fenced_error()

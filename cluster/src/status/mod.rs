@@ -5,6 +5,7 @@ pub(crate) mod alerts;
 mod conversion;
 pub(crate) mod gauges;
 mod health;
+pub(crate) mod pauses;
 mod protection;
 mod quorum;
 mod stuck;

@@ -20,6 +20,7 @@ use super::replica_rebuild::VnodeFault;
 use super::witnesses::witness_vgroup;
 use crate::clock::stamp_clock::StampClock;
 use crate::context::raft_member;
+use crate::local_storage::open_files::check_open_files;
 use crate::raft::group::{Group, GroupParts};
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_inbox::SnapshotInbox;
@@ -71,7 +72,13 @@ impl VnodeManager {
             let database = catalog.database_by_id(vgroup.database)?;
             Some(self.open_or_record_fault(&catalog, database, vgroup, assigned.id))
         });
-        futures::stream::iter(opening.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_OPENS_MAX).count().await;
+        let opening: Vec<_> = opening.collect();
+        if !opening.is_empty() {
+            self.storage.plan_file_share().await;
+        }
+        // If not all of them fit, each must see which files the previous ones have left.
+        let concurrency = if self.storage.has_too_many_vnodes() { 1 } else { CONCURRENT_OPENS_MAX };
+        futures::stream::iter(opening).buffer_unordered(concurrency).count().await;
 
         self.erase_unassigned_broken(&catalog).await;
         self.erase_abandoned_vnodes(&catalog).await;
@@ -210,6 +217,11 @@ impl VnodeManager {
         vgroup: &Vgroup,
         replica: u64,
     ) -> io::Result<Arc<Replica>> {
+        // The remaining files let somebody log in and drop a database.
+        if self.storage.has_too_many_vnodes() {
+            check_open_files(1).map_err(io::Error::other)?;
+        }
+
         let directory = self.vnode_directory(vgroup.id);
         let policy = database.options.fsync_policy();
         let is_founder = self.claim_directory(vgroup, replica).await?;
@@ -245,7 +257,7 @@ impl VnodeManager {
                 replica,
                 may_have_lost_entries && !is_sole_survivor,
             )?,
-            inbox: SnapshotInbox::new(directory.with_extension("incoming"))?,
+            inbox: SnapshotInbox::new(directory.with_extension("incoming"))?.with_space(self.storage.space.clone()),
         };
         let group = Group::start(parts, &self.context.settings).await?;
         if is_founder {

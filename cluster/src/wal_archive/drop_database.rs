@@ -255,7 +255,7 @@ impl DropCoordinator {
         } else {
             let is_away =
                 catalog.work.unreachable.contains_key(&lock.dnode) || !catalog.dnodes.contains_key(&lock.dnode);
-            is_away && self.context.mnode.is_leader()
+            is_away && self.context.runs_cluster_jobs()
         };
         is_abandoned.then_some(lock)
     }

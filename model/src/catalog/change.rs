@@ -286,6 +286,13 @@ pub enum CatalogChange {
     ForNewDatabase(Box<Self>),
     /// Records an alert about rows that expired before their reader had them. Needs `RELEASE_2_0`.
     MissedRows(String),
+    /// Records how many vnodes a dnode may host, after a restart has changed that. Needs `RELEASE_2_0`.
+    SetCapacity {
+        /// The dnode.
+        dnode: DnodeId,
+        /// The maximum number of its vnodes.
+        support_vnodes: u32,
+    },
 }
 
 impl CatalogChange {

@@ -292,7 +292,8 @@ settings! {
     /// The URL of the object storage from whose remote WAL this server recovers, taking over from the previous owner.
     /// It is used only with an empty data directory.
     recover_from: String = String::new();
-    /// The maximum number of vnodes that this dnode may host. With 0 it only votes, like an arbitrator.
+    /// The maximum number of vnodes that this dnode may host. It is lowered to a sixteenth of the open file limit. With
+    /// 0 it only votes, like an arbitrator.
     support_vnodes: u32 = Settings::default().support_vnodes;
     /// The interval between the Raft heartbeats of a leader, in milliseconds. A leader whose process has crashed is
     /// replaced after two intervals.

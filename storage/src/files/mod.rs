@@ -21,11 +21,11 @@ pub mod boot;
 use std::fmt::Debug;
 use std::io;
 
-pub use handles::open_files;
+pub use handles::{OpenFiles, vnodes_max};
 pub use mirrored::{read_mirrored, write_mirrored};
 pub use real::RealFiles;
 pub use simulated::SimulatedFiles;
-pub use space::{DiskSpace, RetryOnDiskFull};
+pub use space::{DiskSpace, RetryOnDiskFull, SpaceClaim};
 
 /// The size of a sector, which the disk writes completely or not at all.
 pub const SECTOR_BYTES: usize = 512;

@@ -4,12 +4,14 @@
 //! file. Writes of rows are then rejected, while DROP, votes and flushes use the freed space. Once there is enough
 //! space again, the file is recreated and writes resume. Log writes on a full disk [wait and retry](RetryOnDiskFull)
 //! instead of failing.
+//!
+//! A copy or a restore of a vnode first takes a [`SpaceClaim`], so that it never fills the disk.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
@@ -30,6 +32,10 @@ const RESERVE_STEP: u64 = 8 << 20;
 /// is capped at the disk size divided by `FREE_DIVISOR`.
 const FREE_BYTES: u64 = 8 << 20;
 const FREE_DIVISOR: u64 = 64;
+/// The space that all claims together must leave for other writes. It is capped at the disk size divided by
+/// `HEADROOM_DIVISOR`.
+const HEADROOM_BYTES: u64 = 256 << 20;
+const HEADROOM_DIVISOR: u64 = 16;
 /// The estimated ratio between the size of rows in memory and their size on disk.
 const COMPRESSION_RATIO: u64 = 4;
 /// The delay before retrying a write that failed because the disk was full.
@@ -41,6 +47,10 @@ pub struct DiskSpace {
     /// The data directory. `None` means that space is unlimited.
     directory: Option<PathBuf>,
     full: AtomicBool,
+    /// The free space below which the disk counts as full.
+    needed_bytes: AtomicU64,
+    /// The bytes that all claims are still going to write.
+    claimed_bytes: AtomicU64,
     /// Whether log writes wait and retry when the disk is full.
     retry_when_full: AtomicBool,
 }
@@ -67,6 +77,7 @@ impl DiskSpace {
         let reserve =
             RESERVE_BYTES.min(total / RESERVE_DIVISOR) + unwritten / COMPRESSION_RATIO / RESERVE_STEP * RESERVE_STEP;
         let needed = FREE_BYTES.min(total / FREE_DIVISOR) + unwritten / COMPRESSION_RATIO;
+        self.needed_bytes.store(needed, Ordering::Relaxed);
         let path = directory.join(RESERVE);
         if free < needed {
             for kept in [path.with_extension("new"), path] {
@@ -118,6 +129,37 @@ impl DiskSpace {
         self.retry_when_full.store(patient, Ordering::Release);
     }
 
+    /// Claims the space for files of this size.
+    ///
+    /// # Errors
+    ///
+    /// `StorageFull` if they and the other claims would leave too little space for other writes.
+    pub fn claim(self: &Arc<Self>, bytes: u64) -> io::Result<SpaceClaim> {
+        self.claimed_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let claim = SpaceClaim { space: Arc::clone(self), bytes };
+        self.check_claims(|headroom| headroom).map(|()| claim)
+    }
+
+    /// Checks that all claims leave the part of the headroom that `required` chooses.
+    fn check_claims(&self, required: impl FnOnce(u64) -> u64) -> io::Result<()> {
+        if self.is_full() {
+            return Err(io::Error::new(ErrorKind::StorageFull, "the disk is full"));
+        }
+        let Some((free, total)) = self.free_and_total_bytes() else { return Ok(()) };
+        let claimed = self.claimed_bytes.load(Ordering::Acquire);
+        let kept = self.needed_bytes.load(Ordering::Relaxed) + required(HEADROOM_BYTES.min(total / HEADROOM_DIVISOR));
+        if claimed.saturating_add(kept) <= free {
+            return Ok(());
+        }
+        let message = format!(
+            "the disk has {} MiB free, but needs {} MiB for the incoming files and {} MiB for other writes",
+            free >> 20,
+            claimed.div_ceil(1 << 20),
+            kept.div_ceil(1 << 20)
+        );
+        Err(io::Error::new(ErrorKind::StorageFull, message))
+    }
+
     /// Fails if the disk is unlikely to have enough space for flushing `bytes` of in-memory rows.
     pub(crate) fn check_flush_space(&self, bytes: u64) -> Result<(), Halt> {
         match self.free_bytes() {
@@ -126,6 +168,34 @@ impl DiskSpace {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// The disk space for files that are still to be written, which no other claim gets until this one is dropped.
+#[derive(Debug)]
+pub struct SpaceClaim {
+    space: Arc<DiskSpace>,
+    bytes: u64,
+}
+
+impl SpaceClaim {
+    /// Records that `bytes` of the files were written.
+    ///
+    /// # Errors
+    ///
+    /// `StorageFull` if other writes have meanwhile used half of the space that was left for them. The caller must then
+    /// delete its files.
+    pub fn spend(&mut self, bytes: u64) -> io::Result<()> {
+        let spent = bytes.min(self.bytes);
+        self.bytes -= spent;
+        self.space.claimed_bytes.fetch_sub(spent, Ordering::AcqRel);
+        self.space.check_claims(|headroom| headroom / 2)
+    }
+}
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        self.space.claimed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 

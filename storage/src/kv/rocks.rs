@@ -5,19 +5,21 @@
 //! Automatic compaction is off for data, whose files never overlap. RocksDB manages the metadata as usual.
 
 use std::collections::HashSet;
+use std::ffi::CString;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Env, FlushOptions,
-    IngestExternalFileOptions, Options, ReadOptions, SstFileWriter, WriteBatch, WriteBufferManager, WriteOptions,
+    AsRawPtr, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Env,
+    FlushOptions, IngestExternalFileOptions, Options, ReadOptions, SstFileWriter, WriteBatch, WriteBufferManager,
+    WriteOptions,
 };
-use rustix::process::{Resource, getrlimit};
 
+use crate::files::OpenFiles;
 use crate::halt::Halt;
 use crate::kv::cache_only;
 use crate::kv::{BlockStore, FileWriter, FinishedFile, LinkedFile, LogTail, MetaBatch, StoredValue, Visit, records};
@@ -35,8 +37,12 @@ const META_BUFFER_BYTES_MIN: usize = 1 << 20;
 /// The disk space that RocksDB preallocates for its write-ahead log and its MANIFEST, which hold only a few KB. The
 /// default takes 13 MB per vnode, which prevents a start on a full disk.
 const PREALLOCATION_BYTES: usize = 1 << 20;
-/// The lowest limit of open files that RocksDB accepts.
-const OPEN_FILES_MIN: u64 = 20;
+/// The part of `max_open_files` that RocksDB does not use for data files.
+const OTHER_FILES: u64 = 10;
+/// The lowest number of open data files with which RocksDB opens a store. It can be lowered afterwards.
+const OPENING_SHARE_MIN: u64 = 10;
+/// The number of data files that a store may keep open until the shares are first planned.
+const INITIAL_SHARE: u64 = 256;
 
 /// The maximum time that opening a store waits for its previous instance to finish closing.
 const CLOSING_WAIT: Duration = Duration::from_secs(10);
@@ -49,6 +55,9 @@ pub struct RocksShared {
     write_buffer: usize,
     env: Env,
     open: Arc<OpenDirs>,
+    /// The number of data files that each store may keep open.
+    file_share: AtomicU64,
+    stores: Mutex<Vec<Weak<RocksStore>>>,
 }
 
 /// The directories of the open stores. A store closes only when its last scan ends, which may happen on another thread.
@@ -99,7 +108,41 @@ impl RocksShared {
         let write_buffer = META_WRITE_BUFFER_BYTES.min(all / 8).max(META_BUFFER_BYTES_MIN);
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(all, false, cache.clone());
         let env = Env::new().map_err(|error| to_halt("create the RocksDB environment", &error))?;
-        Ok(Self { cache, capacity: cache_bytes, buffers, write_buffer, env, open: Arc::default() })
+        Ok(Self {
+            cache,
+            capacity: cache_bytes,
+            buffers,
+            write_buffer,
+            env,
+            open: Arc::default(),
+            file_share: AtomicU64::new(INITIAL_SHARE),
+            stores: Mutex::default(),
+        })
+    }
+
+    /// Opens a store whose share of the open files follows [`Self::apply_file_share`].
+    pub(crate) fn open_store(&self, dir: &Path, end: LogTail) -> Result<Arc<RocksStore>, Halt> {
+        let store = Arc::new(RocksStore::open(dir, self, end)?);
+        let mut stores = self.stores.lock();
+        stores.retain(|store| store.strong_count() > 0);
+        stores.push(Arc::downgrade(&store));
+        Ok(store)
+    }
+
+    /// Decides how many data files each store may keep open, once the dnode has opened all of its `vnodes`.
+    pub(crate) fn plan_file_share(&self, files: OpenFiles, vnodes: u64) {
+        let open = self.open.dirs.lock().len() as u64;
+        let present = self.file_share.load(Ordering::Relaxed);
+        let share = files.choose_share(present, vnodes.max(open), vnodes.saturating_sub(open));
+        self.file_share.store(share, Ordering::Relaxed);
+    }
+
+    /// Passes the planned share to the stores that are open already.
+    pub(crate) fn apply_file_share(&self) {
+        let stores = self.stores.lock().clone();
+        for store in stores.iter().filter_map(Weak::upgrade) {
+            store.set_file_share(self.file_share.load(Ordering::Relaxed));
+        }
     }
 
     /// Makes the block cache `bytes` smaller than it was configured, but at most by half.
@@ -136,8 +179,7 @@ impl RocksShared {
         options.set_write_buffer_size(self.write_buffer);
         options.set_manifest_preallocation_size(PREALLOCATION_BYTES);
         options.set_max_total_wal_size(PREALLOCATION_BYTES as u64);
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        options.set_max_open_files(allot_open_files(limit, self.open.dirs.lock().len()) as i32);
+        options.set_max_open_files((OPENING_SHARE_MIN + OTHER_FILES) as i32);
         // Each shard has its own part of that limit. The default of 64 shards closes files long before the limit is
         // reached.
         options.set_table_cache_num_shard_bits(1);
@@ -188,6 +230,8 @@ pub struct RocksStore {
     options: Options,
     /// The options for point reads.
     read_options: ReadOptions,
+    /// The number of data files that it may keep open.
+    file_share: AtomicU64,
     /// Marks the store's directory as in use. It is declared after `db`, so that it is dropped only after RocksDB has
     /// closed.
     _guard: DirGuard,
@@ -218,6 +262,9 @@ impl RocksStore {
         if end == LogTail::Torn {
             options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         }
+        let share = shared.file_share.load(Ordering::Relaxed);
+        let opening_share = share.max(OPENING_SHARE_MIN);
+        options.set_max_open_files((opening_share + OTHER_FILES) as i32);
         let path = dir.join("db");
         check_current_file(&path)?;
         let db = DB::open_cf_descriptors(&options, &path, families).map_err(|error| open_error(dir, &error))?;
@@ -226,7 +273,9 @@ impl RocksStore {
         for path in [Some(dir), dir.parent()].into_iter().flatten().filter(|path| !path.as_os_str().is_empty()) {
             std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(disk)?;
         }
-        Ok(Self::from_db(db, dir, shared, guard))
+        let store = Self { file_share: AtomicU64::new(opening_share), ..Self::from_db(db, dir, shared, guard) };
+        store.set_file_share(share);
+        Ok(store)
     }
 
     /// Returns the RocksDB log in `dir` whose end cannot be read, if there is one. The cause is a power failure during
@@ -273,7 +322,27 @@ impl RocksStore {
             incoming: dir.join("incoming"),
             options: shared.data_options(),
             read_options: ReadOptions::default(),
+            file_share: AtomicU64::new(OPENING_SHARE_MIN),
             _guard: guard,
+        }
+    }
+
+    /// Sets how many data files the store may keep open between reads, and closes those beyond that.
+    #[expect(unsafe_code, reason = "only RocksDB's C interface changes the options of an open database")]
+    fn set_file_share(&self, share: u64) {
+        if self.file_share.swap(share, Ordering::Relaxed) == share {
+            return;
+        }
+        let value = CString::new((share + OTHER_FILES).to_string()).expect("a number contains no NUL");
+        let names = [c"max_open_files".as_ptr()];
+        let values = [value.as_ptr()];
+        // An error means that RocksDB could not also write the option to a file, which nothing reads.
+        let mut error = std::ptr::null_mut();
+        // SAFETY: the database and both strings outlive the call, and `error` is null or was allocated by RocksDB.
+        unsafe {
+            let db = self.db.as_raw_ptr();
+            librocksdb_sys::rocksdb_set_db_options(db, 1, names.as_ptr(), values.as_ptr(), &raw mut error);
+            librocksdb_sys::rocksdb_free(error.cast());
         }
     }
 
@@ -521,26 +590,5 @@ impl BlockStore for RocksStore {
         let files = rocksdb::properties::TOTAL_SST_FILES_SIZE.as_str();
         let memtable = rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES.as_str();
         read_property(files, false) + read_property(files, true) + read_property(memtable, true)
-    }
-}
-
-/// Returns how many files a vnode may keep open, given the process's limit and the number of vnodes that are open.
-///
-/// A share cannot be lowered later, so each takes only a small part of what the others have left. Half of the limit
-/// remains for sockets and the WAL.
-fn allot_open_files(limit: u64, open_vnodes: usize) -> u64 {
-    let wanted = (limit / 256).clamp(256, 1 << 16);
-    let share = |left: u64| (left / 32).clamp(OPEN_FILES_MIN, wanted);
-    share((0..open_vnodes).fold(limit / 2, |left, _| left.saturating_sub(share(left))))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn vnodes_share_the_limit_of_open_files() {
-        for (limit, vnodes) in [(1024, 24), (4096, 64), (65_536, 256)] {
-            assert!((0..vnodes).map(|open| super::allot_open_files(limit, open)).sum::<u64>() < limit * 2 / 3);
-        }
-        assert_eq!(super::allot_open_files(1 << 20, 10), 4096);
     }
 }

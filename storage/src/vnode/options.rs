@@ -8,7 +8,7 @@ use model::schema::Compression;
 use model::{ColumnId, DatabaseId, Precision, Suid, VgroupId};
 use parking_lot::RwLock;
 
-use crate::files::DiskSpace;
+use crate::files::{DiskSpace, OpenFiles};
 use crate::halt::Halt;
 use crate::kv::{BlockStore, LogTail, MemoryStores, RocksShared, RocksStore};
 use crate::vnode::read::aggregate::window_cache::WindowCache;
@@ -270,10 +270,24 @@ impl StorageEnv {
         self.scheduler.stop();
     }
 
+    /// Divides the spare open files among the dnode's `vnodes`. Those that are opened from now on get that share.
+    pub fn plan_file_share(&self, files: OpenFiles, vnodes: u64) {
+        if let StoreBackend::Rocks(shared) = &self.stores {
+            shared.plan_file_share(files, vnodes);
+        }
+    }
+
+    /// Gives the planned share of open files to the vnodes that are open already. Blocks.
+    pub fn apply_file_share(&self) {
+        if let StoreBackend::Rocks(shared) = &self.stores {
+            shared.apply_file_share();
+        }
+    }
+
     /// Opens the block store in `dir`, creating it if necessary.
     pub(crate) fn open_store(&self, dir: &Path, end: LogTail) -> Result<Arc<dyn BlockStore>, Halt> {
         match &self.stores {
-            StoreBackend::Rocks(shared) => Ok(Arc::new(RocksStore::open(dir, shared, end)?)),
+            StoreBackend::Rocks(shared) => Ok(shared.open_store(dir, end)?),
             StoreBackend::Memory(stores) => stores.open(dir),
         }
     }

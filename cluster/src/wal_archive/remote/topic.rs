@@ -51,7 +51,8 @@ impl RemoteWal {
             && let Ok(archive) = self.stores.open_store(&url)
             && let Some(topic) = archive.topic()
         {
-            if (self.context.mnode.is_leader() || topic.copy_error().is_some()) && archive.copy_topic().await.is_err() {
+            if (self.context.runs_cluster_jobs() || topic.copy_error().is_some()) && archive.copy_topic().await.is_err()
+            {
                 // The topic keeps the error for the alert.
                 tokio::time::sleep(self.context.job_interval()).await;
             } else {
